@@ -13,38 +13,38 @@ import (
 	"example.com/kvstore/internal/coord"
 )
 
-// MinTTL is the shortest time limit of a lock. A useful one is far longer: see Acquire.
+// MinTTL is the shortest TTL that a lock may have. A useful TTL is far longer: see Acquire.
 const MinTTL = 10 * time.Millisecond
 
-// ErrHeld is the error of Try for a lock that another holds, or that is about to pass to a waiter. That
-// error also has a kvstore.ConflictError, with the lock's item.
+// ErrHeld is returned by Try if the lock is held or is about to pass to a waiter. The returned error also wraps a
+// kvstore.ConflictError that contains the lock's item.
 var ErrHeld = errors.New("lock: held by another")
 
 var errNotALock = fmt.Errorf("%w: the key has a value that never expires; use another name, or delete the key", kvstore.ErrWrongType)
 
-// maxImmediateRetries is how often a write that may have taken the lock is repeated at once to find out.
+// maxImmediateRetries limits how often a write of unknown outcome is retried to learn whether it took effect.
 const maxImmediateRetries = 3
 
-// Acquire waits until it has the lock, or ctx ends. It also waits while the cluster is unavailable.
-// Waiters are served in the order in which they came, and a holder that asks again waits like any other.
-// They queue in keys that begin with name+".lock-queue"; one that dies delays the others by five seconds at most.
-// They watch if kv is a kvstore.Watcher, and else look up to eight times a second.
+// Acquire waits until it has the lock or ctx ends. It also waits while the cluster is unavailable. Waiters are
+// served in order of arrival, and a holder that asks again waits like any other caller. The queue is stored in keys
+// that begin with name+".lock-queue". A waiter that dies delays the others by at most five seconds. Waiters use a
+// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second.
 //
-// ttl is how long the lock stays taken after its holder has died. The holder outlasts a pause or an outage
-// of a third of that, and the clocks of the nodes must agree as closely. Ten seconds or more suit most uses.
+// ttl is how long the lock stays taken after its holder has died. A holder keeps the lock through a pause or an
+// outage of up to ttl/3, and the nodes' clocks must agree to within ttl/3. Ten seconds or more suit most uses.
 //
-// ctx bounds only the wait: the lock is renewed until Release. When ctx ends, Acquire takes up to a second
-// more to leave the queue and to undo a write that is on its way. If it cannot undo that, kvstore.OutcomeOf
-// the error is Unknown, and the lock may stay taken for ttl, with nobody holding it.
+// ctx limits only the wait: the lock is renewed until Release. When ctx ends, Acquire takes up to one more second
+// to leave the queue and to undo a write in flight. If it cannot undo the write, kvstore.OutcomeOf reports Unknown
+// for the error, and the lock may stay taken for ttl with nobody holding it.
 //
-// A KV that ignores conditions is kvstore.ErrInvalid. A key with a value that is no lock and never
-// expires is kvstore.ErrWrongType.
+// Acquire returns kvstore.ErrInvalid if kv ignores write conditions, and kvstore.ErrWrongType if the key has a
+// value that never expires and so cannot be a lock.
 func Acquire(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*Lock, error) {
 	return AcquireWithNote(ctx, kv, name, ttl, nil)
 }
 
-// AcquireWithNote is Acquire, and stores a note in one step with the lock, such as the holder's address.
-// Holder gives it to anybody who may read the lock's key. A note of more than 1 KiB is kvstore.ErrInvalid.
+// AcquireWithNote is like Acquire, but also stores a note, such as the holder's address, atomically with the lock.
+// Holder returns the note to anybody who may read the lock's key. A note over 1 KiB causes kvstore.ErrInvalid.
 func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
 	c, err := newContender(ctx, kv, name, ttl, note)
 	if err != nil {
@@ -67,7 +67,7 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil:
 			lastErr = err
 		}
-		// Any other failure leaves the caller a newcomer, which must not overtake the waiters.
+		// After any other error the caller has not queued yet, so its next attempt must check for waiters again.
 		if errors.Is(err, ErrHeld) || c.mayHoldLock {
 			attempt = c.tryLock
 		}
@@ -80,12 +80,12 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	}
 }
 
-// Try is Acquire, but does not wait. If another has the lock or waits for it, the error is ErrHeld.
+// Try is like Acquire, but does not wait. It returns ErrHeld if the lock is held or has waiters.
 func Try(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration) (*Lock, error) {
 	return TryWithNote(ctx, kv, name, ttl, nil)
 }
 
-// TryWithNote is AcquireWithNote, but does not wait, as Try does not.
+// TryWithNote is like Try, but stores a note as AcquireWithNote does.
 func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*Lock, error) {
 	c, err := newContender(ctx, kv, name, ttl, note)
 	if err != nil {
@@ -101,21 +101,28 @@ func TryWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.Durat
 	return l, nil
 }
 
-// A contender is one call of Acquire or Try.
+// A contender is the state of one call of Acquire or Try.
 type contender struct {
 	*lockKey
 	queuePosition
 	began   time.Time
 	arrival arrival
 
-	predecessor   predecessor
-	orderFailures int // how often in a row the waiter could not find out whether its segment is next
+	predecessor predecessor
+	// orderFailures counts consecutive failures to find out whether the waiter's overflow segment is next.
+	orderFailures int
 
-	pauses              int  // how often it has paused, which makes the next pause longer
-	retriedWithoutPause bool // it has once tried again without a pause, although no watch had shown the lock's end
-	conditionsChecked   bool // the KV keeps conditions
-	mayHoldLock         bool // a write has taken the lock, or may have
-	writeInFlight       bool // a write was cancelled on its way to a node, which may begin it until its deadline
+	// pauses determines the length of the next backoff. It grows with each pause.
+	pauses int
+	// retriedWithoutPause is set once the contender has used its one immediate retry after an inconclusive watch.
+	retriedWithoutPause bool
+	// conditionsChecked is set once the KV is known to respect write conditions.
+	conditionsChecked bool
+	// mayHoldLock is set once a write has taken the lock, or may have.
+	mayHoldLock bool
+	// writeInFlight is set if a write was cancelled on its way to a node, which may still start it until its
+	// deadline.
+	writeInFlight bool
 }
 
 func newContender(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*contender, error) {
@@ -132,7 +139,7 @@ func newContender(ctx context.Context, kv kvstore.KV, name string, ttl time.Dura
 	return &contender{lockKey: k, queuePosition: newQueuePosition(k), began: run.Now()}, nil
 }
 
-// checkArguments checks what every call about a lock has.
+// checkArguments validates the arguments that Acquire, Try and Holder have in common.
 func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
 	switch {
 	case ctx == nil || kv == nil:
@@ -143,11 +150,11 @@ func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
 	return nil
 }
 
-// errHasWaiters is ErrHeld for a contender that has found waiters, and has not looked at the lock itself.
+// errHasWaiters is the ErrHeld returned when a contender has found waiters and has not read the lock itself.
 var errHasWaiters error = heldError{kvstore.ErrConflict}
 
-// tryLockIfNoWaiters is a claim's first attempt. It leaves the lock to those who wait for it, since a
-// holder that asks again would else always be quicker than they.
+// tryLockIfNoWaiters makes a contender's first attempt. It leaves the lock to any waiters, because a holder that
+// asks again right after Release would otherwise always beat them.
 func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	if err := c.checkReady(ctx); err != nil {
 		return nil, err
@@ -159,7 +166,7 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	return c.tryLock(ctx)
 }
 
-// readHeldError gives errHasWaiters with the lock's item, which callers of Try may expect.
+// readHeldError reads the lock's item and returns an ErrHeld that contains it, as callers of Try expect.
 func (c *contender) readHeldError(ctx context.Context) error {
 	it, err := c.kv.Get(ctx, c.name, kvstore.Strong)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
@@ -168,9 +175,9 @@ func (c *contender) readHeldError(ctx context.Context) error {
 	return heldError{&kvstore.ConflictError{Item: it, Refused: true}}
 }
 
-// tryLock tries to get the lock now. A write that may have taken it is followed by another, which either
-// takes it or finds the first. Only a write that was answered in good time counts, since the time limit
-// runs from when it was sent.
+// tryLock tries to take the lock now. After a write of unknown outcome it writes again, which either takes the lock
+// or reveals the earlier write. A write counts only if it was acknowledged within half the TTL, because the TTL may
+// have been running since the write was sent.
 func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	var condition kvstore.PutOption = kvstore.IfAbsent
 	for attempt := 0; ; attempt++ {
@@ -186,7 +193,8 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 		case refused && c.isOwnWrite(found):
 			c.mayHoldLock, condition = true, kvstore.IfUnchanged(found.Version)
 			err = fmt.Errorf("%w: the answers to its writes were lost", kvstore.ErrTimeout)
-		case refused && !found.Found(): // its own write has expired
+		case refused && !found.Found():
+			// The contender's own earlier write has expired.
 			condition = kvstore.IfAbsent
 		case refused && found.Expires.IsZero():
 			return nil, errNotALock
@@ -201,7 +209,7 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	}
 }
 
-// checkReady fails if ctx has ended, or the KV is not known to keep conditions.
+// checkReady returns an error if ctx has ended, or if it cannot confirm that the KV respects write conditions.
 func (c *contender) checkReady(ctx context.Context) error {
 	err := run.ContextErr(ctx)
 	if err == nil && !c.conditionsChecked {
@@ -211,7 +219,7 @@ func (c *contender) checkReady(ctx context.Context) error {
 	return err
 }
 
-// writeLock is one attempt to take the lock.
+// writeLock sends one conditional write to take the lock, and records whether its outcome is unknown.
 func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
 	if err := c.checkReady(ctx); err != nil {
 		return kvstore.Version{}, err
@@ -224,24 +232,25 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	return version, err
 }
 
-// reachedNode reports whether a write that has failed with err is known to have been begun by a node.
+// reachedNode reports whether a node is known to have started the write that failed with err.
 func (c *contender) reachedNode(err error) bool {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
 		return true
 	}
-	// Any other wrapper may hide a node or a client. Only a node's error says how many owners were needed.
+	// A wrapped KV may be a node or a client. Only errors that come from a node set QuorumError.Required.
 	failed, ok := errors.AsType[*kvstore.QuorumError](err)
 	return ok && failed.Required > 0
 }
 
-// giveUp undoes what may have been written, and gives the error of the call with its outcome.
+// giveUp undoes the contender's writes and leaves the queue. It returns err, wrapped with the outcome of the whole
+// call.
 func (c *contender) giveUp(ctx context.Context, err error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	mayStayLocked := false
 	if c.mayHoldLock {
-		// A delete of nothing is a write too, and leaves no chance to one that only a minority has. It does not
-		// stop one that has yet to begin.
+		// Even if the key is absent, the delete supersedes a write that has reached only a minority of the owners.
+		// It cannot stop a write that no node has started yet.
 		_, removeErr := c.deleteIfOwned(ctx, kvstore.IfAbsent)
 		mayStayLocked = removeErr != nil || c.writeInFlight
 	}
@@ -253,7 +262,7 @@ func (c *contender) giveUp(ctx context.Context, err error) error {
 	return acquireError{subject, coord.Abort{Err: err, Unknown: mayStayLocked}}
 }
 
-// A acquireError is the error of a claim. Its outcome is that of the whole claim, not of its last write.
+// An acquireError is an error from Acquire or Try. Its outcome describes the whole call, not just the last write.
 type acquireError struct {
 	subject string
 	outcome coord.Abort
@@ -262,7 +271,7 @@ type acquireError struct {
 func (e acquireError) Error() string { return e.subject + ": " + e.outcome.Err.Error() }
 func (e acquireError) Unwrap() error { return e.outcome }
 
-// A heldError is ErrHeld with the conflict that has shown it.
+// A heldError wraps ErrHeld together with the conflict that revealed the holder.
 type heldError struct{ conflict error }
 
 func (heldError) Error() string     { return "held by another" }

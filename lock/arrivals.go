@@ -14,7 +14,7 @@ import (
 // callers would otherwise see room in the front queue, and the holder's write to it would wait behind all of theirs.
 const maxArriving = 32
 
-// arrivals has an entry for each lock at which callers in this process are arriving.
+// arrivals contains a gate for each lock that callers in this process are about to take or queue for.
 var arrivals = struct {
 	sync.Mutex
 	gates map[gateKey]*arrivalGate
@@ -25,21 +25,21 @@ type gateKey struct {
 	name string
 }
 
-// A arrivalGate admits the caller that creates it without a slot, so that an uncontended lock needs no semaphore.
+// An arrivalGate enforces maxArriving for one lock. The caller that creates the gate passes without a slot, so that
+// an uncontended lock needs no semaphore.
 type arrivalGate struct {
 	key     gateKey
 	slots   run.Semaphore // created by the second caller
 	callers int           // guarded by arrivals
 }
 
-// An arrival is one caller's passage through a gate.
+// An arrival tracks one call of Acquire while it waits at an arrivalGate or counts towards its limit.
 type arrival struct {
 	gate    *arrivalGate // nil after end
 	hasSlot bool
 }
 
-// begin waits, in the order of the calls, until the caller may look for a place. The caller must call end, even if
-// begin fails.
+// begin waits until the gate admits the caller, in order of arrival. The caller must call end, even if begin fails.
 func (a *arrival) begin(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {

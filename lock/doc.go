@@ -1,5 +1,5 @@
-// Package lock has locks with a time limit, for one job on one machine or one leader among many. They
-// stand on conditional writes, and work through a node, a client or any other kvstore.KV that keeps those.
+// Package lock provides distributed locks that expire, for running a job on only one machine or electing a leader.
+// They work through a node, a client, or any other kvstore.KV that supports conditional writes.
 //
 //	l, err := lock.Acquire(ctx, db, "locks/nightly", 30*time.Second)
 //	if err != nil {
@@ -11,11 +11,12 @@
 //	context.AfterFunc(l.Context(), stop) // held ends with ctx, or when the lock is lost
 //	return work(held, l.Token())
 //
-// A lock is the key of its name, with a TTL. Its holder renews it in the background. If the holder dies
-// the lock is free after the TTL; if it cannot renew, Lost tells it before that. Waiters queue in further
-// keys, and are served in turn. AcquireWithNote stores a note with the lock, and Holder tells it to others.
+// A lock is a key with a TTL, which its holder renews in the background. If the holder dies, the lock is free after
+// the TTL. If the holder cannot renew the lock, the channel Lost is closed before the key expires. Waiters queue in
+// separate keys and are served in order. AcquireWithNote stores a note with the lock, which others read with
+// Holder.
 //
-// No lock with a time limit can stop a holder that was paused for longer, and goes on as if nothing had
-// happened. Where that would do harm, send Token with each request, and let the receiver refuse a token
-// below the highest that it has seen. docs/locks.md has more.
+// No expiring lock can stop a holder that was paused for longer than the TTL and then continues its work. Where
+// that would do harm, send Token with each request, and have the receiver refuse a token below the highest that it
+// has seen. See docs/locks.md for details.
 package lock

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// WallAhead is added to the wall clock. To raise it imitates a machine that has slept.
+// WallAhead is added to the wall clock. Increasing it simulates a suspended machine.
 var WallAhead atomic.Int64
 
 func init() {

@@ -7,12 +7,12 @@ import (
 	"example.com/kvstore"
 )
 
-// Holder gives the note and the Token of the lock's holder. The note is nil if the holder has left none.
-// If nobody holds the lock, the error is kvstore.ErrNotFound. A key with a value that never expires is
-// kvstore.ErrWrongType.
+// Holder returns the note and the fencing token of the lock's holder. The note is nil if the holder stored none.
+// Holder returns kvstore.ErrNotFound if nobody holds the lock, and kvstore.ErrWrongType if the key has a value that
+// never expires.
 //
-// It is a Get at kvstore.Strong, so it never gives a holder who had a successor before the call began. One
-// who has died is given until the lock's TTL is over.
+// Holder reads at kvstore.Strong, so it never returns a holder that was replaced before the call began. A holder
+// that has died is still returned until the lock expires.
 func Holder(ctx context.Context, kv kvstore.KV, name string) (note []byte, token uint64, err error) {
 	if err := checkArguments(ctx, kv, name); err != nil {
 		return nil, 0, err

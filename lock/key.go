@@ -18,27 +18,29 @@ import (
 )
 
 const (
-	// cleanupTimeout is how long a lock is tried to be given back when the caller's context has ended.
+	// cleanupTimeout limits cleanup after the caller's context has ended, and best-effort calls on the queue's
+	// keys.
 	cleanupTimeout = time.Second
-	// maxBackoff bounds the pause between two attempts.
+	// maxBackoff is the longest pause between two attempts.
 	maxBackoff = 250 * time.Millisecond
-	// maxNoteBytes bounds a note, which every renewal writes again.
+	// maxNoteBytes limits the size of a note, because every renewal writes the note again.
 	maxNoteBytes = 1 << 10
 )
 
-// A lockKey is a lock's key as one contender writes it. Each write has a value of its own:
+// A lockKey is one contender's handle on the key of a lock. Each write stores a unique value, so that a contender
+// that has missed a reply can recognize its own write:
 //
 //	lock CONTENDER TOKEN NUMBER
 //	NOTE
 //
-// The token is 0 in those that take the lock, since it is made of their version. A contender that has
-// missed an answer knows its write by the value. Without a note the value ends before the line break.
-// Versions up to 0.5.0 compare only how a value begins, so they pass over a note.
+// TOKEN is 0 in the write that takes the lock, because the fencing token is derived from that write's version.
+// Without a note, the value ends before the line break. Versions up to 0.5.0 compare only the start of a value, so
+// they ignore the note.
 type lockKey struct {
 	kv          kvstore.KV
 	name        string
 	ttl         time.Duration
-	valuePrefix string // the first two words
+	valuePrefix string // "lock CONTENDER "
 	note        string
 	writes      atomic.Uint64
 }
@@ -51,10 +53,10 @@ func newLockKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *loc
 	return &lockKey{kv: kv, name: name, ttl: ttl, note: string(note), valuePrefix: "lock " + hex.EncodeToString(id[:]) + " "}
 }
 
-// contenderID returns the random name of the contender.
+// contenderID returns the contender's random ID.
 func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len(k.valuePrefix)-1] }
 
-// nextUniqueLine gives the first line of a value, which no other write has.
+// nextUniqueLine returns the first line for a new value. No two writes have the same line.
 func (k *lockKey) nextUniqueLine(token uint64) []byte {
 	return fmt.Appendf(nil, "%s%d %d", k.valuePrefix, token, k.writes.Add(1))
 }
@@ -67,7 +69,7 @@ func (k *lockKey) put(ctx context.Context, token uint64, condition kvstore.PutOp
 	return k.kv.Put(ctx, k.name, value, condition, kvstore.TTL(k.ttl))
 }
 
-// decodeValue is the reverse of put. A value that no contender has written has no note, and the token 0.
+// decodeValue parses a value written by put. For any other value it returns nil and 0.
 func decodeValue(value []byte) (note []byte, token uint64) {
 	line, note, _ := bytes.Cut(value, []byte("\n"))
 	var contender string
@@ -78,21 +80,22 @@ func decodeValue(value []byte) (note []byte, token uint64) {
 	return note, token
 }
 
-// fencingToken gives the token of the holder whose write of this version has taken the lock.
+// fencingToken derives a holder's token from the version of the write that took the lock.
 func fencingToken(version kvstore.Version) uint64 { return version.Clock().Max().Stamp }
 
-// isOwnWrite reports whether the item is one of this contender's writes.
+// isOwnWrite reports whether this contender wrote the item.
 func (k *lockKey) isOwnWrite(it kvstore.Item) bool {
 	return bytes.HasPrefix(it.Value, []byte(k.valuePrefix))
 }
 
-// isOwnRenewal reports whether the item is one of this contender's renewals under the token.
+// isOwnRenewal reports whether the item is a renewal by this contender with the given fencing token.
 func (k *lockKey) isOwnRenewal(it kvstore.Item, token uint64) bool {
 	return bytes.HasPrefix(it.Value, fmt.Appendf(nil, "%s%d ", k.valuePrefix, token))
 }
 
-// deleteIfOwned sees to it that the key holds no write of this contender. condition is what it is believed to
-// hold. foreign says that none of the deletes can have taken effect: the key was another's, or nobody's.
+// deleteIfOwned deletes the key if it contains a write of this contender. condition describes the key's expected
+// state. alreadyLost is true if the key was absent or another contender's, and none of this call's deletes can have
+// taken effect.
 func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOption) (alreadyLost bool, err error) {
 	unanswered := 0
 	for attempt := 0; ; attempt++ {
@@ -117,15 +120,15 @@ func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOpt
 	}
 }
 
-// backoff is the pause after the round-th failure. Its chance comes from the time, so that a simulation
-// repeats.
+// backoff returns the pause after a failed attempt. The jitter is derived from the time, so that simulations are
+// reproducible.
 func (k *lockKey) backoff(attempt int) time.Duration {
 	longest := min(2*time.Millisecond<<min(attempt, 16), k.ttl/4, maxBackoff)
 	return longest/2 + time.Duration(run.Mix(uint64(run.Now().UnixNano()))%uint64(longest/2))
 }
 
-// checkConditions fails if the KV lets a write pass whose condition cannot hold, as a fake or a wrapper
-// may. It tries a key beside the lock's, so that such a write harms no holder.
+// checkConditions returns an error if the KV accepts a write with a false condition, as a fake or a wrapper might.
+// It probes a separate key, so that such a write cannot harm the lock's holder.
 func (k *lockKey) checkConditions(ctx context.Context) error {
 	switch bridge.Observed(k.kv).(type) {
 	case *kvstore.DB, *client.Client:
@@ -147,7 +150,7 @@ func (k *lockKey) checkConditions(ctx context.Context) error {
 	return deleted
 }
 
-// nameWithSuffix gives a key beside the lock's, in the same group if that has one.
+// nameWithSuffix returns the key for the lock's name plus a suffix. If the lock is in a group, so is that key.
 func (k *lockKey) nameWithSuffix(suffix string) string {
 	if group, name, ok := kvstore.SplitKey(k.name); ok {
 		return group.Key(name + suffix)
@@ -155,7 +158,7 @@ func (k *lockKey) nameWithSuffix(suffix string) string {
 	return k.name + suffix
 }
 
-// conflictingItem gives what the key held, if err says that a condition was false.
+// conflictingItem returns the key's current item if err reports a failed write condition.
 func conflictingItem(err error) (kvstore.Item, bool) {
 	conflict, ok := errors.AsType[*kvstore.ConflictError](err)
 	if !ok {

@@ -11,38 +11,44 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// ErrLost says that a lock ended before its Release: it could not be renewed in time, or its key was
-// deleted or overwritten. Another may have held it since.
+// ErrLost means that a lock ended before Release: it could not be renewed in time, or its key was deleted or
+// overwritten. Somebody else may have held the lock since.
 var ErrLost = errors.New("lock: lost")
 
 var errReleased = fmt.Errorf("lock: released: %w", context.Canceled)
 
-// releaseTimeout bounds how long Release keeps trying.
+// releaseTimeout limits how long Release keeps trying.
 const releaseTimeout = 10 * time.Second
 
-// A Lock is a lock that was taken. Its methods may be called from any goroutine.
+// A Lock is an acquired lock. It is safe for concurrent use.
 type Lock struct {
 	key   *lockKey
 	token uint64
-	ctx   context.Context // ends with the lock
+	ctx   context.Context // cancelled when the lock is lost or released
 	end   context.CancelCauseFunc
-	// leftQueue is closed when the holder is no longer among the waiters. It is nil if the holder never was.
+	// leftQueue is closed when the holder has left the queue of waiters. It is nil if the holder never queued.
 	leftQueue <-chan struct{}
 
-	mu         sync.Mutex
-	version    kvstore.Version // of the last write that is known to have taken effect
-	sent       clockReading    // when the last write that succeeded was sent
-	renewalErr error           // of the last renewal
+	mu sync.Mutex
+	// version identifies the last write that is known to have taken effect.
+	version kvstore.Version
+	// sent is when the last successful write was sent.
+	sent clockReading
+	// renewalErr is the last renewal error since that write.
+	renewalErr error
 	renewal    *time.Timer
 	deadline   *time.Timer
 
-	releasing     run.Semaphore // held by one Release at a time
-	releaseFailed bool          // a Release has failed, and may have deleted the key
-	released      bool          // one has done its work
-	releaseErr    error         // and has returned this
+	// releasing serializes calls of Release, and guards the fields below.
+	releasing run.Semaphore
+	// releaseFailed is set if an earlier Release failed, in which case it may still have deleted the key.
+	releaseFailed bool
+	// released is set once a Release has completed. Later calls return the same releaseErr.
+	released   bool
+	releaseErr error
 }
 
-// newHeldLock begins to renew a lock that a write has taken.
+// newHeldLock returns the Lock for a write that has taken the key, and starts renewing it.
 func newHeldLock(ctx context.Context, k *lockKey, version kvstore.Version, sent clockReading) *Lock {
 	l := &Lock{key: k, token: fencingToken(version), version: version, sent: sent, releasing: run.NewSemaphore(1)}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
@@ -53,34 +59,37 @@ func newHeldLock(ctx context.Context, k *lockKey, version kvstore.Version, sent 
 	return l
 }
 
-// untilRenewal is the time until renew has to run again. It is never zero: timers that are due at once
-// crash the race detector in synctest.
+// untilRenewal returns the time until renew must run again. It never returns zero, because timers that are due
+// immediately crash the race detector under synctest.
 func (l *Lock) untilRenewal() time.Duration {
 	return min(max(l.key.ttl/4-l.sent.age(), 1), suspendCheckInterval)
 }
 
-// untilDeadline leaves the last third of the TTL for the holder to stop, and for clocks that differ.
+// untilDeadline returns the time until the lock counts as lost. The last third of the TTL is reserved for clock
+// skew and for the holder to stop its work.
 func (l *Lock) untilDeadline() time.Duration { return l.key.ttl/3*2 - l.sent.age() }
 
-// Token is above that of every earlier holder of the lock, and stays the same while it is held. It is
-// too large for a float64, so give it to JavaScript or Lua as text.
+// Token returns the fencing token. It is higher than every earlier holder's token, and does not change while the
+// lock is held. It is too large for a float64, so pass it to JavaScript or Lua as text.
 func (l *Lock) Token() uint64 { return l.token }
 
-// Lost is closed when the lock can no longer be counted on: two thirds of the TTL after the last
-// successful renewal was sent, when a renewal finds the key changed, or at Release. Time in which the
-// machine slept counts, and is noticed within a second of waking.
+// Lost returns a channel that is closed when the holder can no longer rely on the lock: two thirds of the TTL after
+// the last successful renewal was sent, when a renewal finds the key changed, or at Release. Time during which the
+// machine was suspended counts, and is noticed within a second of waking.
 func (l *Lock) Lost() <-chan struct{} { return l.Context().Done() }
 
-// Context ends when Lost is closed; context.Cause tells why. It has the values of the context that
-// the lock was taken with, but does not end with that.
+// Context returns a context that is cancelled when Lost is closed; context.Cause returns the reason. It inherits
+// the values of the context passed to Acquire or Try, but not its cancellation.
 func (l *Lock) Context() context.Context {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.checkHeldLocked() // after a pause of the process the caller may be ahead of the timer
+	// After the process was paused, the deadline may have passed although its timer has not fired yet.
+	l.checkHeldLocked()
 	return l.ctx
 }
 
-// checkHeldLocked ends the lock if its time is up, and reports whether it lasts. l.mu is held.
+// checkHeldLocked marks the lock as lost if its deadline has passed, and reports whether it is still held. l.mu
+// must be held.
 func (l *Lock) checkHeldLocked() bool {
 	if l.ctx.Err() == nil && l.untilDeadline() <= 0 {
 		why := fmt.Sprintf("it was not renewed for %v", l.sent.age().Round(time.Millisecond))
@@ -92,7 +101,7 @@ func (l *Lock) checkHeldLocked() bool {
 	return l.ctx.Err() == nil
 }
 
-// stopLocked ends the lock. The first cause counts. l.mu is held.
+// stopLocked cancels the lock's context and stops its timers. Only the first cause is kept. l.mu must be held.
 func (l *Lock) stopLocked(cause error) {
 	l.end(cause)
 	l.renewal.Stop()
@@ -105,8 +114,8 @@ func (l *Lock) lostError(why string) error {
 
 const reasonKeyChanged = "its key has expired, or was deleted or overwritten"
 
-// renew makes one attempt, if one is due. The next does not wait for it, since it may hang at a node that
-// is frozen. Of attempts that overlap only one takes effect, and the others find it.
+// renew makes one attempt to renew the lock, if a renewal is due. It schedules the next attempt first, because this
+// one may hang on a frozen node. If attempts overlap, only one takes effect, and the others see it as a conflict.
 func (l *Lock) renew() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -139,26 +148,31 @@ func (l *Lock) renew() {
 		l.renewalErr = err
 	case !l.key.isOwnRenewal(found, l.token):
 		l.stopLocked(l.lostError(reasonKeyChanged))
-	case found.Version.After(l.version): // an attempt whose answer is missing; only an answer extends the time
+	case found.Version.After(l.version):
+		// An earlier renewal took effect, but its reply has not arrived. Only an acknowledged renewal extends the
+		// deadline, so renew again now.
 		l.advanceVersionLocked(found.Version)
 		l.renewal.Reset(1)
 	}
 }
 
-// advanceVersionLocked notes a version of the lock's own. Answers may come in any order. l.mu is held.
+// advanceVersionLocked records the version of one of the holder's writes unless a newer one is known, since replies
+// may arrive out of order. l.mu must be held.
 func (l *Lock) advanceVersionLocked(version kvstore.Version) {
 	if version.After(l.version) {
 		l.version = version
 	}
 }
 
-// Release closes Lost, ends the renewals and frees the lock. It never frees that of a later holder.
+// Release closes Lost, stops the renewals and frees the lock. It never frees a lock that somebody else has taken
+// since.
 //
-// The error is ErrLost if the lock had ended before, so that the work may not have been alone. Any other
-// says that the lock may stay taken until its TTL is over; Release may be called again then. It tries
-// until ctx ends, for ten seconds at most. For a lock that is lost, or with a context that has already
-// ended, as in a deferred call, it tries for one. Whatever ctx says, it lets the holder leave the queue of
-// waiters, which is over a second after Acquire at the latest.
+// Release returns ErrLost if the lock had already been lost, so that another holder may have run concurrently. Any
+// other error means that the lock may stay taken until it expires, and Release may be called again.
+//
+// Release keeps trying until ctx ends, for at most ten seconds. If the lock is lost, or ctx has already ended as it
+// may in a deferred call, Release tries for one second. Regardless of ctx, it waits until the holder has left the
+// queue of waiters, which takes at most a second from when Acquire returned.
 func (l *Lock) Release(ctx context.Context) error {
 	l.mu.Lock()
 	l.checkHeldLocked()
@@ -178,8 +192,9 @@ func (l *Lock) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := l.deleteKeyOnce(ctx, version)
-	// The caller may end its process next, or try for the lock and find its own entry in the way. So this wait does
-	// not end with ctx, but at most grace after Acquire.
+	// Wait for the queue entry to be removed even if ctx has ended. Otherwise the caller might exit and leave the
+	// entry behind, or ask for the lock again and be blocked by it. The wait ends at most cleanupTimeout after
+	// Acquire.
 	if l.leftQueue != nil {
 		<-l.leftQueue
 	}
@@ -189,7 +204,7 @@ func (l *Lock) Release(ctx context.Context) error {
 	return err
 }
 
-// deleteKeyOnce deletes the lock's key, unless an earlier call has seen to that.
+// deleteKeyOnce deletes the lock's key, unless an earlier call has already done so.
 func (l *Lock) deleteKeyOnce(ctx context.Context, version kvstore.Version) error {
 	if err := l.releasing.LockBefore(ctx, run.Forever); err != nil {
 		return err

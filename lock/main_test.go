@@ -25,7 +25,7 @@ func try(t *testing.T, kv kvstore.KV) *lock.Lock {
 	return l
 }
 
-// once takes the lock, gives it back, and returns its token.
+// once takes the lock, releases it, and returns its token.
 func once(t *testing.T, kv kvstore.KV) uint64 {
 	t.Helper()
 	l, err := lock.Acquire(within(t, 10*time.Minute), kv, name, ttl)
@@ -55,8 +55,7 @@ func free(t *testing.T, kv kvstore.KV) {
 	require.ErrorIs(t, err, kvstore.ErrNotFound)
 }
 
-// A line stands between a contender and the cluster. Its functions, if set, decide what becomes of the
-// writes of the lock's key.
+// A line is a KV wrapper without Watch. Its functions, if set, intercept the writes of the lock's key.
 type line struct {
 	kvstore.KV
 	put, del func(send func() error) error

@@ -6,20 +6,20 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// suspendCheckInterval is how often a holder looks whether its machine has slept. Timers stand still during sleep, so
-// none tells it.
+// suspendCheckInterval is how often a holder checks whether its machine was suspended. Timers stop during a
+// suspension, so the deadline's timer alone would fire too late.
 const suspendCheckInterval = 250 * time.Millisecond
 
-// wallClock reads the wall clock alone. Tests replace it to imitate sleep.
+// wallClock returns the time without a monotonic reading. Tests replace it to simulate a suspended machine.
 var wallClock = func() time.Time { return run.Now().Round(0) }
 
-// A clockReading is a time by two clocks. The monotonic one stands still while the machine sleeps, on macOS and in
-// Linux's suspend, and the wall clock can be set back. The lock's TTL runs on in both cases.
+// A clockReading is an instant according to both the monotonic clock and the wall clock. Neither is enough to track
+// a TTL: the monotonic clock stops while macOS or Linux is suspended, and the wall clock can be set back.
 type clockReading struct{ monotonic, wall time.Time }
 
 func readClocks() clockReading { return clockReading{run.Now(), wallClock()} }
 
-// age is the time since the moment, by the clock that has moved further.
+// age returns the time since the reading, according to whichever clock has advanced further.
 func (r clockReading) age() time.Duration {
 	return max(run.Since(r.monotonic), wallClock().Sub(r.wall))
 }

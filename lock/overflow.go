@@ -49,7 +49,8 @@ func (o *overflow) queueName(index int64) string {
 // segmentIndex returns the index of the waiter's own segment.
 func (o *overflow) segmentIndex() int64 { return o.number / segmentSize }
 
-// drawNumber takes the next number. It returns the waiter's segment, which does not list it yet, and the counter's new item.
+// drawNumber takes the next number from the counter. It returns the segment that the waiter must now enter, and the
+// updated counter.
 func (o *overflow) drawNumber(ctx context.Context) (*queue, kvstore.Item, error) {
 	counter, err := o.updateCounter(ctx, func(next int64) int64 { return next + 1 })
 	if err != nil {
@@ -63,7 +64,7 @@ func (o *overflow) drawNumber(ctx context.Context) (*queue, kvstore.Item, error)
 	// The ticket is unique until the counter starts again, so a part of the contender's ID is enough.
 	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
 	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, lease: maxLease}
-	segment.ahead = int(o.number % segmentSize) // Entering corrects this guess.
+	segment.ahead = int(o.number % segmentSize) // queue.enter corrects this estimate.
 	return segment, counter, nil
 }
 
@@ -74,7 +75,8 @@ func (o *overflow) renewCounterIfDue(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
-	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.number+1) }) // A failure leaves it due.
+	// After an error the renewal is still due, so the next call retries it.
+	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.number+1) })
 }
 
 // readCounter returns the counter's item, which is not Found if there is no counter.
@@ -103,7 +105,7 @@ func (o *overflow) updateCounter(ctx context.Context, change func(next int64) in
 // deleteCounterIfIdle deletes the counter if no segment has a waiter, which sends newcomers to the front queue again.
 // It reports false if it has found waiters.
 func (o *overflow) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
-	next, _ := decodeCounter(counter) // A value that is no counter has no waiters.
+	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
 		return true
 	}
@@ -118,8 +120,8 @@ func (o *overflow) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item
 	return !newer.Found()
 }
 
-// findLastQueue returns the last queue that exists from the index low to the index high. The item is not Found if there
-// is none.
+// findLastQueue returns the existing queue with the highest index in [low, high]. The item is not Found if there is
+// none.
 func (o *overflow) findLastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
 	low = max(low, high-maxSegments)
 	// The first key usually exists, so the batches start small.

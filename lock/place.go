@@ -9,12 +9,13 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A queuePosition is where a contender waits: in the front queue, or in a segment of the overflow.
+// A queuePosition records where a contender waits: in the front queue, or in a segment of the overflow.
 type queuePosition struct {
 	front    *queue
 	overflow overflow
 	queue    *queue // either front or a segment
-	joined   bool   // the waiter has been listed, or has been sent to the overflow
+	// joined is set once the waiter has been listed in a queue or sent to the overflow.
+	joined bool
 }
 
 func newQueuePosition(k *lockKey) queuePosition {
@@ -24,7 +25,8 @@ func newQueuePosition(k *lockKey) queuePosition {
 
 func (p *queuePosition) inSegment() bool { return p.queue != p.front }
 
-// findEndOfLine finds out where the line of waiters ends. A key that cannot be read counts as absent.
+// findEndOfLine determines how many waiters are ahead of a newcomer, and sets front.full if it must go to the
+// overflow. A key that cannot be read counts as absent.
 func (p *queuePosition) findEndOfLine(ctx context.Context) {
 	exists := p.front.readPosition(ctx)
 	if !exists || p.front.full || p.front.listed {
@@ -34,9 +36,9 @@ func (p *queuePosition) findEndOfLine(ctx context.Context) {
 	defer cancel()
 	counter, err := p.overflow.readCounter(ctx)
 	if err != nil {
-		return // The counter's name may be too long.
+		return // The counter is unavailable, or its name is too long.
 	}
-	next, _ := decodeCounter(counter) // A value that is no counter has no waiters.
+	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
 		return
 	}
@@ -58,15 +60,17 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
-		p.front.lease = segment.lease                       // The two keys are renewed together.
-		p.front.self.ticket = fencingToken(counter.Version) // All who are in the front queue now come first.
+		// The waiter renews the front queue only as often as its segment.
+		p.front.lease = segment.lease
+		// This ticket puts the waiter behind everybody who is in the front queue now.
+		p.front.self.ticket = fencingToken(counter.Version)
 		return
 	}
 	if errors.Is(err, kvstore.ErrClosed) {
 		p.front.full = false // The next attempt at the lock returns the error.
 		return
 	}
-	// Thousands may have failed together, so the retries are spread widely.
+	// Thousands of callers may have failed together, so their retries are spread widely.
 	jitter := time.Duration(run.Mix(uint64(run.Now().UnixNano())) % uint64(maxLease/2))
 	if run.Pause(ctx, maxBackoff+jitter) != nil {
 		return
@@ -83,7 +87,8 @@ func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.enter(ctx)
 	if congested && !p.joined {
-		p.front.full = true // A crowd has arrived at once, and a retry would delay the hand-overs further.
+		// Many callers have arrived at once. Go to the overflow, since a retry would delay the hand-overs further.
+		p.front.full = true
 	}
 	p.joined = p.joined || p.queue.listed
 	if !p.inSegment() || !renewal || p.queue.ahead > 0 {
@@ -107,7 +112,7 @@ func (p *queuePosition) leave(ctx context.Context) {
 	if emptied && p.front.mayHaveOverflow {
 		counter, err := p.overflow.readCounter(ctx)
 		if err != nil {
-			return // Both keys expire.
+			return // The counter and the marker expire by themselves.
 		}
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		if idle {

@@ -16,17 +16,17 @@ const rebuildTime = 2 * maxBackoff
 type predecessor struct {
 	queueFlags
 	index   int64
-	waiters int // how many of its waiters come first
+	waiters int // how many of its waiters are ahead of the segment
 }
 
-// awaitPredecessor is one step in the wait of a segment's first waiter for the queues before it. It returns when
-// something has changed or the segment needs renewal, and reports whether the waiter should try for the lock.
+// awaitPredecessor makes a segment's first waiter wait for the earlier queues. It returns when one of them has
+// changed or the segment needs renewal, and reports whether the waiter should try for the lock.
 func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	q := c.queue
 	last := c.predecessor
 	exists, err := c.findPredecessor(ctx, frontIndex)
 	if errors.Is(err, kvstore.ErrClosed) {
-		return true // The attempt returns the error.
+		return true // The next attempt at the lock returns the error.
 	}
 	if err != nil || (!exists && !q.listed) {
 		return c.pauseAfterQueueError(ctx)
@@ -35,7 +35,8 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	c.orderFailures = 0
 	if !exists {
 		c.predecessor = predecessor{}
-		if last.waiters > 1 || interrupted { // A queue that ends with several waiters has probably expired.
+		if last.waiters > 1 || interrupted {
+			// The queue has probably expired rather than drained, so give its live waiters time to enter again.
 			_ = run.Pause(ctx, rebuildTime) // The caller checks ctx.
 			return false
 		}
@@ -48,14 +49,14 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	}
 	drained := c.watchPredecessor(ctx)
 	if drained {
-		// Nobody waits before a queue that was being served, so the next segment starts without a read.
+		// No waiters are ahead of a queue that was being served, so only the segments after it need to be read.
 		exists, err = c.findPredecessor(ctx, c.predecessor.index+1)
 		q.serving = !exists && err == nil
 	}
 	return q.serving
 }
 
-// findPredecessor reports whether a queue from the index low on has waiters who come before this one.
+// findPredecessor reports whether any queue with an index of at least low has waiters ahead of this contender.
 func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxLease/2)
 	defer cancel()
@@ -63,10 +64,10 @@ func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error
 	return c.observePredecessor(index, it), err
 }
 
-// observePredecessor reports whether a queue has waiters who come before this one, and if so records its state.
+// observePredecessor reports whether a queue has waiters ahead of this contender, and if so records its state.
 func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 	p := predecessor{queueFlags: decodeFlags(it), index: index}
-	entries, _ := decodeQueue(it) // A value that is no queue has no waiters.
+	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
 	if index == frontIndex {
 		p.serving = true
@@ -92,22 +93,23 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	})
 	if seen == conditionUnknown {
 		if c.predecessor.serving && c.predecessor.waiters > 1 {
-			c.pauses = c.predecessor.waiters // As in awaitHeadOfQueue, those in front poll more often.
+			c.pauses = c.predecessor.waiters // Poll more often as the waiter's turn approaches.
 		}
 		_ = c.backOff(ctx) // The caller checks ctx.
 	}
 	return seen == conditionEnded && !exists && c.predecessor.serving && c.predecessor.waiters == 1
 }
 
-// suspectsDeadWaiters reports whether the segment is next, after a queue that had to be rebuilt. A process that has
-// died may have waiters in every segment, and each segment would otherwise leave the lock idle for a whole lease.
+// suspectsDeadWaiters reports whether the queue being served is just before this segment and had to be rebuilt. A
+// dead process may have waiters in every segment. Unless they are dropped in advance, each segment leaves the lock
+// idle until the segment expires.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minLease
 	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong
 }
 
-// pauseAfterQueueError pauses a waiter that cannot find out whether it is next, and reports whether it should try for
-// the lock regardless. The lock must stay usable if only the keys of its queues are unavailable.
+// pauseAfterQueueError pauses a waiter that cannot find out whether it is next, and reports whether it should try
+// for the lock regardless. The lock must stay usable if only the keys of its queues are unavailable.
 func (c *contender) pauseAfterQueueError(ctx context.Context) bool {
 	c.orderFailures++
 	_ = run.Pause(ctx, max(c.queue.untilRenewal(), time.Millisecond)) // The caller checks ctx.

@@ -16,16 +16,18 @@ import (
 )
 
 const (
-	// maxQueued bounds the entries of a queue. Later waiters go to the overflow.
+	// maxQueued limits the number of entries in a queue. Later waiters go to the overflow.
 	maxQueued = 128
-	// nearlyFull is the length from which waiters expect an overflow. They may miss the moment at which the front queue
-	// is full. No segment is this long.
+	// nearlyFull is the length of the front queue at which its waiters assume that an overflow may exist. It is
+	// below maxQueued because they may not see every state of the queue, and above segmentSize so that no segment
+	// reaches it.
 	nearlyFull = maxQueued * 3 / 4
-	// minLease and maxLease bound the TTL of a queue, which is how long dead waiters delay the others.
+	// minLease and maxLease limit the TTL of a queue, which is how long dead waiters delay the others.
 	minLease, maxLease = time.Second, 5 * time.Second
-	// queueHeader begins the value of a queue, so that a user's value under its name is left alone.
+	// queueHeader starts every queue's value, so that a user's value under the same key is recognized and left
+	// alone.
 	queueHeader = "queue for "
-	// servingFlag and rebuiltFlag stand for the queueFlags at the end of the header, where older versions ignore them.
+	// servingFlag and rebuiltFlag encode the queueFlags at the end of the header, where older versions ignore them.
 	servingFlag = " serving"
 	rebuiltFlag = " rebuilt"
 	// queueSuffix follows the lock's name in the keys of all its queues.
@@ -39,8 +41,8 @@ var (
 	errNotAQueue = errors.New("lock: the queue's key has another value")
 )
 
-// A queue is a key beside a lock that lists its waiters, as one of them sees it. The value has a header,
-// and a line for each waiter, in the order of their tickets:
+// A queue is one waiter's view of a key that lists a lock's waiters. The value consists of a header and one line per
+// waiter, sorted by ticket:
 //
 //	TICKET CONTENDER
 //
@@ -48,8 +50,8 @@ var (
 // queue expires, and the live waiters enter again with their old tickets. So all dead waiters are dropped
 // at once, and nobody has to compare clocks.
 //
-// The queue only decides whose turn it is. Exclusion rests on the lock's key alone, so a contender that
-// cannot use the queue goes on without it, as those of version 0.3.0 do.
+// The queue only decides whose turn it is. Mutual exclusion depends on the lock's key alone, so a contender that
+// cannot use the queue proceeds without it, as version 0.3.0 does.
 type queue struct {
 	lock  *lockKey
 	name  string
@@ -57,25 +59,33 @@ type queue struct {
 	lease time.Duration // the TTL that this waiter gives to the queue
 
 	queueFlags
-	full        bool      // the queue has no place for this waiter
-	ahead       int       // how many waiters come before this one
-	listed      bool      // the queue has this waiter's entry
-	mayBeListed bool      // a write has made an entry, or may have
-	renewed     time.Time // when this waiter last saw to the TTL
+	// full is set if this waiter must go to the overflow instead of entering the queue.
+	full bool
+	// ahead is the number of waiters before this one.
+	ahead int
+	// listed is set while the queue is known to contain this waiter's entry.
+	listed bool
+	// mayBeListed is set once a write may have added this waiter's entry, which leave must then remove.
+	mayBeListed bool
+	// renewed is when the queue's TTL was last renewed by or for this waiter. A failed attempt counts too.
+	renewed time.Time
 
 	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has gone to the overflow.
 	// The waiter then leaves the emptied queue in place as a marker.
 	mayHaveOverflow bool
 }
 
-// queueFlags are what the waiters of a queue tell each other and the next segment. No flag is ever cleared.
+// queueFlags are stored in a queue's header, for its own waiters and the next segment. No flag is ever cleared.
 type queueFlags struct {
-	serving bool // no earlier queue has waiters, so the first waiter of this one may take the lock
-	rebuilt bool // the waiters have had to enter again, which has dropped the dead ones
+	// serving means that no earlier queue has waiters, so this queue's first waiter may take the lock.
+	serving bool
+	// rebuilt means that the waiters have had to enter the queue again, which has dropped the dead ones.
+	rebuilt bool
 }
 
-// An queueEntry stands for a waiter. Its ticket is the stamp of the write that first made it wait. Stamps grow,
-// so only a finite number of waiters can come before it. In a segment, tickets come from the overflow's counter.
+// A queueEntry represents one waiter. In the front queue, its ticket is the timestamp of the write that first made
+// it wait. Timestamps grow, so only a finite number of waiters can get ahead of it. In a segment, tickets come from
+// the overflow's counter.
 type queueEntry struct {
 	ticket    uint64
 	contender string
@@ -91,10 +101,10 @@ func newFrontQueue(k *lockKey) *queue {
 	}
 }
 
-// untilRenewal is how long the first waiter may leave the queue alone.
+// untilRenewal returns the time until the first waiter must renew the queue's TTL.
 func (q *queue) untilRenewal() time.Duration { return q.lease/3 - run.Since(q.renewed) }
 
-// assignTicket gives the waiter its ticket, unless it has one. obstacle is the item that it has to wait for.
+// assignTicket derives the waiter's ticket from blocker, the item that makes it wait. An existing ticket is kept.
 func (q *queue) assignTicket(blocker kvstore.Item) {
 	if q.self.ticket == 0 {
 		q.self.ticket = blocker.Version.Clock().Max().Stamp
@@ -109,12 +119,12 @@ func (q *queue) needsWrite() bool {
 	return !q.listed
 }
 
-// updatePosition notes the waiter's place in a state of the queue. A value that is no queue has no waiters.
+// updatePosition finds the waiter's position in the given state of the queue. An invalid queue is treated as empty.
 func (q *queue) updatePosition(it kvstore.Item) {
 	if !isQueue(it) {
 		it = kvstore.Item{}
 	}
-	// Every waiter sees every change, so one that is listed finds its line without decoding the others.
+	// Every waiter runs this for every change, so search for the waiter's line instead of decoding all entries.
 	offset := -1
 	if len(it.Value) > 0 {
 		offset = bytes.Index(it.Value, q.self.appendLine(nil))
@@ -138,12 +148,12 @@ func (q *queue) updatePosition(it kvstore.Item) {
 		q.assignTicket(it)
 	}
 	q.ahead = countEntriesAhead(entries, q.self.ticket)
-	// Only a waiter that returns to its old place may push the last one out.
+	// Only a waiter that re-enters at its old position may push the last entry out of a full queue.
 	q.full = q.ahead >= maxQueued || (len(entries) >= maxQueued && !q.mayBeListed)
 	q.renewed = time.Time{}
 }
 
-// countEntriesAhead returns how many entries come before a new one with the given ticket.
+// countEntriesAhead returns how many entries come before a new entry with the given ticket.
 func countEntriesAhead(entries []queueEntry, ticket uint64) int {
 	n := 0
 	for n < len(entries) && entries[n].ticket <= ticket {
@@ -152,7 +162,8 @@ func countEntriesAhead(entries []queueEntry, ticket uint64) int {
 	return n
 }
 
-// readPosition finds the waiter's place, and reports whether the queue exists. One that cannot be read counts as absent.
+// readPosition reads the queue, updates the waiter's position, and reports whether the queue exists. A queue that
+// cannot be read counts as absent.
 func (q *queue) readPosition(ctx context.Context) (exists bool) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -164,8 +175,9 @@ func (q *queue) readPosition(ctx context.Context) (exists bool) {
 	return isQueue(it)
 }
 
-// enter sees to it that the queue lists the waiter, and renews it if that is the first. If it fails,
-// the waiter acts as the first until the next renewal is due. It reports whether too many writes may be the cause.
+// enter adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first. After an
+// error, the waiter acts as if it were first until the next renewal is due. congested is true if the error was a
+// timeout or an overload.
 func (q *queue) enter(ctx context.Context) (congested bool) {
 	ctx, cancel := context.WithTimeout(ctx, q.lease)
 	defer cancel()
@@ -177,7 +189,9 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 		case err != nil:
 			return nil, err
 		case q.full, q.ahead > 0 && (q.listed || first):
-			return nil, errUnchanged // Only the first waiter may renew, so another has to write again.
+			// There is no room, or nothing to add, or the waiter wrongly assumed that it was first. In the last
+			// case it must write again without renewing the TTL.
+			return nil, errUnchanged
 		}
 		if !q.listed {
 			entries = slices.Insert(entries, q.ahead, q.self)
@@ -186,7 +200,8 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 		return entries[:min(len(entries), maxQueued)], nil
 	})
 	if errors.Is(err, kvstore.ErrConflict) {
-		// Quicker waiters keep overtaking the update. This write cannot be overtaken, and they enter again.
+		// The update keeps losing to faster waiters. An unconditional write cannot lose, and the waiters that it
+		// drops will enter again.
 		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]queueEntry{q.self}), kvstore.Strong, kvstore.TTL(q.lease))
 		q.ahead = 0
 		q.full = false
@@ -220,7 +235,8 @@ func (q *queue) rebuild(ctx context.Context) {
 		return []queueEntry{q.self}, nil
 	})
 	if err == nil {
-		const writesToReenter = 8                            // The waiters' writes share ballots.
+		// Concurrent updates share Paxos ballots, so all waiters re-enter in the time of a few writes.
+		const writesToReenter = 8
 		_ = run.Pause(ctx, writesToReenter*run.Since(began)) // The caller checks ctx.
 	}
 }
@@ -232,7 +248,7 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 		return false
 	}
 	_ = q.update(ctx, q.listed && q.ahead == 0, func(it kvstore.Item) ([]queueEntry, error) {
-		entries, _ := decodeQueue(it) // A value that is no queue has no entry to remove.
+		entries, _ := decodeQueue(it) // An invalid queue has no entry to remove.
 		i := slices.Index(entries, q.self)
 		if i < 0 {
 			return nil, errUnchanged
@@ -246,8 +262,8 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 	return emptied
 }
 
-// update replaces the entries. Unless it is to renew the queue, it keeps the expiry. It repeats a write
-// whose outcome is unknown, so a change must do no harm if it is made twice.
+// update replaces the queue's entries with the result of change, and keeps the expiry time unless renew is set. It
+// retries a write of unknown outcome, so change must be idempotent.
 func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]queueEntry, error)) error {
 	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.lease)}
 	if !renew {
@@ -271,7 +287,7 @@ func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item
 	}
 }
 
-// encode gives a value that no other write has, since its header names the writer and numbers the write.
+// encode returns the queue's value. The value is unique, since its header contains the writer's ID and write count.
 func (q *queue) encode(entries []queueEntry) []byte {
 	value := append([]byte(queueHeader), q.lock.nextUniqueLine(0)...)
 	if q.serving {
@@ -286,7 +302,7 @@ func (q *queue) encode(entries []queueEntry) []byte {
 	return value
 }
 
-// appendLine appends the entry's line, with the line break before it.
+// appendLine appends a line break and the entry's line to value.
 func (e queueEntry) appendLine(value []byte) []byte {
 	return fmt.Appendf(value, "\n%d %s", e.ticket, e.contender)
 }

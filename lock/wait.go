@@ -9,10 +9,10 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// awaitNextAttempt waits until it is worth trying again after an attempt has failed. It fails if ctx ends.
+// awaitNextAttempt waits until it is worth trying for the lock again. It returns an error only if ctx ends.
 //
-// A waiter keeps its place only while another contender is in its way. One whose writes fail lets the
-// queue expire, so that it does not hold up those who could take the lock.
+// A waiter keeps its position only while another contender blocks it. A waiter whose writes fail lets the queue
+// expire, so that it does not delay others who could take the lock.
 func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) error {
 	if !errors.Is(attemptErr, ErrHeld) {
 		return c.backOff(ctx)
@@ -32,7 +32,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 			c.enterOrRenew(ctx)
 		case q.ahead > 0:
 			c.awaitHeadOfQueue(ctx)
-			if q.ahead == 0 && q.listed && q.serving { // A brief holder is done by the time that it has left the queue.
+			if q.ahead == 0 && q.listed && q.serving {
+				// Try without watching the lock first. If the previous waiter held it only briefly, it is already free.
 				return nil
 			}
 		case !q.serving:
@@ -59,13 +60,14 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 	return run.ContextErr(ctx)
 }
 
-// backOff waits a little longer each time.
+// backOff pauses, a little longer with each call.
 func (c *contender) backOff(ctx context.Context) error {
 	c.pauses++
 	return run.Pause(ctx, c.backoff(c.pauses-1))
 }
 
-// awaitHeadOfQueue waits until the waiter is the first or has to enter the queue. Without a watch it looks once.
+// awaitHeadOfQueue waits until the waiter is first or has to enter the queue again. Without a watch, it pauses and
+// polls the queue once.
 func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.ahead
@@ -78,11 +80,13 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 		q.readPosition(ctx)
 	}
 	if q.ahead < before {
-		c.pauses = q.ahead // The lock is idle while its next holder pauses, so those in front look more often.
+		// The lock is idle while its next holder pauses, so waiters near the head poll more often.
+		c.pauses = q.ahead
 	}
 }
 
-// watchHolder watches for as long as another holds the lock, up to a limit. Only a write decides who has it.
+// watchHolder watches the lock while somebody else holds it, for at most limit. The result is only a hint, since
+// only a conditional write decides who gets the lock.
 func (c *contender) watchHolder(ctx context.Context, limit time.Duration) watchResult {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -91,12 +95,15 @@ func (c *contender) watchHolder(ctx context.Context, limit time.Duration) watchR
 	})
 }
 
-// A watchResult is what a watch has shown of a state that a waiter wants to end.
+// A watchResult is what watchWhile has learned about its condition.
 type watchResult int
 
 const (
-	conditionUnknown watchResult = iota // there is no watch, it does not know, or it never showed the state
-	conditionHolds                      // the state lasted until the context ended
+	// conditionUnknown means that the watch was unavailable or stale, or never saw the condition hold.
+	conditionUnknown watchResult = iota
+	// conditionHolds means that the condition held until the context ended.
+	conditionHolds
+	// conditionEnded means that the condition held at first and then became false.
 	conditionEnded
 )
 
