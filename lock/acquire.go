@@ -133,7 +133,8 @@ func newContender(ctx context.Context, kv kvstore.KV, name string, ttl time.Dura
 	case ttl < MinTTL:
 		return nil, errs.Invalidf("the TTL of a lock is %v; use at least %v, and better some seconds", ttl, MinTTL)
 	case len(note) > maxNoteBytes:
-		return nil, errs.Invalidf("the note of a lock has %d bytes; use at most %d, and keep the rest in a key of its own", len(note), maxNoteBytes)
+		return nil, errs.Invalidf("the note of a lock has %d bytes; use at most %d, and keep the rest in a key of its own",
+			len(note), maxNoteBytes)
 	}
 	k := newLockKey(kv, name, ttl, note)
 	return &contender{lockKey: k, queuePosition: newQueuePosition(k), began: run.Now()}, nil
@@ -188,10 +189,12 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 		case err == nil && sent.age() < c.ttl/2:
 			return newHeldLock(ctx, c.lockKey, version, sent), nil
 		case err == nil:
-			c.mayHoldLock, condition = true, kvstore.IfUnchanged(version)
+			c.mayHoldLock = true
+			condition = kvstore.IfUnchanged(version)
 			err = fmt.Errorf("%w: a write took %v, too long for a TTL of %v", kvstore.ErrTimeout, sent.age(), c.ttl)
 		case refused && c.isOwnWrite(found):
-			c.mayHoldLock, condition = true, kvstore.IfUnchanged(found.Version)
+			c.mayHoldLock = true
+			condition = kvstore.IfUnchanged(found.Version)
 			err = fmt.Errorf("%w: the answers to its writes were lost", kvstore.ErrTimeout)
 		case refused && !found.Found():
 			// The contender's own earlier write has expired.

@@ -23,7 +23,8 @@ const (
 	// reaches it.
 	nearlyFull = maxQueued * 3 / 4
 	// minLease and maxLease limit the TTL of a queue, which is how long dead waiters delay the others.
-	minLease, maxLease = time.Second, 5 * time.Second
+	minLease = time.Second
+	maxLease = 5 * time.Second
 	// queueHeader starts every queue's value, so that a user's value under the same key is recognized and left
 	// alone.
 	queueHeader = "queue for "
@@ -214,7 +215,8 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 		q.listed = false
 		q.renewed = run.Now()
 	case first:
-		q.listed, q.renewed = true, run.Now()
+		q.listed = true
+		q.renewed = run.Now()
 	default:
 		q.listed = true
 		q.renewed = time.Time{}

@@ -76,8 +76,10 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 		q.updatePosition(it)
 		return stays()
 	})
-	if stays() && c.backOff(ctx) == nil {
-		q.readPosition(ctx)
+	if stays() {
+		if err := c.backOff(ctx); err == nil {
+			q.readPosition(ctx)
+		}
 	}
 	if q.ahead < before {
 		// The lock is idle while its next holder pauses, so waiters near the head poll more often.
