@@ -34,7 +34,7 @@ func (f aheadFile) ReadAhead(_, n int64) { f.m.ahead.Add(n) }
 // TestReadAroundFits: reads bring their surroundings with them only while the page
 // cache may hold all tables.
 func TestReadAroundFits(t *testing.T) {
-	require.Less(t, readWhole(64<<30), uint64(2<<30), "gets would be slow for as long as the disk takes for all")
+	require.Less(t, readaheadLimitFor(64<<30), uint64(2<<30), "gets would be slow for as long as the disk takes for all")
 	for _, memory := range []int64{0, 1 << 20, 1 << 30} {
 		m := &machine{FS: vfs.NewMem(1), memory: memory}
 		tree := open(t, &Options{FS: m, CacheBytes: -1})

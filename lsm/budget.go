@@ -45,8 +45,8 @@ const (
 	defaultMemoryBytes = defaultMaxMemtables*defaultMemtableBytes + defaultMemtableBytes/2 + 2*defaultLogBuffer + maxWorkBytes + defaultCacheBytes
 )
 
-// divide fills in the memory fields of o. room bounds their total if none is set.
-func (o *Options) divide(room int64) error {
+// divideMemoryBudget fills in the memory fields of o. room bounds their total if none is set.
+func (o *Options) divideMemoryBudget(available int64) error {
 	if o.MaxMemtables == 0 {
 		o.MaxMemtables = defaultMaxMemtables
 	}
@@ -54,28 +54,28 @@ func (o *Options) divide(room int64) error {
 	if m != 0 && m < minMemoryBytes {
 		return fmt.Errorf("%w: MemoryBytes is %d, set at least %d", ErrInvalid, m, minMemoryBytes)
 	}
-	if m != 0 || room >= defaultMemoryBytes {
-		room = m
+	if m != 0 || available >= defaultMemoryBytes {
+		available = m
 	}
 	if o.MemtableBytes == 0 {
 		o.MemtableBytes = defaultMemtableBytes
-		if room != 0 {
-			o.MemtableBytes = min(max(room/memtableShare/int64(max(o.MaxMemtables, 1)), minMemtableBytes), defaultMemtableBytes)
+		if available != 0 {
+			o.MemtableBytes = min(max(available/memtableShare/int64(max(o.MaxMemtables, 1)), minMemtableBytes), defaultMemtableBytes)
 		}
 	}
 	if o.LogBufferBytes == 0 {
 		o.LogBufferBytes = defaultLogBuffer
-		if room != 0 {
-			o.LogBufferBytes = int(min(max(room/logShare, minLogBuffer), defaultLogBuffer))
+		if available != 0 {
+			o.LogBufferBytes = int(min(max(available/logShare, minLogBuffer), defaultLogBuffer))
 		}
 	}
 	others := int64(o.MaxMemtables)*o.MemtableBytes + 2*int64(o.LogBufferBytes) + o.MemtableBytes/2
 	if m == 0 {
 		tables := int64(defaultCacheBytes)
 		work := int64(maxWorkBytes)
-		if room != 0 {
-			work = min(room/workShare, work)
-			tables = min(max(room-others-work, room/4), tables)
+		if available != 0 {
+			work = min(available/workShare, work)
+			tables = min(max(available-others-work, available/4), tables)
 		}
 		switch {
 		case o.CacheBytes == 0:
@@ -109,52 +109,52 @@ func (o *Options) divide(room int64) error {
 // cacheSteps is how finely the cache follows what indexes and filters take.
 const cacheSteps = 64
 
-// A balance gives the cache what the metadata leaves.
-type balance struct {
+// A cacheSizer gives the cache what the metadata leaves.
+type cacheSizer struct {
 	mu       sync.Mutex // also around SetCapacity, so that the last one set is right
 	capacity int64
 }
 
-// rebalance resizes the cache after parts of tables were loaded or freed. It takes
+// resizeCache resizes the cache after parts of tables were loaded or freed. It takes
 // locks in this order: balance, metadata, cache.
-func (t *Tree) rebalance() {
+func (t *Tree) resizeCache() {
 	if t.cache == nil {
 		return
 	}
 	step := max(t.o.tableMemory/cacheSteps, 1)
-	t.balance.mu.Lock()
-	defer t.balance.mu.Unlock()
-	held, _, _ := t.metadata.held()
+	t.cacheSizer.mu.Lock()
+	defer t.cacheSizer.mu.Unlock()
+	held, _, _ := t.metadata.usage()
 	want := min(t.o.CacheBytes, max(t.o.tableMemory-(held+step-1)/step*step, 0))
 	// It grows again a step late, so that it does not go back and forth.
-	if want < t.balance.capacity || want > t.balance.capacity+step || (want == t.o.CacheBytes && want > t.balance.capacity) {
-		t.balance.capacity = want
+	if want < t.cacheSizer.capacity || want > t.cacheSizer.capacity+step || (want == t.o.CacheBytes && want > t.cacheSizer.capacity) {
+		t.cacheSizer.capacity = want
 		t.cache.SetCapacity(want)
 	}
 }
 
 const (
-	// mostDefaultMemory is on 32-bit systems an eighth of what an address can say.
-	mostDefaultMemory  = min(1<<30, math.MaxInt/8)
-	leastDefaultMemory = 4 << 20
-	defaultShare       = 4 // of the process's memory
+	// maxDefaultMemory is on 32-bit systems an eighth of what an address can say.
+	maxDefaultMemory = min(1<<30, math.MaxInt/8)
+	minDefaultMemory = 4 << 20
+	defaultShare     = 4 // of the process's memory
 )
 
 // DefaultMemory is the default memory budget of a store: a quarter of the smallest of
 // the machine's memory, the container limit and GOMEMLIMIT, at most 1 GiB (256 MiB on
 // 32-bit systems).
-func DefaultMemory() int64 { return shareOf(debug.SetMemoryLimit(-1), vfs.OS.Memory()) }
+func DefaultMemory() int64 { return defaultMemoryFor(debug.SetMemoryLimit(-1), vfs.OS.Memory()) }
 
-// shareOf is DefaultMemory for a limit of the Go heap and for the memory of the process, 0 if
+// defaultMemoryFor is DefaultMemory for a limit of the Go heap and for the memory of the process, 0 if
 // nobody knows it. Most of what a tree takes is beside the Go heap: where the heap may grow
 // until little is left, that has to do.
-func shareOf(heap, all int64) int64 {
-	most := min(heap/defaultShare, mostDefaultMemory)
-	if all > 0 {
-		most = min(most, all/defaultShare)
-		if heap < all {
-			most = min(most, max(all-heap, all/16))
+func defaultMemoryFor(heapLimit, totalMemory int64) int64 {
+	budget := min(heapLimit/defaultShare, maxDefaultMemory)
+	if totalMemory > 0 {
+		budget = min(budget, totalMemory/defaultShare)
+		if heapLimit < totalMemory {
+			budget = min(budget, max(totalMemory-heapLimit, totalMemory/16))
 		}
 	}
-	return max(most, leastDefaultMemory)
+	return max(budget, minDefaultMemory)
 }

@@ -14,7 +14,7 @@ import (
 // The record cache stands between the memtables and the tables.
 //
 // Invariant: a cached copy is the join of all visible records of its key, except those
-// whose writer has inserted them into a memtable and not yet called publishCached. Joining
+// whose writer has inserted them into a memtable and not yet called writeThroughCache. Joining
 // a copy with the memtables of any version acquired earlier thus gives the full record
 // without reading a table, and reads are monotonic.
 //
@@ -28,36 +28,36 @@ import (
 //   - A flush moves records that were written through; a compaction that purges
 //     nothing joins records to the same join. Neither outdates a copy.
 //   - A compaction that purges, and whatever else puts tables in or out or keeps
-//     records from being seen, goes through changeBelow.
+//     records from being seen, goes through editAndInvalidateCache.
 //   - A fill is what a full lookup found. Its ticket is older than the version it
 //     read, and so it is dropped if any of the above happened to the key since.
-//     warmAround and handOver make the fills that no read asked for.
+//     cacheNearbyRecords and cacheFlushedRecords make the fills that no read asked for.
 //
 // Expiry is evaluated on read, for cached copies too. Absence is never cached.
 
-// publishCached writes a record through that its memtable shows by now. It is called
+// writeThroughCache writes a record through that its memtable shows by now. It is called
 // before the writer leaves the memtable.
-func (t *Tree) publishCached(r *Record) {
+func (t *Tree) writeThroughCache(r *Record) {
 	if defences.WriteThrough {
 		t.cache.Update(r)
 	}
 }
 
-// stale says of which tokens a change of tables may outdate copies.
-type stale struct {
+// staleTokens says of which tokens a change of tables may outdate copies.
+type staleTokens struct {
 	lo, hi uint64     // all from lo to hi, both included; none if lo > hi
 	tokens []uint64   // and these
 	spans  base.Spans // and these
 }
 
 // nothingStale is for changes that leave every record as it is.
-func nothingStale() stale { return stale{lo: math.MaxUint64} }
+func nothingStale() staleTokens { return staleTokens{lo: math.MaxUint64} }
 
 // maxStaleTokens bounds the list of a stale, which then becomes a range.
 const maxStaleTokens = 1 << 16
 
 // add adds a token of the slice from lo to hi.
-func (s *stale) add(token, lo, hi uint64) {
+func (s *staleTokens) add(token, lo, hi uint64) {
 	switch {
 	case s.lo <= s.hi:
 	case len(s.tokens) < maxStaleTokens:
@@ -69,23 +69,23 @@ func (s *stale) add(token, lo, hi uint64) {
 	}
 }
 
-// span gives the first and the last token of a token's slice.
-func (t *Tree) span(token uint64) (lo, hi uint64) {
+// sliceBounds gives the first and the last token of a token's slice.
+func (t *Tree) sliceBounds(token uint64) (lo, hi uint64) {
 	lo = token >> t.sliceShift << t.sliceShift
 	return lo, lo | (1<<t.sliceShift - 1)
 }
 
-// changeBelow runs an edit that changes what a lookup finds below the memtables:
+// editAndInvalidateCache runs an edit that changes what a lookup finds below the memtables:
 // purging, ingest, dropping a range, setting a table aside. Copies of the stale
 // tokens are gone before the edit, and no read that overlaps with it fills the
 // cache, so that no reader goes back behind another.
-func (t *Tree) changeBelow(s stale, edit func() error) error {
+func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
 	if s.lo > s.hi && len(s.tokens)+len(s.spans) == 0 {
 		return edit()
 	}
 	if defences.FillHold {
-		t.cache.Hold()
-		defer t.cache.Release()
+		t.cache.BlockFills()
+		defer t.cache.UnblockFills()
 	}
 	if s.lo <= s.hi {
 		t.cache.ForgetRange(s.lo, s.hi)
@@ -101,35 +101,35 @@ func (t *Tree) changeBelow(s stale, edit func() error) error {
 
 // beginRead gives the ticket of a read. It comes before the read acquires its
 // version.
-func (t *Tree) beginRead(token uint64) cache.Ticket { return t.cache.Begin(token) }
+func (t *Tree) beginRead(token uint64) cache.FillTicket { return t.cache.BeginRead(token) }
 
-// cached joins in the copy of the cache, with which the tables are not needed.
-func (l *lookup) cached(t *Tree, v *version, token uint64, key []byte) bool {
-	below, ok := v.maxDot(t.slice(token))
-	if !ok || l.settles(below) {
+// searchCache joins in the copy of the cache, with which the tables are not needed.
+func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool {
+	below, ok := v.maxDot(t.sliceIndex(token))
+	if !ok || l.supersedesUpTo(below) {
 		return false // nor is the cache
 	}
-	r, ok := t.cache.GetBeside(token, key, l.copied[:0], l.r.Value)
+	r, ok := t.cache.GetWithKnownValue(token, key, l.copied[:0], l.r.Value)
 	if !ok {
 		return false
 	}
 	if !sameMemory(r.Value, l.r.Value) { // That memory is not the lookup's own.
 		l.copied = r.Value
 	}
-	l.join(t, key, &r, false)
+	l.mergeRecord(t, key, &r, false)
 	return true
 }
 
-// fill puts what a lookup found, some of it in tables, into the cache.
-func (l *lookup) fill(t *Tree, ticket cache.Ticket, token uint64, key []byte) {
-	if !l.below {
+// fillCache puts what a lookup found, some of it in tables, into the cache.
+func (l *lookup) fillCache(t *Tree, ticket cache.FillTicket, token uint64, key []byte) {
+	if !l.foundInTable {
 		return
 	}
 	r := l.r
 	r.Token = token
 	r.Key = key
 	if !defences.FillGeneration {
-		ticket = t.cache.Begin(token)
+		ticket = t.cache.BeginRead(token)
 	}
 	t.cache.Fill(ticket, &r)
 }
@@ -168,12 +168,12 @@ const (
 	// for the others, and bring whole stretches in for each.
 	readShare = 4
 
-	// markBytes of a memtable have one mark. Every record is larger.
-	markBytes = 32
+	// bytesPerReadBit of a memtable have one mark. Every record is larger.
+	bytesPerReadBit = 32
 )
 
-// inDemand counts a read of f, and reports whether it is to bring its neighbours along.
-func (t *Tree) inDemand(v *version, f *tableFile) bool {
+// countReadForWarming counts a read of f, and reports whether it is to bring its neighbours along.
+func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
 	if !t.cache.Fits(v.records, v.rawBytes) {
 		return false
 	}
@@ -182,9 +182,9 @@ func (t *Tree) inDemand(v *version, f *tableFile) bool {
 	return reads > max(minDemand, f.Count/demandShare) && reads%every == 0
 }
 
-// warmAround fills the cache with the records around a token in a table of v.
-func (t *Tree) warmAround(v *version, f *tableFile, o *opened, slot int, token uint64) {
-	it := o.Stretch(token)
+// cacheNearbyRecords fills the cache with the records around a token in a table of v.
+func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot int, token uint64) {
+	it := o.NearbyBlocksOnce(token)
 	if it == nil {
 		return
 	}
@@ -195,77 +195,77 @@ func (t *Tree) warmAround(v *version, f *tableFile, o *opened, slot int, token u
 		if t.version.Load() != v { // else it is as if v were acquired now, after the ticket
 			break
 		}
-		if v.hides(f, r.Token) {
+		if v.isDropped(f, r.Token) {
 			continue
 		}
-		l.memory(t, v, r.Token, r.Key)
+		l.searchMemtables(t, v, r.Token, r.Key)
 		if l.found {
 			continue
 		}
 		l.r = *r
 		l.found = true
-		if l.complete(t, v, r.Token, f) {
+		if l.isComplete(t, v, r.Token, f) {
 			t.cache.Fill(ticket, r)
 		}
 	}
 	if err := it.Close(); err != nil {
-		_ = f.hurt(err) // the read has its own record all the same
+		_ = f.noteReadError(err) // the read has its own record all the same
 	}
 }
 
-// mark gives the place of a token among the marks of a memtable.
-func (m *mem) mark(token uint64) uint64 { return token >> 32 * m.marks >> 32 }
+// readBitIndex gives the place of a token among the marks of a memtable.
+func (m *memTable) readBitIndex(token uint64) uint64 { return token >> 32 * m.numReadBits >> 32 }
 
 // noteRead notes that a reader has found a record of the token in the memtable.
-func (m *mem) noteRead(token uint64) {
-	if m.read.Load() == nil {
-		read := base.NewBits(m.marks)
-		m.read.CompareAndSwap(nil, &read)
+func (m *memTable) noteRead(token uint64) {
+	if m.readBits.Load() == nil {
+		read := base.NewBits(m.numReadBits)
+		m.readBits.CompareAndSwap(nil, &read)
 	}
-	m.read.Load().Add(m.mark(token))
+	m.readBits.Load().Add(m.readBitIndex(token))
 }
 
-// wantsAll reports whether readers are likely to ask for all records of a view of m, and the
+// shouldCacheAll reports whether readers are likely to ask for all records of a view of m, and the
 // cache has room for them beside the tables.
-func (t *Tree) wantsAll(m *mem, view *memtable.View, read *base.Bits) bool {
+func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits) bool {
 	n := 0
 	for i := range view.Len() {
-		if read.Has(m.mark(view.Token(i))) {
+		if read.Has(m.readBitIndex(view.Token(i))) {
 			n++
 		}
 	}
-	v := t.acquire(0)
-	defer t.release(v, 0)
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
 	return n*readShare >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
 }
 
-// handOver fills the cache with those records of a view of m that readers want. m is being
-// flushed, and still in the tree. That is spread over half the time of the flush; handOver
+// cacheFlushedRecords fills the cache with those records of a view of m that readers want. m is being
+// flushed, and still in the tree. That is spread over half the time of the flush; cacheFlushedRecords
 // returns how long it has paused.
-func (t *Tree) handOver(m *mem, view *memtable.View) (paused time.Duration) {
-	read := m.read.Load()
+func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused time.Duration) {
+	read := m.readBits.Load()
 	if read == nil || t.cache == nil {
 		return 0
 	}
 	var l lookup
 	began := t.elapsed()
-	all := t.wantsAll(m, view, read)
+	all := t.shouldCacheAll(m, view, read)
 	for i, n := 0, 0; i < view.Len(); i++ {
-		if !all && !read.Has(m.mark(view.Token(i))) {
+		if !all && !read.Has(m.readBitIndex(view.Token(i))) {
 			continue
 		}
 		n++
-		if n%yieldRecords == 0 && !t.lags(m, 1) {
-			paused += t.spread(m, began, float64(i)/float64(view.Len())/2)
+		if n%yieldRecords == 0 && !t.isFlushLagging(m, 1) {
+			paused += t.paceFlush(m, began, float64(i)/float64(view.Len())/2)
 		}
 		r := view.At(i)
 		ticket := t.beginRead(r.Token)
-		v := t.acquire(0)
-		l.memory(t, v, r.Token, r.Key)
-		if l.complete(t, v, r.Token, nil) {
+		v := t.acquireVersion(0)
+		l.searchMemtables(t, v, r.Token, r.Key)
+		if l.isComplete(t, v, r.Token, nil) {
 			t.cache.Fill(ticket, &l.r)
 		}
-		t.release(v, 0)
+		t.releaseVersion(v, 0)
 	}
 	return paused
 }

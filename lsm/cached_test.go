@@ -173,7 +173,7 @@ func (w *twins) run(t testing.TB) (fault string) {
 	for range 300 {
 		// Under a lazy policy the log may hold records of memtables that were
 		// flushed before, and Open brings back what was purged meanwhile.
-		if !w.options[0].Sync.lazy && w.r.IntN(100) == 0 {
+		if !w.options[0].Sync.async && w.r.IntN(100) == 0 {
 			w.both((*Tree).Close)
 			require.NoError(t, w.open())
 		}
@@ -386,7 +386,7 @@ func TestManyPurged(t *testing.T) {
 	require.Greater(t, s.lo, s.hi)
 	s.add(1, 5, 6)
 	s.add(2, 5, 6)
-	require.Equal(t, stale{lo: 5, hi: 6}, s)
+	require.Equal(t, staleTokens{lo: 5, hi: 6}, s)
 }
 
 // TestChangeBelow forgets what is stale, and nothing else.
@@ -405,18 +405,18 @@ func TestChangeBelow(t *testing.T) {
 	}
 	const lo, hi = math.MaxUint64 / 4, math.MaxUint64 / 2
 	for name, c := range map[string]struct {
-		s     stale
+		s     staleTokens
 		stale func(i int) bool
 	}{
 		"nothing": {nothingStale(), func(int) bool { return false }},
-		"tokens":  {stale{lo: 1, hi: 0, tokens: []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
-		"a range": {stale{lo: lo, hi: hi, tokens: nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
+		"tokens":  {staleTokens{lo: 1, hi: 0, tokens: []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
+		"a range": {staleTokens{lo: lo, hi: hi, tokens: nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
 	} {
 		for i := range 100 {
 			requireGet(t, tree, key(i), "value")
 			require.True(t, held(i))
 		}
-		require.NoError(t, tree.changeBelow(c.s, func() error { return nil }))
+		require.NoError(t, tree.editAndInvalidateCache(c.s, func() error { return nil }))
 		for i := range 100 {
 			require.Equal(t, !c.stale(i), held(i), name)
 		}

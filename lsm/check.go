@@ -67,21 +67,21 @@ func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	}
 	c := checker{fsys: fsys, dir: dir}
 	if len(cold) > 0 {
-		c.home = cold[0]
+		c.coldRoot = cold[0]
 	}
 	err = c.run()
 	return c.report, errors.Join(err, lock.Close())
 }
 
 type checker struct {
-	fsys   vfs.FS
-	dir    string
-	home   string // the cold directory, of which cold is the part of this tree
-	cold   string
-	report Report
+	fsys     vfs.FS
+	dir      string
+	coldRoot string // the cold directory, of which cold is the part of this tree
+	cold     string
+	report   Report
 }
 
-func (c *checker) problem(err error) { c.report.Problems = append(c.report.Problems, err) }
+func (c *checker) addProblem(err error) { c.report.Problems = append(c.report.Problems, err) }
 
 func (c *checker) run() error {
 	state, err := manifest.Read(c.fsys, c.dir)
@@ -95,7 +95,7 @@ func (c *checker) run() error {
 	}
 	switch {
 	case errors.Is(err, ErrCorrupt):
-		c.problem(err)
+		c.addProblem(err)
 		return nil
 	case err != nil:
 		return err
@@ -105,13 +105,13 @@ func (c *checker) run() error {
 		return fmt.Errorf("lsm: listing the directory: %w", err)
 	}
 	for _, d := range state.Damaged {
-		c.report.Damaged = append(c.report.Damaged, rangeOf(d))
+		c.report.Damaged = append(c.report.Damaged, damagedRange(d))
 	}
 	if err := c.listCold(state); err != nil {
 		return err
 	}
 	var logs []uint64
-	places := state.Places()
+	places := state.ColdByFile()
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
 			if cold, live := places[n]; !live || cold {
@@ -125,32 +125,32 @@ func (c *checker) run() error {
 	}
 	slices.Sort(logs)
 	for _, m := range state.Tables {
-		err := c.table(m)
+		err := c.checkTable(m)
 		if errors.Is(err, ErrExhausted) {
 			return err // it says nothing of the table
 		}
 		if err != nil {
-			c.problem(err)
+			c.addProblem(err)
 		}
 	}
-	return c.log(logExtent(state, names), logs)
+	return c.checkLog(logExtent(state, names), logs)
 }
 
 // listCold looks for orphans in the cold directory.
 func (c *checker) listCold(state *manifest.State) error {
 	needed := slices.ContainsFunc(state.Tables, func(m manifest.Table) bool { return m.Cold })
-	if c.home == "" {
+	if c.coldRoot == "" {
 		if needed {
 			return wording.Errorf("%w: the tree has tables in a cold directory; name it{| with --cold-dir} to check them", ErrInvalid)
 		}
 		return nil
 	}
-	c.cold = coldDir(c.home, state.Directory)
+	c.cold = coldDir(c.coldRoot, state.Directory)
 	names, err := c.fsys.List(c.cold)
 	if err != nil && (needed || !errors.Is(err, fs.ErrNotExist)) {
 		return fmt.Errorf("lsm: listing the cold directory: %w", err)
 	}
-	places := state.Places()
+	places := state.ColdByFile()
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
 			if !places[n] {
@@ -161,7 +161,7 @@ func (c *checker) listCold(state *manifest.State) error {
 	return nil
 }
 
-func (c *checker) table(m manifest.Table) error {
+func (c *checker) checkTable(m manifest.Table) error {
 	name := path.Join(c.dir, base.TableName(m.ID))
 	if m.Cold {
 		name = path.Join(c.cold, base.TableName(m.ID))
@@ -183,7 +183,7 @@ func (c *checker) table(m manifest.Table) error {
 	return errors.Join(r.Verify(func(int) error { return nil }), r.Close())
 }
 
-func (c *checker) log(extent wal.Extent, logs []uint64) error {
+func (c *checker) checkLog(extent wal.Extent, logs []uint64) error {
 	found, err := wal.Replay(c.fsys, c.dir, extent, logs, func(segment uint64, off int64, b []byte) error {
 		for len(b) > 0 {
 			_, n, err := base.DecodeRecord(b)
@@ -199,12 +199,12 @@ func (c *checker) log(extent wal.Extent, logs []uint64) error {
 	c.report.LogGroups = found.Groups
 	c.report.LogBytes = found.Bytes
 	if errors.Is(err, ErrCorrupt) {
-		c.problem(err)
+		c.addProblem(err)
 		return nil
 	}
-	if found.Unbegun {
+	if found.SkippedEmptyFirst {
 		name := path.Join(c.dir, base.LogName(extent.From))
-		c.problem(base.Corrupt(name, 0, "a segment with a group", "none, as after a failed sync; the next start goes on without it"))
+		c.addProblem(base.Corrupt(name, 0, "a segment with a group", "none, as after a failed sync; the next start goes on without it"))
 	}
 	return err
 }

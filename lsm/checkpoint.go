@@ -53,28 +53,28 @@ func (t *Tree) Backup(ctx context.Context, dir string) error {
 	return t.checkpoint(ctx, dir, t.copyTable)
 }
 
-// A bring makes a table appear under another name, durable but for the name.
-type bring func(ctx context.Context, f *tableFile, name string) error
+// A placeTableFunc makes a table appear under another name, durable but for the name.
+type placeTableFunc func(ctx context.Context, f *tableFile, name string) error
 
-func (t *Tree) checkpoint(ctx context.Context, dir string, bring bring) error {
-	if !t.hold() {
+func (t *Tree) checkpoint(ctx context.Context, dir string, placeTable placeTableFunc) error {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
-	dir = vfs.Abs(t.givenFS(), dir)
+	defer t.unblockClose()
+	dir = vfs.Abs(t.unauditedFS(), dir)
 	if err := t.Flush(); err != nil {
 		return fmt.Errorf("lsm: flushing %s before it is copied: %w", t.dir, err)
 	}
-	lock, err := t.claim(dir)
+	lock, err := t.lockEmptyDir(dir)
 	if err != nil {
 		return err
 	}
-	state, files := t.snapshot()
+	state, files := t.pinCurrentTables()
 	brought := 0
-	err = t.copyTo(ctx, dir, state, files, func(ctx context.Context, f *tableFile, name string) error {
+	err = t.writeCheckpoint(ctx, dir, state, files, func(ctx context.Context, f *tableFile, name string) error {
 		defer t.unpin(f) // the rest may take hours, in which a table that was merged would take room
 		brought++
-		return bring(ctx, f, name)
+		return placeTable(ctx, f, name)
 	})
 	for _, f := range files[brought:] {
 		t.unpin(f)
@@ -82,8 +82,8 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, bring bring) error {
 	return errors.Join(err, lock.Close())
 }
 
-// claim makes the directory of a checkpoint and locks it.
-func (t *Tree) claim(dir string) (lock io.Closer, err error) {
+// lockEmptyDir makes the directory of a checkpoint and locks it.
+func (t *Tree) lockEmptyDir(dir string) (lock io.Closer, err error) {
 	if err := vfs.MakeDir(t.o.FS, dir); err != nil {
 		return nil, fmt.Errorf("lsm: creating a checkpoint's directory: %w", err)
 	}
@@ -92,7 +92,7 @@ func (t *Tree) claim(dir string) (lock io.Closer, err error) {
 		return nil, fmt.Errorf("lsm: locking %s: %w", dir, err)
 	}
 	names, err := t.o.FS.List(dir)
-	if i := slices.IndexFunc(names, func(name string) bool { return name != base.LockName && !foreign(name) }); err == nil && i >= 0 {
+	if i := slices.IndexFunc(names, func(name string) bool { return name != base.LockName && !isIgnorableEntry(name) }); err == nil && i >= 0 {
 		err = fmt.Errorf("%w: the directory of a backup or checkpoint is not empty: %s has %s; name a new one", ErrInvalid, dir, names[i])
 	}
 	if err != nil {
@@ -101,9 +101,9 @@ func (t *Tree) claim(dir string) (lock io.Closer, err error) {
 	return lock, nil
 }
 
-// foreign reports whether volumes and tools leave files of that name in directories that
+// isIgnorableEntry reports whether volumes and tools leave files of that name in directories that
 // people take for empty.
-func foreign(name string) bool {
+func isIgnorableEntry(name string) bool {
 	switch name {
 	case "lost+found", "aquota.user", "aquota.group", "System Volume Information", "$RECYCLE.BIN":
 		return true
@@ -111,21 +111,21 @@ func foreign(name string) bool {
 	return strings.HasPrefix(name, ".")
 }
 
-// snapshot gives the state of the manifest and its tables, pinned, which the caller
+// pinCurrentTables gives the state of the manifest and its tables, pinned, which the caller
 // unpins.
-func (t *Tree) snapshot() (*manifest.State, []*tableFile) {
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	v := t.acquire(0)
-	defer t.release(v, 0)
+func (t *Tree) pinCurrentTables() (*manifest.State, []*tableFile) {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
 	files := slices.Collect(v.tables())
 	t.pinAll(files...)
 	return t.manifest.State(), files
 }
 
-// copyTo fills the directory. The name of the unfinished checkpoint file is durable
+// writeCheckpoint fills the directory. The name of the unfinished checkpoint file is durable
 // before anything else is there, and the finished one comes last.
-func (t *Tree) copyTo(ctx context.Context, dir string, state *manifest.State, files []*tableFile, bring bring) error {
+func (t *Tree) writeCheckpoint(ctx context.Context, dir string, state *manifest.State, files []*tableFile, placeTable placeTableFunc) error {
 	fsys, tmp := t.o.FS, path.Join(dir, base.CheckpointTmpName)
 	made := []string{tmp}
 	mark, err := fsys.Create(tmp)
@@ -135,7 +135,7 @@ func (t *Tree) copyTo(ctx context.Context, dir string, state *manifest.State, fi
 			if err == nil {
 				name := path.Join(dir, base.TableName(f.ID))
 				made = append(made, name)
-				err = bring(ctx, f, name)
+				err = placeTable(ctx, f, name)
 			}
 		}
 		if err == nil {
@@ -178,19 +178,19 @@ func finishCheckpoint(f vfs.File, state *manifest.State) error {
 
 // linkTable makes a hard link, or else a copy.
 func (t *Tree) linkTable(ctx context.Context, f *tableFile, name string) error {
-	if err := t.goesOn(ctx); err != nil {
+	if err := t.checkInterrupted(ctx); err != nil {
 		return err
 	}
-	linked, err := t.link(f.name(), name)
+	linked, err := t.tryHardLink(f.name(), name)
 	if linked || err != nil {
 		return err
 	}
 	return t.copyTable(ctx, f, name) // another volume, or one without hard links
 }
 
-// link makes a hard link, or else sees to it that name is free for a copy. A network volume may
+// tryHardLink makes a hard link, or else sees to it that name is free for a copy. A network volume may
 // report an error for a link that it has made, and writing to that would destroy the original.
-func (t *Tree) link(original, name string) (linked bool, err error) {
+func (t *Tree) tryHardLink(original, name string) (linked bool, err error) {
 	err = t.o.FS.Link(original, name)
 	if err == nil || errors.Is(err, ErrNoSpace) {
 		return err == nil, err
@@ -205,7 +205,7 @@ func (t *Tree) link(original, name string) (linked bool, err error) {
 func (t *Tree) copyTable(ctx context.Context, f *tableFile, name string) error {
 	from, err := t.o.FS.Open(f.name())
 	if err != nil {
-		return f.hurt(err)
+		return f.noteReadError(err)
 	}
 	defer from.Close()
 	to, err := t.o.FS.Create(name)
@@ -215,12 +215,12 @@ func (t *Tree) copyTable(ctx context.Context, f *tableFile, name string) error {
 	defer to.Close()
 	buf := make([]byte, min(copyBytes, f.Bytes))
 	for off := int64(0); off < int64(f.Bytes); off += int64(len(buf)) {
-		if err := t.goesOn(ctx); err != nil {
+		if err := t.checkInterrupted(ctx); err != nil {
 			return err
 		}
 		buf = buf[:min(int64(len(buf)), int64(f.Bytes)-off)]
 		if err := table.ReadAt(from, f.name(), buf, off); err != nil {
-			return f.hurt(err)
+			return f.noteReadError(err)
 		}
 		if _, err := to.WriteAt(buf, off); err != nil {
 			return err
@@ -233,15 +233,15 @@ func (t *Tree) copyTable(ctx context.Context, f *tableFile, name string) error {
 	if errors.Is(err, ErrCorrupt) {
 		// It may have come from the table, or be the doing of the other volume.
 		if source := verifyTable(from, f.Meta); source != nil {
-			return f.hurt(source)
+			return f.noteReadError(source)
 		}
 		return fmt.Errorf("lsm: the copy %s of a table differs from it: %w", name, err)
 	}
 	return err
 }
 
-// goesOn says why long work should end, if so.
-func (t *Tree) goesOn(ctx context.Context) error {
+// checkInterrupted says why long work should end, if so.
+func (t *Tree) checkInterrupted(ctx context.Context) error {
 	if t.closing.Load() {
 		return ErrClosed
 	}
@@ -250,22 +250,22 @@ func (t *Tree) goesOn(ctx context.Context) error {
 
 // verifyTable reads all of a table, and leaves the file open.
 func verifyTable(f vfs.File, m table.Meta) error {
-	r, err := table.Open(keptOpen{f}, m)
+	r, err := table.Open(nopCloseFile{f}, m)
 	if err != nil {
 		return err
 	}
 	return errors.Join(r.VerifyHash(nil), r.Close())
 }
 
-// keptOpen is a file whose Close is somebody else's.
-type keptOpen struct{ vfs.File }
+// nopCloseFile is a file whose Close is somebody else's.
+type nopCloseFile struct{ vfs.File }
 
-func (keptOpen) Close() error { return nil }
+func (nopCloseFile) Close() error { return nil }
 
-// restore makes a manifest out of the checkpoint file, if there is one, after it
+// restoreCheckpoint makes a manifest out of the checkpoint file, if there is one, after it
 // has verified all that belongs to it. The directory gets an identity of its own: it
 // is no longer the one that it is a copy of.
-func (r *recovery) restore(identity [16]byte) error {
+func (r *recovery) restoreCheckpoint(identity [16]byte) error {
 	t := r.t
 	state, err := manifest.ReadCheckpoint(t.o.FS, t.dir)
 	if err != nil {
@@ -274,14 +274,14 @@ func (r *recovery) restore(identity [16]byte) error {
 	if len(r.logs) > 0 {
 		return base.Corrupt(path.Join(t.dir, base.LogName(r.logs[0])), 0, "no log beside a checkpoint", "a log segment")
 	}
-	places := state.Places()
+	places := state.ColdByFile()
 	for _, n := range r.tables {
 		if _, ok := places[n]; !ok {
 			return base.Corrupt(path.Join(t.dir, base.TableName(n)), 0, "a table of the checkpoint", "one that it does not name")
 		}
 	}
 	for i := range state.Tables {
-		if err := r.verify(state.Tables[i].Meta); err != nil {
+		if err := r.verifyAndSyncTable(state.Tables[i].Meta); err != nil {
 			return fmt.Errorf("lsm: restoring a checkpoint: %w", err)
 		}
 	}
@@ -294,9 +294,9 @@ func (r *recovery) restore(identity [16]byte) error {
 	return err
 }
 
-// verify checks a table of a checkpoint and syncs it, since the tool that copied it may
+// verifyAndSyncTable checks a table of a checkpoint and syncs it, since the tool that copied it may
 // not have. The file may belong to another user, so it is only read.
-func (r *recovery) verify(m table.Meta) error {
+func (r *recovery) verifyAndSyncTable(m table.Meta) error {
 	name := path.Join(r.t.dir, base.TableName(m.ID))
 	f, err := r.t.o.FS.Open(name)
 	switch {
@@ -332,9 +332,9 @@ type Sharing struct {
 // lacks. The others become hard links to its files, which are read and verified for that. Each of
 // the two can be opened, copied and removed by itself. earlier is not changed, and may be "".
 func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
-	dir = vfs.Abs(t.givenFS(), dir)
-	earlier = vfs.Abs(t.givenFS(), earlier)
-	b := beside{t: t, dir: earlier, has: map[table.Meta]bool{}}
+	dir = vfs.Abs(t.unauditedFS(), dir)
+	earlier = vfs.Abs(t.unauditedFS(), earlier)
+	b := incrementalBackup{t: t, dir: earlier, tables: map[table.Meta]bool{}}
 	if earlier != "" {
 		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)
 		if errors.Is(err, ErrExhausted) {
@@ -342,33 +342,33 @@ func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, 
 		}
 		b.Damage = err
 		for i := 0; err == nil && i < len(state.Tables); i++ {
-			b.has[state.Tables[i].Meta] = true
+			b.tables[state.Tables[i].Meta] = true
 		}
 	}
-	err := t.checkpoint(ctx, dir, b.bring)
+	err := t.checkpoint(ctx, dir, b.linkOrCopy)
 	return b.Sharing, err
 }
 
-// beside brings tables from an earlier backup where it can.
-type beside struct {
+// incrementalBackup brings tables from an earlier backup where it can.
+type incrementalBackup struct {
 	Sharing
 	t   *Tree
 	dir string
-	// has goes by all properties, the hash among them: a tree that was restored from a copy uses
+	// tables goes by all properties, the hash among them: a tree that was restored from a copy uses
 	// numbers again.
-	has map[table.Meta]bool
+	tables map[table.Meta]bool
 }
 
-func (b *beside) bring(ctx context.Context, f *tableFile, name string) error {
-	if err := b.t.goesOn(ctx); err != nil {
+func (b *incrementalBackup) linkOrCopy(ctx context.Context, f *tableFile, name string) error {
+	if err := b.t.checkInterrupted(ctx); err != nil {
 		return err
 	}
-	sound, err := b.sound(f.Meta)
+	sound, err := b.hasIntactTable(f.Meta)
 	if err != nil {
 		return err
 	}
 	if sound {
-		linked, err := b.t.link(path.Join(b.dir, base.TableName(f.ID)), name)
+		linked, err := b.t.tryHardLink(path.Join(b.dir, base.TableName(f.ID)), name)
 		if err != nil {
 			return err
 		}
@@ -377,16 +377,16 @@ func (b *beside) bring(ctx context.Context, f *tableFile, name string) error {
 			return nil
 		}
 		b.Unlinked = true
-		clear(b.has) // to verify the others would be in vain
+		clear(b.tables) // to verify the others would be in vain
 	}
 	b.Copied += int64(f.Bytes)
 	return b.t.copyTable(ctx, f, name)
 }
 
-// sound reports whether the earlier backup has a table. It reads all of it, and notes what is wrong
+// hasIntactTable reports whether the earlier backup has a table. It reads all of it, and notes what is wrong
 // with it. An error says nothing about the table.
-func (b *beside) sound(m table.Meta) (bool, error) {
-	if !b.has[m] {
+func (b *incrementalBackup) hasIntactTable(m table.Meta) (bool, error) {
+	if !b.tables[m] {
 		return false, nil
 	}
 	f, err := b.t.o.FS.Open(path.Join(b.dir, base.TableName(m.ID)))
@@ -422,21 +422,21 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 		}
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}
-	c := checker{fsys: fsys, dir: dir, home: cold}
+	c := checker{fsys: fsys, dir: dir, coldRoot: cold}
 	if err := c.run(); err != nil || len(c.report.Problems) > 0 {
 		return c.report, nil, err
 	}
-	found := newest{}
+	found := systemRecords{}
 	if err := found.read(&c, names); err != nil {
 		return c.report, nil, err
 	}
 	return c.report, slices.SortedFunc(maps.Values(found), func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }), nil
 }
 
-// newest collects the records at SystemToken, by key.
-type newest map[string]Record
+// systemRecords collects the records at SystemToken, by key.
+type systemRecords map[string]Record
 
-func (n newest) add(r *Record) {
+func (n systemRecords) add(r *Record) {
 	if r.Token != SystemToken {
 		return
 	}
@@ -449,7 +449,7 @@ func (n newest) add(r *Record) {
 
 // read goes through the tables and the log of a directory that c has found sound, and that has the
 // files names.
-func (n newest) read(c *checker, names []string) error {
+func (n systemRecords) read(c *checker, names []string) error {
 	state, err := manifest.Read(c.fsys, c.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		state, err = manifest.ReadCheckpoint(c.fsys, c.dir)
@@ -489,7 +489,7 @@ func (n newest) read(c *checker, names []string) error {
 	return err
 }
 
-func (n newest) readTable(fsys vfs.FS, name string, m table.Meta) error {
+func (n systemRecords) readTable(fsys vfs.FS, name string, m table.Meta) error {
 	f, err := fsys.Open(name)
 	if err != nil {
 		return err

@@ -215,7 +215,7 @@ func TestDamagedCopy(t *testing.T) {
 		return nil
 	})}))
 	require.ErrorIs(t, tree.Checkpoint("bad"), ErrCorrupt)
-	require.NoError(t, tree.isolate())
+	require.NoError(t, tree.quarantineCorruptTables())
 	require.Empty(t, tree.Damaged())
 	c.exactly(t, "healthy", tree)
 	name := filesOf(t, disk, "db", ".table")[0]
@@ -226,7 +226,7 @@ func TestDamagedCopy(t *testing.T) {
 	require.NoError(t, f.Truncate(size-1))
 	require.NoError(t, f.Close())
 	require.ErrorIs(t, tree.Checkpoint("copy"), ErrCorrupt)
-	require.NoError(t, tree.isolate())
+	require.NoError(t, tree.quarantineCorruptTables())
 	require.Len(t, tree.Damaged(), 1)
 	require.NoError(t, tree.Close())
 	require.Equal(t, live, offheap.Live())
@@ -335,7 +335,7 @@ func TestCloseDuringCheckpoint(t *testing.T) {
 	require.ErrorIs(t, tree.Checkpoint("copy"), ErrLocked)
 	closed := make(chan error, 1)
 	go func() { closed <- tree.Close() }()
-	<-tree.ending
+	<-tree.closeStarted
 	close(goOn)
 	require.ErrorIs(t, <-made, ErrClosed)
 	require.NoError(t, <-closed)

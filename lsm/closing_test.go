@@ -62,7 +62,7 @@ func closeDuring(t *testing.T, disk *vfs.Mem, call func(*Tree) error, k int64) (
 		}
 		once.Do(func() { close(begin) })
 		if strings.HasSuffix(op.Name, ".log") || op.Kind == vfs.OpSyncDir {
-			<-tree.ending // the log's goroutine may be here: Close waits for it
+			<-tree.closeStarted // the log's goroutine may be here: Close waits for it
 		} else {
 			<-tree.stopping
 		}
@@ -97,17 +97,17 @@ func TestVersionDuringEdit(t *testing.T) {
 	o := small(disk)
 	o.pick = neverPick
 	tree := open(t, o)
-	v := tree.acquire(0)
+	v := tree.acquireVersion(0)
 	require.NotEmpty(t, v.dropped)
-	tree.edits <- struct{}{}
+	tree.editLock <- struct{}{}
 	e := manifest.Edit{NextFile: tree.nextFile.Load()}
 	for id := range v.dropped {
 		e.Remove = append(e.Remove, id)
 	}
 	require.NoError(t, tree.manifest.Apply(e))
-	tree.change(func(*version) {})
-	<-tree.edits
-	tree.release(v, 0)
+	tree.installVersion(func(*version) {})
+	<-tree.editLock
+	tree.releaseVersion(v, 0)
 	c.exactly(t, "between", tree)
 	require.NoError(t, tree.Close())
 }
@@ -152,7 +152,7 @@ func TestCloseWithoutGauge(t *testing.T) {
 			}
 			return nil
 		})))
-		time.Sleep(headroomEvery + 1)
+		time.Sleep(spaceCheckInterval + 1)
 		require.NoError(t, tree.Close())
 	})
 }
@@ -179,14 +179,14 @@ func TestHangingGauge(t *testing.T) {
 // after it.
 func TestHold(t *testing.T) {
 	tree := open(t, small(vfs.NewMem(1)))
-	require.True(t, tree.hold())
+	require.True(t, tree.tryBlockClose())
 	closed := make(chan error, 1)
 	go func() { closed <- tree.Close() }()
 	<-tree.stopping
-	require.False(t, tree.hold())
-	require.NoError(t, tree.edit(manifest.Edit{}, nil))
+	require.False(t, tree.tryBlockClose())
+	require.NoError(t, tree.commitEdit(manifest.Edit{}, nil))
 	require.NotNil(t, tree.version.Load())
-	tree.letGo()
+	tree.unblockClose()
 	require.NoError(t, <-closed)
 	require.Nil(t, tree.version.Load())
 }
@@ -202,14 +202,14 @@ func TestCloseDuringShortage(t *testing.T) {
 			if !full.Load() || op.Kind != vfs.OpAllocate || op.Name != tree.reserveName() {
 				return nil
 			}
-			<-tree.ending
+			<-tree.closeStarted
 			return vfs.ErrNoSpace
 		}))
 		o.Sync, o.MemtableBytes, o.LogBufferBytes = SyncNever, 64<<20, 8<<20
 		tree = open(t, o)
 		synctest.Wait()
 		full.Store(true)
-		large := make([]byte, 3*leastCovered)
+		large := make([]byte, 3*minReserveCoverage)
 		require.NoError(t, tree.Put(key(1), large))
 		synctest.Wait()
 		require.NoError(t, tree.Put(key(2), []byte("v")))

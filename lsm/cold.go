@@ -30,9 +30,9 @@ import (
 // other place is deleted by the next Open. Compactions write to the first directory;
 // what they make of cold tables grows old there again. With ColdBottom they do not: see tier.
 
-// coldEvery is how often the tree looks for tables that have grown old. What found
+// coldCheckInterval is how often the tree looks for tables that have grown old. What found
 // no space is tried again then.
-const coldEvery = time.Minute
+const coldCheckInterval = time.Minute
 
 // coldDir is where the cold tables of a directory are: below Options.ColdDir, under
 // the directory's id, so that several trees can share it and none takes the tables of
@@ -41,39 +41,39 @@ func coldDir(home string, directory [16]byte) string {
 	return path.Join(home, hex.EncodeToString(directory[:]))
 }
 
-// moveCold moves all tables that are old enough. After an error those that are
+// moveColdTables moves all tables that are old enough. After an error those that are
 // left are tried again by the next call; the tree goes on in any case.
-func (t *Tree) moveCold() error {
+func (t *Tree) moveColdTables() error {
 	if t.o.ColdDir == "" {
 		return nil
 	}
-	t.moving <- struct{}{}
-	defer func() { <-t.moving }()
+	t.coldMoveLock <- struct{}{}
+	defer func() { <-t.coldMoveLock }()
 	for {
-		if err := t.writable(); err != nil {
+		if err := t.checkWritable(); err != nil {
 			return err
 		}
-		r, f := t.beginMove()
+		r, f := t.pickTableToMove()
 		if f == nil {
 			return nil
 		}
-		err := t.move(r, f)
+		err := t.moveTableToCold(r, f)
 		t.mu.Lock()
 		delete(t.mu.busy, r)
 		t.mu.Unlock()
-		kick(t.compactKick) // one may have waited for the run
-		if err != nil && !errors.Is(err, errStale) {
+		wake(t.compactSignal) // one may have waited for the run
+		if err != nil && !errors.Is(err, errInputsChanged) {
 			return fmt.Errorf("lsm: moving %s to the cold directory: %w", f.name(), err)
 		}
 	}
 }
 
-// beginMove chooses a table of a bottom run that no compaction reads, and keeps
+// pickTableToMove chooses a table of a bottom run that no compaction reads, and keeps
 // compactions away from it.
-func (t *Tree) beginMove() (*run, *tableFile) {
+func (t *Tree) pickTableToMove() (*run, *tableFile) {
 	before := t.o.Now().Add(-t.o.ColdAfter).UnixMilli()
 	old := func(f *tableFile) bool {
-		return !f.Cold && !f.suspect.Load() && (t.o.ColdBottom || int64(f.MaxDot.Stamp>>stampShift) <= before)
+		return !f.Cold && !f.corrupt.Load() && (t.o.ColdBottom || int64(f.MaxDot.Stamp>>stampShift) <= before)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -95,16 +95,16 @@ func (t *Tree) beginMove() (*run, *tableFile) {
 	return nil, nil
 }
 
-// move moves one table of a run.
-func (t *Tree) move(r *run, f *tableFile) error {
-	cold := &tableFile{t: t, Table: f.Table, strays: f.strays, purged: f.purged, awaits: f.awaits}
+// moveTableToCold moves one table of a run.
+func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
+	cold := &tableFile{t: t, Table: f.Table, strayLimit: f.strayLimit, purged: f.purged, firstUnpurged: f.firstUnpurged}
 	cold.Cold = true
-	pinned := t.pin(f.ID)
+	pinned := t.pinTable(f.ID)
 	if pinned != f {
 		if pinned != nil {
 			t.unpin(pinned)
 		}
-		return errStale
+		return errInputsChanged
 	}
 	defer t.unpin(f)
 	if err := t.makeColdDir(); err != nil {
@@ -115,7 +115,7 @@ func (t *Tree) move(r *run, f *tableFile) error {
 		err = t.o.FS.SyncDir(t.cold)
 	}
 	if err == nil {
-		err = t.placeCold(r, f, cold)
+		err = t.installColdCopy(r, f, cold)
 	}
 	if err != nil && t.failure() == nil {
 		if gone := t.o.FS.Remove(cold.name()); gone != nil && !errors.Is(gone, fs.ErrNotExist) {
@@ -129,9 +129,9 @@ func (t *Tree) move(r *run, f *tableFile) error {
 // there: where it is not, its volume is not mounted, and what is below the mount
 // point is another.
 func (t *Tree) makeColdDir() error {
-	t.making <- struct{}{}
-	defer func() { <-t.making }()
-	if t.hasCold() {
+	t.coldCreateLock <- struct{}{}
+	defer func() { <-t.coldCreateLock }()
+	if t.hasColdTables() {
 		_, err := t.o.FS.List(t.cold)
 		return err
 	}
@@ -144,7 +144,7 @@ func (t *Tree) makeColdDir() error {
 	return t.lockCold()
 }
 
-func (t *Tree) hasCold() bool {
+func (t *Tree) hasColdTables() bool {
 	return slices.ContainsFunc(t.manifest.State().Tables, func(m manifest.Table) bool { return m.Cold })
 }
 
@@ -164,20 +164,20 @@ func (t *Tree) unlockCold() error {
 	return t.coldLock.Close()
 }
 
-// placeCold puts the copy in the place of the table.
-func (t *Tree) placeCold(r *run, f, cold *tableFile) error {
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	if !t.current(r) {
-		return errStale
+// installColdCopy puts the copy in the place of the table.
+func (t *Tree) installColdCopy(r *run, f, cold *tableFile) error {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	if !t.areRunsCurrent(r) {
+		return errInputsChanged
 	}
 	e := manifest.Edit{Remove: []uint64{f.ID}, Add: []manifest.Table{cold.Table}}
 	for _, span := range t.manifest.State().Dropped[f.ID] {
 		e.Drop = append(e.Drop, manifest.Part{File: f.ID, Span: span})
 	}
-	err := t.editHeld(e, func(v *version) {
+	err := t.commitEditLocked(e, func(v *version) {
 		f.obsolete.Store(true)
-		v.exchange(r, f, cold)
+		v.replaceTable(r, f, cold)
 	})
 	if err == nil {
 		t.stats.moved.Add(1)
@@ -205,7 +205,7 @@ func (r *recovery) listCold() error {
 	t.cold = coldDir(t.o.ColdDir, state.Directory)
 	t.o.Logger.Info("lsm: cold tables have their own subdirectory", "directory", t.cold)
 	if len(state.Tables) == 0 {
-		t.tellOfOthersCold()
+		t.warnOfOtherColdDirs()
 	}
 	names, err := t.o.FS.List(t.cold)
 	switch {
@@ -225,9 +225,9 @@ func (r *recovery) listCold() error {
 	return t.lockCold()
 }
 
-// tellOfOthersCold names the cold tables of other directories, to a tree without tables. It may have
+// warnOfOtherColdDirs names the cold tables of other directories, to a tree without tables. It may have
 // taken the place of a lost one, whose tables nobody else deletes.
-func (t *Tree) tellOfOthersCold() {
+func (t *Tree) warnOfOtherColdDirs() {
 	names, _ := t.o.FS.List(t.o.ColdDir) // the first move tells what is wrong with it
 	names = slices.DeleteFunc(names, func(name string) bool {
 		id, err := hex.DecodeString(name)
@@ -240,8 +240,8 @@ func (t *Tree) tellOfOthersCold() {
 	}
 }
 
-// has reports whether the file of a live table is in its place.
-func (r *recovery) has(m *manifest.Table) bool {
+// hasTableFile reports whether the file of a live table is in its place.
+func (r *recovery) hasTableFile(m *manifest.Table) bool {
 	files := r.tables
 	if m.Cold {
 		files = r.cold
@@ -255,73 +255,73 @@ func (r *recovery) has(m *manifest.Table) bool {
 //
 // No failure to write there ends the tree's writing: the merge is abandoned, and its inputs stay. If
 // the volume is there, bottoms go to the first directory for now, since only a merge makes room. If it
-// is gone, they are not merged at all. tendLoop finds out when that has passed.
+// is gone, they are not merged at all. maintenanceLoop finds out when that has passed.
 
-// tier is what a tree knows of its cold volume.
-type tier struct {
-	refuses atomic.Bool // a table could not be written there
-	gone    atomic.Bool // the directory cannot be read, and has tables
+// coldVolumeState is what a tree knows of its cold volume.
+type coldVolumeState struct {
+	writeFailed atomic.Bool // a table could not be written there
+	unreachable atomic.Bool // the directory cannot be read, and has tables
 }
 
 // errColdGone says that the cold directory, which has tables, cannot be listed.
 var errColdGone = errors.New("lsm: the cold directory cannot be read; is its volume mounted?")
 
-// writesCold reports whether a bottom that begins now goes to the cold directory.
-func (t *Tree) writesCold() bool {
-	return t.o.ColdBottom && !t.tier.refuses.Load() && !t.tier.gone.Load()
+// writesBottomToCold reports whether a bottom that begins now goes to the cold directory.
+func (t *Tree) writesBottomToCold() bool {
+	return t.o.ColdBottom && !t.coldState.writeFailed.Load() && !t.coldState.unreachable.Load()
 }
 
-// conditions are those for the picker, but for Resting and Held.
-func (t *Tree) conditions(room int64) compaction.Conditions {
-	if t.writesCold() {
-		return compaction.Conditions{Cold: true}
+// pickerConditions are those for the picker, but for Resting and Held.
+func (t *Tree) pickerConditions(available int64) compaction.PickOptions {
+	if t.writesBottomToCold() {
+		return compaction.PickOptions{Cold: true}
 	}
-	return compaction.Conditions{Slack: t.slack(room), NoBottoms: t.tier.gone.Load()}
+	return compaction.PickOptions{Slack: t.pickerSlack(available), NoBottoms: t.coldState.unreachable.Load()}
 }
 
-// coldGone gives errColdGone, and notes it, if the cold directory cannot be listed.
-func (t *Tree) coldGone() error {
+// checkColdDir gives errColdGone, and notes it, if the cold directory cannot be listed.
+func (t *Tree) checkColdDir() error {
 	_, err := t.o.FS.List(t.cold)
 	if err == nil {
 		return nil
 	}
-	if !t.tier.gone.Swap(true) {
+	if !t.coldState.unreachable.Swap(true) {
 		t.o.Logger.Warn("lsm: the cold directory cannot be read; bottoms are not merged until it is back", "error", err)
 	}
 	return fmt.Errorf("%w %w", errColdGone, err)
 }
 
-// coldRefused takes in an error of writing to the cold directory, and gives that of the compaction.
-func (t *Tree) coldRefused(err error) error {
-	if t.hasCold() {
-		if gone := t.coldGone(); gone != nil {
+// handleColdWriteError takes in an error of writing to the cold directory, and gives that of the compaction.
+func (t *Tree) handleColdWriteError(err error) error {
+	if t.hasColdTables() {
+		if gone := t.checkColdDir(); gone != nil {
 			return gone
 		}
 	}
-	if !t.tier.refuses.Swap(true) {
+	if !t.coldState.writeFailed.Swap(true) {
 		t.o.Logger.Warn("lsm: the cold directory takes no tables; they go to the first directory until it does", "directory", t.cold, "error", err)
 	}
-	return errStale // the slice is chosen again
+	return errInputsChanged // the slice is chosen again
 }
 
-// tendCold moves the tables that belong in the cold directory. If none is left behind, merges may
+// maintainColdTier moves the tables that belong in the cold directory. If none is left behind, merges may
 // use that again.
-func (t *Tree) tendCold() error {
-	if t.tier.gone.Load() && t.hasCold() {
-		if err := t.coldGone(); err != nil {
+func (t *Tree) maintainColdTier() error {
+	if t.coldState.unreachable.Load() && t.hasColdTables() {
+		if err := t.checkColdDir(); err != nil {
 			return err
 		}
 	}
-	wasGone := t.tier.gone.Swap(false)
+	wasGone := t.coldState.unreachable.Swap(false)
 	if wasGone {
-		kick(t.compactKick)
+		wake(t.compactSignal)
 	}
-	if err := t.moveCold(); err != nil {
+	if err := t.moveColdTables(); err != nil {
 		return err
 	}
-	wasRefusing := t.tier.refuses.Swap(false)
+	wasRefusing := t.coldState.writeFailed.Swap(false)
 	if wasRefusing {
-		kick(t.compactKick)
+		wake(t.compactSignal)
 	}
 	return nil
 }

@@ -73,11 +73,11 @@ func TestCold(t *testing.T) {
 	x := ordeal{
 		disk: disk, options: cooling,
 		act: func(tree *Tree) error {
-			tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed, and hot again
-			return tree.moveCold()
+			tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed, and hot again
+			return tree.moveColdTables()
 		},
 		check: func(t testing.TB, at string, tree *Tree, done bool) {
-			tree.rest.timer.Stop()
+			tree.activity.timer.Stop()
 			c.exactly(t, at, tree)
 			m := tree.Metrics()
 			require.Equal(t, m.TableBytes, m.HotBytes+m.ColdBytes)
@@ -89,8 +89,8 @@ func TestCold(t *testing.T) {
 			disk = disk.CrashSynced()
 			tree, err := Open("db", cooling(disk))
 			require.NoError(t, err, at)
-			tree.rest.timer.Stop()
-			require.NoError(t, tree.moveCold(), at)
+			tree.activity.timer.Stop()
+			require.NoError(t, tree.moveColdTables(), at)
 			require.Len(t, filesOf(t, disk, coldHome, ".table"), 2, at)
 			require.NoError(t, tree.Checkpoint("copy"), at)
 			require.NoError(t, tree.Compact(context.Background()), at) // from the cold, to the hot
@@ -123,7 +123,7 @@ func TestColdFull(t *testing.T) {
 			tree := open(t, o)
 			full.Store(true)
 			age()
-			time.Sleep(3 * coldEvery)
+			time.Sleep(3 * coldCheckInterval)
 			synctest.Wait()
 			require.Zero(t, tree.Metrics().ColdTables, what)
 			c.exactly(t, what, tree)
@@ -135,7 +135,7 @@ func TestColdFull(t *testing.T) {
 				require.ErrorIs(t, err, ErrNoSpace)
 			}
 			full.Store(false)
-			time.Sleep(2 * coldEvery)
+			time.Sleep(2 * coldCheckInterval)
 			synctest.Wait()
 			require.Equal(t, 2, tree.Metrics().ColdTables, what)
 			c.exactly(t, what, tree)
@@ -151,8 +151,8 @@ func TestColdFull(t *testing.T) {
 func TestColdMissing(t *testing.T) {
 	disk, c := bottomDisk(t)
 	tree := open(t, cooling(disk))
-	tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed
-	require.NoError(t, tree.moveCold())
+	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
+	require.NoError(t, tree.moveColdTables())
 	dropped := slices.Collect(maps.Keys(tree.manifest.State().Dropped))
 	require.Len(t, dropped, 1)
 	require.NoError(t, tree.Close())
@@ -190,12 +190,12 @@ func TestColdDamage(t *testing.T) {
 	require.NoError(t, disk.Corrupt(hot[0], 60, 1))
 	o := cooling(disk)
 	tree := open(t, o)
-	tree.rest.timer.Stop()                  // at rest the table with the dropped range is trimmed
-	if err := tree.moveCold(); err != nil { // nil when the background met it before
+	tree.activity.timer.Stop()                    // at rest the table with the dropped range is trimmed
+	if err := tree.moveColdTables(); err != nil { // nil when the background met it before
 		require.ErrorIs(t, err, ErrCorrupt)
 	}
-	require.NoError(t, tree.moveCold())
-	require.NoError(t, tree.isolate())
+	require.NoError(t, tree.moveColdTables())
+	require.NoError(t, tree.quarantineCorruptTables())
 	require.NotEmpty(t, tree.Damaged())
 	require.Equal(t, 1, tree.Metrics().ColdTables)
 	require.Positive(t, c.truthful(t, "", tree))
@@ -205,7 +205,7 @@ func TestColdDamage(t *testing.T) {
 	aside := filesOf(t, disk, coldHome, base.DamagedSuffix)
 	for ; len(aside) == 0; aside = filesOf(t, disk, coldHome, base.DamagedSuffix) {
 		runtime.Gosched() // the background may hold the version with it
-		require.NoError(t, tree.sweep())
+		require.NoError(t, tree.discardUnusedTables())
 	}
 	require.Equal(t, []string{cold[0] + base.DamagedSuffix}, aside)
 	require.NoError(t, tree.Close())
@@ -216,7 +216,7 @@ func TestColdDamage(t *testing.T) {
 func TestColdSharing(t *testing.T) {
 	disk, c := bottomDisk(t)
 	first := open(t, cooling(disk))
-	require.NoError(t, first.moveCold())
+	require.NoError(t, first.moveColdTables())
 	o := cooling(disk)
 	var log strings.Builder
 	o.Identity, o.Logger = [16]byte{9}, slog.New(slog.NewTextHandler(&log, nil))
@@ -228,7 +228,7 @@ func TestColdSharing(t *testing.T) {
 	}
 	require.NoError(t, second.Apply(d.ordered(1)))
 	require.NoError(t, second.Compact(context.Background()))
-	require.NoError(t, second.moveCold())
+	require.NoError(t, second.moveColdTables())
 	require.NoError(t, first.Close())
 	require.NoError(t, second.Close())
 	require.Contains(t, log.String(), "others="+path.Base(coldHome)+"\n", "the first may be lost, and its tables garbage")
@@ -259,25 +259,25 @@ func TestColdUnmounted(t *testing.T) {
 	o.pick, o.MaxOpenFiles, o.CacheBytes = neverPick, 1, -1
 	age := keepYoung(o)
 	tree := open(t, o)
-	tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed
-	v := tree.acquire(0)
+	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
+	v := tree.acquireVersion(0)
 	for f := range v.tables() {
-		f.strays = 7
+		f.strayLimit = 7
 	}
-	tree.release(v, 0)
+	tree.releaseVersion(v, 0)
 	age()
-	require.NoError(t, tree.moveCold())
-	v = tree.acquire(0)
+	require.NoError(t, tree.moveColdTables())
+	v = tree.acquireVersion(0)
 	for f := range v.tables() {
 		require.True(t, f.Cold)
-		require.Equal(t, uint64(7), f.strays, "the log is the same as before")
+		require.Equal(t, uint64(7), f.strayLimit, "the log is the same as before")
 	}
-	tree.release(v, 0)
+	tree.releaseVersion(v, 0)
 	gone.Store(true)
 	err := tree.Scrub(context.Background())
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	require.False(t, errors.Is(err, ErrCorrupt), fmt.Sprint(err))
-	require.NoError(t, tree.isolate())
+	require.NoError(t, tree.quarantineCorruptTables())
 	require.Empty(t, tree.Damaged())
 	require.ErrorIs(t, tree.makeColdDir(), fs.ErrNotExist)
 	require.Zero(t, made.Load())
@@ -300,15 +300,15 @@ func TestColdLocked(t *testing.T) {
 	o := cooling(disk)
 	age := keepYoung(o)
 	tree := open(t, o)
-	tree.rest.timer.Stop() // at rest the table with the dropped range is trimmed
+	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
 	o = cooling(disk)
 	ageOther := keepYoung(o)
 	other, err := Open("copy", o)
 	require.NoError(t, err, "nothing is cold yet")
 	age()
-	require.NoError(t, tree.moveCold())
+	require.NoError(t, tree.moveColdTables())
 	ageOther()
-	require.ErrorIs(t, other.moveCold(), ErrLocked)
+	require.ErrorIs(t, other.moveColdTables(), ErrLocked)
 	require.NoError(t, other.Close())
 	_, err = Open("copy", cooling(disk))
 	require.ErrorIs(t, err, ErrLocked)
@@ -327,7 +327,7 @@ func TestRestoreBesideCold(t *testing.T) {
 	require.NoError(t, tree.Checkpoint("copy"))
 	require.NoError(t, tree.Compact(t.Context()))
 	require.Eventually(t, func() bool {
-		require.NoError(t, tree.moveCold())
+		require.NoError(t, tree.moveColdTables())
 		return tree.Metrics().ColdTables > 0
 	}, 10*time.Second, time.Millisecond)
 	require.NoError(t, tree.Close())
@@ -376,10 +376,10 @@ func hotShare(tree *Tree) float64 {
 // pieces. No table is written twice to get to the cold directory.
 func TestColdBottomShare(t *testing.T) {
 	effort.Long(t)
-	for piece, most := range map[uint64]float64{pieceBytes: 0.12, testPiece: 0.15} {
+	for piece, most := range map[uint64]float64{chunkBytes: 0.12, testPiece: 0.15} {
 		synctest.Test(t, func(t *testing.T) {
 			o := tiered(vfs.NewMem(1))
-			o.pieceBytes = piece
+			o.chunkBytes = piece
 			tree, c := open(t, o), content{}
 			defer tree.Close()
 			overwrite(t, tree, c, tierKeys)
@@ -397,7 +397,7 @@ func TestColdBottomShare(t *testing.T) {
 // left for the flushes that are under way.
 func TestColdBottomThrottles(t *testing.T) {
 	runs := []compaction.Run{{Bytes: 21}, {Level: compaction.Bottom, Bytes: 100}}
-	require.Equal(t, 1.0, compaction.Pressure([][]compaction.Run{runs}, maxRuns, compaction.Conditions{Cold: true}))
+	require.Equal(t, 1.0, compaction.Pressure([][]compaction.Run{runs}, maxRuns, compaction.PickOptions{Cold: true}))
 }
 
 // TestColdBottomFaults tries every fault while cold bottoms and hot runs become new cold bottoms.
@@ -460,13 +460,13 @@ func TestColdBottomOutage(t *testing.T) {
 				overwrite(t, tree, c, tierKeys)
 				out.Store(true)
 				overwrite(t, tree, c, tierKeys)
-				time.Sleep(2 * coldEvery)
+				time.Sleep(2 * coldCheckInterval)
 				require.Greater(t, hotShare(tree), 0.25)
 				require.False(t, tree.Refuses())
 				crashed := disk.CrashSynced()
 
 				out.Store(false)
-				time.Sleep(2 * coldEvery)
+				time.Sleep(2 * coldCheckInterval)
 				require.Less(t, hotShare(tree), 0.1)
 				requireValues(t, "when it is back", c, tree)
 
@@ -488,7 +488,7 @@ func TestColdBottomSwitched(t *testing.T) {
 			if !on {
 				overwrite(t, tree, c, tierKeys)
 			}
-			time.Sleep(2 * coldEvery)
+			time.Sleep(2 * coldCheckInterval)
 			if on {
 				require.Less(t, hotShare(tree), 0.1)
 			} else {

@@ -18,7 +18,7 @@ import (
 // since the last. The policy decides the order of the steps:
 //
 //	SyncAlways             write, sync, publish in the memtable, complete    commitSynced
-//	SyncEvery, SyncNever   publish, complete, write, sync when that is due   commitLazy, in lazy.go
+//	SyncEvery, SyncNever   publish, complete, write, sync when that is due   commitAsync, in lazy.go
 //
 // The functions of this file run on logLoop, or on a lone writer that stands in for it: see lead.
 
@@ -33,11 +33,11 @@ type syncTimer struct {
 // the active memtable's place in the log, except while a lone writer stands in for it.
 func (t *Tree) logLoop() {
 	defer t.background.Done()
-	linger := stoppedTimer(t.queue.Kick)
+	linger := stoppedTimer(t.queue.Signal)
 	var yields groupYields
 	for {
-		if t.o.Sync.lazy {
-			t.awaitLazyGroup(linger)
+		if t.o.Sync.async {
+			t.awaitAsyncGroup(linger)
 		} else {
 			t.awaitSyncedGroup(&yields)
 		}
@@ -50,7 +50,7 @@ func (t *Tree) logLoop() {
 			break
 		}
 	}
-	t.endLog()
+	t.closeLog()
 }
 
 // groupYields are the two ways in which logLoop steps back. Each is left out while it costs too much.
@@ -68,20 +68,20 @@ func (t *Tree) awaitSyncedGroup(yields *groupYields) {
 	// serves them all. Threads and processes that share the core often add to the group too.
 	yields.goroutines.Yield()
 	yields.goroutines.Yield()
-	if t.givenFS() == vfs.OS {
+	if t.unauditedFS() == vfs.OS {
 		yields.threads.Offer(work.YieldThread)
 	}
 }
 
-// endLog closes the log, and answers all who still wait for logLoop.
-func (t *Tree) endLog() {
+// closeLog closes the log, and answers all who still wait for logLoop.
+func (t *Tree) closeLog() {
 	if t.failure() == nil {
 		t.beginLastFlush()
 	}
 	// Nothing is appended any more, since Close and fail shut the queue first.
 	// Only a failure leaves entries in it.
 	t.queue.Take()
-	t.completeRest(t.failure())
+	t.completeRemaining(t.failure())
 	if t.sync.timer != nil {
 		t.sync.timer.Stop()
 	}
@@ -101,9 +101,9 @@ func (t *Tree) endLog() {
 
 // commitNext commits what was submitted since the last call, and reports whether there was anything.
 func (t *Tree) commitNext() (committed bool) {
-	t.regulate()
-	if t.o.Sync.lazy {
-		committed = t.commitLazy()
+	t.updateWriteRate()
+	if t.o.Sync.async {
+		committed = t.commitAsync()
 	} else {
 		committed = t.commitSynced()
 	}
@@ -117,7 +117,7 @@ func (t *Tree) commitSynced() (committed bool) {
 	err := t.prepareMemtable()
 	g := t.takeGroup()
 	if err == nil {
-		err = t.coverGroup(&g)
+		err = t.growReserveForGroup(&g)
 	}
 	attempted := err == nil
 	if attempted {
@@ -132,7 +132,7 @@ func (t *Tree) commitSynced() (committed bool) {
 	switch {
 	case err == nil:
 		t.publishDurable(g, everyEntry)
-	case t.passingShortage(err):
+	case t.isTemporaryShortage(err):
 		// The writers may try again.
 	default:
 		err = t.failGroup(err, attempted)
@@ -144,8 +144,8 @@ func (t *Tree) commitSynced() (committed bool) {
 // prepareMemtable rotates the active memtable if that is due. An error says why no group can be written now.
 func (t *Tree) prepareMemtable() error {
 	err := t.rotateIfDue()
-	if t.coversLittle(t.activeSize()) {
-		kick(t.prepareKick)
+	if t.isReserveLow(t.activeSize()) {
+		wake(t.prepareSignal)
 	}
 	return err
 }
@@ -157,14 +157,14 @@ func (t *Tree) takeGroup() wal.Group {
 	return g
 }
 
-// coverGroup grows the reserve, so that the memtable can still be flushed once it has g. If there is no
+// growReserveForGroup grows the reserve, so that the memtable can still be flushed once it has g. If there is no
 // space for that, it lets only deletes and the node's own state pass, since these are needed to free some.
-func (t *Tree) coverGroup(g *wal.Group) error {
-	err := t.cover(t.activeSize() + int64(len(g.Bytes)))
-	if err == nil || t.space.tight.Load() {
+func (t *Tree) growReserveForGroup(g *wal.Group) error {
+	err := t.ensureReserveCovers(t.activeSize() + int64(len(g.Bytes)))
+	if err == nil || t.space.refusingPuts.Load() {
 		return nil // While space is tight, checkHeadroom has refused the values already, but for a few that are owed.
 	}
-	kick(t.space.look)
+	wake(t.space.checkSignal)
 	if storesUserValue(g) {
 		return err
 	}
@@ -192,7 +192,7 @@ func (t *Tree) activeSize() int64 {
 // noteLogBytes tells other goroutines, which may not ask the log, how much of it belongs to the active memtable.
 func (t *Tree) noteLogBytes() {
 	m := t.active.Load()
-	m.raw.Store(m.logged + t.log.Bytes())
+	m.logBytes.Store(m.earlierLogBytes + t.log.Bytes())
 }
 
 // persist writes the group, and syncs the log if the policy or one of the entries asks for that.
@@ -202,7 +202,7 @@ func (t *Tree) persist(g wal.Group) error {
 			return err
 		}
 	}
-	if t.o.Sync.lazy {
+	if t.o.Sync.async {
 		return t.syncIfDue(g)
 	}
 	return t.syncLog()
@@ -211,23 +211,23 @@ func (t *Tree) persist(g wal.Group) error {
 // writeGroup writes a group that has records. On a full volume it borrows from the headroom of merges, and then
 // from the reserve.
 func (t *Tree) writeGroup(g wal.Group) error {
-	err := t.append(g.Bytes)
+	err := t.appendToLog(g.Bytes)
 	if errors.Is(err, ErrNoSpace) {
 		lent := t.lendHeadroom()
 		if lent {
-			err = t.append(g.Bytes)
+			err = t.appendToLog(g.Bytes)
 		}
 	}
 	// Values are refused instead, unless a lazy policy has acknowledged them.
-	if errors.Is(err, ErrNoSpace) && (t.o.Sync.lazy || !storesUserValue(&g)) {
+	if errors.Is(err, ErrNoSpace) && (t.o.Sync.async || !storesUserValue(&g)) {
 		lent := t.lendReserve(int64(len(g.Bytes)))
 		if lent {
-			err = t.append(g.Bytes)
+			err = t.appendToLog(g.Bytes)
 		}
 	}
 	// At Close, acknowledged records have no later chance, and count for more than any room that is kept.
-	if errors.Is(err, ErrNoSpace) && t.o.Sync.lazy && t.closing.Load() {
-		err = t.withAllRoom(func() error { return t.append(g.Bytes) })
+	if errors.Is(err, ErrNoSpace) && t.o.Sync.async && t.closing.Load() {
+		err = t.withReservedSpace(func() error { return t.appendToLog(g.Bytes) })
 	}
 	if err != nil {
 		return err
@@ -238,10 +238,10 @@ func (t *Tree) writeGroup(g wal.Group) error {
 	return nil
 }
 
-// append writes a group to the log. The first segments are small, so a group may not fit. It then
+// appendToLog writes a group to the log. The first segments are small, so a group may not fit. It then
 // begins a larger segment, and the memtable goes on. It also begins the next segment if the present one
 // was made without space and cannot grow, while the next one has space.
-func (t *Tree) append(group []byte) error {
+func (t *Tree) appendToLog(group []byte) error {
 	if t.log.Segment() == 0 {
 		return t.log.Write(group)
 	}
@@ -257,13 +257,13 @@ func (t *Tree) append(group []byte) error {
 			return err
 		}
 		// There is no space for another segment, so this one grows as far as the volume allows.
-		t.log.Outgrow()
+		t.log.ExtendCapacity()
 		return t.log.Write(group)
 	}
 	m := t.active.Load()
 	m.segments++
-	m.logged += before
-	kick(t.prepareKick)
+	m.earlierLogBytes += before
+	wake(t.prepareSignal)
 	return nil
 }
 
@@ -279,8 +279,8 @@ func (t *Tree) syncLog() error {
 	return nil
 }
 
-// passingShortage reports whether err is a lack of space, descriptors or memory that has left the log intact.
-func (t *Tree) passingShortage(err error) bool { return vfs.Lacking(err) && t.log.Err() == nil }
+// isTemporaryShortage reports whether err is a lack of space, descriptors or memory that has left the log intact.
+func (t *Tree) isTemporaryShortage(err error) bool { return vfs.Lacking(err) && t.log.Err() == nil }
 
 // failGroup ends all writing for cause, and gives the error for the group's writers. Nothing may follow
 // a failed sync, since the kernel may have dropped the pages. If the write was attempted, the group
@@ -303,20 +303,20 @@ func (t *Tree) publishDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	if invariants.Enabled {
 		t.checkDurable(g, chosen)
 	}
-	t.publish(g, chosen)
+	t.publishEntries(g, chosen)
 }
 
-// publish joins the records of the chosen entries into the active memtable, in order, and sets their
+// publishEntries joins the records of the chosen entries into the active memtable, in order, and sets their
 // Newer. It reads keys and values from the log's buffer, since a caller of Submit may have reused its own.
-func (t *Tree) publish(g wal.Group, chosen func(*wal.Entry) bool) {
+func (t *Tree) publishEntries(g wal.Group, chosen func(*wal.Entry) bool) {
 	// Lazy writers have mostly published their records themselves, which then need no decoding.
 	entries := g.Entries
 	for len(entries) > 0 && !chosen(&entries[len(entries)-1]) {
 		entries = entries[:len(entries)-1]
 	}
 	m := t.active.Load()
-	v := t.acquire(0)
-	defer t.release(v, 0)
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
 	encoded := g.Bytes[wal.GroupHeaderBytes:]
 	for i := range entries {
 		if i%PrefetchTokens == 0 && len(entries) > 1 {
@@ -333,8 +333,8 @@ func (t *Tree) publish(g wal.Group, chosen func(*wal.Entry) bool) {
 			if wanted {
 				r.Exact = e.Batch[j].Exact
 				inActive := m.Apply(&r)
-				t.published(&r)
-				e.Batch[j].Newer = v.newer(t, &r, inActive)
+				t.notifyPublished(&r)
+				e.Batch[j].Newer = v.findNewerDot(t, &r, inActive)
 			}
 		}
 	}
@@ -364,19 +364,19 @@ func (t *Tree) completeGroup(g wal.Group, err error) {
 func isBarrier(e *wal.Entry) bool  { return e.Sync }
 func notBarrier(e *wal.Entry) bool { return !e.Sync }
 
-// completeRest completes what is left of the last group that was taken.
-func (t *Tree) completeRest(err error) { completeEach(t.queue.Taken(), everyEntry, err) }
+// completeRemaining completes what is left of the last group that was taken.
+func (t *Tree) completeRemaining(err error) { completeEach(t.queue.LastTaken(), everyEntry, err) }
 
 func completeEach(g wal.Group, chosen func(*wal.Entry) bool, err error) {
 	for i := range g.Entries {
 		if chosen(&g.Entries[i]) {
-			complete(&g.Entries[i], err)
+			completeEntry(&g.Entries[i], err)
 		}
 	}
 }
 
-// complete tells the outcome of an entry, unless it has one.
-func complete(e *wal.Entry, err error) {
+// completeEntry tells the outcome of an entry, unless it has one.
+func completeEntry(e *wal.Entry, err error) {
 	if done := e.Done; done != nil {
 		e.Done = nil
 		done(err)

@@ -26,21 +26,21 @@ const (
 	yieldRecords = 64
 )
 
-// compactors is how many compactions run at one time. There are two at least,
+// numCompactors is how many compactions run at one time. There are two at least,
 // since a bottom takes long and may not hold up the others.
-func compactors() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCompactors) }
+func numCompactors() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCompactors) }
 
 // HorizonMoved says that Options.Horizon has risen: tables that now hold mostly
 // what may be purged are merged.
 func (t *Tree) HorizonMoved() {
 	t.horizonMoves.Add(1)
-	kick(t.compactKick)
+	wake(t.compactSignal)
 }
 
-// crowded reports whether a slice has so many runs that flushes must wait.
-func (t *Tree) crowded() bool {
-	v := t.acquire(0)
-	defer t.release(v, 0)
+// hasTooManyRuns reports whether a slice has so many runs that flushes must wait.
+func (t *Tree) hasTooManyRuns() bool {
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
 	return slices.ContainsFunc(v.slices, func(s []*run) bool { return len(s) >= maxRuns })
 }
 
@@ -48,20 +48,20 @@ func (t *Tree) crowded() bool {
 // nobody needs any more. Several of these goroutines share the work.
 func (t *Tree) compactLoop() {
 	defer t.workers.Done()
-	retry := stoppedTimer(func() { kick(t.compactKick) })
+	retry := stoppedTimer(func() { wake(t.compactSignal) })
 	defer retry.Stop()
 	for !t.stopped.Load() {
 		again := false
-		err := t.sweep()
+		err := t.discardUnusedTables()
 		if err == nil {
 			again, err = t.compactNext()
 		}
-		switch err = t.judge(err); {
+		switch err = t.handleCompactionError(err); {
 		case vfs.Lacking(err):
-			t.lacks("compaction", err)
+			t.reportShortage("compaction", err)
 			t.pause(retryAfter) // it has kicked itself: there may have been more to do
 			continue
-		case errors.Is(err, errPutOff), errors.Is(err, errColdGone):
+		case errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone):
 			t.o.Logger.Debug("lsm: a compaction is put off", "error", err)
 			retry.Reset(retryAfter)
 		case errors.Is(err, base.ErrUnreadable):
@@ -72,56 +72,56 @@ func (t *Tree) compactLoop() {
 			continue
 		}
 		select {
-		case <-t.compactKick:
+		case <-t.compactSignal:
 		case <-t.stopping:
 		}
 	}
-	t.answerMerges()
+	t.completeManualCompactions()
 }
 
-// judge ends all writing after an error of a compaction that waiting will not
+// handleCompactionError ends all writing after an error of a compaction that waiting will not
 // cure: without compaction reads and space would get ever worse. One that met
 // damage in its runs goes on without the damaged tables.
-func (t *Tree) judge(err error, runs ...*run) error {
-	if t.isolates() && errors.Is(err, ErrCorrupt) {
-		switch again := t.isolate(); {
+func (t *Tree) handleCompactionError(err error, runs ...*run) error {
+	if t.quarantineEnabled() && errors.Is(err, ErrCorrupt) {
+		switch again := t.quarantineCorruptTables(); {
 		case again != nil:
 			err = again
-		case !t.current(runs...):
-			err = errStale
+		case !t.areRunsCurrent(runs...):
+			err = errInputsChanged
 		}
 	}
 	switch {
-	case err == nil, errors.Is(err, errStale), errors.Is(err, errPutOff), errors.Is(err, errColdGone), errors.Is(err, ErrClosed), vfs.Lacking(err):
+	case err == nil, errors.Is(err, errInputsChanged), errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone), errors.Is(err, ErrClosed), vfs.Lacking(err):
 		return err
-	case t.isolates() && errors.Is(err, base.ErrUnreadable):
+	case t.quarantineEnabled() && errors.Is(err, base.ErrUnreadable):
 		return err // it becomes damage, or passes: see hurt
 	}
 	return t.fail(err)
 }
 
-// errPutOff says that there is a compaction to do, but no room for it now.
-var errPutOff = errors.New("lsm: a compaction waits for room")
+// errCompactionDeferred says that there is a compaction to do, but no room for it now.
+var errCompactionDeferred = errors.New("lsm: a compaction waits for room")
 
-// A job is a compaction that was begun: its runs are marked busy, and their tables
+// A compactionJob is a compaction that was begun: its runs are marked busy, and their tables
 // pinned. It does not hold its version, which would keep memtables long after their flush.
-type job struct {
-	v     *version
-	slice int
-	runs  []*run
-	level uint8
-	span  base.Span  // all tokens, or those of a piece: see inPieces
-	into  uint64     // the number of the run, one of runs, that a piece adds to; 0: a new one
-	whole bool       // nothing else is in the slice's tables
-	group bool       // span is the range of a group: see clutter.go
-	cold  bool       // it writes to the cold directory
-	frees bool       // it makes room, and may use what is held for that
-	claim int64      // what it has added to space.claimed
-	merge *merge     // that asked for it; nil for the picker's own
-	table *tableFile // the only table of its one run to rewrite: see pickTrim; nil: all
+type compactionJob struct {
+	v             *version
+	slice         int
+	runs          []*run
+	level         uint8
+	span          base.Span         // all tokens, or those of a piece: see needsChunking
+	targetRun     uint64            // the number of the run, one of runs, that a piece adds to; 0: a new one
+	coversAllRuns bool              // nothing else is in the slice's tables
+	group         bool              // span is the range of a group: see clutter.go
+	cold          bool              // it writes to the cold directory
+	reclaimsSpace bool              // it makes room, and may use what is held for that
+	claimedBytes  int64             // what it has added to space.claimed
+	manual        *manualCompaction // that asked for it; nil for the picker's own
+	table         *tableFile        // the only table of its one run to rewrite: see pickTrim; nil: all
 }
 
-func (j *job) bytes() (n uint64) {
+func (j *compactionJob) inputBytes() (n uint64) {
 	if j.table != nil {
 		return j.table.Bytes
 	}
@@ -132,7 +132,7 @@ func (j *job) bytes() (n uint64) {
 }
 
 // runBytes are those of the job's runs, also beyond its piece.
-func (j *job) runBytes() (n uint64) {
+func (j *compactionJob) runBytes() (n uint64) {
 	for _, r := range j.runs {
 		n += r.bytes
 	}
@@ -140,64 +140,64 @@ func (j *job) runBytes() (n uint64) {
 }
 
 // rawBytes are those of the keys and values that the job reads.
-func (j *job) rawBytes() (n int64) {
+func (j *compactionJob) rawBytes() (n int64) {
 	for _, r := range j.runs {
 		for _, f := range r.files {
 			n += int64(f.RawBytes)
 		}
 	}
-	return int64(float64(n) * (float64(j.bytes()) / float64(j.runBytes())))
+	return int64(float64(n) * (float64(j.inputBytes()) / float64(j.runBytes())))
 }
 
 // compactNext carries out the most urgent compaction, if there is one.
 func (t *Tree) compactNext() (again bool, err error) {
-	t.answerMerges()
-	if t.o.Loading != nil && t.o.Loading() && t.pressure() < 1 && !t.crowded() {
+	t.completeManualCompactions()
+	if t.o.Loading != nil && t.o.Loading() && t.compactionPressure() < 1 && !t.hasTooManyRuns() {
 		return false, nil
 	}
-	j, err := t.begin()
+	j, err := t.beginCompaction()
 	if j == nil {
-		t.answerMerges() // there may have been nothing to do for one
+		t.completeManualCompactions() // there may have been nothing to do for one
 		return false, err
 	}
-	kick(t.compactKick) // another goroutine may find more
-	if j.frees && !j.cold && t.mergeHeadroom() < j.claim {
-		t.useHeadroom()
+	wake(t.compactSignal) // another goroutine may find more
+	if j.reclaimsSpace && !j.cold && t.spaceForCompaction() < j.claimedBytes {
+		t.releaseHeadroom()
 	}
 	do := t.compact
 	if j.table != nil {
-		do = t.trim
+		do = t.trimTable
 	}
-	err = t.judge(do(j), j.runs...)
+	err = t.handleCompactionError(do(j), j.runs...)
 	if vfs.Lacking(err) && len(j.v.slices[j.slice]) >= maxRuns {
-		t.refuse(err) // the flushes that wait for it wait for room
-		kick(t.flushKick)
+		t.reportFlushBlocked(err) // the flushes that wait for it wait for room
+		wake(t.flushSignal)
 	}
-	t.finish(j, err)
-	if errors.Is(err, errStale) {
+	t.finishCompaction(j, err)
+	if errors.Is(err, errInputsChanged) {
 		err = nil // the slice is chosen again, as it is now
 	}
 	return true, err
 }
 
-// begin chooses a compaction and marks its runs.
-func (t *Tree) begin() (j *job, err error) {
+// beginCompaction chooses a compaction and marks its runs.
+func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 	for t.failure() == nil {
-		v := t.acquire(0)
+		v := t.acquireVersion(0)
 		if v == nil {
 			return nil, nil
 		}
-		shapes := t.shapes(v)
-		room := t.mergeHeadroom()
-		trim := t.pickTrim(v, room)
-		c := t.conditions(room)
+		shapes := t.describeRuns(v)
+		available := t.spaceForCompaction()
+		trim := t.pickTrim(v, available)
+		c := t.pickerConditions(available)
 		t.mu.Lock()
 		if t.version.Load() != v { // what is busy is so in the current version
 			t.mu.Unlock()
-			t.release(v, 0)
+			t.releaseVersion(v, 0)
 			continue
 		}
-		j, err = t.beginLocked(v, shapes, c, room, trim)
+		j, err = t.beginCompactionLocked(v, shapes, c, available, trim)
 		t.mu.Unlock()
 		t.noteBacklog(shapes, c)
 		if j != nil {
@@ -205,64 +205,66 @@ func (t *Tree) begin() (j *job, err error) {
 				t.pinAll(r.files...)
 			}
 		}
-		t.release(v, 0)
+		t.releaseVersion(v, 0)
 		return j, err
 	}
 	return nil, nil
 }
 
 // noteBacklog sets the debt and the pressure, by which compactions and writers are paced.
-func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.Conditions) {
+func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.PickOptions) {
 	due := compaction.Debt(shapes, c)
-	t.load.pending.Store(int64(due))
-	t.load.waiting.note(t.elapsed(), t.stats.readBytes.Load(), due)
+	t.pacing.pending.Store(int64(due))
+	t.pacing.waiting.update(t.elapsed(), t.stats.readBytes.Load(), due)
 	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2 // a flush beyond the slack
 	if c.Cold {
 		c.Slack = uint64(t.o.MemtableBytes / 4)
 	}
-	t.load.tables.Store(math.Float64bits(compaction.Pressure(shapes, maxRuns, c)))
+	t.pacing.tablePressure.Store(math.Float64bits(compaction.Pressure(shapes, maxRuns, c)))
 }
 
-// mergeHeadroom is how many bytes a compaction that begins now may write: what is free,
+// spaceForCompaction is how many bytes a compaction that begins now may write: what is free,
 // but for what those that run may still need.
-func (t *Tree) mergeHeadroom() int64 {
-	free := t.free()
-	if t.reserveDue() {
+func (t *Tree) spaceForCompaction() int64 {
+	free := t.freeBytes()
+	if t.isReserveAwaitingRetry() {
 		return 0 // What is free was given up for a flush.
 	}
-	return free - t.load.reading.Load()
+	return free - t.pacing.reading.Load()
 }
 
-// slack is compaction.Conditions.Slack: two memtables, where the volume has room to spare.
-func (t *Tree) slack(room int64) uint64 { return uint64(min(2*t.o.MemtableBytes, max(room/8, 0))) }
+// pickerSlack is compaction.PickOptions.Slack: two memtables, where the volume has room to spare.
+func (t *Tree) pickerSlack(available int64) uint64 {
+	return uint64(min(2*t.o.MemtableBytes, max(available/8, 0)))
+}
 
-// beginLocked: what Compact asked for comes first. The picker leaves alone the
+// beginCompactionLocked: what Compact asked for comes first. The picker leaves alone the
 // slices that still wait for that. A trim, if there is one, begins when nothing else
 // runs: on a nearly full volume before the picker's choice, else after it. The compaction
 // of a group comes last.
-func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.Conditions, room int64, trim *job) (*job, error) {
+func (t *Tree) beginCompactionLocked(v *version, shapes [][]compaction.Run, c compaction.PickOptions, available int64, trim *compactionJob) (*compactionJob, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
 			shapes[i][k].Busy = t.mu.busy[r]
 		}
 	}
-	j := t.mergeLocked(v)
+	j := t.nextManualJobLocked(v)
 	if j == nil {
-		chosen, err := t.pickLocked(shapes, c, room)
+		chosen, err := t.pickLocked(shapes, c, available)
 		switch {
-		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.tight.Load()):
+		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.refusingPuts.Load()):
 			j = trim
-		case trim != nil && t.space.tight.Load():
+		case trim != nil && t.space.refusingPuts.Load():
 			return nil, nil // the room is for the job that runs, and then for the trim
 		case err != nil:
 			return nil, err
 		case len(chosen.Runs) == 0:
-			j = t.takeGroupJobLocked(v, room)
+			j = t.takeGroupJobLocked(v, available)
 			if j == nil {
 				return nil, nil
 			}
 		default:
-			j = &job{slice: chosen.Slice, level: chosen.Level, frees: makesRoom(shapes, chosen)}
+			j = &compactionJob{slice: chosen.Slice, level: chosen.Level, reclaimsSpace: reclaimsSpace(shapes, chosen)}
 			for _, i := range chosen.Runs {
 				j.runs = append(j.runs, v.slices[j.slice][i])
 			}
@@ -273,10 +275,10 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 	if !j.group {
 		j.span = base.AllTokens
 	}
-	if j.merge == nil && j.table == nil && !j.group && t.inPieces(j.bytes()) {
-		t.cutLocked(j)
+	if j.manual == nil && j.table == nil && !j.group && t.needsChunking(j.inputBytes()) {
+		t.narrowToChunkLocked(j)
 	}
-	j.whole = len(j.runs) == len(v.slices[j.slice])
+	j.coversAllRuns = len(j.runs) == len(v.slices[j.slice])
 	for i, r := range v.slices[j.slice] {
 		if slices.Contains(j.runs, r) {
 			t.mu.busy[r] = true
@@ -287,8 +289,8 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 		t.mu.bottoms++
 	}
 	if !j.cold {
-		j.claim = int64(j.bytes())
-		t.space.claimed.Add(j.claim)
+		j.claimedBytes = int64(j.inputBytes())
+		t.space.claimed.Add(j.claimedBytes)
 	}
 	return j, nil
 }
@@ -297,48 +299,48 @@ func (t *Tree) beginLocked(v *version, shapes [][]compaction.Run, c compaction.C
 // not must not hold up the small ones. When none fits, one that flushes wait for is
 // tried all the same, since it often writes much less than it reads. With nothing to
 // do it gives no runs.
-func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.Conditions, room int64) (compaction.Job, error) {
-	c.Resting = t.rest.now.Load()
-	c.Held = t.heldLocked
+func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.PickOptions, available int64) (compaction.Job, error) {
+	c.Resting = t.activity.idle.Load()
+	c.Held = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(shapes, c)
-	if ok && j.Level == compaction.Bottom && t.inPieces(chosenBytes(shapes[j.Slice], j.Runs)) {
+	if ok && j.Level == compaction.Bottom && t.needsChunking(chosenBytes(shapes[j.Slice], j.Runs)) {
 		// One piece after another would keep the upper runs of the slice from being merged.
 		others := func(s int) bool { return s != j.Slice }
-		if tier, due := t.o.pick(shapes, compaction.Conditions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
+		if tier, due := t.o.pick(shapes, compaction.PickOptions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
 			j = tier
 		}
 	}
-	if ok && j.Level == compaction.Bottom && t.bottomWaitsLocked(shapes[j.Slice], j.Runs) {
+	if ok && j.Level == compaction.Bottom && t.mustDeferBottomLocked(shapes[j.Slice], j.Runs) {
 		c.NoBottoms = true
 		j, ok = t.o.pick(shapes, c)
 	}
-	if !ok || (c.Cold && j.Level == compaction.Bottom) || t.fitsVolume(shapes, j, room) {
+	if !ok || (c.Cold && j.Level == compaction.Bottom) || t.fitsVolume(shapes, j, available) {
 		return j, nil
 	}
 	c.NoBottoms = true
 	small, ok := t.o.pick(shapes, c)
 	switch {
-	case ok && (t.fitsVolume(shapes, small, room) || len(shapes[small.Slice]) >= maxRuns):
+	case ok && (t.fitsVolume(shapes, small, available) || len(shapes[small.Slice]) >= maxRuns):
 		return small, nil
 	case len(shapes[j.Slice]) >= maxRuns:
 		return j, nil
 	}
-	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more", errPutOff, room, j.Slice)
+	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more", errCompactionDeferred, available, j.Slice)
 }
 
-// bottomWaitsLocked reports whether a merge of the chosen runs into the bottom has to wait for those
+// mustDeferBottomLocked reports whether a merge of the chosen runs into the bottom has to wait for those
 // that run. A nearly full volume has room set aside for one only. Two that begin together would
 // each count on all of it, and leave the log none.
-func (t *Tree) bottomWaitsLocked(slice []compaction.Run, chosen []int) bool {
-	if t.space.tight.Load() {
+func (t *Tree) mustDeferBottomLocked(slice []compaction.Run, chosen []int) bool {
+	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
 	}
-	return t.mu.bottoms >= compactors()-1 && !t.short(slice, chosen)
+	return t.mu.bottoms >= numCompactors()-1 && !t.isShortCompaction(slice, chosen)
 }
 
-// short reports whether a compaction of the chosen runs of a slice takes about as long
+// isShortCompaction reports whether a compaction of the chosen runs of a slice takes about as long
 // as a few flushes. Small ones may wait for that.
-func (t *Tree) short(slice []compaction.Run, chosen []int) bool {
+func (t *Tree) isShortCompaction(slice []compaction.Run, chosen []int) bool {
 	return chosenBytes(slice, chosen) <= uint64(2*t.o.MemtableBytes)
 }
 
@@ -349,26 +351,26 @@ func chosenBytes(slice []compaction.Run, chosen []int) (n uint64) {
 	return n
 }
 
-// makesRoom reports whether a compaction is one of those for which the room file is kept.
-func makesRoom(shapes [][]compaction.Run, j compaction.Job) bool {
+// reclaimsSpace reports whether a compaction is one of those for which the room file is kept.
+func reclaimsSpace(shapes [][]compaction.Run, j compaction.Job) bool {
 	return j.Level == compaction.Bottom && shapes[j.Slice][0].Wasteful
 }
 
 // fitsVolume reports whether a compaction, or its next piece, cannot fill the volume.
-func (t *Tree) fitsVolume(shapes [][]compaction.Run, j compaction.Job, room int64) bool {
-	if makesRoom(shapes, j) {
-		room += t.space.held.Load()
+func (t *Tree) fitsVolume(shapes [][]compaction.Run, j compaction.Job, available int64) bool {
+	if reclaimsSpace(shapes, j) {
+		available += t.space.fileBytes.Load()
 	}
 	need := 0.0
 	for _, i := range j.Runs {
 		r := &shapes[j.Slice][i]
 		need += float64(r.Bytes) * (1 - float64(r.Purgeable)/float64(max(r.Records, 1)))
 	}
-	return min(need, float64(2*t.o.pieceBytes)) <= float64(room)
+	return min(need, float64(2*t.o.chunkBytes)) <= float64(available)
 }
 
-// finish ends what begin began, after the result is in the current version.
-func (t *Tree) finish(j *job, err error) {
+// finishCompaction ends what begin began, after the result is in the current version.
+func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	t.mu.Lock()
 	for _, r := range j.runs {
 		delete(t.mu.busy, r)
@@ -376,10 +378,10 @@ func (t *Tree) finish(j *job, err error) {
 	if j.level == compaction.Bottom {
 		t.mu.bottoms--
 	}
-	t.space.claimed.Add(-j.claim)
-	if m := j.merge; m != nil {
+	t.space.claimed.Add(-j.claimedBytes)
+	if m := j.manual; m != nil {
 		m.running--
-		if errors.Is(err, errStale) {
+		if errors.Is(err, errInputsChanged) {
 			m.todo = append(m.todo, j.slice)
 		} else {
 			m.failLocked(err)
@@ -395,13 +397,13 @@ func (t *Tree) finish(j *job, err error) {
 
 // inputs returns the runs that the job changes. For a group these are only the runs with records in its
 // range. Otherwise a bottom would collect a dropped range for every group that was ever compacted.
-func (j *job) inputs() ([]*run, error) {
+func (j *compactionJob) inputs() ([]*run, error) {
 	if !j.group {
 		return j.runs, nil
 	}
 	var inputs []*run
 	for _, r := range j.runs {
-		c := runCursor{v: j.v, files: r.between(j.span.Lo, j.span.Hi), lo: j.span.Lo, hi: j.span.Hi}
+		c := runCursor{v: j.v, files: r.tablesBetween(j.span.Lo, j.span.Hi), lo: j.span.Lo, hi: j.span.Hi}
 		if c.Next() {
 			inputs = append(inputs, r)
 		}
@@ -413,33 +415,33 @@ func (j *job) inputs() ([]*run, error) {
 }
 
 // compact replaces the runs of a job, or a piece of them, by their join.
-func (t *Tree) compact(j *job) error {
+func (t *Tree) compact(j *compactionJob) error {
 	inputs, err := j.inputs()
 	if err != nil || len(inputs) == 0 {
 		return err
 	}
 	var cursors []cursor
-	var gone drop
+	var gone dropPlan
 	for _, r := range inputs {
-		files := r.between(j.span.Lo, j.span.Hi)
+		files := r.tablesBetween(j.span.Lo, j.span.Hi)
 		cursors = append(cursors, &runCursor{v: j.v, files: files, lo: j.span.Lo, hi: j.span.Hi})
 		for _, f := range files {
-			gone.take(f, f.left(j.v.dropped[f.ID]), base.Spans{j.span})
+			gone.dropFromTable(f, f.remainingSpans(j.v.dropped[f.ID]), base.Spans{j.span})
 		}
 	}
-	t.stats.readBytes.Add(j.bytes())
-	i := CompactionInfo{Slice: j.slice, Runs: len(inputs), Level: int(j.level), ReadBytes: j.bytes()}
+	t.stats.readBytes.Add(j.inputBytes())
+	i := CompactionInfo{Slice: j.slice, Runs: len(inputs), Level: int(j.level), ReadBytes: j.inputBytes()}
 	began := t.elapsed()
-	before := t.horizons(j.runs)
+	before := t.tableHorizons(j.runs)
 	m := t.newMerger(cursors)
-	out := output{t: t, level: j.level, cold: j.cold, bytes: j.runBytes(), slice: j.slice, run: j.into}
+	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runBytes(), slice: j.slice, run: j.targetRun}
 	if j.group {
-		out.bytes = j.bytes()
+		out.bytes = j.inputBytes()
 	}
 	purged := nothingStale()
-	strayed := slices.ContainsFunc(j.runs, (*run).strayed)
-	p := t.newPacer(j.bytes())
-	p.patient, p.raw = j.merge == nil && !j.frees, j.rawBytes()
+	strayed := slices.ContainsFunc(j.runs, (*run).mayHaveStrays)
+	p := t.newCompactionPacer(j.inputBytes())
+	p.yieldsToReaders, p.raw = j.manual == nil && !j.reclaimsSpace, j.rawBytes()
 	err = t.mergeInto(&out, m, j, false, &purged, p)
 	p.done()
 	err = errors.Join(err, m.Close())
@@ -450,67 +452,67 @@ func (t *Tree) compact(j *job) error {
 	if err != nil {
 		return out.abandon(err)
 	}
-	still := slices.Equal(before, t.horizons(j.runs))
+	horizonsUnchanged := slices.Equal(before, t.tableHorizons(j.runs))
 	for _, f := range result {
-		f.strays = strays(j.runs)
-		f.purged = j.whole && still && !strayed && (t.o.Horizon == nil || !t.horizon(&f.Table).Less(f.MaxDot))
+		f.strayLimit = maxStrayLimit(j.runs)
+		f.purged = j.coversAllRuns && horizonsUnchanged && !strayed && (t.o.Horizon == nil || !t.tableHorizon(&f.Table).Less(f.MaxDot))
 		gone.edit.Add = append(gone.edit.Add, f.Table)
 		t.stats.compactedBytes.Add(f.Bytes)
 		i.WrittenBytes += f.Bytes
 	}
-	if err := t.swap(inputs, result, &gone, purged); err != nil {
+	if err := t.installCompaction(inputs, result, &gone, purged); err != nil {
 		return out.abandon(err)
 	}
 	if !defences.HoldFiles {
-		for _, f := range gone.whole {
+		for _, f := range gone.removed {
 			_ = f.discard()
-			f.dispose()
+			f.removeOrQuarantine()
 		}
 	}
-	if t.space.tight.Load() {
-		kick(t.space.shrunk)
+	if t.space.refusingPuts.Load() {
+		wake(t.space.samplingSignal)
 	}
 	t.stats.compactions.Add(1)
 	i.Tables, i.Took = len(result), t.elapsed()-began
-	tell(t.o.Logger, t.o.Events.Compacted, i)
-	kick(t.flushKick)
+	notifyListener(t.o.Logger, t.o.Events.Compacted, i)
+	wake(t.flushSignal)
 	return nil
 }
 
-// swap replaces what is gone of runs by the tables that a compaction made of it, and of
-// which it left something out. With errStale one of the runs is not in the tree any more
+// installCompaction replaces what is gone of runs by the tables that a compaction made of it, and of
+// which it left something out. With errInputsChanged one of the runs is not in the tree any more
 // as it was.
-func (t *Tree) swap(runs []*run, result []*tableFile, gone *drop, purged stale) error {
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	if !t.current(runs...) {
-		return errStale
+func (t *Tree) installCompaction(runs []*run, result []*tableFile, gone *dropPlan, purged staleTokens) error {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	if !t.areRunsCurrent(runs...) {
+		return errInputsChanged
 	}
-	return t.changeBelow(purged, func() error {
-		return t.editHeld(gone.edit, func(v *version) {
-			for _, f := range gone.whole {
+	return t.editAndInvalidateCache(purged, func() error {
+		return t.commitEditLocked(gone.edit, func(v *version) {
+			for _, f := range gone.removed {
 				f.obsolete.Store(true)
 			}
 			files := slices.Clone(result)
 			for _, r := range runs {
 				files = append(files, r.files...)
 			}
-			v.replace(runs, slices.DeleteFunc(files, func(f *tableFile) bool { return f.obsolete.Load() }))
+			v.replaceRuns(runs, slices.DeleteFunc(files, func(f *tableFile) bool { return f.obsolete.Load() }))
 		})
 	})
 }
 
-// errStale says that a compaction's runs were changed while it ran.
-var errStale = errors.New("lsm: the tables of a compaction have changed")
+// errInputsChanged says that a compaction's runs were changed while it ran.
+var errInputsChanged = errors.New("lsm: the tables of a compaction have changed")
 
-// horizons gives those of the tables of runs.
-func (t *Tree) horizons(runs []*run) (all []vclock.Dot) {
+// tableHorizons gives those of the tables of runs.
+func (t *Tree) tableHorizons(runs []*run) (all []vclock.Dot) {
 	if t.o.Horizon == nil {
 		return nil
 	}
 	for _, r := range runs {
 		for _, f := range r.files {
-			all = append(all, t.horizon(&f.Table))
+			all = append(all, t.tableHorizon(&f.Table))
 		}
 	}
 	return all
@@ -518,7 +520,7 @@ func (t *Tree) horizons(runs []*run) (all []vclock.Dot) {
 
 // mergeInto writes what is left of the merged records, and notes those that it has purged
 // or stripped. With keep all stay as they are.
-func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, changed *stale, p *pacer) error {
+func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bool, changed *staleTokens, p *compactionPacer) error {
 	expiredBefore := t.expiredBefore()
 	for n := 1; m.Next(); n++ {
 		if t.stopped.Load() {
@@ -527,20 +529,20 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, changed *sta
 		if n%yieldRecords == 0 {
 			p.yield()
 		}
-		p.read(m.bytes)
+		p.noteRead(m.bytes)
 		r := m.Record()
-		purged := !keep && t.purgeable(r, j.runs, false)
-		stripped := !keep && !purged && t.strip(r, expiredBefore)
+		purged := !keepAll && t.canPurge(r, j.runs, false)
+		stripped := !keepAll && !purged && t.stripExpiredValue(r, expiredBefore)
 		if (purged && defences.ForgetPurged) || stripped {
-			lo, hi := t.span(r.Token)
+			lo, hi := t.sliceBounds(r.Token)
 			changed.add(r.Token, lo, hi)
 		}
 		if purged {
 			t.stats.purged.Add(1)
 		} else if err := out.add(r); err != nil {
 			return err
-		} else if a := &out.now.awaits; a.dot.IsZero() && t.awaits(r) {
-			*a = awaited{r.Token, r.Max}
+		} else if a := &out.current.firstUnpurged; a.dot.IsZero() && t.awaitsHorizon(r) {
+			*a = unpurgedRecord{r.Token, r.Max}
 		}
 	}
 	return m.Err()
@@ -553,19 +555,19 @@ func (t *Tree) mergeInto(out *output, m *merger, j *job, keep bool, changed *sta
 // Nothing is remembered between pieces. The next one begins at the oldest table of its runs, which
 // is where the last one ended, also after a restart. So a bottom is merged round and round.
 
-// pieceBytes is what a piece reads, about. No merge reads much more than twice that.
-const pieceBytes = 512 << 20
+// chunkBytes is what a piece reads, about. No merge reads much more than twice that.
+const chunkBytes = 512 << 20
 
-// inPieces reports whether a merge of so many bytes is too large to be done at once.
-func (t *Tree) inPieces(bytes uint64) bool { return bytes > 2*t.o.pieceBytes }
+// needsChunking reports whether a merge of so many bytes is too large to be done at once.
+func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkBytes }
 
-// cutLocked narrows a job to its next piece. The result goes to the largest run that can take it,
+// narrowToChunkLocked narrows a job to its next piece. The result goes to the largest run that can take it,
 // else to a new one.
-func (t *Tree) cutLocked(j *job) {
+func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 	start := j.oldestToken()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
 		// An upper run takes only what it lacks. Merging it too would be levelling.
-		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.find(start) != nil)
+		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
 	inputs := j.runs
@@ -574,18 +576,18 @@ func (t *Tree) cutLocked(j *job) {
 		if !slices.Contains(inputs, target) {
 			j.runs = append(slices.Clip(inputs), target)
 		}
-		j.span = t.pieceAt(j, start, target)
-		if !t.inPieces(j.bytes()) {
-			j.into = target.files[0].Run
+		j.span = t.chunkContaining(j, start, target)
+		if !t.needsChunking(j.inputBytes()) {
+			j.targetRun = target.files[0].Run
 			return
 		}
 	}
 	j.runs = inputs
-	j.span = t.pieceAt(j, start, &run{})
+	j.span = t.chunkContaining(j, start, &run{})
 }
 
 // oldestToken is the first token that is left of the oldest table of a job.
-func (j *job) oldestToken() uint64 {
+func (j *compactionJob) oldestToken() uint64 {
 	oldest := j.runs[0].files[0]
 	for _, r := range j.runs {
 		for _, f := range r.files {
@@ -594,22 +596,22 @@ func (j *job) oldestToken() uint64 {
 			}
 		}
 	}
-	if left := oldest.left(j.v.dropped[oldest.ID]); len(left) > 0 {
+	if left := oldest.remainingSpans(j.v.dropped[oldest.ID]); len(left) > 0 {
 		return left[0].Lo
 	}
 	return oldest.MinToken
 }
 
-// pieceAt gives the tokens of a piece that has start in it. It divides no table of target, and leaves
+// chunkContaining gives the tokens of a piece that has start in it. It divides no table of target, and leaves
 // no small rest before it or at the end of the slice.
-func (t *Tree) pieceAt(j *job, start uint64, target *run) base.Span {
+func (t *Tree) chunkContaining(j *compactionJob, start uint64, target *run) base.Span {
 	whole := t.sliceSpan(j.slice)
-	size := t.o.pieceBytes
+	size := t.o.chunkBytes
 	lo := whole.Lo
-	if f := target.find(start); f != nil {
+	if f := target.findTable(start); f != nil {
 		start = f.MinToken
 	}
-	if before := target.between(lo, start); len(before) > 0 {
+	if before := target.tablesBetween(lo, start); len(before) > 0 {
 		if n := len(before); before[n-1].MaxToken < start {
 			lo = before[n-1].MaxToken + 1
 		} else if n > 1 {
@@ -627,7 +629,7 @@ func (t *Tree) pieceAt(j *job, start uint64, target *run) base.Span {
 			last = mid
 		}
 	}
-	if f := target.find(hi); f != nil {
+	if f := target.findTable(hi); f != nil {
 		hi = f.MaxToken
 	}
 	if hi < whole.Hi && j.bytesIn(base.Span{Lo: hi + 1, Hi: whole.Hi}) < size/4 {
@@ -643,11 +645,11 @@ func (t *Tree) sliceSpan(slice int) base.Span {
 }
 
 // bytesIn estimates what the runs of a job hold of some tokens.
-func (j *job) bytesIn(span base.Span) uint64 { return j.v.bytesIn(j.runs, span) }
+func (j *compactionJob) bytesIn(span base.Span) uint64 { return j.v.bytesIn(j.runs, span) }
 
-// A merge is a call of Compact. Its fields are guarded by Tree.mu until ready is
+// A manualCompaction is a call of Compact. Its fields are guarded by Tree.mu until ready is
 // closed.
-type merge struct {
+type manualCompaction struct {
 	ctx     context.Context
 	todo    []int // slices that are still to be merged
 	running int   // compactions for it
@@ -655,7 +657,7 @@ type merge struct {
 	ready   chan struct{} // closed when todo is empty and nothing is running
 }
 
-func (m *merge) failLocked(err error) {
+func (m *manualCompaction) failLocked(err error) {
 	if err != nil && m.err == nil {
 		m.err = err
 		m.todo = nil
@@ -670,20 +672,20 @@ func (t *Tree) Compact(ctx context.Context) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
-	m := &merge{ctx: ctx, ready: make(chan struct{})}
+	m := &manualCompaction{ctx: ctx, ready: make(chan struct{})}
 	for s := range 1 << (64 - t.sliceShift) {
 		m.todo = append(m.todo, s)
 	}
 	t.mu.Lock()
 	closed := t.mu.closed
 	if !closed {
-		t.mu.merges = append(t.mu.merges, m)
+		t.mu.manualCompactions = append(t.mu.manualCompactions, m)
 	}
 	t.mu.Unlock()
 	if closed {
 		return ErrClosed
 	}
-	kick(t.compactKick)
+	wake(t.compactSignal)
 	select {
 	case <-m.ready:
 		return m.err
@@ -694,13 +696,13 @@ func (t *Tree) Compact(ctx context.Context) error {
 	}
 }
 
-// mergeLocked gives the next compaction that Compact asked for. A slice waits
-// until nothing in it is busy, and on a nearly full volume for other bottoms: see bottomWaitsLocked.
-func (t *Tree) mergeLocked(v *version) *job {
-	if t.space.tight.Load() && t.mu.bottoms > 0 {
+// nextManualJobLocked gives the next compaction that Compact asked for. A slice waits
+// until nothing in it is busy, and on a nearly full volume for other bottoms: see mustDeferBottomLocked.
+func (t *Tree) nextManualJobLocked(v *version) *compactionJob {
+	if t.space.refusingPuts.Load() && t.mu.bottoms > 0 {
 		return nil
 	}
-	for _, m := range t.mu.merges {
+	for _, m := range t.mu.manualCompactions {
 		for i := 0; i < len(m.todo); i++ {
 			s := m.todo[i]
 			runs := v.slices[s]
@@ -708,19 +710,19 @@ func (t *Tree) mergeLocked(v *version) *job {
 				continue
 			}
 			m.todo = slices.Delete(m.todo, i, i+1)
-			if v.settled(runs) {
+			if v.isFullyCompacted(runs) {
 				i--
 				continue
 			}
 			m.running++
-			return &job{slice: s, runs: runs, level: compaction.Bottom, merge: m}
+			return &compactionJob{slice: s, runs: runs, level: compaction.Bottom, manual: m}
 		}
 	}
 	return nil
 }
 
-// settled reports whether a merge of the runs would give what is there.
-func (v *version) settled(runs []*run) bool {
+// isFullyCompacted reports whether a merge of the runs would give what is there.
+func (v *version) isFullyCompacted(runs []*run) bool {
 	if len(runs) == 0 {
 		return true
 	}
@@ -729,20 +731,20 @@ func (v *version) settled(runs []*run) bool {
 	})
 }
 
-// heldLocked reports whether Compact waits for a slice.
-func (t *Tree) heldLocked(slice int) bool {
-	return slices.ContainsFunc(t.mu.merges, func(m *merge) bool { return slices.Contains(m.todo, slice) })
+// awaitsManualCompactionLocked reports whether Compact waits for a slice.
+func (t *Tree) awaitsManualCompactionLocked(slice int) bool {
+	return slices.ContainsFunc(t.mu.manualCompactions, func(m *manualCompaction) bool { return slices.Contains(m.todo, slice) })
 }
 
-// answerMerges ends the calls of Compact that are done, or cannot be.
-func (t *Tree) answerMerges() {
+// completeManualCompactions ends the calls of Compact that are done, or cannot be.
+func (t *Tree) completeManualCompactions() {
 	failure := t.failure()
 	if failure == nil && t.stopped.Load() {
 		failure = ErrClosed
 	}
 	t.mu.Lock()
-	var done []*merge
-	t.mu.merges = slices.DeleteFunc(t.mu.merges, func(m *merge) bool {
+	var done []*manualCompaction
+	t.mu.manualCompactions = slices.DeleteFunc(t.mu.manualCompactions, func(m *manualCompaction) bool {
 		m.failLocked(m.ctx.Err())
 		m.failLocked(failure)
 		if len(m.todo) > 0 || m.running > 0 {

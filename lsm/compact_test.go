@@ -142,7 +142,7 @@ func TestRest(t *testing.T) {
 		require.NoError(t, tree.Compact(context.Background()))
 		fill(0, 500)
 		require.Equal(t, uint64(2500), tree.Metrics().Records)
-		time.Sleep(restAfter)
+		time.Sleep(idleAfter)
 		synctest.Wait()
 		require.Equal(t, uint64(2000), tree.Metrics().Records)
 		require.NoError(t, tree.Close())
@@ -162,7 +162,7 @@ func TestRuns(t *testing.T) {
 	}
 	require.NoError(t, tree.Compact(context.Background()))
 	for range 2 {
-		v := tree.acquire(0)
+		v := tree.acquireVersion(0)
 		for _, s := range v.slices {
 			require.Len(t, s, 1)
 			require.Equal(t, uint8(compaction.Bottom), s[0].level)
@@ -171,7 +171,7 @@ func TestRuns(t *testing.T) {
 				require.Less(t, s[0].files[i].MaxToken, f.MinToken)
 			}
 		}
-		tree.release(v, 0)
+		tree.releaseVersion(v, 0)
 		n := 0
 		for r, err := range tree.Scan(0, math.MaxUint64) {
 			require.NoError(t, err)
@@ -246,7 +246,7 @@ const testPiece = 32 << 10
 // pieceOptions are those of a tree of one slice that merges in small pieces. It notes the most
 // bytes that one compaction has written.
 func pieceOptions(fs vfs.FS, most *atomic.Uint64) *Options {
-	return &Options{FS: fs, MemtableBytes: 64 << 10, Slices: 1, CacheBytes: -1, maxTableBytes: testPiece / 4, pieceBytes: testPiece,
+	return &Options{FS: fs, MemtableBytes: 64 << 10, Slices: 1, CacheBytes: -1, maxTableBytes: testPiece / 4, chunkBytes: testPiece,
 		Events: &EventListener{Compacted: func(i CompactionInfo) { most.Store(max(most.Load(), i.WrittenBytes)) }}}
 }
 
@@ -266,11 +266,11 @@ func requireRunsApart(t *testing.T, tree *Tree) {
 func TestPiecesUnderWrites(t *testing.T) {
 	const keys, size = 2000, 500
 	written := map[uint64]uint64{}
-	for _, piece := range []uint64{testPiece, pieceBytes} {
+	for _, piece := range []uint64{testPiece, chunkBytes} {
 		synctest.Test(t, func(t *testing.T) {
 			var most atomic.Uint64
 			o := pieceOptions(vfs.NewMem(1), &most)
-			o.pieceBytes = piece
+			o.chunkBytes = piece
 			tree, c, random := open(t, o), content{}, rand.New(rand.NewPCG(1, 1))
 			defer tree.Close()
 			for n := range 3 * keys {
@@ -299,7 +299,7 @@ func TestPiecesUnderWrites(t *testing.T) {
 			require.Less(t, most.Load(), 3*piece)
 		})
 	}
-	require.Less(t, written[testPiece], written[pieceBytes]*5/4)
+	require.Less(t, written[testPiece], written[chunkBytes]*5/4)
 }
 
 // TestPiecesGoOn: a merge needs room for a piece only. After a power cut at any point nothing is
@@ -417,12 +417,12 @@ func requireValues(t testing.TB, at string, c content, tree *Tree) {
 // Once it moves, all is merged.
 func TestUnprovenKeptApart(t *testing.T) {
 	const keys, since = 4000, 600
-	for _, piece := range []uint64{pieceBytes, testPiece} {
+	for _, piece := range []uint64{chunkBytes, testPiece} {
 		synctest.Test(t, func(t *testing.T) {
 			var horizon atomic.Uint64
 			owned := func(token uint64) bool { return token>>56%4 == 1 }
 			o := small(vfs.NewMem(1))
-			o.MemtableBytes, o.pieceBytes = 4<<20, piece
+			o.MemtableBytes, o.chunkBytes = 4<<20, piece
 			o.Horizon = func(token uint64) vclock.Dot {
 				if !owned(token) {
 					return vclock.Dot{}

@@ -14,9 +14,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxAside bounds the damaged files that are kept for analysis. Those with the
+// maxQuarantined bounds the damaged files that are kept for analysis. Those with the
 // lowest numbers go first.
-const maxAside = 8
+const maxQuarantined = 8
 
 // A Range is what a damaged file that was set aside held, as far as it has not
 // been healed: tokens from Lo to Hi, both included. Reads of them give
@@ -37,15 +37,15 @@ func (r Range) String() string {
 	return fmt.Sprintf("tokens %016x to %016x of file %d", r.Lo, r.Hi, r.File)
 }
 
-func rangeOf(d manifest.Damage) Range {
+func damagedRange(d manifest.Damage) Range {
 	return Range{File: d.File, Lo: d.Lo, Hi: d.Hi, MaxDot: d.MaxDot}
 }
 
-func (r Range) part() manifest.Part {
+func (r Range) manifestPart() manifest.Part {
 	return manifest.Part{File: r.File, Span: base.Span{Lo: r.Lo, Hi: r.Hi}}
 }
 
-func (r Range) err() error {
+func (r Range) corruptionError() error {
 	if r.File == 0 {
 		return base.Corrupt("the log", 0, fmt.Sprintf("the last records with tokens from %016x to %016x", r.Lo, r.Hi), "that they may not have been synced")
 	}
@@ -56,11 +56,11 @@ func (r Range) err() error {
 // Damaged gives the ranges of which records may be lost, in the order of files
 // and tokens. They survive a reopening.
 func (t *Tree) Damaged() []Range {
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return nil
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	return slices.Clone(v.damaged)
 }
 
@@ -73,16 +73,16 @@ func (t *Tree) Healed(ranges ...Range) error {
 		if r.Lo > r.Hi {
 			return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, r.Lo, r.Hi)
 		}
-		e.Heal = append(e.Heal, r.part())
+		e.Heal = append(e.Heal, r.manifestPart())
 	}
-	if !t.hold() {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
-	if err := t.writable(); err != nil || len(ranges) == 0 {
+	defer t.unblockClose()
+	if err := t.checkWritable(); err != nil || len(ranges) == 0 {
 		return err
 	}
-	return t.edit(e, nil)
+	return t.commitEdit(e, nil)
 }
 
 // Doubt says that records with tokens from lo to hi, both included, may be missing
@@ -94,103 +94,103 @@ func (t *Tree) Doubt(lo, hi uint64, unsynced bool) error {
 	if lo > hi {
 		return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, lo, hi)
 	}
-	if !t.hold() {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
-	if err := t.writable(); err != nil {
+	defer t.unblockClose()
+	if err := t.checkWritable(); err != nil {
 		return err
 	}
 	part := manifest.Part{Span: base.Span{Lo: lo, Hi: hi}}
 	if !unsynced {
-		part.File = t.number()
+		part.File = t.allocFileNumber()
 	}
 	e := manifest.Edit{Damage: []manifest.Damage{{Part: part, MaxDot: unknownDot}}}
-	return t.changeBelow(stale{lo: lo, hi: hi}, func() error { return t.edit(e, nil) })
+	return t.editAndInvalidateCache(staleTokens{lo: lo, hi: hi}, func() error { return t.commitEdit(e, nil) })
 }
 
-// writable says why the tree takes no changes any more, if so.
-func (t *Tree) writable() error {
+// checkWritable says why the tree takes no changes any more, if so.
+func (t *Tree) checkWritable() error {
 	if t.closing.Load() {
 		return ErrClosed
 	}
 	return t.failure()
 }
 
-// unreadableFor is how long a table that could not be read is left alone before it is
+// rereadDelay is how long a table that could not be read is left alone before it is
 // read again, to see whether that lasts: volumes have short outages.
-const unreadableFor = 10 * time.Second
+const rereadDelay = 10 * time.Second
 
-// A sickTable is to be read again when t.elapsed is due.
-type sickTable struct {
+// A unreadableTable is to be read again when t.elapsed is due.
+type unreadableTable struct {
 	f   *tableFile
 	due time.Duration
 }
 
-// hurt takes in an error of reading f. Damage, with Isolate, has f set aside soon. An
-// error of the device has it, with Isolate, read again in unreadableFor.
-func (f *tableFile) hurt(err error) error {
+// noteReadError takes in an error of reading f. Damage, with Isolate, has f set aside soon. An
+// error of the device has it, with Isolate, read again in rereadDelay.
+func (f *tableFile) noteReadError(err error) error {
 	missing := errors.Is(err, fs.ErrNotExist)
 	if missing || errors.Is(err, base.ErrUnreadable) {
-		if gone := f.volumeGone(); gone != nil {
+		if gone := f.checkColdVolume(); gone != nil {
 			return errors.Join(gone, err)
 		}
 	}
 	if missing {
 		err = base.Corrupt(f.name(), 0, "a table", "no such file")
 	}
-	if f.t.isolates() {
+	if f.t.quarantineEnabled() {
 		switch {
 		case errors.Is(err, ErrCorrupt):
-			f.suspected(err)
+			f.markCorrupt(err)
 		case errors.Is(err, base.ErrUnreadable):
-			f.watch(err)
+			f.scheduleReread(err)
 		}
 	}
 	return err
 }
 
-// volumeGone says that the whole cold directory cannot be read, if f lies there.
-func (f *tableFile) volumeGone() error {
+// checkColdVolume says that the whole cold directory cannot be read, if f lies there.
+func (f *tableFile) checkColdVolume() error {
 	if !f.Cold {
 		return nil
 	}
-	return f.t.coldGone()
+	return f.t.checkColdDir()
 }
 
-// suspected has f set aside.
-func (f *tableFile) suspected(err error) {
-	if f.suspect.Swap(true) {
+// markCorrupt has f set aside.
+func (f *tableFile) markCorrupt(err error) {
+	if f.corrupt.Swap(true) {
 		return
 	}
 	f.t.o.Logger.Error("lsm: damaged table", "error", err)
 	f.t.mu.Lock()
-	f.t.mu.suspects = append(f.t.mu.suspects, f)
+	f.t.mu.corrupt = append(f.t.mu.corrupt, f)
 	f.t.mu.Unlock()
-	kick(f.t.tendKick)
+	wake(f.t.maintenanceSignal)
 }
 
-// watch has f read again later.
-func (f *tableFile) watch(err error) {
-	if f.sick.Swap(true) {
+// scheduleReread has f read again later.
+func (f *tableFile) scheduleReread(err error) {
+	if f.unreadable.Swap(true) {
 		return
 	}
-	f.t.o.Logger.Warn("lsm: a table cannot be read; it will be read again", "in", unreadableFor, "error", err)
+	f.t.o.Logger.Warn("lsm: a table cannot be read; it will be read again", "in", rereadDelay, "error", err)
 	f.t.mu.Lock()
-	f.t.mu.sick = append(f.t.mu.sick, sickTable{f, f.t.elapsed() + unreadableFor})
+	f.t.mu.unreadable = append(f.t.mu.unreadable, unreadableTable{f, f.t.elapsed() + rereadDelay})
 	f.t.mu.Unlock()
-	kick(f.t.tendKick)
+	wake(f.t.maintenanceSignal)
 }
 
-// probe reads the tables again whose time has come. It gives the wait for the next one,
+// rereadUnreadableTables reads the tables again whose time has come. It gives the wait for the next one,
 // 0 if there is none.
-func (t *Tree) probe() (wait time.Duration) {
+func (t *Tree) rereadUnreadableTables() (wait time.Duration) {
 	t.mu.Lock()
-	sick := t.mu.sick
-	t.mu.sick = nil
+	sick := t.mu.unreadable
+	t.mu.unreadable = nil
 	t.mu.Unlock()
 	for _, s := range sick {
-		if s.due <= t.elapsed() && !s.f.stillSick() {
+		if s.due <= t.elapsed() && !s.f.reread() {
 			continue
 		}
 		s.due = max(s.due, t.elapsed()+retryAfter)
@@ -198,16 +198,16 @@ func (t *Tree) probe() (wait time.Duration) {
 			wait = rest
 		}
 		t.mu.Lock()
-		t.mu.sick = append(t.mu.sick, s)
+		t.mu.unreadable = append(t.mu.unreadable, s)
 		t.mu.Unlock()
 	}
 	return wait
 }
 
-// stillSick reads all of f. If that fails still f is damaged, unless its whole volume is
+// reread reads all of f. If that fails still f is damaged, unless its whole volume is
 // gone: then nothing can be said yet.
-func (f *tableFile) stillSick() bool {
-	live := f.t.pin(f.ID)
+func (f *tableFile) reread() bool {
+	live := f.t.pinTable(f.ID)
 	if live == nil {
 		return false // a compaction was faster
 	}
@@ -217,27 +217,27 @@ func (f *tableFile) stillSick() bool {
 	}
 	r, err := f.open()
 	if err == nil {
-		err = errors.Join(r.Verify(func(int) error { return f.t.goesOn(context.Background()) }), r.release())
+		err = errors.Join(r.Verify(func(int) error { return f.t.checkInterrupted(context.Background()) }), r.release())
 	}
 	switch {
 	case !errors.Is(err, base.ErrUnreadable):
-		f.sick.Store(false)
-		f.hurt(err)
+		f.unreadable.Store(false)
+		f.noteReadError(err)
 		return false
-	case f.volumeGone() != nil:
+	case f.checkColdVolume() != nil:
 		return true
 	}
-	f.suspected(fmt.Errorf("%w: %w", base.Corrupt(f.name(), 0, "a table", "a file that cannot be read"), err))
+	f.markCorrupt(fmt.Errorf("%w: %w", base.Corrupt(f.name(), 0, "a table", "a file that cannot be read"), err))
 	return false
 }
 
-// isolate sets the damaged tables aside that were met. After an error those that
+// quarantineCorruptTables sets the damaged tables aside that were met. After an error those that
 // are left are tried again by the next call.
-func (t *Tree) isolate() error {
+func (t *Tree) quarantineCorruptTables() error {
 	var lost []Range
-	t.edits <- struct{}{}
-	err := t.isolateHeld(&lost)
-	<-t.edits
+	t.editLock <- struct{}{}
+	err := t.quarantineCorruptTablesLocked(&lost)
+	<-t.editLock
 	for _, r := range lost {
 		if t.o.OnDamage != nil {
 			t.o.OnDamage(r)
@@ -246,52 +246,52 @@ func (t *Tree) isolate() error {
 	return err
 }
 
-// isolateHeld is isolate for a caller that holds t.edits. It stores the newly damaged
+// quarantineCorruptTablesLocked is isolate for a caller that holds t.edits. It stores the newly damaged
 // ranges in lost.
-func (t *Tree) isolateHeld(lost *[]Range) error {
+func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 	t.mu.Lock()
-	suspects := t.mu.suspects
-	t.mu.suspects = nil
+	suspects := t.mu.corrupt
+	t.mu.corrupt = nil
 	t.mu.Unlock()
 	for i, f := range suspects {
 		r := t.runOf(f)
 		if r == nil {
 			continue // a compaction was faster, and has read all of it
 		}
-		e := manifest.Edit{Remove: []uint64{f.ID}, Damage: f.damage(t.manifest.State().Dropped[f.ID])}
-		err := t.changeBelow(stale{lo: f.MinToken, hi: f.MaxToken}, func() error {
-			return t.editHeld(e, func(v *version) {
-				f.aside.Store(true)
-				v.exchange(r, f)
+		e := manifest.Edit{Remove: []uint64{f.ID}, Damage: f.lostRanges(t.manifest.State().Dropped[f.ID])}
+		err := t.editAndInvalidateCache(staleTokens{lo: f.MinToken, hi: f.MaxToken}, func() error {
+			return t.commitEditLocked(e, func(v *version) {
+				f.quarantined.Store(true)
+				v.replaceTable(r, f)
 			})
 		})
 		if err != nil {
 			t.mu.Lock()
-			t.mu.suspects = append(t.mu.suspects, suspects[i:]...)
+			t.mu.corrupt = append(t.mu.corrupt, suspects[i:]...)
 			t.mu.Unlock()
 			return fmt.Errorf("lsm: setting %s aside: %w", f.name(), err)
 		}
-		t.stats.setAside.Add(1)
+		t.stats.quarantined.Add(1)
 		for _, d := range e.Damage {
-			*lost = append(*lost, rangeOf(d))
-			t.o.Logger.Error("lsm: a damaged table was set aside", "range", rangeOf(d).String())
+			*lost = append(*lost, damagedRange(d))
+			t.o.Logger.Error("lsm: a damaged table was set aside", "range", damagedRange(d).String())
 		}
 	}
 	return nil
 }
 
-// damage is what is lost with the table, of which some was dropped before.
-func (f *tableFile) damage(dropped base.Spans) (lost []manifest.Damage) {
-	for _, span := range f.left(dropped) {
+// lostRanges is what is lost with the table, of which some was dropped before.
+func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.Damage) {
+	for _, span := range f.remainingSpans(dropped) {
 		lost = append(lost, manifest.Damage{Part: manifest.Part{File: f.ID, Span: span}, MaxDot: f.MaxDot})
 	}
 	return lost
 }
 
-// putAside renames a damaged file to a name that nothing looks for, and removes
-// the oldest such files beyond maxAside. That is for analysis only, so it need not
+// quarantineFile renames a damaged file to a name that nothing looks for, and removes
+// the oldest such files beyond maxQuarantined. That is for analysis only, so it need not
 // succeed.
-func (t *Tree) putAside(name string) {
+func (t *Tree) quarantineFile(name string) {
 	if err := t.o.FS.Rename(name, name+base.DamagedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.o.Logger.Warn("lsm: a damaged file cannot be kept", "file", name, "error", err)
 	}
@@ -301,26 +301,26 @@ func (t *Tree) putAside(name string) {
 		return
 	}
 	names = slices.DeleteFunc(names, func(name string) bool { return !aside(name) })
-	for len(names) > maxAside {
+	for len(names) > maxQuarantined {
 		t.o.FS.Remove(path.Join(path.Dir(name), names[0]))
 		names = names[1:]
 	}
 }
 
-// lost gives an error when damage may hide something of the token that what was
+// checkNotLost gives an error when damage may hide something of the token that what was
 // found does not settle.
-func (v *version) lost(token uint64, l *lookup) error {
+func (v *version) checkNotLost(token uint64, l *lookup) error {
 	for i := range v.damaged {
-		if d := &v.damaged[i]; d.Lo <= token && token <= d.Hi && !l.settles(d.MaxDot) {
-			return d.err()
+		if d := &v.damaged[i]; d.Lo <= token && token <= d.Hi && !l.supersedesUpTo(d.MaxDot) {
+			return d.corruptionError()
 		}
 	}
 	return nil
 }
 
-// firstLost gives the damage with the lowest token from lo to hi, cut to start
+// firstDamagedRange gives the damage with the lowest token from lo to hi, cut to start
 // there.
-func (v *version) firstLost(lo, hi uint64) (first Range, found bool) {
+func (v *version) firstDamagedRange(lo, hi uint64) (first Range, found bool) {
 	for _, d := range v.damaged {
 		if d.Hi < lo || hi < d.Lo {
 			continue
@@ -334,30 +334,30 @@ func (v *version) firstLost(lo, hi uint64) (first Range, found bool) {
 	return first, found
 }
 
-// tendLoop looks after tables beside the compactions: it sets damaged ones aside, reads
+// maintenanceLoop looks after tables beside the compactions: it sets damaged ones aside, reads
 // those again that could not be read, and moves old ones to the cold directory.
-func (t *Tree) tendLoop() {
+func (t *Tree) maintenanceLoop() {
 	defer t.workers.Done()
-	retry := stoppedTimer(func() { kick(t.tendKick) })
+	retry := stoppedTimer(func() { wake(t.maintenanceSignal) })
 	defer retry.Stop()
 	for !t.stopped.Load() {
 		if t.failure() == nil {
 			if t.o.ColdDir != "" {
-				retry.Reset(coldEvery)
+				retry.Reset(coldCheckInterval)
 			}
-			if wait := t.probe(); wait > 0 {
+			if wait := t.rereadUnreadableTables(); wait > 0 {
 				retry.Reset(wait)
 			}
-			if err := t.isolate(); err != nil {
+			if err := t.quarantineCorruptTables(); err != nil {
 				t.o.Logger.Warn("lsm: damage stays for now", "error", err)
 				retry.Reset(retryAfter)
 			}
-			if err := t.tendCold(); err != nil && !errors.Is(err, ErrClosed) {
+			if err := t.maintainColdTier(); err != nil && !errors.Is(err, ErrClosed) {
 				t.o.Logger.Warn("lsm: tables stay hot for now", "error", err)
 			}
 		}
 		select {
-		case <-t.tendKick:
+		case <-t.maintenanceSignal:
 		case <-t.stopping:
 		}
 	}
@@ -366,4 +366,4 @@ func (t *Tree) tendLoop() {
 // Isolate switches Options.Isolate on until Close, for a tree whose data has got other replicas.
 func (t *Tree) Isolate() { t.isolated.Store(true) }
 
-func (t *Tree) isolates() bool { return t.o.Isolate || t.isolated.Load() }
+func (t *Tree) quarantineEnabled() bool { return t.o.Isolate || t.isolated.Load() }

@@ -29,7 +29,7 @@ func isolating(fs vfs.FS) *Options {
 }
 
 // neverPick leaves compactions to calls of Compact.
-func neverPick([][]compaction.Run, compaction.Conditions) (compaction.Job, bool) {
+func neverPick([][]compaction.Run, compaction.PickOptions) (compaction.Job, bool) {
 	return compaction.Job{}, false
 }
 
@@ -231,31 +231,31 @@ func TestAside(t *testing.T) {
 	disk := vfs.NewMem(1)
 	o := isolating(disk)
 	o.pick = neverPick
-	told := make(chan Range, 2*maxAside)
+	told := make(chan Range, 2*maxQuarantined)
 	o.OnDamage = func(r Range) { told <- r }
 	tree := open(t, o)
 	defer func() { require.NoError(t, tree.Close()) }()
-	for i := range maxAside + 3 {
+	for i := range maxQuarantined + 3 {
 		c := fill(t, tree, i, 1)
 		require.NoError(t, tree.Flush())
 		tables := filesOf(t, disk, "db", ".table")
 		require.Len(t, tables, 1, "the damaged one is gone")
 		require.NoError(t, disk.Corrupt(tables[0], 40, 1))
 		require.Equal(t, 1, c.truthful(t, "", tree))
-		require.NoError(t, tree.isolate())
+		require.NoError(t, tree.quarantineCorruptTables())
 		// Whoever looks for a compaction holds the version that had it for a moment.
 		require.Eventually(t, func() bool {
-			require.NoError(t, tree.sweep())
+			require.NoError(t, tree.discardUnusedTables())
 			return len(filesOf(t, disk, "db", ".table")) == 0
 		}, 10*time.Second, 10*time.Microsecond)
 	}
-	require.Len(t, tree.Damaged(), maxAside+3)
-	for range maxAside + 3 {
+	require.Len(t, tree.Damaged(), maxQuarantined+3)
+	for range maxQuarantined + 3 {
 		require.Contains(t, tree.Damaged(), <-told)
 	}
-	require.Equal(t, uint64(maxAside+3), tree.Metrics().SetAside)
-	require.NoError(t, tree.sweep()) // waits for one that has renamed the last file, and not yet removed the oldest
-	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxAside)
+	require.Equal(t, uint64(maxQuarantined+3), tree.Metrics().SetAside)
+	require.NoError(t, tree.discardUnusedTables()) // waits for one that has renamed the last file, and not yet removed the oldest
+	require.Len(t, filesOf(t, disk, "db", base.DamagedSuffix), maxQuarantined)
 }
 
 // TestDamagedLog flips bytes of the segments of a log: row S1. What is read is
@@ -528,7 +528,7 @@ func TestUnreadableCompaction(t *testing.T) {
 			return nil
 		}))
 		o.CacheBytes = -1
-		o.pick = func(slices [][]compaction.Run, _ compaction.Conditions) (compaction.Job, bool) {
+		o.pick = func(slices [][]compaction.Run, _ compaction.PickOptions) (compaction.Job, bool) {
 			for s, runs := range slices {
 				if broken.Load() && len(runs) > 1 && !runs[0].Busy && !runs[1].Busy {
 					return compaction.Job{Slice: s, Runs: []int{0, 1}, Level: compaction.Bottom}, true
@@ -540,8 +540,8 @@ func TestUnreadableCompaction(t *testing.T) {
 		fill(t, tree, 100, 50)
 		require.NoError(t, tree.Flush())
 		broken.Store(true)
-		kick(tree.compactKick)
-		time.Sleep(unreadableFor / 2)
+		wake(tree.compactSignal)
+		time.Sleep(rereadDelay / 2)
 		synctest.Wait()
 		require.NotZero(t, reads.Load())
 		require.Less(t, reads.Load(), int64(100))
@@ -584,12 +584,12 @@ func TestUnreadable(t *testing.T) {
 			if isolate {
 				outage()
 				left.Store(0)
-				time.Sleep(2 * unreadableFor)
+				time.Sleep(2 * rereadDelay)
 				synctest.Wait()
 				require.Empty(t, tree.Damaged(), "it was short")
 				left.Store(1 << 40)
 				outage()
-				time.Sleep(unreadableFor) // nobody reads
+				time.Sleep(rereadDelay) // nobody reads
 				synctest.Wait()
 				require.Len(t, tree.Damaged(), 1)
 			}

@@ -213,7 +213,7 @@ func slowWriter(t testing.TB) {
 	tree := open(t, o)
 	defer tree.Close()
 	require.NoError(t, tree.Put(key(0), nil))
-	m := tree.enter() // as appendLazy does
+	m := tree.beginMemtableWrite() // as appendAsync does
 	flushed := make(chan error, 1)
 	go func() { flushed <- tree.Flush() }()
 	for tree.active.Load() == m { // sealed
@@ -224,7 +224,7 @@ func slowWriter(t testing.TB) {
 	}
 	d := vclock.Dot{Stamp: math.MaxUint64 >> 1, Actor: 1}
 	m.Apply(&Record{Token: Token(key(1)), Key: key(1), Kind: Value, Min: d, Max: d, Value: key(1)})
-	tree.leave(m)
+	tree.endMemtableWrite(m)
 	require.NoError(t, <-flushed)
 	requireGet(t, tree, key(1), string(key(1)))
 }

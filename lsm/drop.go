@@ -31,31 +31,31 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	if err != nil {
 		return err
 	}
-	if !t.hold() {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
+	defer t.unblockClose()
 	if len(set) == 0 {
 		return nil
 	}
 	// What is in memory and in the log goes to tables first: then recovery has
 	// nothing left that could bring it back.
-	if err := t.flushStrays(); err != nil {
+	if err := t.flushAndReleaseLog(); err != nil {
 		return err
 	}
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	if err := t.writable(); err != nil {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	if err := t.checkWritable(); err != nil {
 		return err
 	}
 	d := t.planDrop(set)
-	if d.empty() {
+	if d.isEmpty() {
 		return nil
 	}
-	defer kick(t.compactKick)
+	defer wake(t.compactSignal)
 	gone := nothingStale()
 	gone.spans = set
-	return t.changeBelow(gone, func() error { return t.editHeld(d.edit, d.change) })
+	return t.editAndInvalidateCache(gone, func() error { return t.commitEditLocked(d.edit, d.applyTo) })
 }
 
 // collectSpans checks the ranges of a drop and joins adjacent ones.
@@ -75,47 +75,47 @@ func collectSpans(spans iter.Seq2[uint64, uint64]) (base.Spans, error) {
 	return base.Spans(nil).With(all...), nil
 }
 
-// A drop is what a range drop does to a version.
-type drop struct {
-	edit  manifest.Edit
-	runs  []*run       // with tables that change
-	whole []*tableFile // tables that go
+// A dropPlan is what a range drop does to a version.
+type dropPlan struct {
+	edit    manifest.Edit
+	runs    []*run       // with tables that change
+	removed []*tableFile // tables that go
 }
 
-func (d *drop) change(v *version) {
-	for _, f := range d.whole {
+func (d *dropPlan) applyTo(v *version) {
+	for _, f := range d.removed {
 		f.obsolete.Store(true)
 	}
 	for _, r := range d.runs {
-		v.replace([]*run{r}, slices.DeleteFunc(slices.Clone(r.files), func(f *tableFile) bool {
+		v.replaceRuns([]*run{r}, slices.DeleteFunc(slices.Clone(r.files), func(f *tableFile) bool {
 			return f.obsolete.Load()
 		}))
 	}
 }
 
-func (d *drop) empty() bool { return len(d.runs) == 0 && len(d.edit.Heal) == 0 }
+func (d *dropPlan) isEmpty() bool { return len(d.runs) == 0 && len(d.edit.Heal) == 0 }
 
 // planDrop plans the removal of set. The caller holds t.edits. Partly dropped runs are
 // replaced by new ones, which invalidates any compaction that is reading them.
-func (t *Tree) planDrop(set base.Spans) *drop {
-	d := &drop{}
+func (t *Tree) planDrop(set base.Spans) *dropPlan {
+	d := &dropPlan{}
 	state := t.manifest.State()
 	for _, x := range state.Damaged {
-		for _, span := range set.Meeting(x.Span) {
+		for _, span := range set.Overlapping(x.Span) {
 			d.edit.Heal = append(d.edit.Heal, manifest.Part{File: x.File, Span: span})
 		}
 	}
-	v := t.acquire(0)
-	defer t.release(v, 0)
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
 	for _, s := range v.slices {
 		for _, r := range s {
-			before := len(d.edit.Drop) + len(d.whole)
+			before := len(d.edit.Drop) + len(d.removed)
 			for _, f := range r.files {
-				if spans := set.Meeting(f.span()); len(spans) > 0 {
-					d.take(f, f.left(v.dropped[f.ID]), spans)
+				if spans := set.Overlapping(f.span()); len(spans) > 0 {
+					d.dropFromTable(f, f.remainingSpans(v.dropped[f.ID]), spans)
 				}
 			}
-			if len(d.edit.Drop)+len(d.whole) > before {
+			if len(d.edit.Drop)+len(d.removed) > before {
 				d.runs = append(d.runs, r)
 			}
 		}
@@ -123,15 +123,15 @@ func (t *Tree) planDrop(set base.Spans) *drop {
 	return d
 }
 
-// take removes spans from what is left of a table.
-func (d *drop) take(f *tableFile, left, spans base.Spans) {
+// dropFromTable removes spans from what is left of a table.
+func (d *dropPlan) dropFromTable(f *tableFile, left, spans base.Spans) {
 	if len(left.Without(spans...)) == 0 {
-		d.whole = append(d.whole, f)
+		d.removed = append(d.removed, f)
 		d.edit.Remove = append(d.edit.Remove, f.ID)
 		return
 	}
 	for _, span := range spans {
-		if len(left.Meeting(span)) > 0 {
+		if len(left.Overlapping(span)) > 0 {
 			d.edit.Drop = append(d.edit.Drop, manifest.Part{File: f.ID, Span: span})
 		}
 	}
@@ -140,34 +140,34 @@ func (d *drop) take(f *tableFile, left, spans base.Spans) {
 // span is the range of the table's tokens.
 func (f *tableFile) span() base.Span { return base.Span{Lo: f.MinToken, Hi: f.MaxToken} }
 
-// left is the part of its range that is not dropped.
-func (f *tableFile) left(dropped base.Spans) base.Spans {
+// remainingSpans is the part of its range that is not dropped.
+func (f *tableFile) remainingSpans(dropped base.Spans) base.Spans {
 	return base.Spans{f.span()}.Without(dropped...)
 }
 
-// droppedIn estimates the records of a table that were dropped.
-func (v *version) droppedIn(f *tableFile) uint64 {
+// droppedRecords estimates the records of a table that were dropped.
+func (v *version) droppedRecords(f *tableFile) uint64 {
 	return uint64(float64(f.Count) * v.droppedShare(f))
 }
 
-// hides reports whether the token's records in the table were dropped.
-func (v *version) hides(f *tableFile, token uint64) bool {
+// isDropped reports whether the token's records in the table were dropped.
+func (v *version) isDropped(f *tableFile, token uint64) bool {
 	return v.dropped != nil && v.dropped[f.ID].Contains(token)
 }
 
 // firstVisible returns the first token from lo to hi that was not dropped from the table. It reports
 // false if all of them were.
 func (v *version) firstVisible(f *tableFile, lo, hi uint64) (uint64, bool) {
-	dropped := v.dropped[f.ID].Meeting(base.Span{Lo: lo, Hi: lo})
+	dropped := v.dropped[f.ID].Overlapping(base.Span{Lo: lo, Hi: lo})
 	if len(dropped) == 0 {
 		return lo, true
 	}
 	return dropped[0].Hi + 1, dropped[0].Hi < hi
 }
 
-// hidesAny reports whether any of the table's tokens from lo to hi were dropped.
-func (v *version) hidesAny(f *tableFile, lo, hi uint64) bool {
-	return len(v.dropped[f.ID].Meeting(base.Span{Lo: lo, Hi: hi})) > 0
+// isAnyDropped reports whether any of the table's tokens from lo to hi were dropped.
+func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
+	return len(v.dropped[f.ID].Overlapping(base.Span{Lo: lo, Hi: hi})) > 0
 }
 
 // A trim is a compaction of one table, which leaves out its dropped ranges. The result
@@ -180,33 +180,33 @@ const trimShare = 0.01
 // pickTrim gives the trim that frees most and fits, or nil if none is due. What a trim leaves of a table is
 // only estimated. So those that surely fit come first, or one that fails again and again would keep them from
 // making room.
-func (t *Tree) pickTrim(v *version, room int64) *job {
-	room += t.space.held.Load()
-	sure := t.bestTrim(v, func(bytes, _ int64) bool { return bytes <= room })
+func (t *Tree) pickTrim(v *version, available int64) *compactionJob {
+	available += t.space.fileBytes.Load()
+	sure := t.bestTrim(v, func(bytes, _ int64) bool { return bytes <= available })
 	if sure != nil {
 		return sure
 	}
-	return t.bestTrim(v, func(bytes, gain int64) bool { return bytes-gain <= room })
+	return t.bestTrim(v, func(bytes, gain int64) bool { return bytes-gain <= available })
 }
 
 // bestTrim gives the trim that frees most among those that are due and fit, or nil.
-func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *job) {
-	tight := t.space.tight.Load()
-	if len(v.dropped) == 0 || (!tight && !t.rest.now.Load()) {
+func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compactionJob) {
+	refusingPuts := t.space.refusingPuts.Load()
+	if len(v.dropped) == 0 || (!refusingPuts && !t.activity.idle.Load()) {
 		return nil
 	}
-	most := 0.0
+	bestGain := 0.0
 	for s, runs := range v.slices {
 		for _, r := range runs {
 			for _, f := range r.files {
 				share := v.droppedShare(f)
 				due := share >= trimShare
-				if tight {
+				if refusingPuts {
 					due = !f.Cold // the result would come to this volume
 				}
-				if gain := share * float64(f.Bytes); due && gain > most && fits(int64(f.Bytes), int64(gain)) {
-					most = gain
-					j = &job{slice: s, runs: []*run{r}, level: r.level, frees: true, table: f}
+				if gain := share * float64(f.Bytes); due && gain > bestGain && fits(int64(f.Bytes), int64(gain)) {
+					bestGain = gain
+					j = &compactionJob{slice: s, runs: []*run{r}, level: r.level, reclaimsSpace: true, table: f}
 				}
 			}
 		}
@@ -214,14 +214,14 @@ func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *job) 
 	return j
 }
 
-// trim replaces the table of a job by what is left of it. It purges nothing, so the
+// trimTable replaces the table of a job by what is left of it. It purges nothing, so the
 // record cache stays valid.
-func (t *Tree) trim(j *job) error {
+func (t *Tree) trimTable(j *compactionJob) error {
 	f, began := j.table, t.elapsed()
 	t.stats.readBytes.Add(f.Bytes)
 	m := t.newMerger([]cursor{&runCursor{v: j.v, files: []*tableFile{f}, hi: math.MaxUint64}})
-	out := output{t: t, level: j.level, cold: j.cold, bytes: j.runs[0].bytes, slice: j.slice, run: f.Run}
-	p := t.newPacer(f.Bytes)
+	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runs[0].bytes, slice: j.slice, run: f.Run}
+	p := t.newCompactionPacer(f.Bytes)
 	err := t.mergeInto(&out, m, j, true, nil, p)
 	p.done()
 	if err = errors.Join(err, m.Close()); err != nil {
@@ -233,33 +233,33 @@ func (t *Tree) trim(j *job) error {
 	}
 	i := CompactionInfo{Slice: j.slice, Runs: 1, Level: int(j.level), ReadBytes: f.Bytes, Tables: len(result)}
 	for _, g := range result {
-		g.strays = f.strays
+		g.strayLimit = f.strayLimit
 		i.WrittenBytes += g.Bytes
 	}
-	if err := t.swapTable(j.runs[0], f, result); err != nil {
+	if err := t.installTrimmedTable(j.runs[0], f, result); err != nil {
 		return out.abandon(err)
 	}
 	t.stats.compactedBytes.Add(i.WrittenBytes)
 	t.stats.compactions.Add(1)
 	i.Took = t.elapsed() - began
-	tell(t.o.Logger, t.o.Events.Compacted, i)
-	kick(t.flushKick)
+	notifyListener(t.o.Logger, t.o.Events.Compacted, i)
+	wake(t.flushSignal)
 	return nil
 }
 
-// swapTable is swap for one table of a run.
-func (t *Tree) swapTable(r *run, f *tableFile, result []*tableFile) error {
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	if !t.current(r) {
-		return errStale
+// installTrimmedTable is swap for one table of a run.
+func (t *Tree) installTrimmedTable(r *run, f *tableFile, result []*tableFile) error {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	if !t.areRunsCurrent(r) {
+		return errInputsChanged
 	}
 	e := manifest.Edit{Remove: []uint64{f.ID}}
 	for _, g := range result {
 		e.Add = append(e.Add, g.Table)
 	}
-	return t.editHeld(e, func(v *version) {
+	return t.commitEditLocked(e, func(v *version) {
 		f.obsolete.Store(true)
-		v.exchange(r, f, result...)
+		v.replaceTable(r, f, result...)
 	})
 }

@@ -158,7 +158,7 @@ func TestCloseDuringIngest(t *testing.T) {
 		for i, r := range records {
 			if i == 20 {
 				go func() { closed <- tree.Close() }()
-				<-tree.ending
+				<-tree.closeStarted
 			}
 			if !yield(r) {
 				return
@@ -437,7 +437,7 @@ func TestTrim(t *testing.T) {
 			time.Sleep(time.Minute)
 			cuts.running.Store(false)
 			require.Zero(t, len(tree.manifest.State().Dropped))
-			require.Less(t, disk.Used()-tree.space.held.Load(), used-int64(before)/8)
+			require.Less(t, disk.Used()-tree.space.fileBytes.Load(), used-int64(before)/8)
 			c = c.outside(12, 5)
 			c.exactly(t, "trimmed", tree)
 			require.NoError(t, tree.Close())
@@ -464,14 +464,14 @@ func TestTrimKeepsStrays(t *testing.T) {
 		require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
 		synctest.Wait()
 		for f := range tree.version.Load().tables() {
-			f.strays = 7
+			f.strayLimit = 7
 		}
 		require.NoError(t, tree.DropRanges(scattered(12, 5)))
 		require.NotEmpty(t, tree.manifest.State().Dropped)
 		time.Sleep(time.Minute)
 		require.Empty(t, tree.manifest.State().Dropped, "the tables are trimmed")
 		for f := range tree.version.Load().tables() {
-			require.EqualValues(t, 7, f.strays)
+			require.EqualValues(t, 7, f.strayLimit)
 		}
 	})
 }

@@ -55,52 +55,54 @@ type CorruptError = base.CorruptError
 // get the error once the memtables or the log are full. A failed sync is never retried,
 // even if it failed for lack of space.
 
-// lacks reports that op hit a shortage and will be retried.
-func (t *Tree) lacks(op string, err error) {
-	t.lack.Store(&err)
+// reportShortage reports that op hit a shortage and will be retried.
+func (t *Tree) reportShortage(op string, err error) {
+	t.lastShortage.Store(&err)
 	t.o.Logger.Warn("lsm: a "+op+" has to wait, and is tried again", "error", err)
-	tell(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
+	notifyListener(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 
-// lacking returns the shortage to report to writers.
-func (t *Tree) lacking() error {
-	if err := t.lack.Load(); err != nil && errors.Is(*err, ErrExhausted) {
+// lastShortageError returns the shortage to report to writers.
+func (t *Tree) lastShortageError() error {
+	if err := t.lastShortage.Load(); err != nil && errors.Is(*err, ErrExhausted) {
 		return *err
 	}
 	return ErrNoSpace
 }
 
-// notFlushed is the error for callers that need a memtable to be flushed.
-func (t *Tree) notFlushed() error { return fmt.Errorf("lsm: flushing a memtable: %w", t.lacking()) }
+// flushBlockedError is the error for callers that need a memtable to be flushed.
+func (t *Tree) flushBlockedError() error {
+	return fmt.Errorf("lsm: flushing a memtable: %w", t.lastShortageError())
+}
 
-// logFull is the error for writers while a lazy log waits: see untilSpace.
-func (t *Tree) logFull() error {
-	return fmt.Errorf("lsm: the log has no room for what was accepted before: %w", t.lacking())
+// logFullError is the error for writers while a lazy log waits: see retryUntilSpace.
+func (t *Tree) logFullError() error {
+	return fmt.Errorf("lsm: the log has no room for what was accepted before: %w", t.lastShortageError())
 }
 
 // Refuses reports whether values are refused now: the volume is full, or writing has ended.
 func (t *Tree) Refuses() bool {
-	return t.space.tight.Load() || t.refusing.Load() || t.failure() != nil
+	return t.space.refusingPuts.Load() || t.logBlocked.Load() || t.failure() != nil
 }
 
-// A final error has ended all writing. It is not retryable, even if its cause was a
+// A permanentError error has ended all writing. It is not retryable, even if its cause was a
 // shortage.
-type final struct{ error }
+type permanentError struct{ error }
 
-func (f final) Is(target error) bool {
+func (f permanentError) Is(target error) bool {
 	return target != ErrNoSpace && target != ErrExhausted && errors.Is(f.error, target)
 }
 
-func (f final) As(target any) bool { return errors.As(f.error, target) }
+func (f permanentError) As(target any) bool { return errors.As(f.error, target) }
 
-// openFiles returns how many tables to keep open, given MaxOpenFiles (most; 0: not set) and the
+// maxOpenTables returns how many tables to keep open, given MaxOpenFiles (most; 0: not set) and the
 // process's descriptor limit (0: none). It leaves most descriptors to the program, its
 // connections, and flushes, compactions and scans.
-func openFiles(most, limit int) int {
+func maxOpenTables(configured, limit int) int {
 	const others, share, least = 32, 4, 4
-	most = cmp.Or(most, math.MaxInt)
+	configured = cmp.Or(configured, math.MaxInt)
 	if limit == 0 {
-		return most
+		return configured
 	}
-	return min(most, max((limit-others)/share, least))
+	return min(configured, max((limit-others)/share, least))
 }

@@ -126,8 +126,8 @@ func TestFailedSyncIsFinal(t *testing.T) {
 
 func TestOpenFiles(t *testing.T) {
 	for limit, want := range map[int]int{0: 1000, 16: 4, 64: 8, 128: 24, 256: 56, 1024: 248, 1 << 20: 1000} {
-		require.Equal(t, want, openFiles(1000, limit), "a limit of %d", limit)
+		require.Equal(t, want, maxOpenTables(1000, limit), "a limit of %d", limit)
 	}
-	require.Equal(t, 2, openFiles(2, 1024))
-	require.Equal(t, 262136, openFiles(0, 1<<20))
+	require.Equal(t, 2, maxOpenTables(2, 1024))
+	require.Equal(t, 262136, maxOpenTables(0, 1<<20))
 }

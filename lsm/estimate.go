@@ -15,39 +15,39 @@ func (t *Tree) EstimatedBytes(lo, hi uint64) int64 {
 	if lo > hi {
 		return 0
 	}
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	bytes := 0.0
 	for _, c := range v.memCursors(lo, hi) {
 		for c.Next() {
-			bytes += float64(weightOf(c.Record()))
+			bytes += float64(approxRecordSize(c.Record()))
 		}
 		c.Close()
 	}
-	for _, runs := range v.slices[t.slice(lo) : t.slice(hi)+1] {
+	for _, runs := range v.slices[t.sliceIndex(lo) : t.sliceIndex(hi)+1] {
 		for _, r := range runs {
-			for _, f := range r.between(lo, hi) {
-				bytes += float64(f.RawBytes+recordWeight*f.Count) * v.visibleShare(f, base.Span{Lo: lo, Hi: hi})
+			for _, f := range r.tablesBetween(lo, hi) {
+				bytes += float64(f.RawBytes+recordOverhead*f.Count) * v.visibleShare(f, base.Span{Lo: lo, Hi: hi})
 			}
 		}
 	}
 	return int64(bytes)
 }
 
-// recordWeight is the approximate size of a record without its key and value.
-const recordWeight = 24
+// recordOverhead is the approximate size of a record without its key and value.
+const recordOverhead = 24
 
-// weightOf returns the approximate uncompressed size of a record.
-func weightOf(r *Record) int { return recordWeight + len(r.Key) + len(r.Value) }
+// approxRecordSize returns the approximate uncompressed size of a record.
+func approxRecordSize(r *Record) int { return recordOverhead + len(r.Key) + len(r.Value) }
 
 // bytesIn estimates the bytes on disk that runs hold in span, without dropped ranges.
 func (v *version) bytesIn(runs []*run, span base.Span) uint64 {
 	bytes := 0.0
 	for _, r := range runs {
-		for _, f := range r.between(span.Lo, span.Hi) {
+		for _, f := range r.tablesBetween(span.Lo, span.Hi) {
 			bytes += float64(f.Bytes) * v.visibleShare(f, span)
 		}
 	}
@@ -56,7 +56,7 @@ func (v *version) bytesIn(runs []*run, span base.Span) uint64 {
 
 // visibleShare estimates the share of a table's bytes that lies in span and has not been dropped.
 func (v *version) visibleShare(f *tableFile, span base.Span) (share float64) {
-	for _, x := range (base.Spans{span}).Without(v.dropped[f.ID].Meeting(span)...) {
+	for _, x := range (base.Spans{span}).Without(v.dropped[f.ID].Overlapping(span)...) {
 		share += f.shareIn(x)
 	}
 	return share
@@ -64,7 +64,7 @@ func (v *version) visibleShare(f *tableFile, span base.Span) (share float64) {
 
 // droppedShare estimates the share of a table's bytes that has been dropped.
 func (v *version) droppedShare(f *tableFile) (share float64) {
-	for _, x := range v.dropped[f.ID].Meeting(f.span()) {
+	for _, x := range v.dropped[f.ID].Overlapping(f.span()) {
 		share += f.shareIn(x)
 	}
 	return share
@@ -95,8 +95,8 @@ func (f *tableFile) shareUpTo(token uint64) float64 {
 	if outline == nil {
 		return f.span().ShareUpTo(token)
 	}
-	in := f.t.metadata.grace.enter(0)
-	defer leave(in)
+	in := f.t.metadata.rcu.enter(0)
+	defer leaveRCU(in)
 	var index *table.Index
 	if p := f.index.Load(); p != nil {
 		index = p.index

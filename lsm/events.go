@@ -92,10 +92,10 @@ type ErrorInfo struct{ Err error }
 
 func (i ErrorInfo) String() string { return fmt.Sprintf("no more writes: %v", i.Err) }
 
-// tell calls a function of the listener, if there is one.
-func tell[I any](log *slog.Logger, f func(I), i I) {
+// notifyListener calls a function of the listener, if there is one.
+func notifyListener[I any](log *slog.Logger, f func(I), i I) {
 	if f != nil {
-		outlet.Tell(log, f, i)
+		outlet.CallListener(log, f, i)
 	}
 }
 
@@ -105,17 +105,17 @@ func tell[I any](log *slog.Logger, f func(I), i I) {
 //
 // see runs on the goroutines of writers, and of the log. It must not block, call the tree, or keep
 // the record's key or value.
-func (t *Tree) Observe(see func(Record)) {
-	if see == nil {
+func (t *Tree) Observe(observer func(Record)) {
+	if observer == nil {
 		t.observer.Store(nil)
 		return
 	}
-	t.observer.Store(&see)
+	t.observer.Store(&observer)
 }
 
-// published tells the cache and the observer of a record that reads now find in a memtable.
-func (t *Tree) published(r *Record) {
-	t.publishCached(r)
+// notifyPublished tells the cache and the observer of a record that reads now find in a memtable.
+func (t *Tree) notifyPublished(r *Record) {
+	t.writeThroughCache(r)
 	if see := t.observer.Load(); see != nil {
 		(*see)(*r)
 	}

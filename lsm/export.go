@@ -31,11 +31,11 @@ const maxLayers = 4
 // Only both together are the content of the tree: the blocks may have a value whose delete is in the
 // scan, or in another block.
 func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq2[Record, error]) error) error {
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return ErrClosed
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	got, sent, err := t.appendBlocks(v, want, limit)
 	if err != nil {
 		return err
@@ -48,10 +48,10 @@ func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq
 // appendBlocks appends an excerpt of one table of each large run, and gives these tables. The first
 // decides where the range ends.
 func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*tableFile, err error) {
-	if _, damaged := v.firstLost(b.Lo, b.Hi); damaged || b.Lo > b.Hi {
+	if _, damaged := v.firstDamagedRange(b.Lo, b.Hi); damaged || b.Lo > b.Hi {
 		return b, nil, nil
 	}
-	slice := t.slice(b.Lo)
+	slice := t.sliceIndex(b.Lo)
 	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi) // also if this slice gives no blocks: the next one may
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
 	var all uint64 // what the range is a part of
@@ -63,7 +63,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 	}
 	for _, r := range runs {
 		hi := b.Hi
-		files := r.between(b.Lo, hi)
+		files := r.tablesBetween(b.Lo, hi)
 		if len(files) == 0 || len(sent) == maxLayers {
 			continue
 		}
@@ -75,7 +75,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		case len(files) > 1:
 			hi = files[1].MinToken - 1
 		}
-		if b.Floor.Less(f.MaxDot) || v.hidesAny(f, b.Lo, hi) {
+		if b.Floor.Less(f.MaxDot) || v.isAnyDropped(f, b.Lo, hi) {
 			continue
 		}
 		encoded, end, err := f.appendExcerpt(b.Encoded, b.Lo, hi, share)
@@ -97,7 +97,7 @@ func (f *tableFile) appendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byt
 		return dst, hi, err
 	}
 	dst, end, err = o.AppendExcerpt(dst, lo, hi, limit)
-	return dst, end, errors.Join(f.hurt(err), o.release())
+	return dst, end, errors.Join(f.noteReadError(err), o.release())
 }
 
 // Records gives those of the blocks that count. They ascend within each excerpt, and a key may be in several. A

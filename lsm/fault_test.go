@@ -124,7 +124,7 @@ func editOnlyInPageCache(t testing.TB) {
 	tree = open(t, small(vfs.Faulty(disk, func(op vfs.Op) error {
 		if op.Kind.Syncs() && strings.HasPrefix(op.Name, "db/manifest") && armed.CompareAndSwap(true, false) {
 			// After a short log Open makes an edit of its own, which writes the page again.
-			put <- tree.Put(key(30), make([]byte, 2*minMemtableBytes/shortLog))
+			put <- tree.Put(key(30), make([]byte, 2*minMemtableBytes/shortLogDivisor))
 			return &vfs.SyncError{Pages: vfs.PagesKept, Err: vfs.ErrInjected}
 		}
 		return nil

@@ -21,11 +21,11 @@ const retryAfter = time.Second
 
 // Flush writes all that is in memory to tables and waits for that. After an
 // ErrNoSpace it is all in memory and in the log still.
-func (t *Tree) Flush() error { return t.flushAll(&rotation{}) }
+func (t *Tree) Flush() error { return t.flushAll(&rotationRequest{}) }
 
 // flushAll is Flush, in the way that r asks for.
-func (t *Tree) flushAll(r *rotation) error {
-	if r.patient {
+func (t *Tree) flushAll(r *rotationRequest) error {
+	if r.lowPriority {
 		if err := t.awaitRunningFlush(); err != nil {
 			return err
 		}
@@ -45,7 +45,7 @@ func (t *Tree) flushAll(r *rotation) error {
 	if err != nil {
 		return err
 	}
-	t.queue.Kick()
+	t.queue.Signal()
 	<-r.ready
 	if r.err != nil || r.m == nil {
 		return r.err
@@ -59,22 +59,22 @@ func (t *Tree) awaitRunningFlush() error {
 	t.mu.Lock()
 	refused := t.mu.refused
 	t.mu.Unlock()
-	m := t.newestSealed()
-	if m == nil || t.full.Load() {
+	m := t.newestImmutable()
+	if m == nil || t.flushBlocked.Load() {
 		return nil // On a full volume the rotation tells at once whether it can be done.
 	}
-	m.wanted.Store(true)
+	m.flushWanted.Store(true)
 	return t.awaitFlush(m, refused)
 }
 
 // awaitFlush waits until m is in tables. It gives up when refused is closed.
-func (t *Tree) awaitFlush(m *mem, refused <-chan struct{}) error {
-	kick(t.flushKick) // flushLoop may be waiting for space.
+func (t *Tree) awaitFlush(m *memTable, refused <-chan struct{}) error {
+	wake(t.flushSignal) // flushLoop may be waiting for space.
 	select {
 	case <-m.flushed:
 		return nil
 	case <-refused:
-		return t.notFlushed()
+		return t.flushBlockedError()
 	case <-t.failed:
 		return t.failure()
 	case <-t.stopping:
@@ -85,81 +85,81 @@ func (t *Tree) awaitFlush(m *mem, refused <-chan struct{}) error {
 // flushLoop writes sealed memtables to tables, oldest first.
 func (t *Tree) flushLoop() {
 	defer t.workers.Done()
-	retry := stoppedTimer(func() { kick(t.flushKick) })
+	retry := stoppedTimer(func() { wake(t.flushSignal) })
 	defer retry.Stop()
 	for !t.stopped.Load() && t.failure() == nil {
-		if m, next := t.oldestSealed(); m == nil || (!m.Quiet() && defences.SealWaits) || t.crowded() {
-			t.replenish(retry)
+		if m, next := t.oldestImmutable(); m == nil || (!m.IsImmutable() && defences.SealWaits) || t.hasTooManyRuns() {
+			t.replenishReserve(retry)
 			select {
-			case <-t.flushKick:
+			case <-t.flushSignal:
 			case <-t.stopping:
 			}
 		} else if err := t.flush(m, next); vfs.Lacking(err) && t.failure() == nil {
-			if errors.Is(err, ErrNoSpace) && (t.useReserve() || t.lendHeadroom() || t.giveHeadroomTo(m)) {
+			if errors.Is(err, ErrNoSpace) && (t.releaseReserve() || t.lendHeadroom() || t.releaseHeadroomForFlush(m)) {
 				continue
 			}
-			t.lacks("flush", err)
-			t.refuse(err)
+			t.reportShortage("flush", err)
+			t.reportFlushBlocked(err)
 			retry.Reset(retryAfter)
 			select {
-			case <-t.flushKick:
+			case <-t.flushSignal:
 			case <-t.stopping:
 			}
 		} else if err != nil {
 			t.fail(err)
 		} else {
-			t.full.Store(false)
-			kick(t.flushEnded)
-			if t.space.tight.Load() {
-				// Merges need the space of the released segments now. surveyLoop sheds them only
+			t.flushBlocked.Store(false)
+			wake(t.flushEnded)
+			if t.space.refusingPuts.Load() {
+				// Merges need the space of the released segments now. samplingLoop sheds them only
 				// when its surveys end, which they do not while deletes go on.
-				t.log.Shed()
-				kick(t.space.shrunk)
+				t.log.RemoveIdleSegments()
+				wake(t.space.samplingSignal)
 			}
-			kick(t.compactKick)
+			wake(t.compactSignal)
 		}
 	}
 }
 
-// replenish makes the reserve, at the beginning and after it was used, now or
+// replenishReserve makes the reserve, at the beginning and after it was used, now or
 // later.
-func (t *Tree) replenish(retry *time.Timer) {
+func (t *Tree) replenishReserve(retry *time.Timer) {
 	if t.reserve.covers.Load() > 0 {
-		if !t.crowded() && t.full.Swap(false) {
-			kick(t.flushEnded)
+		if !t.hasTooManyRuns() && t.flushBlocked.Swap(false) {
+			wake(t.flushEnded)
 		}
 		return
 	}
-	err := t.keepReserve()
+	err := t.createReserve()
 	full := errors.Is(err, ErrNoSpace)
 	if full {
-		t.lack.Store(&err)
+		t.lastShortage.Store(&err)
 	}
-	if t.full.Swap(full) != full {
-		kick(t.flushEnded)
+	if t.flushBlocked.Swap(full) != full {
+		wake(t.flushEnded)
 	}
 	if err != nil {
 		retry.Reset(retryAfter)
 	}
 }
 
-// refuse tells writers and calls of Flush that memtables cannot be flushed for want
+// reportFlushBlocked tells writers and calls of Flush that memtables cannot be flushed for want
 // of what err says. The next flush that succeeds ends that, and so does flushLoop when nothing
 // is in its way any more.
-func (t *Tree) refuse(err error) {
-	t.lack.Store(&err)
-	t.full.Store(true)
+func (t *Tree) reportFlushBlocked(err error) {
+	t.lastShortage.Store(&err)
+	t.flushBlocked.Store(true)
 	t.mu.Lock()
 	close(t.mu.refused)
 	t.mu.refused = make(chan struct{})
 	t.mu.Unlock()
-	kick(t.flushEnded)
+	wake(t.flushEnded)
 }
 
-// oldestSealed gives the memtable to flush, and the one after it.
-func (t *Tree) oldestSealed() (m, next *mem) {
-	v := t.acquire(0)
-	defer t.release(v, 0)
+// oldestImmutable gives the memtable to flush, and the one after it.
+func (t *Tree) oldestImmutable() (m, next *memTable) {
+	v := t.acquireVersion(0)
+	defer t.releaseVersion(v, 0)
 	if n := len(v.mems); n > 1 {
 		return v.mems[n-1], v.mems[n-2]
 	}
@@ -169,22 +169,22 @@ func (t *Tree) oldestSealed() (m, next *mem) {
 // flush writes a memtable to one table for each slice that has records, and
 // makes the tables part of the tree in one edit, with which the memtable's log
 // is no longer needed. The next memtable says where the log goes on.
-func (t *Tree) flush(m, next *mem) error {
+func (t *Tree) flush(m, next *memTable) error {
 	began := t.elapsed()
-	strays := t.strays()
-	out, tables, err := t.writeAll(m, uint64(m.Bytes())>>(64-t.sliceShift))
+	strays := t.currentStrayLimit()
+	out, tables, err := t.writeMemtable(m, uint64(m.Bytes())>>(64-t.sliceShift))
 	if err != nil {
-		t.load.flushing.Store(0)
+		t.pacing.flushing.Store(0)
 		return out.abandon(err)
 	}
 	if invariants.Enabled {
 		checkFlushed(m, tables)
 	}
-	edit := manifest.Edit{LogFrom: next.first}
+	edit := manifest.Edit{LogFrom: next.firstSegment}
 	raw := int64(0)
 	i := FlushInfo{Tables: len(tables), MemtableBytes: m.Bytes()}
 	for _, f := range tables {
-		f.strays = strays
+		f.strayLimit = strays
 		edit.Add = append(edit.Add, f.Table)
 		t.stats.flushedBytes.Add(f.Bytes)
 		i.Records += int(f.Count)
@@ -192,24 +192,24 @@ func (t *Tree) flush(m, next *mem) error {
 		raw += int64(f.RawBytes + f.Count*recordBytes)
 	}
 	if !defences.ReleaseLast {
-		t.releaseLog(next.first)
+		t.releaseLog(next.firstSegment)
 	}
-	err = t.edit(edit, func(v *version) {
+	err = t.commitEdit(edit, func(v *version) {
 		v.mems = v.mems[:len(v.mems)-1]
-		v.replace(nil, tables)
+		v.replaceRuns(nil, tables)
 	})
-	t.load.flushing.Store(0)
+	t.pacing.flushing.Store(0)
 	if err != nil {
 		return out.abandon(err)
 	}
 	t.flushed.Store(m.number)
 	i.Took = t.elapsed() - began
-	t.drained(raw, i.Took-out.spread())
-	tell(t.o.Logger, t.o.Events.Flushed, i)
+	t.noteFlushRate(raw, i.Took-out.maxPaused())
+	notifyListener(t.o.Logger, t.o.Events.Flushed, i)
 	t.stats.flushes.Add(1)
-	t.putOffRest()
+	t.postponeIdle()
 	close(m.flushed)
-	t.releaseLog(next.first)
+	t.releaseLog(next.firstSegment)
 	return nil
 }
 
@@ -221,25 +221,25 @@ func (t *Tree) releaseLog(first uint64) {
 	t.log.Release(first)
 }
 
-// edit makes a manifest edit durable, then publishes the version that change builds.
+// commitEdit makes a manifest edit durable, then publishes the version that change builds.
 // t.edits serializes edits, so its holder sees manifest and version agree except
 // between these two steps. After an error the edit did not happen, unless the tree has
 // failed.
-func (t *Tree) edit(e manifest.Edit, change func(*version)) error {
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	return t.editHeld(e, change)
+func (t *Tree) commitEdit(e manifest.Edit, change func(*version)) error {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	return t.commitEditLocked(e, change)
 }
 
-// editHeld is edit for a caller that holds t.edits.
-func (t *Tree) editHeld(e manifest.Edit, change func(*version)) error {
+// commitEditLocked is edit for a caller that holds t.edits.
+func (t *Tree) commitEditLocked(e manifest.Edit, change func(*version)) error {
 	e.NextFile = t.nextFile.Load()
 	if err := t.writeManifest(func() error { return t.applyEdit(e) }); err != nil {
 		return err
 	}
 	state := t.manifest.State()
-	t.change(func(v *version) {
-		v.takeIn(state)
+	t.installVersion(func(v *version) {
+		v.copyRangesFrom(state)
 		if change != nil {
 			change(v)
 		}
@@ -262,7 +262,7 @@ func (t *Tree) applyEdit(e manifest.Edit) error {
 // The caller holds t.edits.
 func (t *Tree) writeManifest(write func() error) error {
 	err := write()
-	if errors.Is(err, ErrNoSpace) && t.useReserve() {
+	if errors.Is(err, ErrNoSpace) && t.releaseReserve() {
 		err = write()
 	}
 	if errors.Is(err, ErrNoSpace) && t.lendHeadroom() {
@@ -274,42 +274,42 @@ func (t *Tree) writeManifest(write func() error) error {
 	return err
 }
 
-// number gives the next file number.
-func (t *Tree) number() uint64 { return t.nextFile.Add(1) - 1 }
+// allocFileNumber gives the next file number.
+func (t *Tree) allocFileNumber() uint64 { return t.nextFile.Add(1) - 1 }
 
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
-// A table that takes longer than slowFinish to sync is not waited for, until mostFinishing are. A flush would
+// A table that takes longer than slowFinish to sync is not waited for, until maxFinishing are. A flush would
 // otherwise take one sync for each slice, during which writers wait for its memory.
-const slowFinish, mostFinishing = 250 * time.Millisecond, defaultSlices
+const slowFinish, maxFinishing = 250 * time.Millisecond, defaultSlices
 
-// An output writes records, in order, to one run for each slice. A run goes on in
+// An runWriter writes records, in order, to one run for each slice. A run goes on in
 // another table when one is large, but never within a token. While a table is written,
 // the one before it is finished and synced on another goroutine: disk and processor
 // would else wait for each other at the end of each. On a slow disk several are: see slowFinish.
-type output struct {
-	t      *Tree
-	level  uint8
-	cold   bool   // the tables go to the cold directory
-	intake bool   // the tables may become a bottom, whatever their level is now: see place
-	bytes  uint64 // of the run of one slice, as far as is known; 0: unknown
-	slice  int
-	run    uint64      // the number of its first table
-	last   uint64      // token
-	now    *building   // the table being written; nil between tables
-	before []*building // the tables being finished, oldest first
-	tables []*tableFile
-	spread time.Duration // that spread has held it back
+type runWriter struct {
+	t         *Tree
+	level     uint8
+	cold      bool   // the tables go to the cold directory
+	intake    bool   // the tables may become a bottom, whatever their level is now: see place
+	bytes     uint64 // of the run of one slice, as far as is known; 0: unknown
+	slice     int
+	run       uint64          // the number of its first table
+	lastToken uint64          // token
+	current   *pendingTable   // the table being written; nil between tables
+	finishing []*pendingTable // the tables being finished, oldest first
+	tables    []*tableFile
+	paused    time.Duration // that spread has held it back
 }
 
-// building is a table that is not in the tree yet.
-type building struct {
+// pendingTable is a table that is not in the tree yet.
+type pendingTable struct {
 	file   vfs.File
 	writer *table.Writer
 	manifest.Table
-	awaits  awaited // the first of its records for which the horizon is to come
-	special bool    // it has a causal record, or one of a system token
+	firstUnpurged     unpurgedRecord // the first of its records for which the horizon is to come
+	hasCausalOrSystem bool           // it has a causal record, or one of a system token
 	// Set by finish, before it closes done.
 	table *tableFile // without its file
 	err   error
@@ -317,12 +317,12 @@ type building struct {
 }
 
 // finish completes the table, and loads of it what fits.
-func (b *building) finish(t *Tree) {
+func (b *pendingTable) finish(t *Tree) {
 	meta, err := b.writer.Finish()
 	if err == nil {
 		b.Meta = meta
-		b.table = &tableFile{t: t, Table: b.Table, awaits: b.awaits, plain: !b.special}
-		if err = b.table.load(table.WithTail(b.file, meta)); err != nil {
+		b.table = &tableFile{t: t, Table: b.Table, firstUnpurged: b.firstUnpurged, onlyPlainUserRecords: !b.hasCausalOrSystem}
+		if err = b.table.loadMetadata(table.WithTail(b.file, meta)); err != nil {
 			_ = b.table.discard() // only memory so far
 		}
 	}
@@ -330,34 +330,34 @@ func (b *building) finish(t *Tree) {
 	close(b.done) // not after a panic: whoever waits would meet half a table, and hide it
 }
 
-func (o *output) add(r *Record) error {
+func (o *runWriter) add(r *Record) error {
 	if err := o.write(r); err != nil {
-		return o.failed(err)
+		return o.handleWriteError(err)
 	}
 	return nil
 }
 
-// failed gives the error for the caller, after one of writing.
-func (o *output) failed(err error) error {
+// handleWriteError gives the error for the caller, after one of writing.
+func (o *runWriter) handleWriteError(err error) error {
 	if o.cold {
-		return o.t.coldRefused(err)
+		return o.t.handleColdWriteError(err)
 	}
 	return err
 }
 
-func (o *output) write(r *Record) error {
-	if err := o.reach(r.Token, o.t.o.maxTableBytes); err != nil {
+func (o *runWriter) write(r *Record) error {
+	if err := o.ensureTableFor(r.Token, o.t.o.maxTableBytes); err != nil {
 		return err
 	}
-	o.note(r)
-	return o.now.writer.Add(r)
+	o.noteRecord(r)
+	return o.current.writer.Add(r)
 }
 
 // addBlock adds the records of a block of e. A table that would have to code them anew ends early.
-func (o *output) addBlock(e *table.Excerpt, b *table.Block) error {
+func (o *runWriter) addBlock(e *table.Excerpt, b *table.Block) error {
 	first := b.Records[0].Token
 	last := b.Records[len(b.Records)-1].Token
-	if o.t.slice(first) != o.t.slice(last) { // the other tree has fewer slices
+	if o.t.sliceIndex(first) != o.t.sliceIndex(last) { // the other tree has fewer slices
 		for i := range b.Records {
 			if err := o.add(&b.Records[i]); err != nil {
 				return err
@@ -366,47 +366,47 @@ func (o *output) addBlock(e *table.Excerpt, b *table.Block) error {
 		return nil
 	}
 	full := o.t.o.maxTableBytes
-	if o.now != nil && !o.now.writer.Adopts(e) {
+	if o.current != nil && !o.current.writer.TryAdoptActors(e) {
 		full /= 16
 	}
-	if err := o.reach(first, full); err != nil {
+	if err := o.ensureTableFor(first, full); err != nil {
 		return err
 	}
 	for i := range b.Records {
-		o.note(&b.Records[i])
+		o.noteRecord(&b.Records[i])
 	}
-	return o.now.writer.AddBlock(b)
+	return o.current.writer.AddBlock(b)
 }
 
-// reach makes sure that the table being written is one for the token. A table with full bytes takes
+// ensureTableFor makes sure that the table being written is one for the token. A table with full bytes takes
 // no further token.
-func (o *output) reach(token, full uint64) error {
-	s := o.t.slice(token)
-	if o.now != nil && (s != o.slice || (token != o.last && o.now.writer.EstimatedSize() >= full)) {
-		if err := o.end(); err != nil {
+func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
+	s := o.t.sliceIndex(token)
+	if o.current != nil && (s != o.slice || (token != o.lastToken && o.current.writer.EstimatedSize() >= maxBytes)) {
+		if err := o.endTable(); err != nil {
 			return err
 		}
 	}
-	if o.now == nil {
-		return o.begin(s)
+	if o.current == nil {
+		return o.beginTable(s)
 	}
 	return nil
 }
 
-// note is told of each record of the table being written.
-func (o *output) note(r *Record) {
-	o.last = r.Token
-	o.now.special = o.now.special || r.Kind == Causal || r.Token >= FirstSystemToken
+// noteRecord is told of each record of the table being written.
+func (o *runWriter) noteRecord(r *Record) {
+	o.lastToken = r.Token
+	o.current.hasCausalOrSystem = o.current.hasCausalOrSystem || r.Kind == Causal || r.Token >= FirstSystemToken
 }
 
-// begin starts a table of slice s.
-func (o *output) begin(s int) error {
+// beginTable starts a table of slice s.
+func (o *runWriter) beginTable(s int) error {
 	if o.cold {
 		if err := o.t.makeColdDir(); err != nil {
 			return err
 		}
 	}
-	id := o.t.number()
+	id := o.t.allocFileNumber()
 	if o.run == 0 || s != o.slice {
 		o.slice = s
 		o.run = id
@@ -415,7 +415,7 @@ func (o *output) begin(s int) error {
 	if err != nil {
 		return fmt.Errorf("lsm: creating a table: %w", err)
 	}
-	o.now = &building{
+	o.current = &pendingTable{
 		file: f, writer: table.NewWriter(f, id, o.tableOptions()),
 		Table: manifest.Table{Meta: table.Meta{ID: id}, Slice: uint32(s), Level: o.level, Run: o.run, Cold: o.cold},
 		done:  make(chan struct{}),
@@ -425,7 +425,7 @@ func (o *output) begin(s int) error {
 
 // tableOptions gives those of the table that is about to be written: upper runs,
 // which are small, get better filters.
-func (o *output) tableOptions() table.WriterOptions {
+func (o *runWriter) tableOptions() table.WriterOptions {
 	w := o.t.o.tableOptions()
 	w.Memory = o.t.memory
 	if (o.level == compaction.Bottom || o.intake) && o.t.o.ZstdBottom {
@@ -439,11 +439,11 @@ func (o *output) tableOptions() table.WriterOptions {
 
 // bottomBytes gives the size of the bottom of a slice, 0 if there is none.
 func (t *Tree) bottomBytes(slice int) (n uint64) {
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	for _, r := range v.slices[slice] {
 		if r.level == compaction.Bottom {
 			n = max(n, r.bytes)
@@ -452,28 +452,28 @@ func (t *Tree) bottomBytes(slice int) (n uint64) {
 	return n
 }
 
-// sideBySide is the size of a memtable from which two goroutines make its tables.
-const sideBySide = 4 << 20
+// parallelFlushBytes is the size of a memtable from which two goroutines make its tables.
+const parallelFlushBytes = 4 << 20
 
-// outputs make the tables of one memtable, side by side.
-type outputs []*output
+// runWriters make the tables of one memtable, side by side.
+type runWriters []*runWriter
 
-// writeAll makes tables of a memtable, of which bytes go to each slice: for a large one
+// writeMemtable makes tables of a memtable, of which bytes go to each slice: for a large one
 // those of the lower half of all tokens on a goroutine of its own, since writers wait for
 // the memory. What it gives together with an error is to be abandoned.
-func (t *Tree) writeAll(m *mem, bytes uint64) (outputs, []*tableFile, error) {
-	sorting := t.sortBreather(m)
-	view := m.QuietView(sorting.Breathe)
+func (t *Tree) writeMemtable(m *memTable, bytes uint64) (runWriters, []*tableFile, error) {
+	sorting := t.newSortPacer(m)
+	view := m.ImmutableView(sorting.MaybePause)
 	defer view.Close()
 	size := m.Bytes() / int64(max(view.Len(), 1))
-	if t.sliceShift == 64 || m.Bytes() < sideBySide {
-		o := &output{t: t, bytes: bytes, spread: sorting.Paused}
+	if t.sliceShift == 64 || m.Bytes() < parallelFlushBytes {
+		o := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
 		tables, err := o.writeView(m, view, size)
-		return outputs{o}, tables, err
+		return runWriters{o}, tables, err
 	}
 	below, rest := view.Split(1 << 63) // the lower half of the slices, and the upper
-	low := &output{t: t, bytes: bytes, spread: sorting.Paused}
-	high := &output{t: t, bytes: bytes, spread: sorting.Paused}
+	low := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
+	high := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
 	var tables []*tableFile
 	var err error
 	done := make(chan struct{})
@@ -483,34 +483,34 @@ func (t *Tree) writeAll(m *mem, bytes uint64) (outputs, []*tableFile, error) {
 	}()
 	more, otherErr := high.writeView(m, rest, size)
 	<-done
-	return outputs{low, high}, append(tables, more...), errors.Join(err, otherErr)
+	return runWriters{low, high}, append(tables, more...), errors.Join(err, otherErr)
 }
 
 // abandon is output.abandon for all of them.
-func (os outputs) abandon(err error) error {
+func (os runWriters) abandon(err error) error {
 	for _, o := range os {
 		o.abandon(err)
 	}
 	return err
 }
 
-// spread is how long they were held back.
-func (os outputs) spread() (most time.Duration) {
+// maxPaused is how long they were held back.
+func (os runWriters) maxPaused() (longest time.Duration) {
 	for _, o := range os {
-		most = max(most, o.spread)
+		longest = max(longest, o.paused)
 	}
-	return most
+	return longest
 }
 
 // writeView makes tables of some records of a memtable, which take about size bytes each
 // there.
-func (o *output) writeView(m *mem, view *memtable.View, size int64) ([]*tableFile, error) {
+func (o *runWriter) writeView(m *memTable, view *memtable.View, size int64) ([]*tableFile, error) {
 	began := o.t.elapsed()
 	for i := range view.Len() {
 		if i%yieldRecords == 0 {
-			o.t.load.flushing.Add(size * yieldRecords)
-			if part := float64(i) / float64(view.Len()); !o.t.lags(m, part) {
-				o.spread += o.t.spread(m, began, part)
+			o.t.pacing.flushing.Add(size * yieldRecords)
+			if part := float64(i) / float64(view.Len()); !o.t.isFlushLagging(m, part) {
+				o.paused += o.t.paceFlush(m, began, part)
 			}
 		}
 		r := view.At(i)
@@ -518,38 +518,38 @@ func (o *output) writeView(m *mem, view *memtable.View, size int64) ([]*tableFil
 			return nil, err
 		}
 	}
-	o.spread += o.t.handOver(m, view)
+	o.paused += o.t.cacheFlushedRecords(m, view)
 	return o.finish()
 }
 
-func (o *output) dir() string {
+func (o *runWriter) dir() string {
 	if o.cold {
 		return o.t.cold
 	}
 	return o.t.dir
 }
 
-func (o *output) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
+func (o *runWriter) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
 
-// end has the table that is being written finished: after those before it, or beside them on a slow disk.
-func (o *output) end() error {
+// endTable has the table that is being written finished: after those before it, or beside them on a slow disk.
+func (o *runWriter) endTable() error {
 	var slow <-chan time.Time
-	if n := len(o.before); n > 0 && n < mostFinishing && o.before[n-1].Slice != o.now.Slice {
+	if n := len(o.finishing); n > 0 && n < maxFinishing && o.finishing[n-1].Slice != o.current.Slice {
 		slow = time.After(slowFinish)
 	}
-	if err := o.wait(slow); err != nil {
+	if err := o.awaitFinishing(slow); err != nil {
 		return err
 	}
-	go o.now.finish(o.t)
-	o.before = append(o.before, o.now)
-	o.now = nil
+	go o.current.finish(o.t)
+	o.finishing = append(o.finishing, o.current)
+	o.current = nil
 	return nil
 }
 
-// wait waits for the tables that are being finished, up to the first that fails. It gives up at until, which may be nil.
-func (o *output) wait(until <-chan time.Time) error {
-	for len(o.before) > 0 {
-		b := o.before[0]
+// awaitFinishing waits for the tables that are being finished, up to the first that fails. It gives up at until, which may be nil.
+func (o *runWriter) awaitFinishing(until <-chan time.Time) error {
+	for len(o.finishing) > 0 {
+		b := o.finishing[0]
 		select {
 		case <-b.done:
 		case <-until:
@@ -558,26 +558,26 @@ func (o *output) wait(until <-chan time.Time) error {
 		if b.err != nil {
 			return b.err
 		}
-		b.table.adopt(b.file, 0)
+		b.table.adoptFile(b.file, 0)
 		o.tables = append(o.tables, b.table)
-		o.before = o.before[1:]
+		o.finishing = o.finishing[1:]
 	}
 	return nil
 }
 
 // finish makes all tables durable under their names.
-func (o *output) finish() ([]*tableFile, error) {
-	if o.now != nil {
-		if err := o.end(); err != nil {
-			return nil, o.failed(err)
+func (o *runWriter) finish() ([]*tableFile, error) {
+	if o.current != nil {
+		if err := o.endTable(); err != nil {
+			return nil, o.handleWriteError(err)
 		}
 	}
-	if err := o.wait(nil); err != nil {
-		return nil, o.failed(err)
+	if err := o.awaitFinishing(nil); err != nil {
+		return nil, o.handleWriteError(err)
 	}
 	if len(o.tables) > 0 && defences.TableDirSync {
 		if err := o.t.o.FS.SyncDir(o.dir()); err != nil {
-			return nil, o.failed(fmt.Errorf("lsm: syncing the directory: %w", err))
+			return nil, o.handleWriteError(fmt.Errorf("lsm: syncing the directory: %w", err))
 		}
 	}
 	return o.tables, nil
@@ -586,11 +586,11 @@ func (o *output) finish() ([]*tableFile, error) {
 // abandon removes what was written, and returns err. Once the tree has failed
 // it leaves everything to the next Open, because an edit that failed may be in the
 // manifest all the same.
-func (o *output) abandon(err error) error {
-	unfinished := []*building{o.now}
-	for o.wait(nil) != nil { // A table that could not be finished goes like the one being written.
-		unfinished = append(unfinished, o.before[0])
-		o.before = o.before[1:]
+func (o *runWriter) abandon(err error) error {
+	unfinished := []*pendingTable{o.current}
+	for o.awaitFinishing(nil) != nil { // A table that could not be finished goes like the one being written.
+		unfinished = append(unfinished, o.finishing[0])
+		o.finishing = o.finishing[1:]
 	}
 	remove := o.t.failure() == nil
 	for _, b := range unfinished {
@@ -600,7 +600,7 @@ func (o *output) abandon(err error) error {
 		b.writer.Close()
 		b.file.Close()
 		if remove {
-			o.t.remove(o.name(b.ID))
+			o.t.removeOrRetryLater(o.name(b.ID))
 		}
 	}
 	for _, f := range o.tables {

@@ -44,7 +44,7 @@ func deleteGroup(t *testing.T, tree *Tree, name string, from, to int) {
 }
 
 func countGroup(t *testing.T, tree *Tree, name string) (values, tombstones int) {
-	for r, err := range tree.Scan(group.Tokens(group.Prefix(name))) {
+	for r, err := range tree.Scan(group.TokenRange(group.Prefix(name))) {
 		require.NoError(t, err)
 		if r.Kind == Tombstone {
 			tombstones++
@@ -67,7 +67,7 @@ func TestRemovedGroupFreesItsSpace(t *testing.T) {
 					putGroup(t, tree, "tenant", 0, groupBytes/size, size)
 					require.NoError(t, tree.Compact(t.Context()))
 					if how == "dropped" {
-						require.NoError(t, tree.DropRange(group.Tokens(group.Prefix("tenant"))))
+						require.NoError(t, tree.DropRange(group.TokenRange(group.Prefix("tenant"))))
 					} else {
 						deleteGroup(t, tree, "tenant", 0, groupBytes/size)
 					}
@@ -105,8 +105,8 @@ func TestEstimatedKeysIncludeGroupInMemtable(t *testing.T) {
 		require.NoError(t, tree.Compact(t.Context()))
 		time.Sleep(time.Minute)
 		putGroup(t, tree, "tenant", 0, 4000, 10)
-		for range samples {
-			time.Sleep(surveyEvery)
+		for range maxSamplesPerState {
+			time.Sleep(samplingInterval)
 			require.InEpsilon(t, 5000, tree.EstimatedKeys(), 0.25)
 		}
 	})

@@ -70,7 +70,7 @@ func fillUntilRefused(t *testing.T, tree *Tree, value func(n int) []byte) (n int
 		}
 		require.ErrorIs(t, err, ErrNoSpace)
 		refused++
-		time.Sleep(surveyEvery)
+		time.Sleep(samplingInterval)
 	}
 	return n
 }
@@ -123,7 +123,7 @@ func TestMassDeleteOfLongKeys(t *testing.T) {
 						for tree.Put(longKey(keys), nil) == nil {
 							keys++
 						}
-						time.Sleep(surveyEvery)
+						time.Sleep(samplingInterval)
 					}
 					for i := range keys / 2 {
 						require.NoError(t, tree.Delete(longKey(i)), "delete %d of %d keys", i, keys)
@@ -156,7 +156,7 @@ func TestReleasedSegmentsGoToMerges(t *testing.T) {
 		time.Sleep(time.Minute)
 		disk.SetCapacity(disk.Used() + 3<<20)
 		time.Sleep(time.Minute)
-		require.True(t, tree.space.outrun.Load())
+		require.True(t, tree.space.usingCompactionSpace.Load())
 
 		flushes := tree.stats.flushes.Load()
 		for i := range 100 {
@@ -229,7 +229,7 @@ func TestSegmentsLeaveRoomToFlush(t *testing.T) {
 		for i := 0; tree.Put(key(i), noise(i)) == nil; i++ {
 			synctest.Wait()
 		}
-		require.LessOrEqual(t, tree.log.Largest(), int64(4<<20))
+		require.LessOrEqual(t, tree.log.LargestSegmentBytes(), int64(4<<20))
 		require.NoError(t, tree.Flush())
 	})
 }
@@ -272,7 +272,7 @@ func TestSlowMergeKeepsItsRoom(t *testing.T) {
 				v.fillUp()
 				if c.reserveSpent {
 					v.SetCapacity(v.Used() - 256<<10) // The reserve does not fit again.
-					require.True(t, v.tree.useReserve())
+					require.True(t, v.tree.releaseReserve())
 				}
 				require.NoError(t, v.tree.DropRanges(scattered(12, 4)))
 				time.Sleep(10 * time.Minute)
@@ -319,8 +319,8 @@ func TestReserveComesBack(t *testing.T) {
 		require.NoError(t, v.tree.Flush())
 		time.Sleep(time.Minute)
 		require.NoError(t, v.tree.Delete(key(0)))
-		v.onTableWrite(func(vfs.Op) { time.Sleep(2 * headroomEvery) })
-		v.tree.useHeadroom()
+		v.onTableWrite(func(vfs.Op) { time.Sleep(2 * spaceCheckInterval) })
+		v.tree.releaseHeadroom()
 		v.fillUp()
 		// The reserve needs a little more than it gives, since the flush leaves a table.
 		capacity := v.Used() + 256<<10
@@ -353,7 +353,7 @@ func TestRoomFileIsMadeAgain(t *testing.T) {
 				info, err := v.Stat(name)
 				require.NoError(t, err)
 				require.Greater(t, info.Size, int64(1<<20))
-				require.Equal(t, info.Size, v.tree.space.held.Load())
+				require.Equal(t, info.Size, v.tree.space.fileBytes.Load())
 			})
 		})
 	}
@@ -400,7 +400,7 @@ func TestLogBorrowsFromTheReserve(t *testing.T) {
 					require.NoError(t, tree.Delete(append(key(i), long...)), "delete %d", i)
 					require.NoError(t, tree.ApplySync(nil), "delete %d", i)
 				}
-				require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largest())
+				require.GreaterOrEqual(t, tree.reserve.covers.Load(), tree.largestMemtableSize())
 				require.NoError(t, tree.Flush())
 			})
 		})
@@ -493,7 +493,7 @@ func TestReserveCoversOverfilledMemtable(t *testing.T) {
 		}
 		close(logGoesOn)
 		time.Sleep(time.Second)
-		assert.NotNil(t, tree.newestSealed())
+		assert.NotNil(t, tree.newestImmutable())
 		assert.GreaterOrEqual(t, tree.reserve.covers.Load(), int64(400*len(noise(0))))
 		disk.SetCapacity(disk.Used())
 		close(flushGoesOn)
@@ -529,9 +529,9 @@ func beginBareSegment(t *testing.T, tree *Tree) {
 	t.Helper()
 	synctest.Wait()
 	require.NoError(t, tree.log.Shrink())
-	tree.reserve.spent.Store(true)
-	require.NoError(t, tree.flushAll(&rotation{force: true}))
-	tree.reserve.spent.Store(false)
+	tree.reserve.released.Store(true)
+	require.NoError(t, tree.flushAll(&rotationRequest{force: true}))
+	tree.reserve.released.Store(false)
 	synctest.Wait()
 }
 
@@ -572,11 +572,11 @@ func TestRoomFileLendsAgain(t *testing.T) {
 		beginBareSegment(t, tree)
 		require.NoError(t, tree.log.Shrink())
 		time.Sleep(time.Minute) // The merges end.
-		tree.useHeadroom()
-		time.Sleep(2 * headroomEvery) // The file is made anew, at just the size that is wanted.
+		tree.releaseHeadroom()
+		time.Sleep(2 * spaceCheckInterval) // The file is made anew, at just the size that is wanted.
 
 		require.True(t, tree.lendHeadroom())
-		time.Sleep(2 * headroomEvery)
+		time.Sleep(2 * spaceCheckInterval)
 		disk.SetCapacity(disk.Used())
 		require.NoError(t, tree.ApplySync(systemRecord(0)))
 	})

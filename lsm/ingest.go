@@ -33,20 +33,20 @@ func (t *Tree) Ingest(records iter.Seq[Record]) error {
 // Import is Ingest for all that fill gives to the Intake, which also takes the blocks of another
 // tree. If fill fails, nothing is stored.
 func (t *Tree) Import(fill func(*Intake) error) error {
-	if !t.hold() {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
-	if err := t.writable(); err != nil {
+	defer t.unblockClose()
+	if err := t.checkWritable(); err != nil {
 		return err
 	}
-	if t.crowded() || (t.writesCold() && t.pressure() >= 1) {
+	if t.hasTooManyRuns() || (t.writesBottomToCold() && t.compactionPressure() >= 1) {
 		return ErrOverloaded
 	}
 	in := t.newIntake()
 	switch err := fill(in); {
 	case in.err != nil:
-		return t.ingestError(in.abandon(in.err))
+		return t.handleIngestError(in.abandon(in.err))
 	case err != nil:
 		return in.abandon(err)
 	}
@@ -55,16 +55,16 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 		err = t.addLayers(layers)
 	}
 	if err != nil {
-		return t.ingestError(in.abandon(err))
+		return t.handleIngestError(in.abandon(err))
 	}
-	kick(t.compactKick)
+	wake(t.compactSignal)
 	return nil
 }
 
 // addLayers puts the tables of an intake into the tree, in one edit.
 func (t *Tree) addLayers(layers [][]*tableFile) error {
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
 	var (
 		e        manifest.Edit
 		extended []*run
@@ -72,16 +72,16 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 	for _, tables := range layers {
 		for len(tables) > 0 {
 			n := sort.Search(len(tables), func(i int) bool { return tables[i].Slice > tables[0].Slice })
-			if r := t.place(tables[:n], extended); r != nil {
+			if r := t.assignRun(tables[:n], extended); r != nil {
 				extended = append(extended, r)
 			}
 			tables = tables[n:]
 		}
 	}
 	files := slices.Concat(layers...)
-	from := stale{lo: math.MaxUint64}
+	from := staleTokens{lo: math.MaxUint64}
 	for _, f := range files {
-		t.releaseAll(t.metadata.rerank(f)...)
+		t.releaseResources(t.metadata.updateFilterRank(f)...)
 		e.Add = append(e.Add, f.Table)
 		from.lo = min(from.lo, f.MinToken)
 		from.hi = max(from.hi, f.MaxToken)
@@ -90,19 +90,19 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 	for _, r := range extended {
 		files = append(files, r.files...)
 	}
-	return t.changeBelow(from, func() error {
-		return t.editHeld(e, func(v *version) { v.replace(extended, files) })
+	return t.editAndInvalidateCache(from, func() error {
+		return t.commitEditLocked(e, func(v *version) { v.replaceRuns(extended, files) })
 	})
 }
 
-// place decides the run of the new tables of one slice and layer. A few records stand like a flush.
+// assignRun decides the run of the new tables of one slice and layer. A few records stand like a flush.
 // Everything else goes into a run of its level that has nothing in its range, which place gives: a tree
 // that is filled piece by piece then gets the runs of the other, and has nothing to merge. The caller
 // holds t.edits.
-func (t *Tree) place(tables []*tableFile, taken []*run) *run {
+func (t *Tree) assignRun(tables []*tableFile, taken []*run) *run {
 	first := tables[0]
 	last := tables[len(tables)-1]
-	if first.Level == 0 && !t.bulky(tables) {
+	if first.Level == 0 && !t.isTooLargeForLevel0(tables) {
 		return nil
 	}
 	if first.Level == 0 {
@@ -119,7 +119,7 @@ func (t *Tree) place(tables []*tableFile, taken []*run) *run {
 			continue
 		}
 		peers++
-		free := !t.mu.busy[r] && !slices.Contains(taken, r) && len(r.between(first.MinToken, last.MaxToken)) == 0
+		free := !t.mu.busy[r] && !slices.Contains(taken, r) && len(r.tablesBetween(first.MinToken, last.MaxToken)) == 0
 		if free && (into == nil || into.bytes < r.bytes) {
 			into = r
 		}
@@ -135,67 +135,67 @@ func (t *Tree) place(tables []*tableFile, taken []*run) *run {
 	return into
 }
 
-// bulky reports whether tables are too large to stand among flushes. These would be merged with them,
+// isTooLargeForLevel0 reports whether tables are too large to stand among flushes. These would be merged with them,
 // and writers would wait until all of it was written anew.
-func (t *Tree) bulky(tables []*tableFile) bool {
+func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 	var bytes uint64
 	for _, f := range tables {
 		bytes += f.Bytes
 	}
-	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesCold()
+	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesBottomToCold()
 }
 
-// ingestError ends all writing after an error of the disk, like that of a flush.
-func (t *Tree) ingestError(err error) error {
+// handleIngestError ends all writing after an error of the disk, like that of a flush.
+func (t *Tree) handleIngestError(err error) error {
 	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrKeyTooLarge) || errors.Is(err, ErrValueTooLarge) {
 		return err
 	}
-	return t.judge(err)
+	return t.handleCompactionError(err)
 }
 
-// hold keeps Close from taking the tree apart until letGo: meanwhile there is a
+// tryBlockClose keeps Close from taking the tree apart until unblockClose: meanwhile there is a
 // version, and a manifest to edit. False: Close has begun. Who holds must not wait
 // for Close, and ends soon once t.closing says so.
-func (t *Tree) hold() bool {
+func (t *Tree) tryBlockClose() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.mu.closed {
 		return false
 	}
-	t.holders.Add(1)
+	t.closeBlockers.Add(1)
 	return true
 }
 
-func (t *Tree) letGo() { t.holders.Done() }
+func (t *Tree) unblockClose() { t.closeBlockers.Done() }
 
 // An Intake writes what [Tree.Import] takes in. Records and blocks each come in (token, key) order.
 // Neither is kept beyond the call. After an error the Import can only fail.
 type Intake struct {
-	t       *Tree
-	records layer
-	blocks  [maxLayers]layer // by the place of an excerpt in its Blocks
-	block   table.Block
-	one     [1]Record // that Add works on; a variable would be allocated for each
-	unseen  int       // bytes since the last look at the volume
-	err     error
+	t              *Tree
+	records        intakeLayer
+	blocks         [maxLayers]intakeLayer // by the place of an excerpt in its Blocks
+	block          table.Block
+	one            [1]Record // that Add works on; a variable would be allocated for each
+	uncheckedBytes int       // bytes since the last look at the volume
+	err            error
 }
 
-// A layer is the part of an intake that becomes one run in each slice.
-type layer struct {
-	output
+// A intakeLayer is the part of an intake that becomes one run in each slice.
+type intakeLayer struct {
+	runWriter
 	token uint64 // of the last record
 	key   []byte // nil before the first
 }
 
-// lookBytes is how much is taken in between two looks at the room of the volume.
-const lookBytes = 16 << 20
+// intakeCheckBytes is how much is taken in between two looks at the room of the volume.
+const intakeCheckBytes = 16 << 20
 
 func (t *Tree) newIntake() *Intake {
 	in := &Intake{t: t}
 	for _, l := range in.layers() {
 		l.t = t
 	}
-	if t.writesCold() { // a merge has to take them to the other volume
+	if t.writesBottomToCold() { // a merge has to take them to the other volume
 		return in
 	}
 	for i := range in.blocks {
@@ -206,8 +206,8 @@ func (t *Tree) newIntake() *Intake {
 	return in
 }
 
-func (in *Intake) layers() []*layer {
-	all := []*layer{&in.records}
+func (in *Intake) layers() []*intakeLayer {
+	all := []*intakeLayer{&in.records}
 	for i := range in.blocks {
 		all = append(all, &in.blocks[i])
 	}
@@ -224,25 +224,25 @@ func (in *Intake) Add(r Record) error {
 
 func (in *Intake) add(r Record) error {
 	in.one[0] = r
-	size, err := in.t.check(in.one[:])
+	size, err := in.t.validateBatch(in.one[:])
 	if err != nil {
 		return err
 	}
-	if err := in.advance(&in.records, in.one[:], size); err != nil {
+	if err := in.admitRecords(&in.records, in.one[:], size); err != nil {
 		return err
 	}
 	return in.records.add(&in.one[0])
 }
 
-// advance notes that a layer gets records, which ascend, if they may follow what it has.
-func (in *Intake) advance(l *layer, records []Record, size int) error {
+// admitRecords notes that a layer gets records, which ascend, if they may follow what it has.
+func (in *Intake) admitRecords(l *intakeLayer, records []Record, size int) error {
 	if in.t.closing.Load() {
 		return ErrClosed
 	}
-	in.unseen += size
-	if in.unseen >= lookBytes {
-		kick(in.t.space.look)
-		in.unseen = 0
+	in.uncheckedBytes += size
+	if in.uncheckedBytes >= intakeCheckBytes {
+		wake(in.t.space.checkSignal)
+		in.uncheckedBytes = 0
 	}
 	first := &records[0]
 	last := &records[len(records)-1]
@@ -270,28 +270,28 @@ func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	return records, in.err
 }
 
-func (in *Intake) addExcerpt(l *layer, e *table.Excerpt, of *Blocks) (records int, err error) {
+func (in *Intake) addExcerpt(l *intakeLayer, e *table.Excerpt, source *Blocks) (records int, err error) {
 	for b, err := range e.Blocks(&in.block) {
 		if err != nil {
 			return records, fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
-		if b.Records[0].Token > of.Hi {
+		if b.Records[0].Token > source.Hi {
 			break
 		}
-		for len(b.Records) > 0 && b.Records[0].Token < of.Lo {
+		for len(b.Records) > 0 && b.Records[0].Token < source.Lo {
 			b.Records = b.Records[1:]
 		}
-		for len(b.Records) > 0 && b.Records[len(b.Records)-1].Token > of.Hi {
+		for len(b.Records) > 0 && b.Records[len(b.Records)-1].Token > source.Hi {
 			b.Records = b.Records[:len(b.Records)-1]
 		}
 		if len(b.Records) == 0 {
 			continue
 		}
-		size, err := in.t.checkStored(b.Records, of)
+		size, err := in.t.validateBlockRecords(b.Records, source)
 		if err != nil {
 			return records, err
 		}
-		if err := in.advance(l, b.Records, size); err != nil {
+		if err := in.admitRecords(l, b.Records, size); err != nil {
 			return records, err
 		}
 		if err := l.addBlock(e, b); err != nil {
@@ -302,18 +302,18 @@ func (in *Intake) addExcerpt(l *layer, e *table.Excerpt, of *Blocks) (records in
 	return records, nil
 }
 
-// checkStored is check for records that stay in their blocks, and so cannot be put right.
-func (t *Tree) checkStored(records []Record, of *Blocks) (size int, err error) {
+// validateBlockRecords is check for records that stay in their blocks, and so cannot be put right.
+func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int, err error) {
 	for i := range records {
 		r := &records[i]
 		kind := r.Kind
 		low := r.Min
 		high := r.Max
 		deadline := r.Deadline
-		if err := t.checkRecord(r); err != nil {
+		if err := t.validateRecord(r); err != nil {
 			return 0, err
 		}
-		if r.Kind != kind || r.Min != low || r.Max != high || r.Deadline != deadline || of.Floor.Less(high) {
+		if r.Kind != kind || r.Min != low || r.Max != high || r.Deadline != deadline || source.Floor.Less(high) {
 			return 0, fmt.Errorf("%w: the dots of a record in a block are not as stated", ErrInvalid)
 		}
 		size += len(r.Key) + len(r.Value)

@@ -17,8 +17,8 @@ import (
 // These are the checks of what recovery relies on. They run only under the build tag "invariants", and do no I/O.
 // What is durable they learn from package audit, and not from the code that they check. The log's own are in package wal.
 
-// A shadow is what only the checks need to know.
-type shadow struct {
+// A ghostState is what only the checks need to know.
+type ghostState struct {
 	disk *audit.FS // It is also the tree's Options.FS.
 	// proven is the last segment that had a group which recovery knew to be durable.
 	proven uint64
@@ -28,14 +28,14 @@ type shadow struct {
 
 // beginAudit makes all of the tree's file operations pass through the audit.
 func (t *Tree) beginAudit() {
-	t.shadow.disk = audit.New(t.o.FS, t.checkUnnamed)
-	t.o.FS = t.shadow.disk
+	t.ghost.disk = audit.New(t.o.FS, t.checkFileUnreferenced)
+	t.o.FS = t.ghost.disk
 }
 
-// givenFS is the file system of the caller's options.
-func (t *Tree) givenFS() vfs.FS {
+// unauditedFS is the file system of the caller's options.
+func (t *Tree) unauditedFS() vfs.FS {
 	if invariants.Enabled {
-		return t.shadow.disk.FS
+		return t.ghost.disk.FS
 	}
 	return t.o.FS
 }
@@ -52,25 +52,25 @@ func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 
 // applyChecked is manifest.Apply between the checks of what an edit needs and of what it promises.
 func (t *Tree) applyChecked(e manifest.Edit) error {
-	t.checkNamable(e)
-	failedBefore := t.shadow.undecided.Load() != nil // The manifest then refuses e, and the earlier edit stays undecided.
+	t.checkEditFilesDurable(e)
+	failedBefore := t.ghost.undecided.Load() != nil // The manifest then refuses e, and the earlier edit stays undecided.
 	if failedBefore {
 		return t.manifest.Apply(e)
 	}
-	t.shadow.undecided.Store(&e)
+	t.ghost.undecided.Store(&e)
 	err := t.manifest.Apply(e)
 	if err == nil {
 		// Nothing but the seal may be left to sync, since files are deleted on the strength of the edit.
-		s := t.shadow.disk.State(path.Join(t.dir, base.ManifestName))
-		invariants.Check(s.AtRisk.Len() <= manifest.SealBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
+		s := t.ghost.disk.State(path.Join(t.dir, base.ManifestName))
+		invariants.Check(s.AtRisk.Len() <= manifest.SyncMarkerBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
 	}
 	if err == nil || t.manifest.Err() == nil {
-		t.shadow.undecided.Store(nil)
+		t.ghost.undecided.Store(nil)
 	}
 	return err
 }
 
-// checkNamable checks that a power cut can take none of the files that an edit is about to name.
+// checkEditFilesDurable checks that a power cut can take none of the files that an edit is about to name.
 //
 // For the first segment of the log it is not enough that its first group can be read:
 //
@@ -79,24 +79,24 @@ func (t *Tree) applyChecked(e manifest.Edit) error {
 //  3. A flush names segment 7 as the first. After a power cut it has no group, which is damage.
 //
 // TestFailedFirstGroup stages that.
-func (t *Tree) checkNamable(e manifest.Edit) {
+func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 	for _, m := range e.Add {
-		s := t.shadow.disk.State(t.tableName(&m))
+		s := t.ghost.disk.State(t.tableName(&m))
 		invariants.Check(s.Synced && s.Named && s.AtRisk.Len() == 0, "table-before-manifest", "table %d is to be named, but is %+v", m.ID, s)
 	}
-	if e.LogFrom > max(t.manifest.State().LogFrom, t.shadow.proven) {
-		s := t.shadow.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
+	if e.LogFrom > max(t.manifest.State().LogFrom, t.ghost.proven) {
+		s := t.ghost.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
 		invariants.Check(s.Synced && s.Named, "log-with-memtable", "segment %d is to be the first, but is %+v", e.LogFrom, s)
 	}
 }
 
-// checkUnnamed checks that the next Open cannot need a file which is about to be removed, renamed or overwritten.
-func (t *Tree) checkUnnamed(name string) {
+// checkFileUnreferenced checks that the next Open cannot need a file which is about to be removed, renamed or overwritten.
+func (t *Tree) checkFileUnreferenced(name string) {
 	if t.manifest == nil {
 		return
 	}
 	// An edit is in the state before it ceases to be undecided, so this order misses none.
-	undecided := t.shadow.undecided.Load()
+	undecided := t.ghost.undecided.Load()
 	state := t.manifest.State()
 	isFirstSegment := state.LogFrom != 0 && name == path.Join(t.dir, base.LogName(state.LogFrom))
 	invariants.Check(!isFirstSegment, "log-with-memtable", "%s goes, but the log begins with it", name)
@@ -127,15 +127,15 @@ func (t *Tree) checkRecoverable() {
 	for f := range v.tables() {
 		read[f.ID] = f.Cold
 	}
-	named := state.Places()
+	named := state.ColdByFile()
 	invariants.Check(maps.Equal(read, named), "table-before-manifest", "readers have the tables %v, but the manifest names %v", read, named)
 	for _, m := range v.mems {
-		invariants.Check(state.LogFrom <= m.first, "log-with-memtable", "a memtable needs segment %d, but the log begins with %d", m.first, state.LogFrom)
+		invariants.Check(state.LogFrom <= m.firstSegment, "log-with-memtable", "a memtable needs segment %d, but the log begins with %d", m.firstSegment, state.LogFrom)
 	}
 }
 
 // checkFlushed checks that the tables which take the place of a memtable and its log have all of its keys.
-func checkFlushed(m *mem, tables []*tableFile) {
+func checkFlushed(m *memTable, tables []*tableFile) {
 	written := 0
 	for _, f := range tables {
 		written += int(f.Count)
@@ -143,8 +143,8 @@ func checkFlushed(m *mem, tables []*tableFile) {
 	invariants.Check(written == m.Count(), "log-with-memtable", "a memtable has %d keys, but its tables have %d", m.Count(), written)
 }
 
-// checkUnheld checks that no reader can still come to a table that is about to be closed for good.
-func (f *tableFile) checkUnheld() {
+// checkUnreferenced checks that no reader can still come to a table that is about to be closed for good.
+func (f *tableFile) checkUnreferenced() {
 	n := f.versions.Load()
 	invariants.Check(n == 0, "I8", "table %d is discarded, but %d versions and pins have it", f.ID, n)
 }
@@ -155,12 +155,12 @@ func (r *recovery) checkRecovered() {
 	t.checkRecoverable()
 	var top uint64
 	for _, m := range r.mems {
-		top = max(top, m.Top().Stamp)
+		top = max(top, m.MaxDot().Stamp)
 	}
 	for f := range t.version.Load().tables() {
 		top = max(top, f.MaxDot.Stamp)
 	}
-	invariants.Check(top <= r.top, "I6", "the clock begins at %d, but a record has the stamp %d", r.top, top)
+	invariants.Check(top <= r.maxStamp, "I6", "the clock begins at %d, but a record has the stamp %d", r.maxStamp, top)
 	for _, n := range slices.Concat(r.tables, r.cold, r.logs) {
 		invariants.Check(n < t.nextFile.Load(), "table-before-manifest", "file %d is there, but the next one will be %d", n, t.nextFile.Load())
 	}

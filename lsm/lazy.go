@@ -17,13 +17,13 @@ import (
 // The odd nanoseconds keep it apart from the other timers of a simulation.
 const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
 
-// applyLazy returns when the batch is in the buffer and visible. It waits only while the buffer is full.
-func (t *Tree) applyLazy(batch []Record, w *waiter) error {
+// applyAsync returns when the batch is in the buffer and visible. It waits only while the buffer is full.
+func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
 	for {
-		if t.refusing.Load() {
-			return t.logFull()
+		if t.logBlocked.Load() {
+			return t.logFullError()
 		}
-		err := t.appendLazy(batch)
+		err := t.appendAsync(batch)
 		if !errors.Is(err, ErrOverloaded) {
 			return err
 		}
@@ -34,59 +34,59 @@ func (t *Tree) applyLazy(batch []Record, w *waiter) error {
 	}
 }
 
-// appendLazy hands a batch to the log and publishes it at once, on the writer's goroutine.
+// appendAsync hands a batch to the log and publishes it at once, on the writer's goroutine.
 //
 // Invariant: the memtable is entered before the batch is in the buffer, so that
 // the batch goes to this memtable's segments or to later ones, never to earlier
 // ones, which are released sooner.
-func (t *Tree) appendLazy(batch []Record) error {
-	m := t.enter()
+func (t *Tree) appendAsync(batch []Record) error {
+	m := t.beginMemtableWrite()
 	err := t.queue.Append(wal.Entry{Batch: batch, Applied: true})
 	if err == nil && len(batch) > 0 {
 		t.publishBatch(m, batch)
 	}
-	t.leave(m)
+	t.endMemtableWrite(m)
 	return err
 }
 
 // publishBatch joins a batch into m, which its writer has entered, and sets the records' Newer.
-func (t *Tree) publishBatch(m *mem, batch []Record) {
+func (t *Tree) publishBatch(m *memTable, batch []Record) {
 	slot := int(batch[0].Token % readSlots)
-	v := t.acquire(slot)
+	v := t.acquireVersion(slot)
 	if v == nil {
 		return // The tree was closed meanwhile, and its log has the batch.
 	}
 	for i := range batch {
 		r := &batch[i]
 		inActive := m.Apply(r)
-		t.published(r)
-		r.Newer = v.newer(t, r, inActive)
+		t.notifyPublished(r)
+		r.Newer = v.findNewerDot(t, r, inActive)
 	}
-	t.release(v, slot)
+	t.releaseVersion(v, slot)
 }
 
-// enter announces a writer to the active memtable, which is not flushed until the writer has left.
-func (t *Tree) enter() *mem {
+// beginMemtableWrite announces a writer to the active memtable, which is not flushed until the writer has left.
+func (t *Tree) beginMemtableWrite() *memTable {
 	for {
 		m := t.active.Load()
-		open := m.Enter()
+		open := m.BeginWrite()
 		if open {
 			return m
 		}
-		t.leave(m) // It was sealed meanwhile.
+		t.endMemtableWrite(m) // It was sealed meanwhile.
 	}
 }
 
-// leave ends what enter began. The last writer of a sealed memtable wakes flushLoop.
-func (t *Tree) leave(m *mem) {
-	last := m.Leave()
+// endMemtableWrite ends what enter began. The last writer of a sealed memtable wakes flushLoop.
+func (t *Tree) endMemtableWrite(m *memTable) {
+	last := m.EndWrite()
 	if last {
-		kick(t.flushKick)
+		wake(t.flushSignal)
 	}
 }
 
-// awaitLazyGroup returns when a group is worth a write, or logLoop has something else to look at.
-func (t *Tree) awaitLazyGroup(linger *time.Timer) {
+// awaitAsyncGroup returns when a group is worth a write, or logLoop has something else to look at.
+func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
 	if t.closing.Load() {
 		return
 	}
@@ -97,21 +97,21 @@ func (t *Tree) awaitLazyGroup(linger *time.Timer) {
 		return
 	}
 	linger.Reset(lingerFor)
-	t.queue.Doze()
+	t.queue.WaitForBatch()
 	linger.Stop()
 }
 
-// commitLazy commits the next group under a lazy policy. An error that waiting does not cure ends
+// commitAsync commits the next group under a lazy policy. An error that waiting does not cure ends
 // all writing, since the group has records that were acknowledged.
-func (t *Tree) commitLazy() (committed bool) {
-	err := t.untilSpace(&wal.Group{}, t.admitLazy)
+func (t *Tree) commitAsync() (committed bool) {
+	err := t.retryUntilSpace(&wal.Group{}, t.prepareAsyncGroup)
 	g := t.takeGroup()
 	committed = len(g.Entries) > 0
 	attempted := err == nil
 	if attempted {
-		t.publish(g, isSubmitted)
+		t.publishEntries(g, isSubmitted)
 		completeEach(g, notBarrier, nil)
-		err = t.untilSpace(&g, func() error { return t.persist(g) })
+		err = t.retryUntilSpace(&g, func() error { return t.persist(g) })
 	}
 	if err == nil {
 		err = t.failure() // Something else may have failed meanwhile.
@@ -128,19 +128,19 @@ func (t *Tree) commitLazy() (committed bool) {
 // isSubmitted reports whether an entry is of Submit, which leaves publishing to the log and needs no sync.
 func isSubmitted(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
-// admitLazy prepares the memtable and the reserve for the next group, or says why there is no space.
+// prepareAsyncGroup prepares the memtable and the reserve for the next group, or says why there is no space.
 // It does not look at the group: the memtable has those records already, and more come while it is written.
-func (t *Tree) admitLazy() error {
+func (t *Tree) prepareAsyncGroup() error {
 	err := t.prepareMemtable()
 	if err != nil || t.closing.Load() {
 		return err
 	}
-	err = t.cover(t.largest()) // Writers may have overfilled a memtable that is sealed by now.
-	if err != nil && !t.space.tight.Load() {
-		t.awaitGauge() // With less spare space than at the last look, writers get less far ahead.
-		err = t.cover(t.largest())
+	err = t.ensureReserveCovers(t.largestMemtableSize()) // Writers may have overfilled a memtable that is sealed by now.
+	if err != nil && !t.space.refusingPuts.Load() {
+		t.awaitSpaceCheck() // With less spare space than at the last look, writers get less far ahead.
+		err = t.ensureReserveCovers(t.largestMemtableSize())
 	}
-	if t.space.tight.Load() {
+	if t.space.refusingPuts.Load() {
 		return nil // Values are refused already, and what still comes frees space.
 	}
 	return err
@@ -167,19 +167,19 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 	return nil
 }
 
-// untilSpace repeats step while that fails for lack of space, and has new writes refused meanwhile.
+// retryUntilSpace repeats step while that fails for lack of space, and has new writes refused meanwhile.
 // g is the group that step writes. Close ends the wait, but only after one step that knows of it, since
 // a closing tree needs neither a new segment nor a larger reserve.
-func (t *Tree) untilSpace(g *wal.Group, step func() error) error {
+func (t *Tree) retryUntilSpace(g *wal.Group, step func() error) error {
 	for {
 		lastTry := t.closing.Load()
 		err := step()
-		mustWait := t.passingShortage(err) && t.failure() == nil && !lastTry
-		if mustWait != t.refusing.Load() {
+		mustWait := t.isTemporaryShortage(err) && t.failure() == nil && !lastTry
+		if mustWait != t.logBlocked.Load() {
 			if mustWait {
-				t.lacks("group of the log", err)
+				t.reportShortage("group of the log", err)
 			}
-			t.refusing.Store(mustWait)
+			t.logBlocked.Store(mustWait)
 		}
 		if !mustWait {
 			return err
@@ -192,8 +192,8 @@ func (t *Tree) untilSpace(g *wal.Group, step func() error) error {
 // their entries are taken out of g and of the buffer. Those that were acknowledged stay.
 func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	t.syncBeforeWait()
-	for _, e := range append(g.Drop(), t.queue.Drop()...) {
-		complete(&e, t.logFull())
+	for _, e := range append(g.DropUnacknowledged(), t.queue.DropUnacknowledged()...) {
+		completeEntry(&e, t.logFullError())
 	}
 	// A writer may have looked at refusing just before it was set, and parked since. So each wait unparks.
 	t.queue.Unpark()
@@ -207,7 +207,7 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	case <-timer.C:
 	case <-t.flushEnded:
 	case <-t.failed:
-	case <-t.ending:
+	case <-t.closeStarted:
 	}
 }
 
@@ -228,37 +228,37 @@ func (t *Tree) syncBeforeWait() {
 // Invariant I5: a key is not purged, nor a range dropped, while the log may hold
 // strays of a table that has it.
 
-// strays returns the number of the last memtable whose segments may hold strays of the
+// currentStrayLimit returns the number of the last memtable whose segments may hold strays of the
 // memtables that have no writers left. Those writers have submitted all their records,
 // and the log goroutine writes them within one more rotation.
-func (t *Tree) strays() uint64 {
-	if !t.o.Sync.lazy || !defences.PurgeStrays {
+func (t *Tree) currentStrayLimit() uint64 {
+	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0
 	}
 	return t.active.Load().number + 1
 }
 
-// strayed reports whether the log may hold strays of records in the table.
-func (f *tableFile) strayed() bool { return f.strays > f.t.flushed.Load() }
+// mayHaveStrays reports whether the log may hold strays of records in the table.
+func (f *tableFile) mayHaveStrays() bool { return f.strayLimit > f.t.flushed.Load() }
 
-func (r *run) strayed() bool { return slices.ContainsFunc(r.files, (*tableFile).strayed) }
+func (r *run) mayHaveStrays() bool { return slices.ContainsFunc(r.files, (*tableFile).mayHaveStrays) }
 
-// strays returns the highest strays value of the tables in runs.
-func strays(runs []*run) (last uint64) {
+// maxStrayLimit returns the highest strays value of the tables in runs.
+func maxStrayLimit(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {
-			last = max(last, f.strays)
+			last = max(last, f.strayLimit)
 		}
 	}
 	return last
 }
 
-// flushStrays is like Flush, but also clears the log of strays written before the call.
+// flushAndReleaseLog is like Flush, but also clears the log of strays written before the call.
 // It is for those who only free space.
-func (t *Tree) flushStrays() error {
-	err := t.flushAll(&rotation{patient: true})
-	for last := t.strays(); err == nil && t.flushed.Load() < last; {
-		err = t.flushAll(&rotation{patient: true, force: true})
+func (t *Tree) flushAndReleaseLog() error {
+	err := t.flushAll(&rotationRequest{lowPriority: true})
+	for last := t.currentStrayLimit(); err == nil && t.flushed.Load() < last; {
+		err = t.flushAll(&rotationRequest{lowPriority: true, force: true})
 	}
 	return err
 }

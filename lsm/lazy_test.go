@@ -76,7 +76,7 @@ func TestStraysGo(t *testing.T) {
 	horizon.Store(20)
 	require.NoError(t, tree.Compact(context.Background()))
 	require.Equal(t, uint64(1), tree.Metrics().Tombstones)
-	require.NoError(t, tree.flushStrays())
+	require.NoError(t, tree.flushAndReleaseLog())
 	require.NoError(t, tree.Compact(context.Background()))
 	require.Zero(t, tree.Metrics().Tombstones)
 	require.NoError(t, tree.Close())

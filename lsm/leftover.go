@@ -11,14 +11,14 @@ import (
 // program has it open, also through its hard link in a checkpoint. That costs only space, so it never
 // ends writing: each survey and Close try again, and the next Open finds what is left.
 
-// leftovers are the files that could not be removed.
-type leftovers struct {
+// leftoverFiles are the files that could not be removed.
+type leftoverFiles struct {
 	sync.Mutex
 	names []string
 }
 
-// remove removes a file that nobody needs, now or later. Its name must never be used again.
-func (t *Tree) remove(name string) {
+// removeOrRetryLater removes a file that nobody needs, now or later. Its name must never be used again.
+func (t *Tree) removeOrRetryLater(name string) {
 	err := t.o.FS.Remove(name)
 	if isGone(err) {
 		return

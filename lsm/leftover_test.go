@@ -50,7 +50,7 @@ func TestFilesThatCannotBeRemoved(t *testing.T) {
 				defer tree.Close()
 				require.Greater(t, len(filesOf(t, disk, "db", ".table")), 8)
 				held.Store(false)
-				time.Sleep(2 * surveyEvery)
+				time.Sleep(2 * samplingInterval)
 				requireTidy(t, "free again", disk)
 				c.exactly(t, "free again", tree)
 

@@ -66,7 +66,7 @@ type runCursor struct {
 	lo, hi uint64
 	v      *version    // says what of the tables was dropped
 	it     *table.Iter // nil before the first table and after the last
-	in     opened      // what it walks
+	in     openTable   // what it walks
 	err    error
 }
 
@@ -74,14 +74,14 @@ func (c *runCursor) Next() bool {
 	for {
 		switch {
 		case c.it != nil && c.it.Next():
-			if !c.v.hides(c.files[0], c.it.Record().Token) {
+			if !c.v.isDropped(c.files[0], c.it.Record().Token) {
 				return true
 			}
 			continue
 		case c.err != nil:
 			return false
 		case c.it != nil:
-			c.err = c.files[0].hurt(errors.Join(c.it.Err(), c.it.Close()))
+			c.err = c.files[0].noteReadError(errors.Join(c.it.Err(), c.it.Close()))
 			if c.err != nil {
 				return false
 			}
@@ -125,15 +125,15 @@ func (c *runCursor) Close() error {
 type merger struct {
 	t       *Tree
 	cursors []cursor
-	live    []head   // those that have a record, the lowest one last
-	taken   []cursor // those whose record is in r; advanced by Next
+	live    []cursorHead // those that have a record, the lowest one last
+	taken   []cursor     // those whose record is in r; advanced by Next
 	r       Record
 	bytes   int // of the keys and values that were joined into r
 	err     error
 }
 
-// A head is a cursor and its record.
-type head struct {
+// A cursorHead is a cursor and its record.
+type cursorHead struct {
 	token uint64
 	r     *Record
 	c     cursor
@@ -165,7 +165,7 @@ func (m *merger) Next() bool {
 	m.bytes = len(first.r.Key) + len(first.r.Value)
 	for ; n > 0 && m.live[n-1].token == first.token && bytes.Equal(m.live[n-1].r.Key, first.r.Key); n-- {
 		same := m.live[n-1]
-		m.r = m.t.join(m.r, *same.r)
+		m.r = m.t.mergeRecords(m.r, *same.r)
 		m.taken = append(m.taken, same.c)
 		m.bytes += len(same.r.Key) + len(same.r.Value)
 	}
@@ -177,7 +177,7 @@ func (m *merger) Next() bool {
 func (m *merger) insert(c cursor) {
 	r := c.Record()
 	i := len(m.live)
-	m.live = append(m.live, head{})
+	m.live = append(m.live, cursorHead{})
 	for ; i > 0; i-- {
 		other := &m.live[i-1]
 		if other.token > r.Token || (other.token == r.Token && bytes.Compare(other.r.Key, r.Key) >= 0) {
@@ -185,7 +185,7 @@ func (m *merger) insert(c cursor) {
 		}
 		m.live[i] = *other
 	}
-	m.live[i] = head{r.Token, r, c}
+	m.live[i] = cursorHead{r.Token, r, c}
 }
 
 func (m *merger) Record() *Record { return &m.r }
@@ -199,7 +199,7 @@ func (m *merger) Close() error {
 	return errors.Join(errs...)
 }
 
-// purgeable reports whether a record that a compaction of the given runs has
+// canPurge reports whether a record that a compaction of the given runs has
 // joined may be left out of its output. What other compactions of the slice do
 // meanwhile does not matter: they bring nothing that was not here before.
 //
@@ -209,45 +209,45 @@ func (m *merger) Close() error {
 // at or below it, so that nothing older is here. The horizon is read first: what
 // arrives after that is newer. The log is such a source for the keys of a table
 // that may have strays, unless the caller will have flushed those.
-func (t *Tree) purgeable(r *Record, inputs []*run, flushed bool) bool {
-	if defences.PurgeInOrder && !t.dead(r) {
+func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
+	if defences.PurgeInOrder && !t.isDeadBehindHorizon(r) {
 		return false
 	}
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return false
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	for _, m := range v.mems {
 		if old, ok := m.Get(r.Token, r.Key); ok && !r.Max.Less(old.Min) && defences.PurgeMemtables {
 			return false
 		}
 	}
-	for _, u := range v.slices[t.slice(r.Token)] {
-		f := u.find(r.Token)
-		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (flushed || !f.strayed())) {
+	for _, u := range v.slices[t.sliceIndex(r.Token)] {
+		f := u.findTable(r.Token)
+		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (flushed || !f.mayHaveStrays())) {
 			continue
 		}
 		o, err := f.open()
 		if err != nil {
 			return false
 		}
-		t.releaseAll(o.file, o.index) // it has loaded the filter, if there is room
-		if f.mayHold(0, r.Token) && defences.PurgeTables {
+		t.releaseResources(o.file, o.index) // it has loaded the filter, if there is room
+		if f.mayContain(0, r.Token) && defences.PurgeTables {
 			return false
 		}
 	}
-	return defences.PurgeInOrder || t.dead(r)
+	return defences.PurgeInOrder || t.isDeadBehindHorizon(r)
 }
 
-// awaits reports whether a record may be dropped once the horizon is past it.
-func (t *Tree) awaits(r *Record) bool {
+// awaitsHorizon reports whether a record may be dropped once the horizon is past it.
+func (t *Tree) awaitsHorizon(r *Record) bool {
 	return (r.Kind != Value || r.Deadline != 0) && t.o.Horizon != nil && t.o.Horizon(r.Token).Less(r.Max)
 }
 
-// dead reports whether all that r holds is behind the horizon and neither value
+// isDeadBehindHorizon reports whether all that r holds is behind the horizon and neither value
 // nor needed as a tombstone there.
-func (t *Tree) dead(r *Record) bool {
+func (t *Tree) isDeadBehindHorizon(r *Record) bool {
 	if r.Kind == Value && r.Deadline == 0 {
 		return false
 	}
@@ -264,31 +264,31 @@ func (t *Tree) dead(r *Record) bool {
 	case Tombstone:
 		return true
 	case Value:
-		return t.passed(r.Deadline, h)
+		return t.isExpiredEverywhere(r.Deadline, h)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {
 		return false
 	}
 	for i := range s.Siblings {
-		if b := &s.Siblings[i]; !b.Tombstone && !t.passed(b.Deadline, h) {
+		if b := &s.Siblings[i]; !b.Tombstone && !t.isExpiredEverywhere(b.Deadline, h) {
 			return false
 		}
 	}
 	return true
 }
 
-// passed reports whether the deadline of a value is behind the horizon, so that
+// isExpiredEverywhere reports whether the deadline of a value is behind the horizon, so that
 // all replicas agree that it has expired, and behind the own clock: stamps, and the
 // horizon with them, may be ahead of the time.
-func (t *Tree) passed(deadline int64, h vclock.Dot) bool {
+func (t *Tree) isExpiredEverywhere(deadline int64, h vclock.Dot) bool {
 	deadline = vclock.Expiry(deadline)
 	return deadline > 0 && uint64(deadline) < h.Stamp>>stampShift && deadline < t.o.Now().UnixMilli()
 }
 
-// horizon gives the lowest horizon of a table's tokens, as far as a few of them
+// tableHorizon gives the lowest horizon of a table's tokens, as far as a few of them
 // tell: it only advises.
-func (t *Tree) horizon(f *manifest.Table) vclock.Dot {
+func (t *Tree) tableHorizon(f *manifest.Table) vclock.Dot {
 	low := t.o.Horizon(f.MinToken)
 	for _, token := range [...]uint64{f.MinToken + (f.MaxToken-f.MinToken)/2, f.MaxToken} {
 		if h := t.o.Horizon(token); h.Less(low) {
@@ -316,8 +316,8 @@ func (t *Tree) expiredBefore() int64 {
 	return t.o.ExpiredBefore()
 }
 
-// strippable is how many bytes of r's value may go once it has expired.
-func (t *Tree) strippable(r *Record) int {
+// strippableBytes is how many bytes of r's value may go once it has expired.
+func (t *Tree) strippableBytes(r *Record) int {
 	switch {
 	case r.Kind != Value || r.Deadline <= 0:
 		return 0
@@ -327,12 +327,12 @@ func (t *Tree) strippable(r *Record) int {
 	return len(r.Value)
 }
 
-// strip strips r if its deadline is before the given time, and reports whether it did.
-func (t *Tree) strip(r *Record, expiredBefore int64) bool {
+// stripExpiredValue strips r if its deadline is before the given time, and reports whether it did.
+func (t *Tree) stripExpiredValue(r *Record, expiredBefore int64) bool {
 	if r.Deadline >= expiredBefore {
 		return false
 	}
-	n := t.strippable(r)
+	n := t.strippableBytes(r)
 	if n > 0 {
 		r.Value = r.Value[:len(r.Value)-n]
 		r.Deadline = -r.Deadline

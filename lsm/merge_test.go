@@ -52,8 +52,8 @@ func TestStrippedRecord(t *testing.T) {
 		stripped.Value, stripped.Deadline = whole.Value[:3], -whole.Deadline
 		require.Equal(t, stripped, read("short"), "the horizon has passed its dot, but not its deadline")
 		require.Len(t, read("long").Value, 100)
-		require.Equal(t, whole, tree.join(whole, stripped))
-		require.Equal(t, whole, tree.join(stripped, whole))
+		require.Equal(t, whole, tree.mergeRecords(whole, stripped))
+		require.Equal(t, whole, tree.mergeRecords(stripped, whole))
 
 		tree.behind.Store(int64(2 * time.Minute))
 		_, found, err := tree.Get([]byte("short"))

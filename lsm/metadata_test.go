@@ -49,7 +49,7 @@ func (c *tableTally) hook(op vfs.Op) error {
 func manyTables(t *testing.T, fs vfs.FS) (o *Options, keys int) {
 	o = small(fs)
 	o.Slices, o.MemtableBytes, o.CacheBytes = 32, 4<<20, -1
-	o.pick = func([][]compaction.Run, compaction.Conditions) (compaction.Job, bool) {
+	o.pick = func([][]compaction.Run, compaction.PickOptions) (compaction.Job, bool) {
 		return compaction.Job{}, false
 	}
 	tree := open(t, o)
@@ -97,13 +97,13 @@ func TestMetadataBounds(t *testing.T) {
 			}
 			// A caller closes the files whose grace it has seen end. One that loses its core before that keeps them open,
 			// and there can be as many as wait for the grace while each caller has added one.
-			const closing = readers * (maxGoing + readers)
+			const closing = readers * (maxRetired + readers)
 			within := func(pinned int64) {
 				m := tree.Metrics()
 				each := all.MetadataBytes / int64(all.OpenTables)
 				require.LessOrEqual(t, tally.most.Load()-pinned-closing, int64(tree.metadata.files))
-				require.LessOrEqual(t, m.MetadataBytes, tree.metadata.limit+maxGoing*each)
-				if !offheap.Traps { // With traps even the smallest filter has a page of its own.
+				require.LessOrEqual(t, m.MetadataBytes, tree.metadata.limit+maxRetired*each)
+				if !offheap.TrapsUseAfterFree { // With traps even the smallest filter has a page of its own.
 					require.LessOrEqual(t, offheap.Live()-before, m.MemoryBudget+pinned*each)
 				}
 			}
@@ -125,8 +125,8 @@ func TestMetadataBounds(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			within(readers + maxGoing + 2)
-			require.LessOrEqual(t, tally.now.Load()-maxGoing, int64(tree.metadata.files), "once all readers have ended")
+			within(readers + maxRetired + 2)
+			require.LessOrEqual(t, tally.now.Load()-maxRetired, int64(tree.metadata.files), "once all readers have ended")
 			if m := tree.Metrics(); name == "files" {
 				require.Greater(t, m.Evicted, uint64(500))
 			} else {
@@ -142,7 +142,7 @@ func TestMetadataBounds(t *testing.T) {
 			within(320) // a scan is in all runs of all slices at once
 			tally.most.Store(0)
 			require.NoError(t, tree.Compact(context.Background()))
-			within(int64(compactors()) * 12)
+			within(int64(numCompactors()) * 12)
 			for i := 0; i < keys; i += 3 {
 				requireGet(t, tree, key(i), fmt.Sprintf("value %d", i))
 			}
@@ -164,7 +164,7 @@ func TestDamagedMetadata(t *testing.T) {
 	for i := range 100 {
 		requireGet(t, tree, key(i), fmt.Sprintf("value %d", i))
 	}
-	v := tree.acquire(0)
+	v := tree.acquireVersion(0)
 	damaged := map[*tableFile]bool{}
 	for f := range v.tables() {
 		if f.outline.Load() == nil && f.Bytes > 400 && len(damaged) < 20 {
@@ -185,34 +185,34 @@ func TestDamagedMetadata(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("value %d", i), string(value))
 	}
 	require.Greater(t, failed, 20)
-	tree.release(v, 0)
+	tree.releaseVersion(v, 0)
 	require.NoError(t, tree.Close())
 }
 
 // TestGrace requires that a reader who entered before a moment holds it up, and
 // one who entered after two flips does not.
 func TestGrace(t *testing.T) {
-	g := &grace{}
+	g := &rcuState{}
 	for range 4 {
 		a := g.enter(1)
-		moment := g.now()
-		require.False(t, g.passed(moment))
+		moment := g.generation()
+		require.False(t, g.hasGracePeriodPassed(moment))
 		b := g.enter(2) // in the next phase
-		require.False(t, g.passed(moment))
-		leave(a)
-		require.True(t, g.passed(moment) || g.now() < moment+2)
-		later := g.now()
-		require.False(t, g.passed(later))
-		leave(b)
-		require.True(t, g.passed(moment))
-		require.True(t, g.passed(later))
+		require.False(t, g.hasGracePeriodPassed(moment))
+		leaveRCU(a)
+		require.True(t, g.hasGracePeriodPassed(moment) || g.generation() < moment+2)
+		later := g.generation()
+		require.False(t, g.hasGracePeriodPassed(later))
+		leaveRCU(b)
+		require.True(t, g.hasGracePeriodPassed(moment))
+		require.True(t, g.hasGracePeriodPassed(later))
 	}
 }
 
 // TestGraceUnderLoad frees what readers look at: nobody may see freed memory.
 func TestGraceUnderLoad(t *testing.T) {
 	type thing struct{ freed atomic.Bool }
-	g := &grace{}
+	g := &rcuState{}
 	var now atomic.Pointer[thing]
 	now.Store(&thing{})
 	var wg sync.WaitGroup
@@ -227,7 +227,7 @@ func TestGraceUnderLoad(t *testing.T) {
 				if x.freed.Load() {
 					t.Error("a reader is in freed memory")
 				}
-				leave(in)
+				leaveRCU(in)
 				reads.Add(1)
 			}
 		})
@@ -240,8 +240,8 @@ func TestGraceUnderLoad(t *testing.T) {
 	freed := 0
 	for freed < 20_000 || reads.Load() < 20_000 {
 		old := now.Swap(&thing{})
-		going = append(going, gone{old, g.now()})
-		for len(going) > 0 && g.passed(going[0].moment) {
+		going = append(going, gone{old, g.generation()})
+		for len(going) > 0 && g.hasGracePeriodPassed(going[0].moment) {
 			going[0].freed.Store(true)
 			going = going[1:]
 			freed++
@@ -370,8 +370,8 @@ func TestFiltersShareMemory(t *testing.T) {
 	allow := func(shares int64) {
 		m.mu.Lock()
 		m.limit = m.mu.outlines + m.mu.upper[0][table.WholeFilter]*shares/table.WholeFilter
-		m.trimLocked()
-		tree.releaseAll(m.unlock()...)
+		m.evictToLimitLocked()
+		tree.releaseResources(m.unlockAndReclaim()...)
 	}
 	inVain := func() float64 { // for each table above the oldest
 		before := tree.stats.falsePositives.Load()
@@ -445,7 +445,7 @@ func TestOpenFilesStay(t *testing.T) {
 		c = c.plus(more)
 		require.NoError(t, tree.Compact(context.Background()))
 		c.exactly(t, "compacted", tree)
-		require.NoError(t, tree.moveCold())
+		require.NoError(t, tree.moveColdTables())
 		require.NoError(t, tree.Scrub(context.Background()))
 		require.NoError(t, tree.DropRange(0, 0))
 		require.NoError(t, tree.failure())
@@ -470,16 +470,16 @@ func TestEvictedTableIsClosed(t *testing.T) {
 		o := small(vfs.Windows(disk))
 		o.MaxOpenFiles, o.pick = 1, neverPick
 		tree := open(t, o)
-		synctest.Wait()                    // until the background has let go of the tables
-		in := tree.metadata.grace.enter(0) // a reader
-		for i := 0; len(tree.metadata.mu.going) == 0; i++ {
+		synctest.Wait()                  // until the background has let go of the tables
+		in := tree.metadata.rcu.enter(0) // a reader
+		for i := 0; len(tree.metadata.mu.retired) == 0; i++ {
 			_, _, err := tree.Get(key(i))
 			require.NoError(t, err)
 		}
-		leave(in)
+		leaveRCU(in)
 		require.NoError(t, tree.DropRange(0, math.MaxUint64))
 		synctest.Wait()
-		require.NoError(t, tree.sweep())
+		require.NoError(t, tree.discardUnusedTables())
 		require.NoError(t, tree.failure())
 		require.Empty(t, filesOf(t, disk, "db", ".table"))
 		require.NoError(t, tree.Close())

@@ -19,7 +19,7 @@ type stats struct {
 	compactions, readBytes, compactedBytes, purged  atomic.Uint64
 	tableReads, falsePositives                      atomic.Uint64
 	ingestedBytes, moved                            atomic.Uint64
-	setAside, scrubs, scrubbedBytes                 atomic.Uint64
+	quarantined, scrubs, scrubbedBytes              atomic.Uint64
 }
 
 // Metrics is a snapshot of what a tree has done since Open and what it holds.
@@ -102,13 +102,13 @@ func (t *Tree) Metrics() Metrics {
 		Compactions: s.compactions.Load(), CompactionReadBytes: s.readBytes.Load(), CompactedBytes: s.compactedBytes.Load(),
 		Purged: s.purged.Load(), Orphans: s.orphans.Load(),
 		TableReads: s.tableReads.Load(), FalsePositives: s.falsePositives.Load(), JoinLimits: s.joinLimits.Load(),
-		IngestedBytes: s.ingestedBytes.Load(), MovedTables: s.moved.Load(), SetAside: s.setAside.Load(), Scrubs: s.scrubs.Load(), ScrubbedBytes: s.scrubbedBytes.Load(),
+		IngestedBytes: s.ingestedBytes.Load(), MovedTables: s.moved.Load(), SetAside: s.quarantined.Load(), Scrubs: s.scrubs.Load(), ScrubbedBytes: s.scrubbedBytes.Load(),
 	}
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return m
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	m.DamagedRanges = len(v.damaged)
 	c := t.cache.Stats()
 	m.CacheHits = c.Hits
@@ -119,7 +119,7 @@ func (t *Tree) Metrics() Metrics {
 	m.Segments, m.IdleSegments = t.log.Segments()
 	m.MemoryBudget, m.IdleMemoryBytes, m.LogBufferBytes = t.o.MemoryBytes, t.memory.Bytes(), t.queue.MemoryBytes()
 	m.CacheCapacity = t.cache.Capacity()
-	m.MetadataBytes, m.OutlineBytes, m.OpenTables = t.metadata.held()
+	m.MetadataBytes, m.OutlineBytes, m.OpenTables = t.metadata.usage()
 	m.PageReads = t.metadata.shared.PageReads.Load()
 	m.Opens, m.Evicted = t.metadata.opens.Load(), t.metadata.evictions.Load()
 	m.Memtables = len(v.mems)
@@ -129,7 +129,7 @@ func (t *Tree) Metrics() Metrics {
 	}
 	for f := range v.tables() {
 		m.Tables++
-		m.LeftOutBytes += f.leftOut()
+		m.LeftOutBytes += f.unloadedBytes()
 		m.TableBytes += f.Bytes
 		if f.Cold {
 			m.ColdTables++
@@ -144,9 +144,9 @@ func (t *Tree) Metrics() Metrics {
 	for _, runs := range v.slices {
 		m.MaxRuns = max(m.MaxRuns, len(runs))
 	}
-	m.Levels = v.levels()
-	m.DebtBytes = uint64(max(t.load.pending.Load()+t.load.reading.Load(), 0))
-	m.DebtAge = t.load.waiting.age(t.elapsed())
+	m.Levels = v.levelMetrics()
+	m.DebtBytes = uint64(max(t.pacing.pending.Load()+t.pacing.reading.Load(), 0))
+	m.DebtAge = t.pacing.waiting.age(t.elapsed())
 	return m
 }
 
@@ -198,8 +198,8 @@ func levelName(level int) string {
 	return fmt.Sprintf("level %d", level)
 }
 
-// levels gives the levels that hold anything, ascending.
-func (v *version) levels() (all []LevelMetrics) {
+// levelMetrics gives the levels that hold anything, ascending.
+func (v *version) levelMetrics() (all []LevelMetrics) {
 	var on [MaxLevel + 1]LevelMetrics
 	for _, s := range v.slices {
 		for _, r := range s {
@@ -237,17 +237,17 @@ func (m Metrics) SpaceAmplification() float64 {
 // nothing. Records count as the last survey has found, which sees those of memtables only while the
 // tree is calm. Until then a value counts as a new key, and a tombstone as the end of one.
 func (t *Tree) EstimatedKeys() int64 {
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
 	}
-	defer t.release(v, 0)
-	keys := float64(v.balance() - v.mems[len(v.mems)-1].miscount.Load())
+	defer t.releaseVersion(v, 0)
+	keys := float64(v.liveKeyDelta() - v.mems[len(v.mems)-1].keyOvercount.Load())
 	for _, runs := range v.slices {
 		for _, r := range runs {
-			alive := r.alive.Load()
+			alive := r.liveKeysPerRecord.Load()
 			for _, f := range r.files {
-				n := float64(f.Count - min(v.droppedIn(f), f.Count))
+				n := float64(f.Count - min(v.droppedRecords(f), f.Count))
 				if alive != nil {
 					keys += n * *alive
 				} else {
@@ -259,16 +259,16 @@ func (t *Tree) EstimatedKeys() int64 {
 	return int64(math.Round(max(keys, 0)))
 }
 
-// balance is the Balance of all memtables.
-func (v *version) balance() (keys int64) {
+// liveKeyDelta is the Balance of all memtables.
+func (v *version) liveKeyDelta() (keys int64) {
 	for _, m := range v.mems {
-		keys += int64(m.Balance())
+		keys += int64(m.LiveKeyDelta())
 	}
 	return keys
 }
 
-// recount notes how many keys the memtables were found to add to the tables when they had a balance.
+// correctKeyCount notes how many keys the memtables were found to add to the tables when they had a balance.
 // Overwrites and deletes of absent keys make the difference. It holds until the oldest is flushed.
-func (v *version) recount(balance int64, added float64) {
-	v.mems[len(v.mems)-1].miscount.Store(balance - int64(math.Round(added)))
+func (v *version) correctKeyCount(balance int64, added float64) {
+	v.mems[len(v.mems)-1].keyOvercount.Store(balance - int64(math.Round(added)))
 }

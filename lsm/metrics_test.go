@@ -20,7 +20,7 @@ func TestEstimateWithoutFlush(t *testing.T) {
 		tree := open(t, o)
 		defer tree.Close()
 		settles := func(want int, what string) {
-			time.Sleep(2 * surveyEvery)
+			time.Sleep(2 * samplingInterval)
 			synctest.Wait() // for the survey that begins at this instant
 			require.EqualValues(t, want, tree.EstimatedKeys(), what)
 		}
@@ -58,10 +58,10 @@ func TestEstimateBesideSystemKeys(t *testing.T) {
 			require.NoError(t, tree.Apply([]Record{{Token: math.MaxUint64, Key: key(i), Min: dot, Max: dot, Kind: Value}}))
 		}
 		require.NoError(t, tree.Compact(t.Context()))
-		time.Sleep(2 * samples * surveyEvery)
+		time.Sleep(2 * maxSamplesPerState * samplingInterval)
 		synctest.Wait()
 		fill(t, tree, 200, 1)
-		time.Sleep(2 * surveyEvery)
+		time.Sleep(2 * samplingInterval)
 		require.EqualValues(t, 201, tree.EstimatedKeys())
 	})
 }

@@ -55,7 +55,7 @@ func Open(dir string, o *Options) (*Tree, error) {
 	t, err := openLocked(dir, opts, lock)
 	if errors.Is(err, ErrNoSpace) {
 		t, err = openOnFullVolume(func(full bool) (*Tree, error) {
-			opts.full = full
+			opts.volumeFull = full
 			return openLocked(dir, opts, lock)
 		}, &opts, dir, err)
 	}
@@ -71,48 +71,48 @@ func Open(dir string, o *Options) (*Tree, error) {
 func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t := &Tree{
 		o: opts, dir: dir, lock: lock,
-		queue:       wal.NewBuffer(opts.LogBufferBytes),
-		edits:       make(chan struct{}, 1),
-		flushEnded:  make(chan struct{}, 1),
-		flushKick:   make(chan struct{}, 1),
-		prepareKick: make(chan struct{}, 1),
-		compactKick: make(chan struct{}, 1),
-		tendKick:    make(chan struct{}, 1),
-		moving:      make(chan struct{}, 1),
-		making:      make(chan struct{}, 1),
-		idle:        make(chan struct{}),
-		failed:      make(chan struct{}),
-		stopping:    make(chan struct{}),
-		ending:      make(chan struct{}),
-		closeDone:   make(chan struct{}),
-		reserve:     reserve{turn: make(chan struct{}, 1)},
-		readWhole:   readWhole(opts.FS.Memory()),
+		queue:             wal.NewBuffer(opts.LogBufferBytes),
+		editLock:          make(chan struct{}, 1),
+		flushEnded:        make(chan struct{}, 1),
+		flushSignal:       make(chan struct{}, 1),
+		prepareSignal:     make(chan struct{}, 1),
+		compactSignal:     make(chan struct{}, 1),
+		maintenanceSignal: make(chan struct{}, 1),
+		coldMoveLock:      make(chan struct{}, 1),
+		coldCreateLock:    make(chan struct{}, 1),
+		versionsReleased:  make(chan struct{}),
+		failed:            make(chan struct{}),
+		stopping:          make(chan struct{}),
+		closeStarted:      make(chan struct{}),
+		closeDone:         make(chan struct{}),
+		reserve:           flushReserve{lock: make(chan struct{}, 1)},
+		readaheadLimit:    readaheadLimitFor(opts.FS.Memory()),
 	}
 	if invariants.Enabled {
 		t.beginAudit()
 	}
 	t.mu.busy = map[*run]bool{}
 	t.mu.refused = make(chan struct{})
-	t.space.look = make(chan struct{}, 1)
-	t.space.looked = make(chan struct{}, 1)
-	t.space.shrunk = make(chan struct{}, 1)
-	t.space.turn = make(chan struct{}, 1)
-	t.opened = systemNow()
+	t.space.checkSignal = make(chan struct{}, 1)
+	t.space.checkDone = make(chan struct{}, 1)
+	t.space.samplingSignal = make(chan struct{}, 1)
+	t.space.fileLock = make(chan struct{}, 1)
+	t.openedAt = systemNow()
 	t.waiters.New = newWaiter
-	t.rest.timer = stoppedTimer(t.beginRest)
+	t.activity.timer = stoppedTimer(t.becomeIdle)
 	var lookups atomic.Uint32
 	t.lookups.New = func() any { return &lookup{slot: int(lookups.Add(1) % readSlots)} }
 	t.memory = offheap.NewPool(opts.MemtableBytes/poolPieces, int64(opts.MaxMemtables)*opts.MemtableBytes)
 	if opts.CacheBytes > 0 {
 		t.cache = cache.New(opts.CacheBytes)
-		t.cache.Inherit(t.memory)
-		t.balance.capacity = opts.CacheBytes
+		t.cache.UseIdleMemoryOf(t.memory)
+		t.cacheSizer.capacity = opts.CacheBytes
 	}
 	t.metadata.limit = opts.metadataBytes
 	t.metadata.extra = opts.extraFilterBytes
-	t.metadata.files = openFiles(opts.MaxOpenFiles, vfs.MaxFiles())
-	t.metadata.shared.Around = t.fits
-	t.metadata.shared.Large = make(chan struct{}, largeReads)
+	t.metadata.files = maxOpenTables(opts.MaxOpenFiles, vfs.MaxFiles())
+	t.metadata.shared.Around = t.isSmallEnoughForReadahead
+	t.metadata.shared.Large = make(chan struct{}, maxLargeReads)
 	r := recovery{t: t}
 	if err := r.run(); err != nil {
 		r.free()
@@ -134,61 +134,61 @@ func (t *Tree) start() {
 	if t.o.Sync.every > 0 {
 		t.sync.timer = stoppedTimer(func() {
 			t.sync.due.Store(true)
-			t.queue.Kick()
+			t.queue.Signal()
 		})
 	}
-	t.stagger()
-	t.measureHeadroom() // The last process may have left the file.
-	if t.o.Sync.lazy {
+	t.staggerFirstMemtable()
+	t.statHeadroomFile() // The last process may have left the file.
+	if t.o.Sync.async {
 		// Writers do not wait for the log, which asks for the first look. headroomLoop follows this one up.
-		t.gaugeNow()
-		kick(t.space.look)
+		t.checkSpaceNow()
+		wake(t.space.checkSignal)
 	}
 	t.background.Add(1)
 	go t.logLoop()
-	t.workers.Add(5 + compactors())
+	t.workers.Add(5 + numCompactors())
 	go t.prepareLoop()
 	go t.flushLoop()
-	go t.tendLoop()
-	go t.surveyLoop()
+	go t.maintenanceLoop()
+	go t.samplingLoop()
 	go t.headroomLoop()
-	for range compactors() {
+	for range numCompactors() {
 		go t.compactLoop()
 	}
 	if t.o.ScrubBytesPerSecond > 0 {
 		t.workers.Add(1)
 		go t.scrubLoop()
 	}
-	t.rest.timer.Reset(restAfterOpen)
-	t.queue.Kick() // recovery may have filled the memtable
-	kick(t.compactKick)
+	t.activity.timer.Reset(idleAfterOpen)
+	t.queue.Signal() // recovery may have filled the memtable
+	wake(t.compactSignal)
 }
 
-// shortLog is the part of a memtable, as a divisor, up to which recovery writes
+// shortLogDivisor is the part of a memtable, as a divisor, up to which recovery writes
 // the whole log again instead of keeping its segments. shortLogBytes bounds that too.
-const shortLog = 16
+const shortLogDivisor = 16
 
 // A recovery makes a tree out of what is in its directory.
 type recovery struct {
-	t           *Tree
-	names       []string // of all files found
-	tables      []uint64 // those that are tables, ascending
-	cold        []uint64 // and in the cold directory
-	logs        []uint64
-	unused      []uint64      // segments of the log that hold nothing
-	copied      bool          // there is a checkpoint file
-	cut         bool          // or one that was never finished
-	mems        []*mem        // oldest first
-	replayQueue replayQueue   // what fills them
-	last        uint64        // the segment that was visited last
-	top         uint64        // the highest stamp found
-	loss        manifest.Edit // what is not there any more
-	spills      spills
+	t                       *Tree
+	names                   []string // of all files found
+	tables                  []uint64 // those that are tables, ascending
+	cold                    []uint64 // and in the cold directory
+	logs                    []uint64
+	unused                  []uint64      // segments of the log that hold nothing
+	hasCheckpoint           bool          // there is a checkpoint file
+	hasUnfinishedCheckpoint bool          // or one that was never finished
+	mems                    []*memTable   // oldest first
+	replayQueue             replayQueue   // what fills them
+	lastSegment             uint64        // the segment that was visited last
+	maxStamp                uint64        // the highest stamp found
+	loss                    manifest.Edit // what is not there any more
+	spills                  spillState
 }
 
 func (r *recovery) run() error {
 	t := r.t
-	if err := r.list(); err != nil {
+	if err := r.listFiles(); err != nil {
 		return err
 	}
 	if err := r.openManifest(); err != nil {
@@ -198,9 +198,9 @@ func (r *recovery) run() error {
 		return err
 	}
 	state := t.manifest.State()
-	places := state.Places()
+	places := state.ColdByFile()
 	made := r.tables
-	if !r.copied { // a checkpoint restored under the name that it had finds the cold tables of before
+	if !r.hasCheckpoint { // a checkpoint restored under the name that it had finds the cold tables of before
 		made = slices.Concat(r.tables, r.cold)
 	}
 	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := places[n]; return !ok }) {
@@ -214,32 +214,32 @@ func (r *recovery) run() error {
 	}
 	t.nextFile.Store(max(next, state.LogFrom+1, state.LogEnd.Segment+1))
 	for i := range state.Tables {
-		r.top = max(r.top, state.Tables[i].MaxDot.Stamp)
-		if !r.has(&state.Tables[i]) {
-			if err := r.lose(state.Tables[i]); err != nil {
+		r.maxStamp = max(r.maxStamp, state.Tables[i].MaxDot.Stamp)
+		if !r.hasTableFile(&state.Tables[i]) {
+			if err := r.noteMissingTable(state.Tables[i]); err != nil {
 				return err
 			}
 		}
 	}
 	for i := range state.Damaged {
 		if d := state.Damaged[i].MaxDot; d != unknownDot {
-			r.top = max(r.top, d.Stamp)
+			r.maxStamp = max(r.maxStamp, d.Stamp)
 		}
 	}
 	if err := r.replay(logExtent(state, r.names)); err != nil {
 		return err
 	}
-	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.top)
-	r.publish(t.manifest.State())
+	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.maxStamp)
+	r.installFirstVersion(t.manifest.State())
 	if invariants.Enabled {
 		r.checkRecovered()
 	}
-	r.clean()
+	r.removeOrphans()
 	return nil
 }
 
-// lose notes a live table that is not there.
-func (r *recovery) lose(m manifest.Table) error {
+// noteMissingTable notes a live table that is not there.
+func (r *recovery) noteMissingTable(m manifest.Table) error {
 	f := tableFile{t: r.t, Table: m}
 	err := base.Corrupt(f.name(), 0, "a table", "no such file")
 	if !r.t.o.Isolate {
@@ -247,14 +247,14 @@ func (r *recovery) lose(m manifest.Table) error {
 	}
 	r.t.o.Logger.Error("lsm: a table is lost", "error", err)
 	r.loss.Remove = append(r.loss.Remove, m.ID)
-	r.loss.Damage = append(r.loss.Damage, f.damage(r.t.manifest.State().Dropped[m.ID])...)
+	r.loss.Damage = append(r.loss.Damage, f.lostRanges(r.t.manifest.State().Dropped[m.ID])...)
 	return nil
 }
 
 // free gives back the memory of a recovery that failed.
 func (r *recovery) free() {
 	if v := r.t.version.Swap(nil); v != nil {
-		r.t.replace(v)
+		r.t.retireVersion(v)
 	} else {
 		for _, m := range r.mems {
 			m.Free()
@@ -264,8 +264,8 @@ func (r *recovery) free() {
 	r.t.queue.Free()
 }
 
-// list finds the files of the directory.
-func (r *recovery) list() error {
+// listFiles finds the files of the directory.
+func (r *recovery) listFiles() error {
 	names, err := r.t.o.FS.List(r.t.dir)
 	if err != nil {
 		return fmt.Errorf("lsm: listing the directory: %w", err)
@@ -277,8 +277,8 @@ func (r *recovery) list() error {
 		} else if n, ok := base.ParseLogName(name); ok {
 			r.logs = append(r.logs, n)
 		}
-		r.copied = r.copied || name == base.CheckpointName
-		r.cut = r.cut || name == base.CheckpointTmpName
+		r.hasCheckpoint = r.hasCheckpoint || name == base.CheckpointName
+		r.hasUnfinishedCheckpoint = r.hasUnfinishedCheckpoint || name == base.CheckpointTmpName
 	}
 	slices.Sort(r.tables)
 	slices.Sort(r.logs)
@@ -299,10 +299,10 @@ func (r *recovery) openManifest() error {
 		binary.LittleEndian.PutUint64(identity[8:], t.o.Random())
 	}
 	switch {
-	case r.cut:
+	case r.hasUnfinishedCheckpoint:
 		return base.Corrupt(path.Join(t.dir, base.CheckpointTmpName), 0, "a finished checkpoint", "one that was cut short; make another")
-	case r.copied:
-		return r.restore(identity)
+	case r.hasCheckpoint:
+		return r.restoreCheckpoint(identity)
 	case len(r.tables)+len(r.logs) > 0:
 		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0, "a manifest, or a checkpoint file, beside tables and log", "no such file")
 	}
@@ -331,24 +331,24 @@ func (r *recovery) replay(extent wal.Extent) error {
 	idle := r.logs[:i:i]
 	logs := r.logs[i:]
 	r.replayQueue.dir = t.dir
-	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.visit)
+	found, err := wal.Replay(t.o.FS, t.dir, extent, logs, r.replayGroup)
 	if r.spills.err != nil {
 		return r.spills.err
 	}
 	if bad := r.replayQueue.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
 		// A good group that does not hold records is met later than it is read.
 		err = bad
-		if n := r.replayQueue.damaged(); found.Damaged == 0 || n < found.Damaged {
+		if n := r.replayQueue.corruptSegment(); found.Damaged == 0 || n < found.Damaged {
 			found.Damaged = n
 		}
 	}
-	r.top = max(r.top, r.replayQueue.highest())
+	r.maxStamp = max(r.maxStamp, r.replayQueue.highestStamp())
 	damaged := t.o.Isolate && errors.Is(err, ErrCorrupt)
 	if err != nil && !damaged {
 		return err
 	}
 	if invariants.Enabled {
-		t.shadow.proven = found.At.Segment
+		t.ghost.proven = found.At.Segment
 	}
 	t.stats.replayedBytes.Store(found.Bytes)
 	if damaged {
@@ -362,21 +362,21 @@ func (r *recovery) replay(extent wal.Extent) error {
 		}
 	}
 	t.log = wal.NewWriter(wal.WriterOptions{
-		FS: t.o.FS, Dir: t.dir, SegmentBytes: t.o.MemtableBytes, Number: t.number, Salt: t.o.Random, Remove: t.remove,
-		Ahead: !t.o.Sync.lazy, Segments: t.o.MaxMemtables + 2,
+		FS: t.o.FS, Dir: t.dir, SegmentBytes: t.o.MemtableBytes, Number: t.allocFileNumber, Salt: t.o.Random, Remove: t.removeOrRetryLater,
+		Ahead: !t.o.Sync.async, Segments: t.o.MaxMemtables + 2,
 	}, found.At, found.Live, idle)
 	switch {
 	case damaged:
-		return r.salvage(found.Damaged, logs)
-	case found.Unbegun:
-		return r.passOver(from, found)
-	case r.outgrown(found.Tail):
-		return r.beginAnew()
+		return r.salvageLog(found.Damaged, logs)
+	case found.SkippedEmptyFirst:
+		return r.skipEmptyFirstSegment(from, found)
+	case r.exceededMemory(found.Tail):
+		return r.spillAndRestartLog()
 	}
-	return r.renew(from, found)
+	return r.startNewSegment(from, found)
 }
 
-// renew begins the segment that the log goes on in.
+// startNewSegment begins the segment that the log goes on in.
 //
 // The groups that may never have been synced are written again before anybody
 // sees them; and so is everything when it is little, so that segments do not add
@@ -384,26 +384,26 @@ func (r *recovery) replay(extent wal.Extent) error {
 //
 // Invariant: no memtable begins with a segment whose first group is not known to be
 // durable, since a flush makes that segment the first one of the manifest.
-func (r *recovery) renew(from uint64, found wal.Recovered) error {
+func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
 	t := r.t
 	if len(r.mems) == 0 {
-		r.mems = []*mem{t.newMem(0, 0)}
+		r.mems = []*memTable{t.newMemtable(0, 0)}
 	}
 	first, err := found.Tail.Append(make([]byte, wal.GroupHeaderBytes))
 	if err != nil {
 		return err
 	}
-	short := len(r.mems) == 1 && found.Bytes <= uint64(min(t.o.MemtableBytes/shortLog, shortLogBytes))
+	short := len(r.mems) == 1 && found.Bytes <= uint64(min(t.o.MemtableBytes/shortLogDivisor, shortLogBytes))
 	if short {
 		first = r.mems[0].appendTo(first[:wal.GroupHeaderBytes])
 	}
 	if err := r.beginSegment(first); err != nil {
-		return r.wait(from, found, err)
+		return r.startWithoutSegment(from, found, err)
 	}
 	last := r.mems[len(r.mems)-1]
 	last.segments++
-	if last.first > found.At.Segment {
-		last.first = t.log.Segment() // All that the memtable holds was just written there.
+	if last.firstSegment > found.At.Segment {
+		last.firstSegment = t.log.Segment() // All that the memtable holds was just written there.
 	}
 	if short {
 		r.mems[0].segments = 1
@@ -411,107 +411,107 @@ func (r *recovery) renew(from uint64, found wal.Recovered) error {
 	}
 	// Segments whose groups were all replaced count too: the manifest names the
 	// first one, until a flush moves on.
-	r.mems[0].first = slices.Concat(found.Live, []uint64{t.log.Segment()})[0]
+	r.mems[0].firstSegment = slices.Concat(found.Live, []uint64{t.log.Segment()})[0]
 	if from == 0 || short {
 		// From here on recovery knows that there must be a log.
-		r.loss.LogFrom = r.mems[0].first
+		r.loss.LogFrom = r.mems[0].firstSegment
 	}
 	if r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
-		return r.edit(r.loss)
+		return r.commitEdit(r.loss)
 	}
 	return nil
 }
 
-// salvage keeps what was before the damage, notes that the rest is lost, and sets the
+// salvageLog keeps what was before the damage, notes that the rest is lost, and sets the
 // damaged segments aside.
-func (r *recovery) salvage(damaged uint64, logs []uint64) error {
-	r.doubtLog(damaged)
-	if err := r.beginAnew(); err != nil {
+func (r *recovery) salvageLog(damaged uint64, logs []uint64) error {
+	r.markLogLost(damaged)
+	if err := r.spillAndRestartLog(); err != nil {
 		return err
 	}
 	for _, n := range logs {
 		if n >= damaged {
-			r.t.putAside(path.Join(r.t.dir, base.LogName(n)))
+			r.t.quarantineFile(path.Join(r.t.dir, base.LogName(n)))
 		}
 	}
 	return nil
 }
 
-// passOver goes on without the log's first segment, which never got a group. A disk that loses
+// skipEmptyFirstSegment goes on without the log's first segment, which never got a group. A disk that loses
 // synced writes could have left the same, so a tree that has replicas is compared with them.
-func (r *recovery) passOver(segment uint64, found wal.Recovered) error {
+func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.Recovered) error {
 	t := r.t
 	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on without it. "+
 		"If a sync has failed in this directory before, nothing is lost. If none has, the disk has lost writes: check it, and restore a backup",
 		"file", path.Join(t.dir, base.LogName(segment)))
 	if t.o.Isolate {
-		r.doubtLog(segment)
+		r.markLogLost(segment)
 	}
-	if !t.o.full {
-		return r.beginAnew()
+	if !t.o.volumeFull {
+		return r.spillAndRestartLog()
 	}
 	// There is no room for tables, so the empty segment stays the first until a flush. The doubt must
 	// not wait for that, since no later Open would find a reason for it.
 	if t.o.Isolate {
-		if err := r.edit(r.loss); err != nil {
+		if err := r.commitEdit(r.loss); err != nil {
 			return err
 		}
 		r.loss = manifest.Edit{}
 	}
-	return r.renew(segment, found)
+	return r.startNewSegment(segment, found)
 }
 
-// doubtLog notes that any record may have been lost with a segment.
-func (r *recovery) doubtLog(segment uint64) {
+// markLogLost notes that any record may have been lost with a segment.
+func (r *recovery) markLogLost(segment uint64) {
 	r.loss.Damage = append(r.loss.Damage, manifest.Damage{Part: manifest.Part{File: segment, Span: base.AllTokens}, MaxDot: unknownDot})
 }
 
-// edit is Tree.edit while there is no version yet.
-func (r *recovery) edit(e manifest.Edit) error {
+// commitEdit is Tree.edit while there is no version yet.
+func (r *recovery) commitEdit(e manifest.Edit) error {
 	e.NextFile = r.t.nextFile.Load()
 	return r.t.applyEdit(e)
 }
 
-// visit takes in one group of the log, or a piece of a large one.
-func (r *recovery) visit(segment uint64, off int64, b []byte) error {
+// replayGroup takes in one group of the log, or a piece of a large one.
+func (r *recovery) replayGroup(segment uint64, off int64, b []byte) error {
 	if err := r.spillIfDue(len(b)); err != nil {
 		return err
 	}
-	var m *mem
+	var m *memTable
 	if n := len(r.mems); n > 0 {
 		m = r.mems[n-1]
 	}
-	if segment != r.last {
+	if segment != r.lastSegment {
 		if err := r.replayQueue.flush(); err != nil {
 			return err
 		}
 	}
 	switch {
-	case m == nil || (segment != r.last && m.Full()):
+	case m == nil || (segment != r.lastSegment && m.Full()):
 		keys := 0
 		if m != nil {
 			keys = m.Count()
 		}
-		m = r.t.newMem(segment, keys)
+		m = r.t.newMemtable(segment, keys)
 		r.mems = append(r.mems, m)
-	case segment != r.last:
+	case segment != r.lastSegment:
 		m.segments++
 	}
-	r.last = segment
-	m.raw.Add(int64(len(b)))
-	m.logged = m.raw.Load()
-	return r.replayQueue.add(logged{m, segment, off, b})
+	r.lastSegment = segment
+	m.logBytes.Add(int64(len(b)))
+	m.earlierLogBytes = m.logBytes.Load()
+	return r.replayQueue.add(loggedGroup{m, segment, off, b})
 }
 
-// publish makes the first version.
-func (r *recovery) publish(state *manifest.State) {
+// installFirstVersion makes the first version.
+func (r *recovery) installFirstVersion(state *manifest.State) {
 	t := r.t
 	for _, m := range r.mems[:len(r.mems)-1] {
-		m.Seal()
+		m.Freeze()
 	}
 	t.active.Store(r.mems[len(r.mems)-1])
-	t.change(func(v *version) {
-		v.takeIn(state)
+	t.installVersion(func(v *version) {
+		v.copyRangesFrom(state)
 		v.mems = slices.Clone(r.mems)
 		slices.Reverse(v.mems)
 		v.slices = make([][]*run, state.Slices)
@@ -519,27 +519,27 @@ func (r *recovery) publish(state *manifest.State) {
 		for _, f := range state.Tables {
 			all = append(all, &tableFile{t: t, Table: f})
 		}
-		v.replace(nil, all)
+		v.replaceRuns(nil, all)
 	})
 }
 
-// clean removes what a crash left over: tables that no manifest names, and
+// removeOrphans removes what a crash left over: tables that no manifest names, and
 // segments beyond the log's allotment. It is the last step, when the tree is
 // known to be good.
-func (r *recovery) clean() {
+func (r *recovery) removeOrphans() {
 	t := r.t
 	if t.log.Segment() == 0 {
 		return // the segments that are there are needed: see wait
 	}
 	state := t.manifest.State()
-	places := state.Places()
+	places := state.ColdByFile()
 	var leftovers []string
 	for i := range state.Damaged { // whoever set it aside could not rename it
 		n := state.Damaged[i].File
 		for dir, found := range map[string][]uint64{t.dir: r.tables, t.cold: r.cold} {
 			if _, live := places[n]; !live && slices.Contains(found, n) {
 				places[n] = dir == t.cold
-				t.putAside(path.Join(dir, base.TableName(n)))
+				t.quarantineFile(path.Join(dir, base.TableName(n)))
 			}
 		}
 	}
@@ -559,22 +559,22 @@ func (r *recovery) clean() {
 		}
 	}
 	for _, name := range leftovers {
-		t.remove(name)
+		t.removeOrRetryLater(name)
 		t.stats.orphans.Add(1)
 	}
 	for _, n := range r.unused {
-		t.remove(path.Join(t.dir, base.LogName(n)))
+		t.removeOrRetryLater(path.Join(t.dir, base.LogName(n)))
 	}
 	for _, name := range r.names {
 		segment, declares := strings.CutSuffix(name, base.EmptySuffix)
 		if n, ok := base.ParseLogName(segment); ok && declares && n < state.LogFrom {
-			t.remove(path.Join(t.dir, name))
+			t.removeOrRetryLater(path.Join(t.dir, name))
 		}
 	}
-	if r.copied { // the manifest stands in its place by now
-		t.remove(path.Join(t.dir, base.CheckpointName))
+	if r.hasCheckpoint { // the manifest stands in its place by now
+		t.removeOrRetryLater(path.Join(t.dir, base.CheckpointName))
 	}
-	t.releaseLog(r.mems[0].first)
+	t.releaseLog(r.mems[0].firstSegment)
 }
 
 // A replayQueue replays the log into memtables on several goroutines, while the next groups
@@ -582,21 +582,21 @@ func (r *recovery) clean() {
 // by token.
 type replayQueue struct {
 	dir   string
-	batch []logged
+	batch []loggedGroup
 	bytes int // in batch
 
 	running sync.WaitGroup // of the batch before
 	mu      struct {
 		sync.Mutex
-		err     error
-		damaged uint64 // with err, the segment of the first group that holds no records
-		top     uint64 // the highest stamp
+		err            error
+		corruptSegment uint64 // with err, the segment of the first group that holds no records
+		top            uint64 // the highest stamp
 	}
 }
 
-// A logged group is one of the log, with the memtable that it belongs to.
-type logged struct {
-	m       *mem
+// A loggedGroup group is one of the log, with the memtable that it belongs to.
+type loggedGroup struct {
+	m       *memTable
 	segment uint64
 	off     int64
 	records []byte
@@ -609,17 +609,17 @@ const (
 )
 
 // add queues a group and takes ownership of its records.
-func (q *replayQueue) add(g logged) error {
+func (q *replayQueue) add(g loggedGroup) error {
 	q.batch = append(q.batch, g)
 	q.bytes += len(g.records)
 	if q.bytes < replayBatchBytes {
 		return nil
 	}
-	return q.hand()
+	return q.dispatchBatch()
 }
 
-// hand starts applying the batch once the previous one is done.
-func (q *replayQueue) hand() error {
+// dispatchBatch starts applying the batch once the previous one is done.
+func (q *replayQueue) dispatchBatch() error {
 	err := q.wait()
 	batch := q.batch
 	q.batch = nil
@@ -643,14 +643,14 @@ func (q *replayQueue) wait() error {
 
 // flush returns when all that was added is in its memtable.
 func (q *replayQueue) flush() error {
-	if err := q.hand(); err != nil {
+	if err := q.dispatchBatch(); err != nil {
 		return err
 	}
 	return q.wait()
 }
 
 // apply applies the part of a batch whose tokens have the remainder i by n.
-func (q *replayQueue) apply(batch []logged, i, n uint64) {
+func (q *replayQueue) apply(batch []loggedGroup, i, n uint64) {
 	top := uint64(0)
 	damaged := uint64(0)
 	var bad error
@@ -675,19 +675,19 @@ func (q *replayQueue) apply(batch []logged, i, n uint64) {
 	q.mu.top = max(q.mu.top, top)
 	if q.mu.err == nil {
 		q.mu.err = bad
-		q.mu.damaged = damaged
+		q.mu.corruptSegment = damaged
 	}
 }
 
-// damaged gives the segment of the group that flush has failed for.
-func (q *replayQueue) damaged() uint64 {
+// corruptSegment gives the segment of the group that flush has failed for.
+func (q *replayQueue) corruptSegment() uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.mu.damaged
+	return q.mu.corruptSegment
 }
 
-// highest gives the highest stamp of all that was applied.
-func (q *replayQueue) highest() uint64 {
+// highestStamp gives the highest stamp of all that was applied.
+func (q *replayQueue) highestStamp() uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.mu.top
@@ -714,21 +714,21 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 	return open(true)
 }
 
-// wait starts the log without a segment, because creating one failed with cause.
+// startWithoutSegment starts the log without a segment, because creating one failed with cause.
 //
 // The possibly unsynced tail must be durable before it becomes visible. It is rewritten
 // in place, and again in the first group of the next segment. Even an empty group is
 // rewritten if a memtable begins with it: see renew.
-func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
+func (r *recovery) startWithoutSegment(from uint64, found wal.Recovered, cause error) error {
 	t := r.t
-	if !t.o.full || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
+	if !t.o.volumeFull || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
 		return cause
 	}
 	tail, err := found.Tail.Append(nil)
 	if err != nil {
 		return err
 	}
-	beginsMemtable := len(r.mems) > 1 && r.mems[len(r.mems)-1].first > found.At.Segment
+	beginsMemtable := len(r.mems) > 1 && r.mems[len(r.mems)-1].firstSegment > found.At.Segment
 	if len(tail) > 0 || beginsMemtable {
 		for _, n := range found.Live {
 			if n < found.At.Segment {
@@ -739,21 +739,21 @@ func (r *recovery) wait(from uint64, found wal.Recovered, cause error) error {
 			if err != nil {
 				return err
 			}
-			if err := errors.Join(manifest.WriteAgain(f, name), f.Close()); err != nil {
+			if err := errors.Join(manifest.RewriteInPlace(f, name), f.Close()); err != nil {
 				return err
 			}
 		}
 	}
-	t.tail = tail
-	t.refusing.Store(t.o.Sync.lazy)
-	r.mems[0].first = slices.Concat(found.Live, []uint64{from})[0]
+	t.recoveredTail = tail
+	t.logBlocked.Store(t.o.Sync.async)
+	r.mems[0].firstSegment = slices.Concat(found.Live, []uint64{from})[0]
 	return nil
 }
 
-// applyTail inserts that tail into the new segment's memtable as well, so that
+// applyRecoveredTail inserts that tail into the new segment's memtable as well, so that
 // tombstones that supersede its records are not purged while the log still has them.
-func (t *Tree) applyTail(m *mem) {
-	for b := t.tail; len(b) > 0; {
+func (t *Tree) applyRecoveredTail(m *memTable) {
+	for b := t.recoveredTail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)
 		if err != nil {
 			panic(fmt.Sprintf("lsm: a record that was recovered: %v", err))
@@ -761,5 +761,5 @@ func (t *Tree) applyTail(m *mem) {
 		m.Apply(&r)
 		b = b[n:]
 	}
-	t.tail = nil
+	t.recoveredTail = nil
 }

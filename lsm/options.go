@@ -17,7 +17,7 @@ import (
 
 // A SyncPolicy says when a write is acknowledged and visible.
 type SyncPolicy struct {
-	lazy  bool
+	async bool
 	every time.Duration
 }
 
@@ -28,7 +28,7 @@ var (
 	// written at once and synced when a segment ends. A crash of the machine
 	// loses what was not synced, a crash of the process what was not written, and
 	// so do a failed write and a Close while the volume is full, which report it.
-	SyncNever = SyncPolicy{lazy: true}
+	SyncNever = SyncPolicy{async: true}
 )
 
 // SyncEvery is like SyncNever, but syncs d after the first unsynced write. With d
@@ -37,12 +37,12 @@ func SyncEvery(d time.Duration) SyncPolicy {
 	if d <= 0 {
 		return SyncAlways
 	}
-	return SyncPolicy{lazy: true, every: d}
+	return SyncPolicy{async: true, every: d}
 }
 
 func (p SyncPolicy) String() string {
 	switch {
-	case !p.lazy:
+	case !p.async:
 		return "always"
 	case p.every == 0:
 		return "never"
@@ -204,17 +204,17 @@ type Options struct {
 	// Logger gets what happens in the background. Nil: silent.
 	Logger *slog.Logger
 
-	// full says that nothing can be written while the tree is opened: see openOnFullVolume.
-	full bool
+	// volumeFull says that nothing can be written while the tree is opened: see openOnFullVolume.
+	volumeFull bool
 
 	// tableMemory is for indexes and filters, bounded by metadataBytes and extraFilterBytes,
 	// and for the cache.
 	tableMemory, metadataBytes, extraFilterBytes int64
 
 	// pick chooses compactions, maxTableBytes is the size at which a table
-	// ends, and pieceBytes that of a piece of a merge; tests have their own.
-	pick                      func(slices [][]compaction.Run, c compaction.Conditions) (compaction.Job, bool)
-	maxTableBytes, pieceBytes uint64
+	// ends, and chunkBytes that of a piece of a merge; tests have their own.
+	pick                      func(slices [][]compaction.Run, c compaction.PickOptions) (compaction.Job, bool)
+	maxTableBytes, chunkBytes uint64
 	// blockBytes is set by tests that want many blocks.
 	blockBytes int
 }
@@ -230,7 +230,7 @@ const (
 	defaultBitsPerKey    = 10
 	maxSlices            = 4096
 	defaultColdAfter     = 7 * 24 * time.Hour
-	leastLogBuffer       = 4 << 10
+	minValidLogBuffer    = 4 << 10
 	maxMemtableBytes     = 512 << 20 // and a group of the log holds one
 	maxMemtables         = 64
 	maxCacheBytes        = min(1<<40, math.MaxInt/2) // of what an address can say
@@ -243,11 +243,11 @@ func (o *Options) withDefaults() (Options, error) {
 	if o != nil {
 		c = *o
 	}
-	var room int64
+	var available int64
 	if c.MemoryBytes == 0 {
-		room = DefaultMemory()
+		available = DefaultMemory()
 	}
-	if err := c.divide(room); err != nil {
+	if err := c.divideMemoryBudget(available); err != nil {
 		return c, err
 	}
 	if c.Shards == 0 {
@@ -277,8 +277,8 @@ func (o *Options) withDefaults() (Options, error) {
 	if c.maxTableBytes == 0 {
 		c.maxTableBytes = maxTableBytes
 	}
-	if c.pieceBytes == 0 {
-		c.pieceBytes = pieceBytes
+	if c.chunkBytes == 0 {
+		c.chunkBytes = chunkBytes
 	}
 	if c.Events == nil {
 		c.Events = &EventListener{}
@@ -286,7 +286,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	c.Logger = outlet.Guard(c.Logger)
+	c.Logger = outlet.RecoverPanics(c.Logger)
 	return c, c.validate()
 }
 
@@ -298,8 +298,8 @@ func (o *Options) validate() error {
 		return fmt.Errorf("%w: MaxMemtables is %d, set 2 to %d", ErrInvalid, o.MaxMemtables, maxMemtables)
 	case o.MemoryBytes > maxCacheBytes || o.CacheBytes > maxCacheBytes:
 		return fmt.Errorf("%w: MemoryBytes is %d and CacheBytes %d, set at most %d", ErrInvalid, o.MemoryBytes, o.CacheBytes, int64(maxCacheBytes))
-	case o.LogBufferBytes < leastLogBuffer || o.LogBufferBytes > maxMemtableBytes:
-		return fmt.Errorf("%w: LogBufferBytes is %d, set %d to %d", ErrInvalid, o.LogBufferBytes, leastLogBuffer, maxMemtableBytes)
+	case o.LogBufferBytes < minValidLogBuffer || o.LogBufferBytes > maxMemtableBytes:
+		return fmt.Errorf("%w: LogBufferBytes is %d, set %d to %d", ErrInvalid, o.LogBufferBytes, minValidLogBuffer, maxMemtableBytes)
 	case math.IsNaN(o.BitsPerKey) || o.BitsPerKey > maxBitsPerKey:
 		return fmt.Errorf("%w: BitsPerKey is %v, set at most %d, or less than 0 for none", ErrInvalid, o.BitsPerKey, maxBitsPerKey)
 	case o.Shards < 0 || o.Shards > memtable.MaxShards || bits.OnesCount(uint(o.Shards)) != 1:

@@ -18,7 +18,7 @@ func requireTidy(t testing.TB, at string, disk vfs.FS) {
 	t.Helper()
 	state, err := manifest.Read(disk, "db")
 	require.NoError(t, err, at)
-	places, idle := state.Places(), 0
+	places, idle := state.ColdByFile(), 0
 	for _, name := range filesOf(t, disk, "db", "") {
 		file := path.Base(name)
 		if n, ok := base.ParseTableName(file); ok {
@@ -53,7 +53,7 @@ func requireTidy(t testing.TB, at string, disk vfs.FS) {
 func TestOrphans(t *testing.T) {
 	disk, c := bottomDisk(t)
 	tree := open(t, cooling(disk))
-	require.NoError(t, tree.moveCold())
+	require.NoError(t, tree.moveColdTables())
 	require.NoError(t, tree.Checkpoint("copy"))
 	require.NoError(t, tree.Close())
 	cold := path.Base(filesOf(t, disk, coldHome, ".table")[0])

@@ -16,32 +16,32 @@ import (
 )
 
 func TestAdmitted(t *testing.T) {
-	require.Zero(t, admitted(-1, 100), "no limit")
-	require.Zero(t, admitted(0, 100))
-	require.Zero(t, admitted(0.5, 0), "nothing is known yet")
+	require.Zero(t, allowedWriteRate(-1, 100), "no limit")
+	require.Zero(t, allowedWriteRate(0, 100))
+	require.Zero(t, allowedWriteRate(0.5, 0), "nothing is known yet")
 	last := uint64(math.MaxUint64)
 	for p := 0.01; p <= 1.5; p += 0.01 {
-		rate := admitted(p, 1_000_000)
+		rate := allowedWriteRate(p, 1_000_000)
 		require.LessOrEqual(t, rate, last)
 		require.GreaterOrEqual(t, rate, uint64(99_999), "never to a standstill")
 		last = rate
 	}
-	require.Greater(t, admitted(0.05, 1000), uint64(1000), "more than is flushed at first")
-	require.Less(t, admitted(0.5, 1000), uint64(1000), "and then less")
+	require.Greater(t, allowedWriteRate(0.05, 1000), uint64(1000), "more than is flushed at first")
+	require.Less(t, allowedWriteRate(0.5, 1000), uint64(1000), "and then less")
 }
 
 // TestThrottle: writers together get the rate, and what was not used is gone.
 func TestThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
-		tree.load.writers.rate.Store(1 << 20)
+		tree.pacing.writers.rate.Store(1 << 20)
 		time.Sleep(time.Minute)
 		began := tree.elapsed()
 		var all sync.WaitGroup
 		for range 8 {
 			all.Go(func() {
 				for range 256 {
-					tree.slowDown(1<<10, minPause)
+					tree.throttleWrite(1<<10, minPause)
 				}
 			})
 		}
@@ -49,16 +49,16 @@ func TestThrottle(t *testing.T) {
 		require.InDelta(t, 2, (tree.elapsed() - began).Seconds(), 0.05)
 		require.Positive(t, tree.stats.delays.Load())
 
-		tree.load.writers.rate.Store(1)
+		tree.pacing.writers.rate.Store(1)
 		for range 5 {
 			began = tree.elapsed()
-			tree.slowDown(1<<20, minPause)
+			tree.throttleWrite(1<<20, minPause)
 			require.LessOrEqual(t, tree.elapsed()-began, maxPause, "no write waits longer")
 		}
-		tree.load.writers.rate.Store(1 << 20)
+		tree.pacing.writers.rate.Store(1 << 20)
 		time.Sleep(2 * maxPause)
 		began = tree.elapsed()
-		tree.slowDown(1, minPause)
+		tree.throttleWrite(1, minPause)
 		require.Zero(t, tree.elapsed()-began, "what came too early is forgotten as well")
 		require.NoError(t, tree.Close())
 	})
@@ -69,13 +69,13 @@ func TestLazyWritersPauseSeldom(t *testing.T) {
 	const writers, writes, rate = 16, 2000, 200_000 << 10
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
-		tree.load.writers.rate.Store(rate)
+		tree.pacing.writers.rate.Store(rate)
 		began := tree.elapsed()
 		var all sync.WaitGroup
 		for range writers {
 			all.Go(func() {
 				for range writes {
-					tree.slowDown(1<<10, lazyPause)
+					tree.throttleWrite(1<<10, asyncPause)
 				}
 			})
 		}
@@ -93,17 +93,17 @@ func TestPacer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		took := func(debt uint64, writing bool, pressure float64) float64 {
-			tree.load.tables.Store(math.Float64bits(pressure))
-			p := tree.newPacer(debt)
+			tree.pacing.tablePressure.Store(math.Float64bits(pressure))
+			p := tree.newCompactionPacer(debt)
 			began := tree.elapsed()
 			for range 128 {
 				if writing {
 					tree.stats.logBytes.Add(1)
 				}
-				p.read(512 << 10)
+				p.noteRead(512 << 10)
 			}
 			p.done()
-			require.Zero(t, tree.load.reading.Load())
+			require.Zero(t, tree.pacing.reading.Load())
 			return (tree.elapsed() - began).Seconds()
 		}
 		require.InDelta(t, minPaceTime.Seconds(), took(64<<20, true, 0), 0.1)
@@ -189,21 +189,21 @@ func TestDropIsSpread(t *testing.T) {
 		require.Greater(t, took, 10*maxPause, "beside a reader")
 
 		time.Sleep(time.Minute)
-		m := &mem{}
-		m.wanted.Store(true)
-		require.True(t, tree.urgent(m))
+		m := &memTable{}
+		m.flushWanted.Store(true)
+		require.True(t, tree.isFlushUrgent(m))
 		for i := range 4 {
 			require.NoError(t, tree.Put(key(i), make([]byte, regulateBytes)))
 		}
 		require.NoError(t, tree.Flush())
 		require.Zero(t, tree.active.Load().Count())
-		require.False(t, tree.urgent(m), "beside busy writers that are held up")
+		require.False(t, tree.isFlushUrgent(m), "beside busy writers that are held up")
 		time.Sleep(writerGap)
-		require.True(t, tree.urgent(m), "when they have ended")
+		require.True(t, tree.isFlushUrgent(m), "when they have ended")
 		require.NoError(t, tree.Put(key(0), nil))
-		require.False(t, tree.urgent(m), "beside a writer")
-		m.awaited.Store(true)
-		require.True(t, tree.urgent(m), "a Flush waits too")
+		require.False(t, tree.isFlushUrgent(m), "beside a writer")
+		m.flushAwaited.Store(true)
+		require.True(t, tree.isFlushUrgent(m), "a Flush waits too")
 	})
 }
 
@@ -268,17 +268,17 @@ func TestRegulate(t *testing.T) {
 			require.NoError(t, tree.Flush())
 		}
 		synctest.Wait()
-		kick(tree.compactKick) // of two compactors that looked, the one that saw less may have been the last
+		wake(tree.compactSignal) // of two compactors that looked, the one that saw less may have been the last
 		synctest.Wait()
 		require.Equal(t, tree.Metrics().TableBytes, tree.Metrics().DebtBytes)
-		tree.drained(1<<20, time.Second)
-		require.Equal(t, uint64(1<<20), tree.load.drain.Load())
-		tree.drained(1, time.Second)
-		require.Equal(t, uint64(1<<20), tree.load.drain.Load(), "too little to tell")
+		tree.noteFlushRate(1<<20, time.Second)
+		require.Equal(t, uint64(1<<20), tree.pacing.flushRate.Load())
+		tree.noteFlushRate(1, time.Second)
+		require.Equal(t, uint64(1<<20), tree.pacing.flushRate.Load(), "too little to tell")
 		for i := range 40 {
 			require.NoError(t, tree.Put(key(i), make([]byte, 16<<10)))
 		}
-		require.Equal(t, admitted(0.5, 1<<20), tree.load.writers.rate.Load())
+		require.Equal(t, allowedWriteRate(0.5, 1<<20), tree.pacing.writers.rate.Load())
 		require.Positive(t, tree.stats.delays.Load())
 	})
 }
@@ -303,17 +303,17 @@ func TestYieldsToReaders(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			tree := open(t, small(vfs.NewMem(1)))
 			defer tree.Close()
-			p := tree.newPacer(1 << 20)
-			p.patient = true
+			p := tree.newCompactionPacer(1 << 20)
+			p.yieldsToReaders = true
 			for range c.reads {
 				tree.ReadMemory(1, key(1), nil)
 			}
-			time.Sleep(leisureWindow)
+			time.Sleep(rateWindow)
 			tree.stats.logBytes.Add(c.logged)
-			tree.load.tables.Store(math.Float64bits(c.pressure))
-			tree.space.tight.Store(c.tight)
-			p.read(paceBytes)
-			require.Equal(t, c.yields, tree.elapsed() > leisureWindow, name)
+			tree.pacing.tablePressure.Store(math.Float64bits(c.pressure))
+			tree.space.refusingPuts.Store(c.tight)
+			p.noteRead(paceBytes)
+			require.Equal(t, c.yields, tree.elapsed() > rateWindow, name)
 		})
 	}
 }
@@ -351,12 +351,12 @@ func TestCompressedDebt(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		defer tree.Close()
 		const raw = 8 << 30
-		p := tree.newPacer(raw / 4)
-		p.patient, p.raw = true, raw
-		time.Sleep(leisureWindow)
+		p := tree.newCompactionPacer(raw / 4)
+		p.yieldsToReaders, p.raw = true, raw
+		time.Sleep(rateWindow)
 		for range raw / paceBytes {
-			tree.load.readers.reads[0].Add(busyReads)
-			p.read(paceBytes)
+			tree.pacing.readers.reads[0].Add(busyReads)
+			p.noteRead(paceBytes)
 		}
 		require.Greater(t, tree.elapsed(), maxPaceTime)
 		require.Less(t, tree.elapsed(), 10*maxPaceTime)
@@ -368,11 +368,11 @@ func TestPacerTakesShortSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		defer tree.Close()
-		tree.load.filled.Store(int64(time.Second))
-		p := tree.newPacer(minPaced)
+		tree.pacing.lastFillTime.Store(int64(time.Second))
+		p := tree.newCompactionPacer(minPaced)
 		pauses := func(bytes int) bool {
 			began := tree.elapsed()
-			p.read(bytes)
+			p.noteRead(bytes)
 			return tree.elapsed() > began
 		}
 		tree.stats.logBytes.Add(1)
@@ -387,12 +387,12 @@ func TestPacerTakesShortSteps(t *testing.T) {
 func TestDebtClock(t *testing.T) {
 	var c debtClock
 	require.Zero(t, c.age(1))
-	c.note(10, 0, 100)
-	c.note(20, 60, 100)
+	c.update(10, 0, 100)
+	c.update(20, 60, 100)
 	require.EqualValues(t, 15, c.age(25), "a part of the first debt is left")
-	c.note(30, 120, 100)
+	c.update(30, 120, 100)
 	require.EqualValues(t, 5, c.age(35), "the debt is as large, but none of it is old")
-	c.note(40, 150, 0)
+	c.update(40, 150, 0)
 	require.Zero(t, c.age(45))
 }
 
@@ -400,7 +400,9 @@ func TestDebtClock(t *testing.T) {
 func TestDebtAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := small(vfs.NewMem(1))
-		o.pick = func([][]compaction.Run, compaction.Conditions) (compaction.Job, bool) { return compaction.Job{}, false }
+		o.pick = func([][]compaction.Run, compaction.PickOptions) (compaction.Job, bool) {
+			return compaction.Job{}, false
+		}
 		tree := open(t, o)
 		defer func() { require.NoError(t, tree.Close()) }()
 		for tree.Metrics().DebtBytes == 0 {
@@ -437,14 +439,14 @@ func TestNoRestBesideWriters(t *testing.T) {
 		overwrite(2 * time.Second)
 		require.NoError(t, tree.Flush())
 		overwrite(25 * time.Second)
-		require.False(t, tree.calm())
+		require.False(t, tree.isIdleOrLowOnSpace())
 		require.EqualValues(t, 1, tree.Metrics().Flushes)
 
 		m := tree.active.Load()
 		overwrite(25 * time.Second)
 		require.EqualValues(t, 2, tree.Metrics().Flushes)
-		require.True(t, m.wanted.Load())
-		require.False(t, m.awaited.Load())
+		require.True(t, m.flushWanted.Load())
+		require.False(t, m.flushAwaited.Load())
 	})
 }
 
@@ -453,19 +455,19 @@ func TestSurveyBreathes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		defer func() { require.NoError(t, tree.Close()) }()
-		v := tree.acquire(0)
-		defer tree.release(v, 0)
+		v := tree.acquireVersion(0)
+		defer tree.releaseVersion(v, 0)
 		pause := func() time.Duration {
-			breather := tree.surveyBreather(v)
+			breather := tree.newSamplingPacer(v)
 			for range 2 {
 				time.Sleep(time.Millisecond / 2) // its work
-				breather.Breathe()
+				breather.MaybePause()
 			}
 			return breather.Paused
 		}
-		time.Sleep(restAfter)
+		time.Sleep(idleAfter)
 		require.Zero(t, pause(), "at rest")
-		tree.putOffRest()
+		tree.postponeIdle()
 		require.Equal(t, 15*time.Millisecond, pause())
 		require.NoError(t, tree.Put(key(0), nil))
 		require.NoError(t, tree.Flush())

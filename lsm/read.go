@@ -18,155 +18,155 @@ import (
 // A lookup is the memory of one read. A record found in a table aliases the
 // scratch that it was read with, so that the next table needs the other one.
 type lookup struct {
-	slot    int // where its versions are counted; a core tends to get the lookups that it had
-	scratch [2]table.Scratch
-	copied  []byte // memory for the cache's copy of a value, a segment at most
-	free    int    // the scratch that holds nothing of r
-	r       Record
-	found   bool
-	below   bool // some of r was in a table
+	slot         int // where its versions are counted; a core tends to get the lookups that it had
+	scratch      [2]table.Scratch
+	copied       []byte // memory for the cache's copy of a value, a segment at most
+	freeScratch  int    // the scratch that holds nothing of r
+	r            Record
+	found        bool
+	foundInTable bool // some of r was in a table
 }
 
-// keepPlaces sets table.Scratch.KeepsPlace, and gives up what was kept.
-func (l *lookup) keepPlaces(keep bool) {
-	l.leave()
-	l.scratch[0].KeepsPlace, l.scratch[1].KeepsPlace = keep, keep
+// holdLargeReadSlots sets table.Scratch.HoldLargeReadSlot, and gives up what was kept.
+func (l *lookup) holdLargeReadSlots(keep bool) {
+	l.releaseLargeReadSlots()
+	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
 }
 
-func (l *lookup) leave() {
-	l.scratch[0].Leave()
-	l.scratch[1].Leave()
+func (l *lookup) releaseLargeReadSlots() {
+	l.scratch[0].ReleaseLargeReadSlot()
+	l.scratch[1].ReleaseLargeReadSlot()
 }
 
-// join takes in a record that may alias the free scratch.
-func (l *lookup) join(t *Tree, key []byte, r *Record, scratch bool) {
+// mergeRecord takes in a record that may alias the free scratch.
+func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	switch {
 	case !l.found:
 		l.r = *r
 		l.found = true
-		l.keep(scratch)
+		l.keepScratch(inScratch)
 	case l.r.Kind == Causal || r.Kind == Causal || l.r.Max == r.Max:
 		before := l.r.Value
 		l.r.Key = key // its own may be in a scratch that another table was read with
-		l.r = t.join(l.r, *r)
+		l.r = t.mergeRecords(l.r, *r)
 		switch {
 		case sameMemory(l.r.Value, before):
 		case sameMemory(l.r.Value, r.Value):
-			l.keep(scratch)
+			l.keepScratch(inScratch)
 		default:
 			l.r.Value = bytes.Clone(l.r.Value) // it may be a part of either scratch
 		}
 	case l.r.Max.Less(r.Max):
 		l.r = *r
-		l.keep(scratch)
+		l.keepScratch(inScratch)
 	}
 }
 
-// keep notes that the result is now the record that was read last. If that is in a scratch, the other one is free.
-func (l *lookup) keep(scratch bool) {
-	if scratch {
-		l.free = 1 - l.free
+// keepScratch notes that the result is now the record that was read last. If that is in a scratch, the other one is free.
+func (l *lookup) keepScratch(inScratch bool) {
+	if inScratch {
+		l.freeScratch = 1 - l.freeScratch
 	}
 }
 
 // sameMemory reports whether a and b are one slice that is not empty.
 func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-// settles reports whether nothing with dots up to d can change the result. Only
+// supersedesUpTo reports whether nothing with dots up to d can change the result. Only
 // a plain record above d does: a causal one may lack siblings that are below.
-func (l *lookup) settles(d vclock.Dot) bool {
+func (l *lookup) supersedesUpTo(d vclock.Dot) bool {
 	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
 	}
 	return d.Less(l.r.Max) || (d == l.r.Max && !defences.EndStrict)
 }
 
-// memory looks into the memtables, and gives the newest that has the key.
-func (l *lookup) memory(t *Tree, v *version, token uint64, key []byte) (newest *mem) {
+// searchMemtables looks into the memtables, and gives the newest that has the key.
+func (l *lookup) searchMemtables(t *Tree, v *version, token uint64, key []byte) (newest *memTable) {
 	l.r = Record{}
 	l.found = false
-	l.below = false
+	l.foundInTable = false
 	for _, m := range v.mems {
 		if r, ok := m.Get(token, key); ok {
-			l.join(t, key, &r, false)
+			l.mergeRecord(t, key, &r, false)
 			newest = cmp.Or(newest, m)
 		}
 	}
 	return newest
 }
 
-// begin is memory for a caller's read, which the background takes note of.
-func (l *lookup) begin(t *Tree, v *version, token uint64, key []byte) {
-	t.load.readers.reads[l.slot].Add(1)
-	if m := l.memory(t, v, token, key); m != nil {
+// beginUserRead is memory for a caller's read, which the background takes note of.
+func (l *lookup) beginUserRead(t *Tree, v *version, token uint64, key []byte) {
+	t.pacing.readers.reads[l.slot].Add(1)
+	if m := l.searchMemtables(t, v, token, key); m != nil {
 		m.noteRead(token)
 	}
 }
 
-// tables looks into the tables, highest max dot first.
-func (l *lookup) tables(t *Tree, v *version, token uint64, key []byte) error {
-	grace := &t.metadata.grace
+// searchTables looks into the tables, highest max dot first.
+func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) error {
+	grace := &t.metadata.rcu
 	in := grace.enter(l.slot)
-	for _, u := range v.slices[t.slice(token)] {
-		if l.settles(u.maxDot) {
+	for _, u := range v.slices[t.sliceIndex(token)] {
+		if l.supersedesUpTo(u.maxDot) {
 			break
 		}
-		f := u.find(token)
-		if f == nil || l.settles(f.MaxDot) || !f.admits(token) || v.hides(f, token) {
+		f := u.findTable(token)
+		if f == nil || l.supersedesUpTo(f.MaxDot) || !f.mayContainInRCU(token) || v.isDropped(f, token) {
 			continue
 		}
 		asked := f.filter.Load() != nil
-		leave(in)
-		if err := l.table(t, v, f, asked, token, key); err != nil {
+		leaveRCU(in)
+		if err := l.searchTable(t, v, f, asked, token, key); err != nil {
 			return err
 		}
 		in = grace.enter(l.slot)
 	}
-	leave(in)
-	return v.lost(token, l)
+	leaveRCU(in)
+	return v.checkNotLost(token, l)
 }
 
-// table looks into one table. asked says that its filter was in memory, and admits the token.
-func (l *lookup) table(t *Tree, v *version, f *tableFile, asked bool, token uint64, key []byte) error {
-	l.leave()
-	o, err := f.openIn(l.slot)
+// searchTable looks into one table. asked says that its filter was in memory, and admits the token.
+func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bool, token uint64, key []byte) error {
+	l.releaseLargeReadSlots()
+	o, err := f.openWithSlot(l.slot)
 	if err != nil {
 		return err
 	}
-	if !asked && !f.mayHold(l.slot, token) {
-		t.releaseAll(o.file, o.index)
+	if !filterChecked && !f.mayContain(l.slot, token) {
+		t.releaseResources(o.file, o.index)
 		return nil
 	}
 	t.stats.tableReads.Add(1)
-	r, ok, err := o.Get(token, key, &l.scratch[l.free])
-	if ok && t.inDemand(v, f) {
-		l.leave()
-		t.warmAround(v, f, &o, l.slot, token)
+	r, ok, err := o.Get(token, key, &l.scratch[l.freeScratch])
+	if ok && t.countReadForWarming(v, f) {
+		l.releaseLargeReadSlots()
+		t.cacheNearbyRecords(v, f, &o, l.slot, token)
 	}
-	t.releaseAll(o.file, o.index)
+	t.releaseResources(o.file, o.index)
 	if err != nil {
-		return f.hurt(err)
+		return f.noteReadError(err)
 	}
 	if ok {
-		l.join(t, key, &r, true)
-		l.below = true
+		l.mergeRecord(t, key, &r, true)
+		l.foundInTable = true
 	} else {
 		t.stats.falsePositives.Add(1)
 	}
 	return nil
 }
 
-// full looks everywhere, memtables first, and keeps a copy of what it had to read
+// searchAll looks everywhere, memtables first, and keeps a copy of what it had to read
 // from tables. The ticket is older than the version.
-func (l *lookup) full(t *Tree, v *version, ticket cache.Ticket, token uint64, key []byte) error {
-	l.begin(t, v, token, key)
-	if l.cached(t, v, token, key) {
+func (l *lookup) searchAll(t *Tree, v *version, ticket cache.FillTicket, token uint64, key []byte) error {
+	l.beginUserRead(t, v, token, key)
+	if l.searchCache(t, v, token, key) {
 		return nil
 	}
-	if err := l.tables(t, v, token, key); err != nil {
+	if err := l.searchTables(t, v, token, key); err != nil {
 		return err
 	}
-	l.fill(t, ticket, token, key)
+	l.fillCache(t, ticket, token, key)
 	return nil
 }
 
@@ -181,46 +181,46 @@ func (t *Tree) AppendGet(dst, key []byte) ([]byte, bool, error) {
 	token := base.Token(key)
 	ticket := t.beginRead(token)
 	l := t.lookups.Get().(*lookup)
-	v := t.acquire(l.slot)
+	v := t.acquireVersion(l.slot)
 	if v == nil {
 		t.lookups.Put(l)
 		return dst, false, ErrClosed
 	}
-	err := l.full(t, v, ticket, token, key)
+	err := l.searchAll(t, v, ticket, token, key)
 	ok := false
 	if err == nil && l.found {
 		var value []byte
-		if value, ok, err = t.live(&l.r); ok {
+		if value, ok, err = t.liveValue(&l.r); ok {
 			dst = append(dst, value...)
 		}
 	}
 	l.r = Record{}
-	t.release(v, l.slot)
+	t.releaseVersion(v, l.slot)
 	t.lookups.Put(l)
 	return dst, ok, err
 }
 
-// live gives the value that a reader of r sees.
-func (t *Tree) live(r *Record) (value []byte, ok bool, err error) {
+// liveValue gives the value that a reader of r sees.
+func (t *Tree) liveValue(r *Record) (value []byte, ok bool, err error) {
 	switch r.Kind {
 	case Tombstone:
 		return nil, false, nil
 	case Value:
-		return r.Value, !t.expired(r.Deadline), nil
+		return r.Value, !t.isExpired(r.Deadline), nil
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {
 		return nil, false, err
 	}
 	for i := range s.Siblings {
-		if b := &s.Siblings[i]; !b.Tombstone && !t.expired(b.Deadline) {
+		if b := &s.Siblings[i]; !b.Tombstone && !t.isExpired(b.Deadline) {
 			return b.Value, true, nil
 		}
 	}
 	return nil, false, nil
 }
 
-func (t *Tree) expired(deadline int64) bool {
+func (t *Tree) isExpired(deadline int64) bool {
 	return deadline != 0 && deadline <= t.o.Now().UnixMilli()
 }
 
@@ -246,14 +246,14 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 	ticket := t.beginRead(token)
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
-	v := t.acquire(l.slot)
+	v := t.acquireVersion(l.slot)
 	if v == nil {
 		return ErrClosed
 	}
-	defer t.release(v, l.slot)
-	l.keepPlaces(true)
-	defer l.keepPlaces(false)
-	err := l.full(t, v, ticket, token, key)
+	defer t.releaseVersion(v, l.slot)
+	l.holdLargeReadSlots(true)
+	defer l.holdLargeReadSlots(false)
+	err := l.searchAll(t, v, ticket, token, key)
 	if err == nil {
 		visit(l.r, l.found)
 	}
@@ -261,20 +261,20 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 	return err
 }
 
-// complete reports, from memory, whether there is no more of the key than was found: not in
+// isComplete reports, from memory, whether there is no more of the key than was found: not in
 // what was lost, nor in a table other than the one that was read, if any.
-func (l *lookup) complete(t *Tree, v *version, token uint64, read *tableFile) bool {
-	in := t.metadata.grace.enter(l.slot)
-	defer leave(in)
-	for _, u := range v.slices[t.slice(token)] {
-		if l.settles(u.maxDot) {
+func (l *lookup) isComplete(t *Tree, v *version, token uint64, read *tableFile) bool {
+	in := t.metadata.rcu.enter(l.slot)
+	defer leaveRCU(in)
+	for _, u := range v.slices[t.sliceIndex(token)] {
+		if l.supersedesUpTo(u.maxDot) {
 			break
 		}
-		if f := u.find(token); f != nil && f != read && !l.settles(f.MaxDot) && f.admits(token) {
+		if f := u.findTable(token); f != nil && f != read && !l.supersedesUpTo(f.MaxDot) && f.mayContainInRCU(token) {
 			return false
 		}
 	}
-	return v.lost(token, l) == nil
+	return v.checkNotLost(token, l) == nil
 }
 
 // ReadMemory is ReadToken from memory alone: it never touches the disk and never
@@ -284,12 +284,12 @@ func (l *lookup) complete(t *Tree, v *version, token uint64, read *tableFile) bo
 func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certain bool) {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
-	v := t.acquire(l.slot)
+	v := t.acquireVersion(l.slot)
 	if v == nil {
 		return Record{}, false, false
 	}
-	defer t.release(v, l.slot)
-	certain = l.inMemory(t, v, token, key)
+	defer t.releaseVersion(v, l.slot)
+	certain = l.searchMemory(t, v, token, key)
 	r = l.r
 	found = l.found
 	if found {
@@ -305,12 +305,12 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found bool)) (certain bool) {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
-	v := t.acquire(l.slot)
+	v := t.acquireVersion(l.slot)
 	if v == nil {
 		return false
 	}
-	defer t.release(v, l.slot)
-	certain = l.inMemory(t, v, token, key)
+	defer t.releaseVersion(v, l.slot)
+	certain = l.searchMemory(t, v, token, key)
 	if certain {
 		visit(l.r, l.found)
 	}
@@ -318,10 +318,10 @@ func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found 
 	return certain
 }
 
-// inMemory looks into the memtables and the cache, and reports whether no table can add to what it has found.
-func (l *lookup) inMemory(t *Tree, v *version, token uint64, key []byte) bool {
-	l.begin(t, v, token, key)
-	return !worst.Caches && (l.cached(t, v, token, key) || l.complete(t, v, token, nil))
+// searchMemory looks into the memtables and the cache, and reports whether no table can add to what it has found.
+func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) bool {
+	l.beginUserRead(t, v, token, key)
+	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isComplete(t, v, token, nil))
 }
 
 // Overwritten reports, from memory, whether what was written last of a token are plain
@@ -339,14 +339,14 @@ func (t *Tree) Overwritten(token uint64, d vclock.Dot) bool {
 // Latest visits, from memory, what was written last of a token: a record of each key. They
 // are the tree's, and visit must not call it.
 func (t *Tree) Latest(token uint64, visit func(Record)) {
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	for _, m := range v.mems {
 		some := false
-		m.At(token, func(r Record) {
+		m.VisitToken(token, func(r Record) {
 			some = true
 			visit(r)
 		})
@@ -386,22 +386,22 @@ func (t *Tree) SalvageAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, e
 
 func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		v := t.acquire(0)
+		v := t.acquireVersion(0)
 		if v == nil {
 			yield(Record{}, ErrClosed)
 			return
 		}
-		defer t.release(v, 0)
+		defer t.releaseVersion(v, 0)
 		t.scanVersion(v, lo, hi, salvage, func(f *tableFile) bool { return !floor.Less(f.MaxDot) }, yield)
 	}
 }
 
 // scanVersion scans a version that the caller holds, without the tables to skip.
 func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*tableFile) bool, yield func(Record, error) bool) {
-	lost, damaged := v.firstLost(lo, hi)
+	lost, damaged := v.firstDamagedRange(lo, hi)
 	if damaged && !salvage {
 		if lost.Lo == lo {
-			yield(Record{}, lost.err())
+			yield(Record{}, lost.corruptionError())
 			return
 		}
 		hi = lost.Lo - 1
@@ -415,11 +415,11 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	for _, m := range v.mems {
 		cursors = append(cursors, &memCursor{c: m.Cursor(lo, hi)})
 	}
-	for s := t.slice(lo); lo <= hi && s <= t.slice(hi); s++ {
+	for s := t.sliceIndex(lo); lo <= hi && s <= t.sliceIndex(hi); s++ {
 		for _, u := range v.slices[s] {
-			files := slices.DeleteFunc(slices.Clone(u.between(lo, hi)), skip)
+			files := slices.DeleteFunc(slices.Clone(u.tablesBetween(lo, hi)), skip)
 			if lo == hi {
-				files = slices.DeleteFunc(files, func(f *tableFile) bool { return !f.mayHold(0, lo) })
+				files = slices.DeleteFunc(files, func(f *tableFile) bool { return !f.mayContain(0, lo) })
 			}
 			if len(files) > 0 {
 				cursors = append(cursors, &runCursor{v: v, files: files, lo: lo, hi: hi})
@@ -429,7 +429,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	m := t.newMerger(cursors)
 	withinGroup := isWithinGroup(lo, hi)
 	var tally scanTally
-	defer t.noteClutter(&tally)
+	defer t.noteGroupGarbage(&tally)
 	for m.Next() {
 		if t.closing.Load() {
 			yield(Record{}, ErrClosed)
@@ -437,7 +437,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 		}
 		r := m.Record()
 		if withinGroup {
-			tally.add(r, t.dead(r))
+			tally.add(r, t.isDeadBehindHorizon(r))
 		}
 		if !yield(*r, nil) {
 			return
@@ -448,7 +448,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	case err != nil:
 		yield(Record{}, err)
 	case damaged && !salvage:
-		yield(Record{}, lost.err())
+		yield(Record{}, lost.corruptionError())
 	}
 }
 
@@ -460,23 +460,23 @@ const PrefetchTokens = 32
 // the record. It changes nothing and never touches the disk.
 func (t *Tree) Prefetch(tokens ...uint64) {
 	l := t.lookups.Get().(*lookup)
-	if v := t.acquire(l.slot); v != nil {
+	if v := t.acquireVersion(l.slot); v != nil {
 		mems := v.mems[:1]
 		// A read also sets its mark (see noteRead) and searches the sealed memtables. Without readers
 		// the active one is enough.
-		if read := v.mems[0].read.Load(); read != nil {
+		if read := v.mems[0].readBits.Load(); read != nil {
 			for _, token := range tokens {
-				prefetch.Word(read.Word(v.mems[0].mark(token)))
+				prefetch.Word(read.Word(v.mems[0].readBitIndex(token)))
 			}
 			mems = v.mems
 		}
 		t.prefetch(mems, tokens)
-		t.release(v, l.slot)
+		t.releaseVersion(v, l.slot)
 	}
 	t.lookups.Put(l)
 }
 
-func (t *Tree) prefetch(mems []*mem, tokens []uint64) {
+func (t *Tree) prefetch(mems []*memTable, tokens []uint64) {
 	for _, token := range tokens {
 		for _, m := range mems {
 			m.PrefetchSlot(token)

@@ -57,10 +57,10 @@ const (
 // lowered to stay below FirstSystemToken.
 func Token(key []byte) uint64 { return base.Token(key) }
 
-// join merges two records of one key. It is commutative, associative and
+// mergeRecords merges two records of one key. It is commutative, associative and
 // idempotent (invariant I2), and its result is in normal form: what is plain is
 // stored as plain. The result may alias either argument.
-func (t *Tree) join(a, b Record) Record {
+func (t *Tree) mergeRecords(a, b Record) Record {
 	if a.Kind != Causal && b.Kind != Causal {
 		c := a.Max.Compare(b.Max)
 		if c == 0 && !samePlain(&a, &b) {
@@ -77,8 +77,8 @@ func (t *Tree) join(a, b Record) Record {
 		}
 		return a
 	}
-	x := encoded(&a)
-	y := encoded(&b)
+	x := encodeAsSet(&a)
+	y := encodeAsSet(&b)
 	r := Record{Token: a.Token, Key: a.Key, Kind: Causal}
 	var err error
 	if t.o.Join != nil {
@@ -87,7 +87,7 @@ func (t *Tree) join(a, b Record) Record {
 		r.Value, err = vclock.JoinEncoded(x, y)
 	}
 	if err == nil {
-		if err := t.normalize(&r); err != nil {
+		if err := t.normalizeCausal(&r); err != nil {
 			panic(fmt.Sprintf("lsm: the join of two causal values is none: %v", err))
 		}
 		if len(r.Value) <= MaxValueBytes {
@@ -105,15 +105,15 @@ func (t *Tree) join(a, b Record) Record {
 	return b
 }
 
-// normalize verifies a causal record, sets its bounds, and makes it plain if it
+// normalizeCausal verifies a causal record, sets its bounds, and makes it plain if it
 // is what one plain write makes.
-func (t *Tree) normalize(r *Record) error {
+func (t *Tree) normalizeCausal(r *Record) error {
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {
 		return err
 	}
 	if s.IsPlain() {
-		fromSibling(r, &s.Siblings[0])
+		setFromSibling(r, &s.Siblings[0])
 		return nil
 	}
 	r.Deadline = 0
@@ -128,7 +128,7 @@ func (t *Tree) normalize(r *Record) error {
 	return nil
 }
 
-func fromSibling(r *Record, s *vclock.Sibling) {
+func setFromSibling(r *Record, s *vclock.Sibling) {
 	r.Kind = Value
 	if s.Tombstone {
 		r.Kind = Tombstone
@@ -151,8 +151,8 @@ func plainSet(r *Record) vclock.Set {
 	return vclock.Plain(vclock.Sibling{Dot: r.Max, Tombstone: r.Kind == Tombstone, Deadline: r.Deadline, Value: r.Value})
 }
 
-// encoded gives the record as an encoded set.
-func encoded(r *Record) []byte {
+// encodeAsSet gives the record as an encoded set.
+func encodeAsSet(r *Record) []byte {
 	if r.Kind == Causal {
 		return r.Value
 	}

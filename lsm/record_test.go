@@ -201,7 +201,7 @@ func TestPurge(t *testing.T) {
 				horizon.Store(max(horizon.Load(), h))
 			}
 			purged += tree.stats.purged.Swap(0)
-			kick(tree.compactKick)
+			wake(tree.compactSignal)
 			tree = mess(t, r, tree, o)
 			requireLive(t, m, tree, seed)
 		}
@@ -304,11 +304,11 @@ func TestJoinTooLarge(t *testing.T) {
 	large := func(actor uint64) Record {
 		b := vclock.Sibling{Dot: vclock.Dot{Stamp: 5, Actor: actor}, Value: make([]byte, MaxValueBytes/2)}
 		r := Record{Token: 1, Key: key(1), Kind: Causal, Value: vclock.AppendSet(nil, vclock.Set{}.Write(vclock.History{}, b))}
-		require.NoError(t, tree.normalize(&r))
+		require.NoError(t, tree.normalizeCausal(&r))
 		return r
 	}
 	a, b := large(1), large(2)
-	for _, r := range []Record{tree.join(a, b), tree.join(b, a)} {
+	for _, r := range []Record{tree.mergeRecords(a, b), tree.mergeRecords(b, a)} {
 		require.LessOrEqual(t, len(r.Value), MaxValueBytes)
 		require.Equal(t, b.Max, r.Max)
 	}

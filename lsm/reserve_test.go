@@ -168,7 +168,7 @@ func TestNoSegmentWithoutReserve(t *testing.T) {
 		for i := range 4 {
 			require.NoError(t, tree.Delete(key(i)))
 			require.NoError(t, tree.Flush())
-			kick(tree.prepareKick)
+			wake(tree.prepareSignal)
 			synctest.Wait()
 		}
 		require.NotContains(t, filesOf(t, disk, "db", ""), tree.reserveName())
@@ -307,8 +307,8 @@ func isAny(err error, kinds ...error) bool {
 }
 
 // pickOnce leaves compactions alone until ready is set.
-func pickOnce(ready *atomic.Bool) func([][]compaction.Run, compaction.Conditions) (compaction.Job, bool) {
-	return func(slices [][]compaction.Run, c compaction.Conditions) (compaction.Job, bool) {
+func pickOnce(ready *atomic.Bool) func([][]compaction.Run, compaction.PickOptions) (compaction.Job, bool) {
+	return func(slices [][]compaction.Run, c compaction.PickOptions) (compaction.Job, bool) {
 		if !ready.Load() {
 			return compaction.Job{}, false
 		}
@@ -327,7 +327,7 @@ func TestCrowdedAndFull(t *testing.T) {
 		o.pick = pickOnce(&ready)
 		tree := open(t, o)
 		c := content{}
-		for i := 0; !tree.crowded(); i++ {
+		for i := 0; !tree.hasTooManyRuns(); i++ {
 			c = c.plus(fill(t, tree, 100*i, 100))
 			require.NoError(t, tree.Flush())
 		}
@@ -354,7 +354,7 @@ func TestCrowdedAndFull(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, put(20_000))
 		require.NoError(t, tree.Flush())
-		require.False(t, tree.crowded())
+		require.False(t, tree.hasTooManyRuns())
 		c.exactly(t, "room", tree)
 		require.NoError(t, tree.Close())
 	})
@@ -380,7 +380,7 @@ func TestMergePutOff(t *testing.T) {
 		used := disk.Used()
 		disk.SetCapacity(used + 4<<10)
 		ready.Store(true)
-		kick(tree.compactKick)
+		wake(tree.compactSignal)
 		time.Sleep(retryAfter / 2)
 		require.Zero(t, told.Load(), "the volume is not full")
 		require.Equal(t, used, disk.Used())
@@ -399,7 +399,7 @@ func TestMergePutOff(t *testing.T) {
 func awaitLook(tree *Tree) {
 	for range 3 {
 		select {
-		case tree.space.look <- struct{}{}:
+		case tree.space.checkSignal <- struct{}{}:
 		case <-tree.failed:
 		}
 	}
@@ -440,13 +440,13 @@ func TestQuota(t *testing.T) {
 				break
 			}
 		}
-		for tree.space.tight.Load() { // each write that is refused has the volume looked at
+		for tree.space.refusingPuts.Load() { // each write that is refused has the volume looked at
 			_ = tree.Put(key(7000), nil)
 		}
 		awaitLook(tree) // one that saw the full volume may still be under way
 		c = c.plus(fill(t, tree, 7000, 3))
 		require.NoError(t, tree.Compact(context.Background()), at)
-		require.NoError(t, tree.moveCold(), at)
+		require.NoError(t, tree.moveColdTables(), at)
 		require.NoError(t, tree.Checkpoint("last"), at)
 		c.exactly(t, at, tree)
 		require.NoError(t, tree.Close(), at)
@@ -494,7 +494,7 @@ func everything(t testing.TB, at string, tree *Tree) (c content, refused int) {
 		lo := uint64(round) << 61
 		try(tree.DropRange(lo, lo+1<<58), func() { c = c.without(lo, lo+1<<58) })
 		try(tree.Compact(context.Background()), none)
-		try(tree.moveCold(), none)
+		try(tree.moveColdTables(), none)
 		try(tree.Checkpoint(fmt.Sprint("copy-", round)), none)
 		try(tree.Scrub(context.Background()), none)
 	}
@@ -539,7 +539,7 @@ func TestSyncEveryWhileFull(t *testing.T) {
 	o.Sync = SyncEvery(time.Hour) // not by the timer
 	var tree *Tree
 	var waits atomic.Bool // the log refuses writes a moment before it does
-	o.GroupDone = func() { waits.Store(full.Load() && tree.refusing.Load()) }
+	o.GroupDone = func() { waits.Store(full.Load() && tree.logBlocked.Load()) }
 	tree = open(t, o)
 	before := tree.Metrics()
 	require.NoError(t, tree.Put([]byte("a"), []byte("v")))

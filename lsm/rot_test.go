@@ -62,7 +62,7 @@ func coldSpecimen(t testing.TB) *specimen {
 	}}
 	s.grow(t, func(tree *Tree, i int) error {
 		if i == 7 {
-			return errors.Join(tree.Compact(t.Context()), tree.moveCold())
+			return errors.Join(tree.Compact(t.Context()), tree.moveColdTables())
 		}
 		return nil
 	})

@@ -60,17 +60,17 @@ func (m *memSample) countUpTo(token uint64) float64 {
 	return float64(n) + float64(token-m.tokens[n-1])/float64(m.tokens[n]-m.tokens[n-1])
 }
 
-// A distribution describes how the data of a slice is spread over its tokens.
-type distribution struct {
+// A tokenDistribution describes how the data of a slice is spread over its tokens.
+type tokenDistribution struct {
 	span base.Span
 	runs []*run
 	mems []memSample
 }
 
-// upTo estimates the bytes and the records of the slice whose tokens are at most token.
-func (d *distribution) upTo(token uint64) (bytes, records float64) {
+// sizeUpTo estimates the bytes and the records of the slice whose tokens are at most token.
+func (d *tokenDistribution) sizeUpTo(token uint64) (bytes, records float64) {
 	for _, r := range d.runs {
-		for _, f := range r.between(d.span.Lo, token) {
+		for _, f := range r.tablesBetween(d.span.Lo, token) {
 			share := 1.0
 			if token < f.MaxToken {
 				share = f.shareUpTo(token)
@@ -89,14 +89,14 @@ func (d *distribution) upTo(token uint64) (bytes, records float64) {
 
 // quantile returns the token below which the share q of the data lies, give or take tolerance. Bytes
 // and records count equally, because a survey estimates both the garbage and the number of keys.
-func (d *distribution) quantile(q, tolerance float64) uint64 {
-	allBytes, allRecords := d.upTo(d.span.Hi)
+func (d *tokenDistribution) quantile(q, tolerance float64) uint64 {
+	allBytes, allRecords := d.sizeUpTo(d.span.Hi)
 	rest := d.span
 	qLo := 0.0
 	qHi := 1.0
 	for rest.Lo < rest.Hi && qHi-qLo > tolerance {
 		mid := rest.Lo + (rest.Hi-rest.Lo)/2
-		bytes, records := d.upTo(mid)
+		bytes, records := d.sizeUpTo(mid)
 		if qMid := (bytes/allBytes + records/allRecords) / 2; qMid < q {
 			rest.Lo = mid + 1
 			qLo = qMid
@@ -110,7 +110,7 @@ func (d *distribution) quantile(q, tolerance float64) uint64 {
 
 // cell returns the tokens of the i-th of n equal parts of the data. It reports false if that part lies
 // within one large record, which belongs to a single cell.
-func (d *distribution) cell(i, n uint64) (base.Span, bool) {
+func (d *tokenDistribution) cell(i, n uint64) (base.Span, bool) {
 	width := 1 / float64(n)
 	tolerance := width / 64
 	span := base.Span{Lo: d.quantile(float64(i)*width, tolerance), Hi: d.span.Hi}
@@ -123,13 +123,13 @@ func (d *distribution) cell(i, n uint64) (base.Span, bool) {
 }
 
 // chooseSample returns the token ranges of the n-th sample, and how many times larger the slice is.
-func (d *distribution) chooseSample(n int, calm bool) (spans []base.Span, scale float64) {
+func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Span, scale float64) {
 	// Only the tables decide the size of a sample, since memtables cost no I/O.
-	tables := distribution{span: d.span, runs: d.runs}
-	tableBytes, records := tables.upTo(d.span.Hi)
+	tables := tokenDistribution{span: d.span, runs: d.runs}
+	tableBytes, records := tables.sizeUpTo(d.span.Hi)
 	bytes := uint64(tableBytes)
 	size := uint64(busySampleBytes)
-	if calm {
+	if thorough {
 		size = sampleBytes
 	}
 	meanRecord := uint64(tableBytes / max(records, 1))

@@ -45,7 +45,7 @@ func newStage(tb failer, purges bool) *stage {
 	if !purges {
 		s.o.Horizon = func(uint64) vclock.Dot { return vclock.Dot{} }
 	}
-	s.o.pick = func([][]compaction.Run, compaction.Conditions) (compaction.Job, bool) {
+	s.o.pick = func([][]compaction.Run, compaction.PickOptions) (compaction.Job, bool) {
 		if len(s.chosen) == 0 {
 			return compaction.Job{}, false
 		}
@@ -82,9 +82,9 @@ func (s *stage) flush() {
 // compact merges the runs of the bits in mask. A goroutine of the tree may come
 // first and do it: either way it is done when this returns.
 func (s *stage) compact(mask int) {
-	v := s.tree.acquire(0)
+	v := s.tree.acquireVersion(0)
 	n := len(v.slices[0])
-	s.tree.release(v, 0)
+	s.tree.releaseVersion(v, 0)
 	var runs []int
 	for i := range n {
 		if mask>>i&1 == 1 {

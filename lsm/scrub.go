@@ -23,16 +23,16 @@ const scrubPause = time.Hour
 // cannot be read, and the first that cannot be opened. None of these ends it. Tables that are
 // made meanwhile are left to the next scrub. It fills no cache.
 func (t *Tree) Scrub(ctx context.Context) error {
-	return t.scrub(ctx, t.wholeScrub(), func(uint64) {})
+	return t.scrub(ctx, t.newScrubProgress(), func(uint64) {})
 }
 
 // scrub verifies what is left at a place, and calls done with the number of each table after it.
-func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64)) error {
-	if !t.hold() {
+func (t *Tree) scrub(ctx context.Context, left scrubProgress, done func(id uint64)) error {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
-	v := t.acquire(0)
+	defer t.unblockClose()
+	v := t.acquireVersion(0)
 	var ids []uint64
 	for f := range v.tables() {
 		if left.next <= f.ID && f.ID < left.end {
@@ -40,7 +40,7 @@ func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64))
 		}
 	}
 	slices.Sort(ids)
-	t.release(v, 0)
+	t.releaseVersion(v, 0)
 	var (
 		damage []error
 		unread error // of the first table that was passed over; a whole volume may be away
@@ -49,7 +49,7 @@ func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64))
 		if t.closing.Load() {
 			return errors.Join(append(damage, ErrClosed)...)
 		}
-		f := t.pin(id)
+		f := t.pinTable(id)
 		if f == nil {
 			continue
 		}
@@ -67,7 +67,7 @@ func (t *Tree) scrub(ctx context.Context, left scrubPlace, done func(id uint64))
 		done(id)
 	}
 	if t.failure() == nil {
-		if err := t.isolate(); err != nil {
+		if err := t.quarantineCorruptTables(); err != nil {
 			damage = append(damage, err)
 		}
 	}
@@ -82,15 +82,15 @@ func (f *tableFile) scrub(ctx context.Context) error {
 	}
 	since := f.t.elapsed()
 	err = r.Verify(func(n int) error {
-		err := f.t.pace(ctx, n, f.t.elapsed()-since)
+		err := f.t.paceScrub(ctx, n, f.t.elapsed()-since)
 		since = f.t.elapsed()
 		return err
 	})
-	return f.hurt(errors.Join(err, r.release()))
+	return f.noteReadError(errors.Join(err, r.release()))
 }
 
-// pace waits until it is time to read n bytes more, after the last ones took worked.
-func (t *Tree) pace(ctx context.Context, n int, worked time.Duration) error {
+// paceScrub waits until it is time to read n bytes more, after the last ones took worked.
+func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error {
 	t.stats.scrubbedBytes.Add(uint64(n))
 	if t.closing.Load() {
 		return ErrClosed
@@ -99,25 +99,25 @@ func (t *Tree) pace(ctx context.Context, n int, worked time.Duration) error {
 		return ctx.Err()
 	}
 	wait := time.Duration(float64(n) / float64(t.o.ScrubBytesPerSecond) * float64(time.Second))
-	timer := time.NewTimer(max(wait, t.routineRest(worked)))
+	timer := time.NewTimer(max(wait, t.backgroundPause(worked)))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 		return ctx.Err()
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-t.ending:
+	case <-t.closeStarted:
 		return ErrClosed
 	}
 }
 
-// resumeScrub scrubs from what loadScrub gave. It notes its place now and then, and when it has to
+// resumeScrub scrubs from what loadScrubProgress gave. It notes its place now and then, and when it has to
 // end early.
-func (t *Tree) resumeScrub(left scrubPlace, stored bool) error {
+func (t *Tree) resumeScrub(left scrubProgress, stored bool) error {
 	saved, savedAt := left, t.elapsed()
 	save := func() {
 		if left != saved {
-			t.saveScrub(left)
+			t.saveScrubProgress(left)
 			saved, savedAt, stored = left, t.elapsed(), true
 		}
 	}
@@ -130,7 +130,7 @@ func (t *Tree) resumeScrub(left scrubPlace, stored bool) error {
 	if errors.Is(err, ErrClosed) || errors.Is(err, ErrExhausted) {
 		save()
 	} else if stored {
-		t.forgetScrub()
+		t.removeScrubProgress()
 	}
 	return err
 }
@@ -140,7 +140,7 @@ func (t *Tree) scrubLoop() {
 	defer t.workers.Done()
 	for {
 		before := t.stats.scrubbedBytes.Load()
-		left, stored := t.loadScrub()
+		left, stored := t.loadScrubProgress()
 		switch err := t.resumeScrub(left, stored); {
 		case errors.Is(err, ErrClosed):
 			return
@@ -158,22 +158,22 @@ func (t *Tree) scrubLoop() {
 		timer := time.NewTimer(scrubPause)
 		select {
 		case <-timer.C:
-		case <-t.ending:
+		case <-t.closeStarted:
 			timer.Stop()
 			return
 		}
 	}
 }
 
-// pin gives the live table with the number, which stays readable until unpin
+// pinTable gives the live table with the number, which stays readable until unpin
 // whatever becomes of it meanwhile; nil when there is none. Unlike a version it
 // keeps nothing else.
-func (t *Tree) pin(id uint64) *tableFile {
-	v := t.acquire(0)
+func (t *Tree) pinTable(id uint64) *tableFile {
+	v := t.acquireVersion(0)
 	if v == nil {
 		return nil
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	for f := range v.tables() {
 		if f.ID == id {
 			t.pinAll(f)
@@ -198,39 +198,39 @@ func (t *Tree) unpin(f *tableFile) {
 	if f.versions.Add(-1) == 0 {
 		dead = append(dead, f)
 	}
-	t.bury(dead)
+	t.dropRefAndQueueTables(dead)
 }
 
 // saveScrubEvery is how much of the background scrub a crash may undo. A small tree is done
 // sooner, and so its scrub writes nothing.
 const saveScrubEvery = 10 * time.Minute
 
-// A scrubPlace says what is left of a scrub: the tables with numbers from next to before end.
+// A scrubProgress says what is left of a scrub: the tables with numbers from next to before end.
 // Its file only saves work, so it is not synced, and counts as absent if it does not verify.
-type scrubPlace struct{ next, end uint64 }
+type scrubProgress struct{ next, end uint64 }
 
-const scrubPlaceBytes = 8 + 8 + 4
+const scrubProgressBytes = 8 + 8 + 4
 
-// wholeScrub is the place of a scrub that begins now.
-func (t *Tree) wholeScrub() scrubPlace { return scrubPlace{0, t.nextFile.Load()} }
+// newScrubProgress is the place of a scrub that begins now.
+func (t *Tree) newScrubProgress() scrubProgress { return scrubProgress{0, t.nextFile.Load()} }
 
 func (t *Tree) scrubName() string { return path.Join(t.dir, base.ScrubName) }
 
-// loadScrub gives the place of the scrub that the last process did not finish, if any.
-func (t *Tree) loadScrub() (p scrubPlace, found bool) {
+// loadScrubProgress gives the place of the scrub that the last process did not finish, if any.
+func (t *Tree) loadScrubProgress() (p scrubProgress, found bool) {
 	f, err := t.o.FS.Open(t.scrubName())
 	if err != nil {
-		return t.wholeScrub(), false
+		return t.newScrubProgress(), false
 	}
 	defer f.Close()
-	var b [scrubPlaceBytes]byte
+	var b [scrubProgressBytes]byte
 	if table.ReadAt(f, base.ScrubName, b[:], 0) != nil || base.Checksum(0, 0, b[:16]) != binary.LittleEndian.Uint32(b[16:]) {
-		return t.wholeScrub(), true
+		return t.newScrubProgress(), true
 	}
-	return scrubPlace{binary.LittleEndian.Uint64(b[:]), binary.LittleEndian.Uint64(b[8:])}, true
+	return scrubProgress{binary.LittleEndian.Uint64(b[:]), binary.LittleEndian.Uint64(b[8:])}, true
 }
 
-func (t *Tree) saveScrub(p scrubPlace) {
+func (t *Tree) saveScrubProgress(p scrubProgress) {
 	b := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, p.next), p.end)
 	f, err := t.o.FS.Create(t.scrubName())
 	if err == nil {
@@ -242,7 +242,7 @@ func (t *Tree) saveScrub(p scrubPlace) {
 	}
 }
 
-func (t *Tree) forgetScrub() {
+func (t *Tree) removeScrubProgress() {
 	if err := t.o.FS.Remove(t.scrubName()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.o.Logger.Debug("lsm: the place of a scrub that has ended stays", "error", err)
 	}

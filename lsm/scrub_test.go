@@ -92,16 +92,16 @@ func TestScrubLoop(t *testing.T) {
 func TestPin(t *testing.T) {
 	disk, _ := damagedDisk(t, 60)
 	tree := open(t, small(disk))
-	v := tree.acquire(0)
+	v := tree.acquireVersion(0)
 	var ids []uint64
 	for f := range v.tables() {
 		ids = append(ids, f.ID)
 	}
-	tree.release(v, 0)
-	f := tree.pin(ids[0])
+	tree.releaseVersion(v, 0)
+	f := tree.pinTable(ids[0])
 	require.NoError(t, tree.Compact(context.Background()))
-	require.Nil(t, tree.pin(ids[0]))
-	require.NoError(t, tree.sweep())
+	require.Nil(t, tree.pinTable(ids[0]))
+	require.NoError(t, tree.discardUnusedTables())
 	require.Contains(t, filesOf(t, disk, "db", ".table"), f.name())
 	r, err := f.open()
 	require.NoError(t, err)
@@ -110,7 +110,7 @@ func TestPin(t *testing.T) {
 	require.NoError(t, it.Close())
 	require.NoError(t, r.release())
 	tree.unpin(f)
-	require.NoError(t, tree.sweep())
+	require.NoError(t, tree.discardUnusedTables())
 	require.Eventually(t, func() bool { // the background may have been faster, and be about to remove it
 		return !slices.Contains(filesOf(t, disk, "db", ".table"), f.name())
 	}, time.Minute, time.Millisecond)
@@ -145,8 +145,8 @@ func TestScrubResumes(t *testing.T) {
 			require.NoError(t, tree.Close())
 			read.Store(0)
 			tree = open(t, options(rate))
-			time.Sleep(surveyEvery - time.Second) // which reads too
-			require.Less(t, read.Load(), int64(surveyEvery.Seconds())*rate+2000)
+			time.Sleep(samplingInterval - time.Second) // which reads too
+			require.Less(t, read.Load(), int64(samplingInterval.Seconds())*rate+2000)
 			require.NoError(t, tree.Close())
 
 			scrubbed := uint64(0)
@@ -188,7 +188,7 @@ func TestScrubPassesOver(t *testing.T) {
 				o := cooling(disk)
 				o.pick = neverPick
 				tree := open(t, o)
-				require.NoError(t, tree.moveCold())
+				require.NoError(t, tree.moveColdTables())
 				require.NoError(t, tree.Flush())
 				require.NoError(t, tree.Close())
 

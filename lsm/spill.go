@@ -19,13 +19,13 @@ import (
 const (
 	// memoryPerLogged bounds, roughly, how much memory a memtable takes for each byte of the log.
 	memoryPerLogged = 4
-	// leastReplayShare is the part of a memtable, as a divisor, that is replayed at least between two
+	// minReplayDivisor is the part of a memtable, as a divisor, that is replayed at least between two
 	// looks at the memory.
-	leastReplayShare = 16
+	minReplayDivisor = 16
 )
 
-// spills are the tables that a recovery has written, and the manifest does not name yet.
-type spills struct {
+// spillState are the tables that a recovery has written, and the manifest does not name yet.
+type spillState struct {
 	tables []manifest.Table
 	// unchecked is how much more of the log may be replayed before the memory is looked at. Each look
 	// has to wait for the replayQueue.
@@ -33,8 +33,8 @@ type spills struct {
 	err       error // of a spill that has failed, which says nothing about the log
 }
 
-// spare is what the replayed memtables leave of their share of the budget.
-func (r *recovery) spare() int64 {
+// spareMemory is what the replayed memtables leave of their share of the budget.
+func (r *recovery) spareMemory() int64 {
 	spare := int64(r.t.o.MaxMemtables) * r.t.o.MemtableBytes
 	for _, m := range r.mems {
 		spare -= m.Bytes()
@@ -45,31 +45,31 @@ func (r *recovery) spare() int64 {
 // spillIfDue makes room in memory, if that is needed, before n more bytes of the log are replayed.
 func (r *recovery) spillIfDue(n int) error {
 	r.spills.unchecked -= int64(n)
-	if r.spills.unchecked >= 0 || r.t.o.full {
+	if r.spills.unchecked >= 0 || r.t.o.volumeFull {
 		return nil
 	}
 	if err := r.replayQueue.flush(); err != nil {
 		return err
 	}
-	if r.spare() <= 0 {
+	if r.spareMemory() <= 0 {
 		r.spills.err = r.spill()
 	}
-	r.spills.unchecked = max(r.spare()/memoryPerLogged, r.t.o.MemtableBytes/leastReplayShare) - int64(n)
+	r.spills.unchecked = max(r.spareMemory()/memoryPerLogged, r.t.o.MemtableBytes/minReplayDivisor) - int64(n)
 	return r.spills.err
 }
 
-// outgrown reports whether the log was too large for the memory. Its tail counts twice, since renew
+// exceededMemory reports whether the log was too large for the memory. Its tail counts twice, since renew
 // has that in memory once more.
-func (r *recovery) outgrown(tail wal.Tail) bool {
-	return len(r.spills.tables) > 0 || (tail.Bytes > r.spare() && !r.t.o.full)
+func (r *recovery) exceededMemory(tail wal.Tail) bool {
+	return len(r.spills.tables) > 0 || (tail.Bytes > r.spareMemory() && !r.t.o.volumeFull)
 }
 
 // spill writes the memtables to tables, and frees them.
 func (r *recovery) spill() error {
 	for len(r.mems) > 0 {
 		m := r.mems[0]
-		out, tables, err := r.t.writeAll(m, 0)
-		r.t.load.flushing.Store(0)
+		out, tables, err := r.t.writeMemtable(m, 0)
+		r.t.pacing.flushing.Store(0)
 		if err != nil {
 			return out.abandon(err)
 		}
@@ -86,16 +86,16 @@ func (r *recovery) spill() error {
 	return nil
 }
 
-// beginAnew writes all that was replayed to tables, and begins the log anew. The manifest gets the
+// spillAndRestartLog writes all that was replayed to tables, and begins the log anew. The manifest gets the
 // tables first, because the new segment's empty group replaces the log's tail.
-func (r *recovery) beginAnew() error {
+func (r *recovery) spillAndRestartLog() error {
 	t := r.t
 	if err := r.spill(); err != nil {
 		return err
 	}
 	e := r.loss
 	e.Add = r.spills.tables
-	err := r.edit(e)
+	err := r.commitEdit(e)
 	mayBeNamed := err == nil || t.manifest.Err() != nil // A failed sync leaves that open.
 	if mayBeNamed {
 		r.spills.tables = nil
@@ -106,8 +106,8 @@ func (r *recovery) beginAnew() error {
 	if err := t.log.Rotate(make([]byte, wal.GroupHeaderBytes)); err != nil {
 		return err
 	}
-	r.mems = []*mem{t.newMem(t.log.Segment(), 0)}
-	return r.edit(manifest.Edit{LogFrom: t.log.Segment()})
+	r.mems = []*memTable{t.newMemtable(t.log.Segment(), 0)}
+	return r.commitEdit(manifest.Edit{LogFrom: t.log.Segment()})
 }
 
 // removeSpills removes the tables of a recovery that has failed. The next Open that succeeds removes

@@ -77,7 +77,7 @@ func TestOpenWithLessMemory(t *testing.T) {
 			before := heap()
 			tree, err := openLocked("db", o, lock)
 			require.NoError(t, err)
-			grown, inMemory := most-before, tree.largest()
+			grown, inMemory := most-before, tree.largestMemtableSize()
 			opening = false
 			tree.start()
 			defer tree.Close()

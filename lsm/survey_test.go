@@ -119,7 +119,7 @@ func TestClutterGoes(t *testing.T) {
 						require.NoError(t, tree.Flush())
 					}
 					scan := func() (n int) {
-						for _, err := range tree.Scan(group.Tokens(group.Prefix("jobs"))) {
+						for _, err := range tree.Scan(group.TokenRange(group.Prefix("jobs"))) {
 							require.NoError(t, err)
 							n++
 						}
@@ -128,7 +128,7 @@ func TestClutterGoes(t *testing.T) {
 					time.Sleep(5 * time.Minute)
 					require.Equal(t, deleted, scan())
 					for range 10 {
-						time.Sleep(surveyEvery)
+						time.Sleep(samplingInterval)
 						scan()
 					}
 					require.Zero(t, scan())
@@ -154,9 +154,9 @@ func TestNoSurveyOfSameTablesUnderLoad(t *testing.T) {
 		write(15)
 		require.NoError(t, tree.Flush())
 		write(6)
-		surveys, flushes := tree.surveys.n, tree.Metrics().Flushes
+		surveys, flushes := tree.sampler.n, tree.Metrics().Flushes
 		write(20)
 		require.Equal(t, flushes, tree.Metrics().Flushes)
-		require.Equal(t, surveys, tree.surveys.n)
+		require.Equal(t, surveys, tree.sampler.n)
 	})
 }

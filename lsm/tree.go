@@ -33,23 +33,23 @@ type Tree struct {
 	//
 	// A "turn" is a channel of capacity 1 used as a mutex that may be held across I/O.
 
-	o          Options
-	dir        string
-	readWhole  uint64 // see fits
-	cold       string // where cold tables are; empty without Options.ColdDir
-	clock      *vclock.Clock
-	lock       io.Closer
-	coldLock   io.Closer // of cold; nil while that is not there; owned by recovery, then by who has the turn to make it
-	sliceShift uint
-	waiters    sync.Pool // of *waiter
-	lookups    sync.Pool // of *lookup
-	memory     *offheap.Pool
-	cache      *cache.Cache // nil: none
-	metadata   metadata
-	balance    balance
+	o              Options
+	dir            string
+	readaheadLimit uint64 // see fits
+	cold           string // where cold tables are; empty without Options.ColdDir
+	clock          *vclock.Clock
+	lock           io.Closer
+	coldLock       io.Closer // of cold; nil while that is not there; owned by recovery, then by who has the turn to make it
+	sliceShift     uint
+	waiters        sync.Pool // of *waiter
+	lookups        sync.Pool // of *lookup
+	memory         *offheap.Pool
+	cache          *cache.Cache // nil: none
+	metadata       metadataCache
+	cacheSizer     cacheSizer
 
 	version  atomic.Pointer[version]      // nil after Close
-	active   atomic.Pointer[mem]          // the first mem of version
+	active   atomic.Pointer[memTable]     // the first mem of version
 	observer atomic.Pointer[func(Record)] // see Observe
 	nextFile atomic.Uint64                // the next unused file number
 	// memtables were made so far; flushed is the number of the last one in tables.
@@ -58,69 +58,69 @@ type Tree struct {
 	queue *wal.Buffer
 	// Owned by logLoop, or who stands in for it, except where noted.
 	log            *wal.Writer // but Prepare, Release, Segments, Limit and DropNext
-	tail           []byte      // records for its first segment: see recovery.wait
+	recoveredTail  []byte      // records for its first segment: see recovery.wait
 	sync           syncTimer
 	severalWriters bool      // the last group was of several writers
-	last           lastFlush // Close reads it when logLoop has ended
+	lastFlush      lastFlush // Close reads it when logLoop has ended
 
 	manifest *manifest.Manifest
-	edits    chan struct{} // capacity 1: the turn to edit the manifest
+	editLock chan struct{} // capacity 1: the turn to edit the manifest
 
-	flushEnded  chan struct{} // capacity 1: wakes logLoop when a memtable was flushed, or cannot be
-	flushKick   chan struct{} // capacity 1: wakes flushLoop
-	prepareKick chan struct{} // capacity 1: wakes prepareLoop
-	compactKick chan struct{} // capacity 1: wakes a compactLoop
-	tendKick    chan struct{} // capacity 1: wakes tendLoop
-	sweeping    sync.Mutex    // held by the one sweep
-	moving      chan struct{} // capacity 1: the turn to move tables to the cold directory
-	making      chan struct{} // capacity 1: the turn to make the cold directory
-	tier        tier
-	rest        rest
-	load        load
-	surveys     surveys
-	space       space
-	leftovers   leftovers
+	flushEnded        chan struct{} // capacity 1: wakes logLoop when a memtable was flushed, or cannot be
+	flushSignal       chan struct{} // capacity 1: wakes flushLoop
+	prepareSignal     chan struct{} // capacity 1: wakes prepareLoop
+	compactSignal     chan struct{} // capacity 1: wakes a compactLoop
+	maintenanceSignal chan struct{} // capacity 1: wakes maintenanceLoop
+	discardMu         sync.Mutex    // held by the one sweep
+	coldMoveLock      chan struct{} // capacity 1: the turn to move tables to the cold directory
+	coldCreateLock    chan struct{} // capacity 1: the turn to make the cold directory
+	coldState         coldVolumeState
+	activity          idleState
+	pacing            pacingState
+	sampler           samplerState
+	space             spaceState
+	leftovers         leftoverFiles
 	// horizonMoves counts the calls of HorizonMoved.
-	horizonMoves atomic.Uint64
-	opened       time.Time     // for differences
-	idle         chan struct{} // closed when no version is held any more, after Close
-	failed       chan struct{} // closed by fail
-	stopping     chan struct{} // closed when the background is to end
-	stopped      atomic.Bool   // the same, to be polled
-	closing      atomic.Bool   // Close has begun, and has closed the queue
-	isolated     atomic.Bool   // see Isolate
-	ending       chan struct{} // closed by Close at its beginning
-	full         atomic.Bool   // flushes find no space, or wait for a merge that does not, or the reserve has none
-	reserve      reserve
-	refusing     atomic.Bool           // a lazy log waits for space: see untilSpace
-	lack         atomic.Pointer[error] // what was missing last; see lacking
-	stats        stats
-	shadow       shadow
+	horizonMoves     atomic.Uint64
+	openedAt         time.Time     // for differences
+	versionsReleased chan struct{} // closed when no version is held any more, after Close
+	failed           chan struct{} // closed by fail
+	stopping         chan struct{} // closed when the background is to end
+	stopped          atomic.Bool   // the same, to be polled
+	closing          atomic.Bool   // Close has begun, and has closed the queue
+	isolated         atomic.Bool   // see Isolate
+	closeStarted     chan struct{} // closed by Close at its beginning
+	flushBlocked     atomic.Bool   // flushes find no space, or wait for a merge that does not, or the reserve has none
+	reserve          flushReserve
+	logBlocked       atomic.Bool           // a lazy log waits for space: see retryUntilSpace
+	lastShortage     atomic.Pointer[error] // what was missing last; see lacking
+	stats            stats
+	ghost            ghostState
 
 	mu struct {
 		sync.Mutex
-		rotations []*rotation        // asked for by Flush
-		refused   chan struct{}      // closed, and replaced, when a flush finds no space
-		merges    []*merge           // asked for by Compact
-		busy      map[*run]bool      // inputs of the compactions that run
-		bottoms   int                // how many of those make a bottom
-		waste     []waste            // by slice, as the last survey found it
-		expiries  []int64            // steps of expiry that surveys have found; see Expired
-		clutter   map[uint64]clutter // by the first token of each group
-		dueGroups []clutter          // groups that wait for their compaction
-		dead      []*tableFile
-		suspects  []*tableFile // damaged, to be set aside
-		sick      []sickTable  // that could not be read
-		versions  int          // that are held, and pinned tables
-		logDone   bool         // logLoop has ended
-		closed    bool
-		err       error // of the first failure
+		rotations           []*rotationRequest      // asked for by Flush
+		refused             chan struct{}           // closed, and replaced, when a flush finds no space
+		manualCompactions   []*manualCompaction     // asked for by Compact
+		busy                map[*run]bool           // inputs of the compactions that run
+		bottoms             int                     // how many of those make a bottom
+		garbage             []sliceGarbage          // by slice, as the last survey found it
+		expiries            []int64                 // steps of expiry that surveys have found; see Expired
+		groupGarbage        map[uint64]groupGarbage // by the first token of each group
+		dueGroups           []groupGarbage          // groups that wait for their compaction
+		isDeadBehindHorizon []*tableFile
+		corrupt             []*tableFile      // damaged, to be set aside
+		unreadable          []unreadableTable // that could not be read
+		versions            int               // that are held, and pinned tables
+		logDone             bool              // logLoop has ended
+		closed              bool
+		err                 error // of the first failure
 	}
-	closeDone  chan struct{} // closed when Close has finished; closeErr is set before
-	closeErr   error
-	background sync.WaitGroup // logLoop
-	workers    sync.WaitGroup // prepareLoop, flushLoop, each compactLoop, tendLoop, scrubLoop
-	holders    sync.WaitGroup // calls that Close waits for; see hold
+	closeDone     chan struct{} // closed when Close has finished; closeErr is set before
+	closeErr      error
+	background    sync.WaitGroup // logLoop
+	workers       sync.WaitGroup // prepareLoop, flushLoop, each compactLoop, maintenanceLoop, scrubLoop
+	closeBlockers sync.WaitGroup // calls that Close waits for; see hold
 }
 
 // Identity tells the directory from all others: a restored checkpoint has another
@@ -134,21 +134,21 @@ func (t *Tree) failure() error {
 	return t.mu.err
 }
 
-// newMem makes a memtable for about that many keys, whose log begins with the
+// newMemtable makes a memtable for about that many keys, whose log begins with the
 // given segment.
-func (t *Tree) newMem(first uint64, keys int) *mem {
-	return &mem{
+func (t *Tree) newMemtable(first uint64, keys int) *memTable {
+	return &memTable{
 		Table: memtable.New(memtable.Options{
-			Shards: t.o.Shards, Bytes: t.o.MemtableBytes, Keys: keys, Pool: t.memory, Join: t.join,
+			Shards: t.o.Shards, Bytes: t.o.MemtableBytes, Keys: keys, Pool: t.memory, Join: t.mergeRecords,
 		}),
-		number: t.memtables.Add(1), first: first, segments: 1, flushed: make(chan struct{}),
-		marks: uint64(t.o.MemtableBytes / markBytes),
+		number: t.memtables.Add(1), firstSegment: first, segments: 1, flushed: make(chan struct{}),
+		numReadBits: uint64(t.o.MemtableBytes / bytesPerReadBit),
 	}
 }
 
 // fail ends all writing, for good. The first cause counts.
 func (t *Tree) fail(cause error) error {
-	f := &failure{cause}
+	f := &readOnlyError{cause}
 	t.queue.Close(f)
 	t.mu.Lock()
 	first := t.mu.err == nil
@@ -159,21 +159,21 @@ func (t *Tree) fail(cause error) error {
 	t.mu.Unlock()
 	if first {
 		t.o.Logger.Error("lsm: no more writes", "cause", cause)
-		tell(t.o.Logger, t.o.Events.Failed, ErrorInfo{cause})
+		notifyListener(t.o.Logger, t.o.Events.Failed, ErrorInfo{cause})
 		close(t.failed)
-		t.queue.Kick()
-		kick(t.flushEnded)
-		kick(t.flushKick)
-		kick(t.compactKick)
+		t.queue.Signal()
+		wake(t.flushEnded)
+		wake(t.flushSignal)
+		wake(t.compactSignal)
 	}
 	return err
 }
 
-// A failure is an ErrReadOnly with its cause.
-type failure struct{ cause error }
+// A readOnlyError is an ErrReadOnly with its cause.
+type readOnlyError struct{ cause error }
 
-func (f *failure) Error() string   { return ErrReadOnly.Error() + ": " + f.cause.Error() }
-func (f *failure) Unwrap() []error { return []error{ErrReadOnly, final{f.cause}} }
+func (f *readOnlyError) Error() string   { return ErrReadOnly.Error() + ": " + f.cause.Error() }
+func (f *readOnlyError) Unwrap() []error { return []error{ErrReadOnly, permanentError{f.cause}} }
 
 // Close writes and syncs what was submitted, flushes it if that is cheap, ends the background work and calls
 // like Ingest and Checkpoint, waits for reads and scans that still run, and unlocks
@@ -193,47 +193,47 @@ func (t *Tree) Close() error {
 	err := t.failure()
 	t.queue.Close(ErrClosed)
 	t.closing.Store(true)
-	close(t.ending)
-	t.queue.Kick()
-	kick(t.flushEnded)
-	t.await("the log to be written and synced", t.background.Wait)
-	t.await("the last flush", t.awaitLastFlush)
+	close(t.closeStarted)
+	t.queue.Signal()
+	wake(t.flushEnded)
+	t.waitAndWarn("the log to be written and synced", t.background.Wait)
+	t.waitAndWarn("the last flush", t.awaitLastFlush)
 	if err == nil {
 		err = t.failure()
 	}
-	t.closeErr = errors.Join(err, t.shut())
+	t.closeErr = errors.Join(err, t.shutDown())
 	close(t.closeDone)
 	return t.closeErr
 }
 
-// await calls wait, and logs a warning if that takes long.
-func (t *Tree) await(what string, wait func()) {
-	work.Await(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
+// waitAndWarn calls wait, and logs a warning if that takes long.
+func (t *Tree) waitAndWarn(what string, wait func()) {
+	work.WaitWithReports(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
 }
 
-// shut ends everything but the log's goroutine, which has ended.
-func (t *Tree) shut() error {
+// shutDown ends everything but the log's goroutine, which has ended.
+func (t *Tree) shutDown() error {
 	t.stopped.Store(true)
 	close(t.stopping)
-	t.await("a flush, a compaction or a callback", t.workers.Wait)
-	t.await("a Checkpoint, an Ingest whose records do not end, or a call like these", t.holders.Wait)
-	t.rest.timer.Stop()
+	t.waitAndWarn("a flush, a compaction or a callback", t.workers.Wait)
+	t.waitAndWarn("a Checkpoint, an Ingest whose records do not end, or a call like these", t.closeBlockers.Wait)
+	t.activity.timer.Stop()
 	t.closeReserve()
-	t.replace(t.version.Swap(nil))
-	t.await("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2", func() { <-t.idle })
+	t.retireVersion(t.version.Swap(nil))
+	t.waitAndWarn("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2", func() { <-t.versionsReleased })
 	t.memory.Close()
 	t.queue.Free()
 	t.cache.Close()
-	err := t.sweep()
-	t.releaseAll(t.metadata.close()...)
-	err = errors.Join(err, t.markEnd(), t.log.Shrink())
+	err := t.discardUnusedTables()
+	t.releaseResources(t.metadata.close()...)
+	err = errors.Join(err, t.recordLogEnd(), t.log.Shrink())
 	t.removeLeftovers()
 	return errors.Join(err, t.manifest.Close(), t.unlockCold(), t.lock.Close())
 }
 
-// markEnd records the end of the log in the manifest, so that the next Open detects
+// recordLogEnd records the end of the log in the manifest, so that the next Open detects
 // truncation, and then trims the log's unused space. On a full volume it is skipped.
-func (t *Tree) markEnd() error {
+func (t *Tree) recordLogEnd() error {
 	at := t.log.At()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
 	// An end before the log's first segment would later count as evidence that this segment never had a group.
@@ -251,14 +251,14 @@ func (t *Tree) markEnd() error {
 	return err
 }
 
-// sweep discards the tables that no version references. It also waits for a concurrent
+// discardUnusedTables discards the tables that no version references. It also waits for a concurrent
 // sweep to finish.
-func (t *Tree) sweep() error {
-	t.sweeping.Lock()
-	defer t.sweeping.Unlock()
+func (t *Tree) discardUnusedTables() error {
+	t.discardMu.Lock()
+	defer t.discardMu.Unlock()
 	t.mu.Lock()
-	dead := t.mu.dead
-	t.mu.dead = nil
+	dead := t.mu.isDeadBehindHorizon
+	t.mu.isDeadBehindHorizon = nil
 	t.mu.Unlock()
 	var errs []error
 	for _, f := range dead {
@@ -283,11 +283,11 @@ type lastFlush struct {
 // make room. It is called by logLoop when all is committed.
 func (t *Tree) beginLastFlush() {
 	m := t.active.Load()
-	logged := m.raw.Load()
+	logged := m.logBytes.Load()
 	if logged <= shortLogBytes || logged > longLogBytes || t.log.Segment() == 0 {
 		return
 	}
-	if t.newestSealed() != nil || t.crowded() || t.full.Load() || t.space.tight.Load() {
+	if t.newestImmutable() != nil || t.hasTooManyRuns() || t.flushBlocked.Load() || t.space.refusingPuts.Load() {
 		return
 	}
 	t.mu.Lock()
@@ -296,7 +296,7 @@ func (t *Tree) beginLastFlush() {
 	err := t.rotate(false)
 	switch {
 	case err == nil:
-		t.last = lastFlush{m.flushed, refused}
+		t.lastFlush = lastFlush{m.flushed, refused}
 	case t.log.Err() != nil:
 		t.fail(err)
 	}
@@ -304,12 +304,12 @@ func (t *Tree) beginLastFlush() {
 
 // awaitLastFlush follows the end of logLoop. If the flush finds no space, the log keeps the records.
 func (t *Tree) awaitLastFlush() {
-	if t.last.flushed == nil {
+	if t.lastFlush.flushed == nil {
 		return
 	}
 	select {
-	case <-t.last.flushed:
-	case <-t.last.refused:
+	case <-t.lastFlush.flushed:
+	case <-t.lastFlush.refused:
 	case <-t.failed:
 	}
 }
@@ -328,17 +328,17 @@ func (t *Tree) RaiseFormatTo(version int) error {
 	if version < 1 || version > manifest.NewestVersion {
 		return fmt.Errorf("%w: format version %d; there are 1 to %d", ErrInvalid, version, manifest.NewestVersion)
 	}
-	if !t.hold() {
+	if !t.tryBlockClose() {
 		return ErrClosed
 	}
-	defer t.letGo()
+	defer t.unblockClose()
 	if t.Format() >= version {
 		return nil
 	}
-	t.edits <- struct{}{}
-	defer func() { <-t.edits }()
-	if err := t.writable(); err != nil {
+	t.editLock <- struct{}{}
+	defer func() { <-t.editLock }()
+	if err := t.checkWritable(); err != nil {
 		return err
 	}
-	return t.writeManifest(func() error { return t.manifest.Raise(uint16(version)) })
+	return t.writeManifest(func() error { return t.manifest.RaiseVersion(uint16(version)) })
 }

@@ -141,7 +141,7 @@ func TestSubmit(t *testing.T) {
 			here := make(chan error, 1)
 			d := vclock.Dot{Stamp: n + 1, Actor: 7}
 			tree.SubmitHere([]Record{{Token: Token(key(n)), Key: key(n), Kind: Value, Min: d, Max: d, Value: key(n)}}, func(err error) { here <- err })
-			require.True(t, !policy.lazy || len(here) == 1)
+			require.True(t, !policy.async || len(here) == 1)
 			require.NoError(t, <-here)
 			requireGet(t, tree, key(n), string(key(n)))
 			old := vclock.Dot{Stamp: 1, Actor: 1}

@@ -170,9 +170,9 @@ func newTrial(tb testing.TB, set int, seed uint64) *trial {
 		x.o.ColdBottom = seed%3 == 0
 	}
 	if set%2 == 1 {
-		x.o.maxTableBytes, x.o.pieceBytes = 1<<10, 2<<10
+		x.o.maxTableBytes, x.o.chunkBytes = 1<<10, 2<<10
 	}
-	x.lazy = x.o.Sync.lazy
+	x.lazy = x.o.Sync.async
 	if r.IntN(2) == 0 {
 		x.o.pick = randomPick(seed)
 	}
@@ -202,10 +202,10 @@ func newTrial(tb testing.TB, set int, seed uint64) *trial {
 
 // randomPick compacts any runs at any time, alone or together. It makes no
 // bottom: only the real picker sees to it that there is one at most.
-func randomPick(seed uint64) func([][]compaction.Run, compaction.Conditions) (compaction.Job, bool) {
+func randomPick(seed uint64) func([][]compaction.Run, compaction.PickOptions) (compaction.Job, bool) {
 	var mu sync.Mutex
 	r := rand.New(rand.NewPCG(seed, 3))
-	return func(slices [][]compaction.Run, c compaction.Conditions) (compaction.Job, bool) {
+	return func(slices [][]compaction.Run, c compaction.PickOptions) (compaction.Job, bool) {
 		mu.Lock()
 		defer mu.Unlock()
 		var most []int
@@ -817,7 +817,7 @@ func (x *trial) moveCold() {
 	}
 	x.now.Add(200)
 	x.compact()
-	x.must(x.tree.moveCold())
+	x.must(x.tree.moveColdTables())
 	x.done.moved += int(x.tree.Metrics().ColdTables)
 }
 

@@ -91,7 +91,7 @@ func nameEmptySegment(t *testing.T) (disk *vfs.Mem, c content, name string) {
 	require.NoError(t, err)
 	tree, err := openLocked("db", o, lock)
 	require.NoError(t, err)
-	tree.active.Load().first = segment
+	tree.active.Load().firstSegment = segment
 	broken := brokenRules(func() {
 		tree.start()
 		require.NoError(t, tree.awaitRunningFlush())
@@ -199,7 +199,7 @@ func nameEmptySegmentOnFullVolume(t *testing.T, then aftermath) (rebooted *vfs.M
 	require.NoError(t, tree.awaitRunningFlush())
 	synctest.Wait()
 	if then.shed {
-		tree.log.Shed()
+		tree.log.RemoveIdleSegments()
 	}
 	if then.rotated {
 		room.Store(true)

@@ -17,7 +17,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A mem is a memtable with the log that backs it.
+// A memTable is a memtable with the log that backs it.
 //
 // Invariant: a record in a mem is in the mem's segments or in later ones, so
 // that the segments before those of the oldest mem are not needed.
@@ -27,44 +27,44 @@ import (
 // has entered it, which keeps it from being flushed and thus in the current
 // version; or is flushLoop, which alone takes mems out of the current version.
 // Enter and Leave are safe without.
-type mem struct {
+type memTable struct {
 	*memtable.Table
-	versions atomic.Int64               // that it is in
-	number   uint64                     // counts the memtables of this Open
-	first    uint64                     // its first segment
-	segments int                        // how many; owned by the log's goroutine
-	logged   int64                      // bytes in those before the last one; likewise
-	raw      atomic.Int64               // bytes of all its records in the log, about
-	flushed  chan struct{}              // closed when its records are in tables
-	awaited  atomic.Bool                // somebody waits for that
-	wanted   atomic.Bool                // somebody patient does
-	top      atomic.Pointer[vclock.Dot] // its highest dot; nil while it may change
-	read     atomic.Pointer[base.Bits]  // marks of the tokens that were read; nil: none
-	marks    uint64                     // how many there are
-	miscount atomic.Int64               // of the Balance of it and all newer ones: see recount
+	versions        atomic.Int64               // that it is in
+	number          uint64                     // counts the memtables of this Open
+	firstSegment    uint64                     // its first segment
+	segments        int                        // how many; owned by the log's goroutine
+	earlierLogBytes int64                      // bytes in those before the last one; likewise
+	logBytes        atomic.Int64               // bytes of all its records in the log, about
+	flushed         chan struct{}              // closed when its records are in tables
+	flushAwaited    atomic.Bool                // somebody waits for that
+	flushWanted     atomic.Bool                // somebody patient does
+	cachedMaxDot    atomic.Pointer[vclock.Dot] // its highest dot; nil while it may change
+	readBits        atomic.Pointer[base.Bits]  // marks of the tokens that were read; nil: none
+	numReadBits     uint64                     // how many there are
+	keyOvercount    atomic.Int64               // of the Balance of it and all newer ones: see recount
 }
 
-// above reports whether the memtable, which is sealed, may hold a dot above d.
+// mayHaveDotAbove reports whether the memtable, which is sealed, may hold a dot above d.
 // Writes mostly come in the order of their stamps: for them that is the answer,
 // and a look into a memtable that the processor has not in its cache is saved.
-func (m *mem) above(d vclock.Dot) bool {
-	top := m.top.Load()
+func (m *memTable) mayHaveDotAbove(d vclock.Dot) bool {
+	top := m.cachedMaxDot.Load()
 	if top == nil {
-		if !m.Quiet() {
+		if !m.IsImmutable() {
 			return true
 		}
-		now := m.Top()
+		now := m.MaxDot()
 		top = &now
-		m.top.Store(top)
+		m.cachedMaxDot.Store(top)
 	}
 	return d.Less(*top)
 }
 
 // size is what its tables may take. Its memory comes in large pieces, which may be empty.
-func (m *mem) size() int64 { return min(m.Bytes(), m.raw.Load()) }
+func (m *memTable) size() int64 { return min(m.Bytes(), m.logBytes.Load()) }
 
 // appendTo appends all records, encoded for the log.
-func (m *mem) appendTo(dst []byte) []byte {
+func (m *memTable) appendTo(dst []byte) []byte {
 	v := m.View(0, math.MaxUint64)
 	defer v.Close()
 	for i := range v.Len() {
@@ -81,27 +81,27 @@ type tableFile struct {
 	t *Tree
 
 	outline             atomic.Pointer[table.Outline]
-	file, filter, index atomic.Pointer[part]
-	outlineBytes        int64       // as they are counted; guarded by metadata.mu
-	counted             rank        // for which its filter counts while that is not 0; guarded likewise
-	loading             atomic.Bool // somebody reads the filter or the index
+	file, filter, index atomic.Pointer[tableResource]
+	outlineBytes        int64        // as they are counted; guarded by metadata.mu
+	countedRank         evictionRank // for which its filter counts while that is not 0; guarded likewise
+	loading             atomic.Bool  // somebody reads the filter or the index
 
-	versions atomic.Int64  // that it is in
-	handles  atomic.Int64  // open descriptors of it; less discarded when no version has it any more
-	reads    atomic.Uint64 // see inDemand
-	obsolete atomic.Bool   // no manifest names it any more: delete the file
-	suspect  atomic.Bool   // damage was met in it
-	sick     atomic.Bool   // it could not be read, and will be read again
-	aside    atomic.Bool   // no manifest names it any more because of that: keep the file
-	strays   uint64        // the last memtable whose log may hold strays of it: see Tree.strays
-	plain    bool          // it is known to have no causal record, and none of a system token
-	purged   bool          // a merge of the whole slice wrote it, all behind the horizon
-	awaits   awaited       // with purged: what was kept for the horizon alone
+	versions             atomic.Int64   // that it is in
+	handles              atomic.Int64   // open descriptors of it; less discarded when no version has it any more
+	reads                atomic.Uint64  // see countReadForWarming
+	obsolete             atomic.Bool    // no manifest names it any more: delete the file
+	corrupt              atomic.Bool    // damage was met in it
+	unreadable           atomic.Bool    // it could not be read, and will be read again
+	quarantined          atomic.Bool    // no manifest names it any more because of that: keep the file
+	strayLimit           uint64         // the last memtable whose log may hold strays of it: see Tree.strays
+	onlyPlainUserRecords bool           // it is known to have no causal record, and none of a system token
+	purged               bool           // a merge of the whole slice wrote it, all behind the horizon
+	firstUnpurged        unpurgedRecord // with purged: what was kept for the horizon alone
 }
 
-// An awaited is a record that a merge of a whole slice could not drop since its token's
+// An unpurgedRecord is a record that a merge of a whole slice could not drop since its token's
 // horizon was behind it. The zero value is none.
-type awaited struct {
+type unpurgedRecord struct {
 	token uint64
 	dot   vclock.Dot
 }
@@ -122,10 +122,10 @@ func (f *tableFile) covers(token uint64) bool { return f.MinToken <= token && to
 // A version is what the tree holds at one instant. Readers hold on to one; it
 // is never changed.
 type version struct {
-	holders  [readSlots]holders
+	refs     [readSlots]paddedCounter
 	replaced atomic.Bool // nobody new holds on to it
 	ended    atomic.Bool // and nobody is left
-	mems     []*mem      // newest first; the first one is active
+	mems     []*memTable // newest first; the first one is active
 	// bytes are those of all tables, rawBytes those of the keys and values of their records.
 	bytes, rawBytes, records uint64
 	// slices are the runs of each token slice, highest max dot first.
@@ -136,19 +136,19 @@ type version struct {
 	dropped map[uint64]base.Spans
 }
 
-// readWhole gives the bytes of tables up to which reads bring all of them into the page cache. That has
+// readaheadLimitFor gives the bytes of tables up to which reads bring all of them into the page cache. That has
 // to hold them beside what else the machine does, and it must take only a second or two: meanwhile
 // each get waits for a hundred times what it needs.
-func readWhole(memory int64) uint64 { return uint64(min(memory/2, 1<<30)) }
+func readaheadLimitFor(memory int64) uint64 { return uint64(min(memory/2, 1<<30)) }
 
-// fits reports whether the tables are small enough for that.
-func (t *Tree) fits() bool {
+// isSmallEnoughForReadahead reports whether the tables are small enough for that.
+func (t *Tree) isSmallEnoughForReadahead() bool {
 	v := t.version.Load()
-	return v != nil && v.bytes <= t.readWhole
+	return v != nil && v.bytes <= t.readaheadLimit
 }
 
-// slice gives the index of a token's slice.
-func (t *Tree) slice(token uint64) int { return int(token >> t.sliceShift) }
+// sliceIndex gives the index of a token's slice.
+func (t *Tree) sliceIndex(token uint64) int { return int(token >> t.sliceShift) }
 
 // readSlots is how many counters there are of what readers hold: one would be
 // handed from core to core with every read. A goroutine gives back in the slot in
@@ -156,51 +156,51 @@ func (t *Tree) slice(token uint64) int { return int(token >> t.sliceShift) }
 // of another: see lookup.
 const readSlots = 16
 
-// holders counts in a slot. Each has a pair of cache lines, as they are fetched.
-type holders struct {
+// paddedCounter counts in a slot. Each has a pair of cache lines, as they are fetched.
+type paddedCounter struct {
 	atomic.Int64
 	_ [120]byte
 }
 
-// acquire gives the current version, or nil when the tree is closed. It never
+// acquireVersion gives the current version, or nil when the tree is closed. It never
 // blocks. Release it with the same slot.
-func (t *Tree) acquire(slot int) *version {
+func (t *Tree) acquireVersion(slot int) *version {
 	for {
 		v := t.version.Load()
 		if v == nil {
 			return nil
 		}
-		v.holders[slot].Add(1)
+		v.refs[slot].Add(1)
 		if t.version.Load() == v {
 			return v
 		}
-		t.release(v, slot) // it may have ended
+		t.releaseVersion(v, slot) // it may have ended
 	}
 }
 
-// release gives up a version. Memtables that only it held are freed, tables are
+// releaseVersion gives up a version. Memtables that only it held are freed, tables are
 // left to the janitor.
-func (t *Tree) release(v *version, slot int) {
-	v.holders[slot].Add(-1)
+func (t *Tree) releaseVersion(v *version, slot int) {
+	v.refs[slot].Add(-1)
 	if v.replaced.Load() {
-		t.end(v)
+		t.freeVersionIfUnused(v)
 	}
 }
 
-// replace gives up a version that has just ceased to be the current one.
-func (t *Tree) replace(v *version) {
+// retireVersion gives up a version that has just ceased to be the current one.
+func (t *Tree) retireVersion(v *version) {
 	v.replaced.Store(true)
-	t.end(v)
+	t.freeVersionIfUnused(v)
 }
 
-// end releases the resources of a replaced version if it has no readers left.
+// freeVersionIfUnused releases the resources of a replaced version if it has no readers left.
 //
 // Invariant: once the version is replaced, an empty slot gains no reader. A reader that
 // registers late sees the newer version and does not use this one. The last reader to
 // leave therefore finds all slots empty.
-func (t *Tree) end(v *version) {
-	for i := range v.holders {
-		if v.holders[i].Load() != 0 {
+func (t *Tree) freeVersionIfUnused(v *version) {
+	for i := range v.refs {
+		if v.refs[i].Load() != 0 {
 			return
 		}
 	}
@@ -218,29 +218,29 @@ func (t *Tree) end(v *version) {
 			dead = append(dead, f)
 		}
 	}
-	t.bury(dead)
+	t.dropRefAndQueueTables(dead)
 }
 
-// bury leaves tables that nothing holds any more to the janitor, after one holder
+// dropRefAndQueueTables leaves tables that nothing holds any more to the janitor, after one holder
 // has gone.
-func (t *Tree) bury(dead []*tableFile) {
+func (t *Tree) dropRefAndQueueTables(dead []*tableFile) {
 	t.mu.Lock()
-	t.mu.dead = append(t.mu.dead, dead...)
+	t.mu.isDeadBehindHorizon = append(t.mu.isDeadBehindHorizon, dead...)
 	t.mu.versions--
 	last := t.mu.versions == 0
 	t.mu.Unlock()
 	if last {
-		close(t.idle)
+		close(t.versionsReleased)
 	} else if len(dead) > 0 {
-		kick(t.compactKick)
+		wake(t.compactSignal)
 	}
 }
 
-// change installs the version that f makes of the current one. f changes the
+// installVersion installs the version that f makes of the current one. f changes the
 // copy that it is given and does no I/O. What the manifest says beside the tables
-// comes in by editHeld alone, together with the tables: another change, of a
+// comes in by commitEditLocked alone, together with the tables: another change, of a
 // rotation, may come between an edit and its version.
-func (t *Tree) change(f func(v *version)) {
+func (t *Tree) installVersion(f func(v *version)) {
 	t.mu.Lock()
 	old := t.version.Load()
 	v := &version{}
@@ -264,21 +264,21 @@ func (t *Tree) change(f func(v *version)) {
 	t.version.Store(v)
 	t.mu.Unlock()
 	if old != nil {
-		t.replace(old)
+		t.retireVersion(old)
 	}
 }
 
-// takeIn sets what of a manifest's state is no table.
-func (v *version) takeIn(state *manifest.State) {
+// copyRangesFrom sets what of a manifest's state is no table.
+func (v *version) copyRangesFrom(state *manifest.State) {
 	v.damaged = nil
 	for _, d := range state.Damaged {
-		v.damaged = append(v.damaged, rangeOf(d))
+		v.damaged = append(v.damaged, damagedRange(d))
 	}
 	v.dropped = state.Dropped
 }
 
-// replace takes runs out of a version and puts tables in.
-func (v *version) replace(remove []*run, add []*tableFile) {
+// replaceRuns takes runs out of a version and puts tables in.
+func (v *version) replaceRuns(remove []*run, add []*tableFile) {
 	bySlice := map[uint32][]*tableFile{}
 	for _, f := range add {
 		bySlice[f.Slice] = append(bySlice[f.Slice], f)
@@ -289,7 +289,7 @@ func (v *version) replace(remove []*run, add []*tableFile) {
 	}
 	for i, files := range bySlice {
 		s := slices.DeleteFunc(slices.Clone(v.slices[i]), func(r *run) bool { return slices.Contains(remove, r) })
-		s = append(s, runsOf(files)...)
+		s = append(s, groupIntoRuns(files)...)
 		slices.SortFunc(s, func(a, b *run) int {
 			return cmp.Or(b.maxDot.Compare(a.maxDot), cmp.Compare(b.files[0].ID, a.files[0].ID))
 		})
@@ -297,8 +297,8 @@ func (v *version) replace(remove []*run, add []*tableFile) {
 	}
 }
 
-// kick wakes the goroutine that waits on c, which has capacity 1.
-func kick(c chan struct{}) {
+// wake wakes the goroutine that waits on c, which has capacity 1.
+func wake(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
@@ -313,14 +313,14 @@ type run struct {
 	maxDot vclock.Dot   // the highest of any
 	bytes  uint64
 
-	cleanSamples int // that found no garbage, present or to come; owned by surveyLoop
-	// alive is the number of keys with a value for each record, as the last sample of the slice
+	cleanSamples int // that found no garbage, present or to come; owned by samplingLoop
+	// liveKeysPerRecord is the number of keys with a value for each record, as the last sample of the slice
 	// has found; nil before.
-	alive atomic.Pointer[float64]
+	liveKeysPerRecord atomic.Pointer[float64]
 }
 
-// runsOf makes runs of the tables of one slice.
-func runsOf(files []*tableFile) []*run {
+// groupIntoRuns makes runs of the tables of one slice.
+func groupIntoRuns(files []*tableFile) []*run {
 	slices.SortFunc(files, func(a, b *tableFile) int {
 		return cmp.Or(cmp.Compare(a.Level, b.Level), cmp.Compare(a.Run, b.Run), cmp.Compare(a.MinToken, b.MinToken))
 	})
@@ -341,8 +341,8 @@ func runsOf(files []*tableFile) []*run {
 	return runs
 }
 
-// find gives the table that may hold the token, or nil.
-func (r *run) find(token uint64) *tableFile {
+// findTable gives the table that may hold the token, or nil.
+func (r *run) findTable(token uint64) *tableFile {
 	i := 0
 	if len(r.files) > 1 {
 		i = sort.Search(len(r.files), func(i int) bool { return r.files[i].MaxToken >= token })
@@ -353,8 +353,8 @@ func (r *run) find(token uint64) *tableFile {
 	return r.files[i]
 }
 
-// between gives the tables that may hold tokens from lo to hi.
-func (r *run) between(lo, hi uint64) []*tableFile {
+// tablesBetween gives the tables that may hold tokens from lo to hi.
+func (r *run) tablesBetween(lo, hi uint64) []*tableFile {
 	i := sort.Search(len(r.files), func(i int) bool { return r.files[i].MaxToken >= lo })
 	j := i + sort.Search(len(r.files)-i, func(j int) bool { return r.files[i+j].MinToken > hi })
 	return r.files[i:j]
@@ -375,24 +375,24 @@ func (v *version) tables() iter.Seq[*tableFile] {
 	}
 }
 
-// current reports whether all of the runs are still in the tree. The answer stays valid
+// areRunsCurrent reports whether all of the runs are still in the tree. The answer stays valid
 // while the caller holds t.edits.
-func (t *Tree) current(runs ...*run) bool {
-	v := t.acquire(0)
+func (t *Tree) areRunsCurrent(runs ...*run) bool {
+	v := t.acquireVersion(0)
 	if v == nil {
 		return false
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	return !slices.ContainsFunc(runs, func(r *run) bool { return !slices.Contains(v.slices[r.files[0].Slice], r) })
 }
 
 // runOf gives the run that has the table in the current version, or nil.
 func (t *Tree) runOf(f *tableFile) *run {
-	v := t.acquire(0)
+	v := t.acquireVersion(0)
 	if v == nil {
 		return nil
 	}
-	defer t.release(v, 0)
+	defer t.releaseVersion(v, 0)
 	for _, r := range v.slices[f.Slice] {
 		if slices.Contains(r.files, f) {
 			return r
@@ -401,30 +401,30 @@ func (t *Tree) runOf(f *tableFile) *run {
 	return nil
 }
 
-// exchange puts other tables in the place of one in a run.
-func (v *version) exchange(r *run, f *tableFile, by ...*tableFile) {
+// replaceTable puts other tables in the place of one in a run.
+func (v *version) replaceTable(r *run, f *tableFile, by ...*tableFile) {
 	for _, other := range r.files {
 		if other != f {
 			by = append(by, other)
 		}
 	}
-	v.replace([]*run{r}, by)
+	v.replaceRuns([]*run{r}, by)
 }
 
-// shapes describes a version to package compaction. It asks for the horizon.
-func (t *Tree) shapes(v *version) [][]compaction.Run {
+// describeRuns describes a version to package compaction. It asks for the horizon.
+func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 	all := make([][]compaction.Run, len(v.slices))
 	t.mu.Lock()
-	found := t.mu.waste
+	found := t.mu.garbage
 	t.mu.Unlock()
 	for i, s := range v.slices {
 		all[i] = make([]compaction.Run, len(s))
-		proven := t.provenUpTo(i, s)
+		proven := t.sliceHorizon(i, s)
 		for j, r := range s {
 			c := compaction.Run{Level: r.level, Bytes: r.bytes}
 			for _, f := range r.files {
 				c.Records += f.Count
-				c.Purgeable += min(f.Count, t.purgeableIn(f)+v.droppedIn(f))
+				c.Purgeable += min(f.Count, t.estimatePurgeable(f)+v.droppedRecords(f))
 				if proven.Less(f.MaxDot) {
 					c.Unproven += f.Bytes
 				}
@@ -439,15 +439,15 @@ func (t *Tree) shapes(v *version) [][]compaction.Run {
 	return all
 }
 
-// horizonSamples is how many tokens of a slice provenUpTo asks.
+// horizonSamples is how many tokens of a slice sliceHorizon asks.
 const horizonSamples = 64
 
-// provenUpTo gives the lowest horizon of a slice, as far as some of its tokens tell. Those without
+// sliceHorizon gives the lowest horizon of a slice, as far as some of its tokens tell. Those without
 // any do not count: they are other nodes'. It is the highest dot there is where no run is to be kept
 // apart, as on a volume that is nearly full.
-func (t *Tree) provenUpTo(slice int, runs []*run) vclock.Dot {
+func (t *Tree) sliceHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
-	if t.o.Horizon == nil || len(runs) < 2 || t.space.tight.Load() {
+	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {
 		return low
 	}
 	span := t.sliceSpan(slice)
@@ -459,29 +459,29 @@ func (t *Tree) provenUpTo(slice int, runs []*run) vclock.Dot {
 	return low
 }
 
-// purgeableIn estimates the records of a table that a merge of its whole slice
+// estimatePurgeable estimates the records of a table that a merge of its whole slice
 // would drop: none before the horizon is past the table, and none in a table
 // that came out of such a merge, which has dropped what it could, until the horizon
 // is past what that kept.
-func (t *Tree) purgeableIn(f *tableFile) uint64 {
-	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.arrived(f.awaits)) || f.strayed() {
+func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
+	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasHorizonPassed(f.firstUnpurged)) || f.mayHaveStrays() {
 		return 0
 	}
 	if t.o.Horizon == nil {
 		return f.weightedTombstones()
 	}
-	h := t.horizon(&f.Table)
+	h := t.tableHorizon(&f.Table)
 	if h.Less(f.MaxDot) {
 		return 0
 	}
 	n := f.weightedTombstones()
-	if f.Expiring > 0 && t.passed(f.MaxDeadline, h) {
+	if f.Expiring > 0 && t.isExpiredEverywhere(f.MaxDeadline, h) {
 		n += f.Expiring
 	}
 	return min(n, f.Count)
 }
 
-// arrived reports whether the horizon is past what a merge kept for it.
-func (t *Tree) arrived(a awaited) bool {
+// hasHorizonPassed reports whether the horizon is past what a merge kept for it.
+func (t *Tree) hasHorizonPassed(a unpurgedRecord) bool {
 	return !a.dot.IsZero() && !t.o.Horizon(a.token).Less(a.dot)
 }

@@ -100,8 +100,8 @@ func TestVolumeWithoutSize(t *testing.T) {
 	tree, err := Open(filepath.Join(volume, "db"), small(nil))
 	require.NoError(t, err)
 	defer tree.Close()
-	tree.space.held.Store(1 << 20) // as after a move from a volume that was nearly full
-	tree.gaugeNow()
+	tree.space.fileBytes.Store(1 << 20) // as after a move from a volume that was nearly full
+	tree.checkSpaceNow()
 	require.NoError(t, tree.Put(key(1), []byte("v")))
 	require.NoError(t, tree.Close())
 }

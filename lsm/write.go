@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A waiter is what a synchronous writer waits on. It is reused.
-type waiter struct {
+// A writeWaiter is what a synchronous writer waits on. It is reused.
+type writeWaiter struct {
 	batch [1]Record
 	err   error
 	ready chan struct{} // capacity 1, never closed
@@ -21,13 +21,13 @@ type waiter struct {
 }
 
 func newWaiter() any {
-	w := &waiter{ready: make(chan struct{}, 1), park: wal.NewParker()}
+	w := &writeWaiter{ready: make(chan struct{}, 1), park: wal.NewParker()}
 	w.done = w.complete
 	return w
 }
 
 // complete runs where the group is committed; there is room in the channel.
-func (w *waiter) complete(err error) {
+func (w *writeWaiter) complete(err error) {
 	w.err = err
 	w.ready <- struct{}{}
 }
@@ -47,7 +47,7 @@ func (t *Tree) Delete(key []byte) error {
 // write stamps r and applies it. The key may hold a newer dot, from Apply or from before the clock
 // was set back. That would hide the write, so it is repeated with a stamp above that dot.
 func (t *Tree) write(r Record) error {
-	w := t.waiters.Get().(*waiter)
+	w := t.waiters.Get().(*writeWaiter)
 	r.Token = base.Token(r.Key)
 	newer, err := t.writeAbove(0, &r, w)
 	for err == nil && !newer.IsZero() && defences.Restamp {
@@ -63,7 +63,7 @@ func (t *Tree) write(r Record) error {
 }
 
 // writeAbove applies r with a new stamp, which is above the given one, and gives its Newer.
-func (t *Tree) writeAbove(above uint64, r *Record, w *waiter) (newer vclock.Dot, err error) {
+func (t *Tree) writeAbove(above uint64, r *Record, w *writeWaiter) (newer vclock.Dot, err error) {
 	stamp, err := t.clock.Next(above)
 	if err != nil {
 		return vclock.Dot{}, fmt.Errorf("lsm: stamping a write: %w", err)
@@ -88,7 +88,7 @@ func (t *Tree) Apply(batch []Record) error { return t.applyBatch(batch, false) }
 func (t *Tree) ApplySync(batch []Record) error { return t.applyBatch(batch, true) }
 
 func (t *Tree) applyBatch(batch []Record, sync bool) error {
-	w := t.waiters.Get().(*waiter)
+	w := t.waiters.Get().(*writeWaiter)
 	err := t.apply(batch, sync, w)
 	t.waiters.Put(w)
 	return err
@@ -100,20 +100,20 @@ func (t *Tree) applyBatch(batch []Record, sync bool) error {
 // is called. Submit never blocks: what it refuses (ErrClosed, ErrOverloaded, ErrReadOnly,
 // an invalid record) it refuses by calling done itself, before it returns.
 func (t *Tree) Submit(batch []Record, done func(error)) {
-	size, err := t.check(batch)
+	size, err := t.validateBatch(batch)
 	if err != nil {
 		done(err)
 		return
 	}
-	if t.refusing.Load() {
-		done(t.logFull())
+	if t.logBlocked.Load() {
+		done(t.logFullError())
 		return
 	}
 	if err := t.queue.Append(wal.Entry{Batch: batch, Done: done}); err != nil {
 		done(err)
 		return
 	}
-	t.load.unpaced.Add(int64(size))
+	t.pacing.unpaced.Add(int64(size))
 }
 
 // SubmitHere is like Submit, but may call done on the caller's goroutine: under a lazy
@@ -131,45 +131,45 @@ func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 // TryApply is Apply if that need not wait: under a lazy policy, while the log keeps up, and if no
 // table has to be read for Record.Exact. Otherwise it does nothing and reports false.
 func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
-	if !t.o.Sync.lazy || !t.queue.Spare() || t.mayReadTables(batch) {
+	if !t.o.Sync.async || !t.queue.IsUnderHalfFull() || t.mayReadTables(batch) {
 		return false, nil
 	}
-	size, err := t.check(batch)
+	size, err := t.validateBatch(batch)
 	if err != nil {
 		return true, err
 	}
-	if t.refusing.Load() {
-		return true, t.logFull()
+	if t.logBlocked.Load() {
+		return true, t.logFullError()
 	}
-	if err := t.appendLazy(batch); err != nil {
+	if err := t.appendAsync(batch); err != nil {
 		return true, err
 	}
-	t.load.unpaced.Add(int64(size))
+	t.pacing.unpaced.Add(int64(size))
 	return true, nil
 }
 
 // Spare reports whether less than half of Options.LogBufferBytes waits for the log.
-func (t *Tree) Spare() bool { return t.queue.Spare() }
+func (t *Tree) Spare() bool { return t.queue.IsUnderHalfFull() }
 
 // apply writes a batch and waits on w as far as the policy asks for.
-func (t *Tree) apply(batch []Record, sync bool, w *waiter) error {
-	size, err := t.check(batch)
+func (t *Tree) apply(batch []Record, sync bool, w *writeWaiter) error {
+	size, err := t.validateBatch(batch)
 	if err != nil {
 		return err
 	}
-	if t.o.Sync.lazy && !sync {
-		t.slowDown(size, lazyPause)
-		return t.applyLazy(batch, w)
+	if t.o.Sync.async && !sync {
+		t.throttleWrite(size, asyncPause)
+		return t.applyAsync(batch, w)
 	}
-	t.slowDown(size, minPause)
+	t.throttleWrite(size, minPause)
 	return t.applyDurably(wal.Entry{Batch: batch, Sync: sync, Done: w.done}, w)
 }
 
 // applyDurably hands e to the log, and waits on w until it is synced.
-func (t *Tree) applyDurably(e wal.Entry, w *waiter) error {
+func (t *Tree) applyDurably(e wal.Entry, w *writeWaiter) error {
 	for {
-		if t.refusing.Load() {
-			return t.logFull()
+		if t.logBlocked.Load() {
+			return t.logFullError()
 		}
 		leads, err := t.enqueue(e)
 		if errors.Is(err, ErrOverloaded) {
@@ -180,7 +180,7 @@ func (t *Tree) applyDurably(e wal.Entry, w *waiter) error {
 			return err
 		}
 		if leads {
-			t.lead()
+			t.commitAsLeader()
 		}
 		<-w.ready
 		return w.err
@@ -190,41 +190,41 @@ func (t *Tree) applyDurably(e wal.Entry, w *waiter) error {
 // enqueue appends e to the log's buffer, and reports whether its writer has to commit it. Under a lazy
 // policy it never has, since that commit may wait for space on behalf of others.
 func (t *Tree) enqueue(e wal.Entry) (leads bool, err error) {
-	if t.o.Sync.lazy {
+	if t.o.Sync.async {
 		return false, t.queue.Append(e)
 	}
-	return t.queue.Lead(e)
+	return t.queue.AppendAndTryLead(e)
 }
 
 // waitForBuffer blocks a writer that has found the log's buffer full.
-func (t *Tree) waitForBuffer(w *waiter) {
+func (t *Tree) waitForBuffer(w *writeWaiter) {
 	t.stats.stalls.Add(1)
 	t.queue.WaitNotFull(w.park)
 }
 
-// lead commits a group in the place of logLoop, which saves a lone writer two context switches.
+// commitAsLeader commits a group in the place of logLoop, which saves a lone writer two context switches.
 //
 // A callback of the user may panic, and the writer may recover from that. Nobody knows then how far
 // the group came, so all writing ends, and the group's other writers get ErrUncertain.
-func (t *Tree) lead() {
+func (t *Tree) commitAsLeader() {
 	returned := false
 	defer func() {
 		if !returned {
 			err := t.fail(errors.New("lsm: a writer panicked while it committed a group"))
-			t.completeRest(fmt.Errorf("%w: %w", ErrUncertain, err))
+			t.completeRemaining(fmt.Errorf("%w: %w", ErrUncertain, err))
 		}
-		t.queue.HandBack(!t.severalWriters)
+		t.queue.EndLead(!t.severalWriters)
 	}()
 	t.commitNext()
 	returned = true
 }
 
-// check verifies a batch, brings it into normal form, and gives its size in the
+// validateBatch verifies a batch, brings it into normal form, and gives its size in the
 // log.
-func (t *Tree) check(batch []Record) (size int, err error) {
+func (t *Tree) validateBatch(batch []Record) (size int, err error) {
 	for i := range batch {
 		r := &batch[i]
-		if err := t.checkRecord(r); err != nil {
+		if err := t.validateRecord(r); err != nil {
 			return 0, err
 		}
 		size += base.EncodedLen(r)
@@ -235,8 +235,8 @@ func (t *Tree) check(batch []Record) (size int, err error) {
 	return size, t.checkHeadroom(batch)
 }
 
-// checkRecord verifies one record, and brings it into normal form.
-func (t *Tree) checkRecord(r *Record) error {
+// validateRecord verifies one record, and brings it into normal form.
+func (t *Tree) validateRecord(r *Record) error {
 	r.Newer = vclock.Dot{}
 	switch {
 	case len(r.Key) == 0:
@@ -246,7 +246,7 @@ func (t *Tree) checkRecord(r *Record) error {
 	case len(r.Value) > MaxValueBytes:
 		return fmt.Errorf("%w: %d", ErrValueTooLarge, len(r.Value))
 	case r.Kind == Causal:
-		if err := t.normalize(r); err != nil {
+		if err := t.normalizeCausal(r); err != nil {
 			return fmt.Errorf("%w: causal record: %w", ErrInvalid, err)
 		}
 	case r.Kind != Value && r.Kind != Tombstone:
@@ -259,84 +259,84 @@ func (t *Tree) checkRecord(r *Record) error {
 	return nil
 }
 
-// newer gives Record.Newer for r, which has just been joined into the active memtable. That has held the
+// findNewerDot gives Record.Newer for r, which has just been joined into the active memtable. That has held the
 // dot inActive above r's own, or zero.
 //
 // Memtables are asked for the key. A table is only asked for its highest dot, which may be another key's,
 // unless r wants an exact answer. What was lost, or cannot be read, counts as held in either case.
-func (v *version) newer(t *Tree, r *Record, inActive vclock.Dot) vclock.Dot {
-	inMemory := higher(inActive, v.newerInSealed(r))
-	bound := v.tableBound(t, r)
-	rough := higher(inMemory, bound)
+func (v *version) findNewerDot(t *Tree, r *Record, inActive vclock.Dot) vclock.Dot {
+	inMemory := higherDot(inActive, v.newerInImmutable(r))
+	bound := v.newerBoundFromTables(t, r)
+	rough := higherDot(inMemory, bound)
 	switch {
 	case !r.Exact || rough.IsZero():
-		return higher(rough, v.lostBound(r))
+		return higherDot(rough, v.newerBoundFromDamage(r))
 	case r.Kind == Causal:
-		return v.covering(t, r, higher(rough, v.lostBound(r)))
+		return v.supersedingDot(t, r, higherDot(rough, v.newerBoundFromDamage(r)))
 	case bound.IsZero():
-		return higher(inMemory, v.lostBound(r))
+		return higherDot(inMemory, v.newerBoundFromDamage(r))
 	}
-	return higher(inMemory, v.newerInTables(t, r, higher(bound, v.lostBound(r))))
+	return higherDot(inMemory, v.newerInTables(t, r, higherDot(bound, v.newerBoundFromDamage(r))))
 }
 
-func higher(a, b vclock.Dot) vclock.Dot {
+func higherDot(a, b vclock.Dot) vclock.Dot {
 	if a.Less(b) {
 		return b
 	}
 	return a
 }
 
-// above gives d if it is above r's dot, and otherwise zero.
-func above(d vclock.Dot, r *Record) vclock.Dot {
+// dotIfNewer gives d if it is above r's dot, and otherwise zero.
+func dotIfNewer(d vclock.Dot, r *Record) vclock.Dot {
 	if r.Max.Less(d) {
 		return d
 	}
 	return vclock.Dot{}
 }
 
-func (v *version) newerInSealed(r *Record) (newer vclock.Dot) {
+func (v *version) newerInImmutable(r *Record) (newer vclock.Dot) {
 	for _, m := range v.mems[1:] {
-		if !m.above(r.Max) {
+		if !m.mayHaveDotAbove(r.Max) {
 			continue
 		}
 		if old, ok := m.Get(r.Token, r.Key); ok {
-			newer = higher(newer, above(old.Max, r))
+			newer = higherDot(newer, dotIfNewer(old.Max, r))
 		}
 	}
 	return newer
 }
 
-// lostBound is the highest dot above r's that a damaged range may have had of its key.
-func (v *version) lostBound(r *Record) (bound vclock.Dot) {
+// newerBoundFromDamage is the highest dot above r's that a damaged range may have had of its key.
+func (v *version) newerBoundFromDamage(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
 		d := &v.damaged[i]
 		coversKey := d.Lo <= r.Token && r.Token <= d.Hi
 		if coversKey && d.MaxDot != unknownDot {
-			bound = higher(bound, above(d.MaxDot, r))
+			bound = higherDot(bound, dotIfNewer(d.MaxDot, r))
 		}
 	}
 	return bound
 }
 
-// tableBound is the highest dot of the first table that may hold r's key with a dot above r's, or zero.
+// newerBoundFromTables is the highest dot of the first table that may hold r's key with a dot above r's, or zero.
 // It reads no file.
-func (v *version) tableBound(t *Tree, r *Record) vclock.Dot {
+func (v *version) newerBoundFromTables(t *Tree, r *Record) vclock.Dot {
 	if worst.Bounds && (r.Token^r.Max.Stamp>>16)&1 == 1 && r.Token < FirstSystemToken {
 		return vclock.Dot{Stamp: r.Max.Stamp + 1, Actor: LocalActor}
 	}
-	runs := v.slices[t.slice(r.Token)]
+	runs := v.slices[t.sliceIndex(r.Token)]
 	if len(runs) == 0 || !r.Max.Less(runs[0].maxDot) {
 		return vclock.Dot{}
 	}
-	in := t.metadata.grace.enter(int(r.Token % readSlots))
-	defer leave(in)
+	in := t.metadata.rcu.enter(int(r.Token % readSlots))
+	defer leaveRCU(in)
 	for _, u := range runs {
 		if !r.Max.Less(u.maxDot) {
 			break
 		}
-		f := u.find(r.Token)
+		f := u.findTable(r.Token)
 		hasNewerDot := f != nil && r.Max.Less(f.MaxDot)
-		if hasNewerDot && f.admits(r.Token) && !v.hides(f, r.Token) {
+		if hasNewerDot && f.mayContainInRCU(r.Token) && !v.isDropped(f, r.Token) {
 			return f.MaxDot
 		}
 	}
@@ -353,32 +353,32 @@ func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot
 	// it has nothing newer, since under a lazy policy that may be a write which came after r.
 	l.r = *r
 	l.found = true
-	if l.cached(t, v, r.Token, r.Key) && above(l.r.Max, r).IsZero() {
+	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
 		return vclock.Dot{}
 	}
 	// With r counted as found, the lookup ends at the first table that is older.
 	l.r = *r
 	l.found = true
-	if l.tables(t, v, r.Token, r.Key) != nil {
+	if l.searchTables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}
-	return above(l.r.Max, r)
+	return dotIfNewer(l.r.Max, r)
 }
 
-// covering gives the dot above the causal record r that takes the place of r's newest write: the key's
+// supersedingDot gives the dot above the causal record r that takes the place of r's newest write: the key's
 // floor, or a later dot of the same actor. Other actors' dots stand beside it. It gives bound if the key
 // cannot be read.
-func (v *version) covering(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
+func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	l.memory(t, v, r.Token, r.Key)
-	inCache := l.cached(t, v, r.Token, r.Key)
-	if !inCache && l.tables(t, v, r.Token, r.Key) != nil {
+	l.searchMemtables(t, v, r.Token, r.Key)
+	inCache := l.searchCache(t, v, r.Token, r.Key)
+	if !inCache && l.searchTables(t, v, r.Token, r.Key) != nil {
 		return bound
 	}
 	if l.r.Kind != Causal {
-		return above(l.r.Max, r)
+		return dotIfNewer(l.r.Max, r)
 	}
 	held, err := vclock.DecodeSet(l.r.Value)
 	if err != nil {
@@ -387,10 +387,10 @@ func (v *version) covering(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	covering := held.Floor
 	for _, d := range held.V {
 		if d.Actor == r.Max.Actor {
-			covering = higher(covering, d)
+			covering = higherDot(covering, d)
 		}
 	}
-	return above(covering, r)
+	return dotIfNewer(covering, r)
 }
 
 // mayReadTables reports whether a file may have to be read to tell Newer of some record in a batch.
@@ -399,13 +399,13 @@ func (t *Tree) mayReadTables(batch []Record) bool {
 		return false
 	}
 	slot := int(batch[0].Token % readSlots)
-	v := t.acquire(slot)
+	v := t.acquireVersion(slot)
 	if v == nil {
 		return false
 	}
-	defer t.release(v, slot)
+	defer t.releaseVersion(v, slot)
 	for i := range batch {
-		if r := &batch[i]; r.Exact && (r.Kind == Causal || !v.tableBound(t, r).IsZero()) {
+		if r := &batch[i]; r.Exact && (r.Kind == Causal || !v.newerBoundFromTables(t, r).IsZero()) {
 			return true
 		}
 	}

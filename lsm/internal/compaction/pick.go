@@ -25,12 +25,12 @@ import (
 const (
 	// Width is how many runs of one level become one of the next.
 	Width = 6
-	// Waiting is how many runs of one level may wait for the bottom of their slice to be
+	// MaxWaitingRuns is how many runs of one level may wait for the bottom of their slice to be
 	// merged, if that is soon.
-	Waiting = 3 * Width
-	// MostFlushed is how many runs of level 0 are merged at once, since each takes a buffer. Only
+	MaxWaitingRuns = 3 * Width
+	// MaxLevel0Inputs is how many runs of level 0 are merged at once, since each takes a buffer. Only
 	// the recovery of a log that was too large for the memory leaves more.
-	MostFlushed = 48
+	MaxLevel0Inputs = 48
 	// FirstRuns is how many runs become the bottom of a slice that has none.
 	FirstRuns = 4
 	// Share is the part of the bottom that one slice collects above it before
@@ -45,9 +45,9 @@ const (
 	// BusyShare bounds what Tolerated gives.
 	BusyShare = 0.5
 
-	// RestShare is what replaces Share while nobody writes: then waste is
+	// IdleShare is what replaces Share while nobody writes: then waste is
 	// collected early, when it costs nobody anything.
-	RestShare = 0.1
+	IdleShare = 0.1
 
 	// Bottom is the level of the lowest run. A slice has one, or two after an Import.
 	Bottom = manifest.MaxLevel
@@ -59,7 +59,7 @@ type Run struct {
 	Bytes     uint64
 	Records   uint64
 	Purgeable uint64 // records that a merge of the whole slice can drop
-	Unproven  uint64 // bytes of tables with records above the horizon: see keptApart
+	Unproven  uint64 // bytes of tables with records above the horizon: see keptApartFunc
 	Busy      bool   // a compaction reads it: leave it
 	Wasteful  bool   // a merge of the whole slice is worth it, whatever Purgeable says
 }
@@ -72,8 +72,8 @@ type Job struct {
 	Level uint8
 }
 
-// Conditions are what Pick has to heed beside the runs.
-type Conditions struct {
+// PickOptions are what Pick has to heed beside the runs.
+type PickOptions struct {
 	Resting   bool                 // nobody writes
 	NoBottoms bool                 // merge no bottom: such merges are long, and small ones must not wait for them
 	Held      func(slice int) bool // slices to leave alone; nil: none
@@ -84,45 +84,45 @@ type Conditions struct {
 	Cold bool
 }
 
-// share is the part of its bottom that a slice collects.
-func (c Conditions) share() float64 {
+// upperShare is the part of its bottom that a slice collects.
+func (c PickOptions) upperShare() float64 {
 	if c.Cold {
 		return ColdShare
 	}
 	return Share
 }
 
-// scale is the factor for all limits that follow from Share.
-func (c Conditions) scale() float64 { return c.share() / Share }
+// limitScale is the factor for all limits that follow from Share.
+func (c PickOptions) limitScale() float64 { return c.upperShare() / Share }
 
 // Pick gives the most urgent compaction of the slices, not ok when there is
 // none.
-func Pick(slices [][]Run, c Conditions) (Job, bool) {
-	free := func(s int) bool { return c.Held == nil || !c.Held(s) }
-	if j, ok := excess(slices, free); ok {
+func Pick(slices [][]Run, c PickOptions) (Job, bool) {
+	isEligible := func(s int) bool { return c.Held == nil || !c.Held(s) }
+	if j, ok := pickExcessLevel0(slices, isEligible); ok {
 		return j, true
 	}
 	if !c.NoBottoms {
-		most, at := 0.0, -1
+		bestShare, at := 0.0, -1
 		for s, runs := range slices {
-			if share, ok := purges(runs, c); ok && share > most && free(s) {
-				most = share
+			if share, ok := purgeableShare(runs, c); ok && share > bestShare && isEligible(s) {
+				bestShare = share
 				at = s
 			}
 		}
 		if at >= 0 {
-			return whole(at, slices[at], c), true
+			return bottomJob(at, slices[at], c), true
 		}
-		if s, ok := bottom(slices, c, free); ok {
-			return whole(s, slices[s], c), true
+		if s, ok := pickBottomSlice(slices, c, isEligible); ok {
+			return bottomJob(s, slices[s], c), true
 		}
 	}
-	return tier(slices, c, free)
+	return pickTier(slices, c, isEligible)
 }
 
 // Debt is the sum of the bytes that the compactions would read that Pick asks
 // for now.
-func Debt(slices [][]Run, c Conditions) uint64 {
+func Debt(slices [][]Run, c PickOptions) uint64 {
 	left := make([][]Run, len(slices))
 	for s := range slices {
 		left[s] = append([]Run(nil), slices[s]...)
@@ -150,11 +150,11 @@ const (
 // Pressure says how far compactions have fallen behind: from 0 or less, where
 // nothing has to be done about it, to 1, where no more may come. Most is the
 // number of runs of a slice at which that is so. The slack never counts as waste.
-func Pressure(all [][]Run, most int, c Conditions) float64 {
+func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
-	crowd := 0
+	runCount := 0
 	for _, runs := range all {
-		crowd = max(crowd, len(runs))
+		runCount = max(runCount, len(runs))
 		if !slices.ContainsFunc(runs, func(r Run) bool { return r.Level == Bottom }) {
 			continue // its runs are no waste beside the bottoms of others
 		}
@@ -166,19 +166,19 @@ func Pressure(all [][]Run, most int, c Conditions) float64 {
 			}
 		}
 	}
-	soft := softRuns * float64(most)
-	p := (float64(crowd) - soft) / (float64(most) - soft)
+	soft := softRuns * float64(maxRuns)
+	p := (float64(runCount) - soft) / (float64(maxRuns) - soft)
 	if below > 0 {
-		waste := (above - float64(c.Slack)) / below / c.scale()
+		waste := (above - float64(c.Slack)) / below / c.limitScale()
 		p = max(p, (waste-softWaste)/(hardWaste-softWaste))
 	}
 	return min(p, 1)
 }
 
-// excess chooses MostFlushed runs of level 0 in a slice that has more.
-func excess(slices [][]Run, free func(int) bool) (Job, bool) {
+// pickExcessLevel0 chooses MaxLevel0Inputs runs of level 0 in a slice that has more.
+func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	for s, runs := range slices {
-		if len(runs) <= MostFlushed || !free(s) {
+		if len(runs) <= MaxLevel0Inputs || !isEligible(s) {
 			continue
 		}
 		var flushed []int
@@ -187,17 +187,17 @@ func excess(slices [][]Run, free func(int) bool) (Job, bool) {
 				flushed = append(flushed, i)
 			}
 		}
-		if len(flushed) > MostFlushed {
-			return Job{s, flushed[:MostFlushed], 1}, true
+		if len(flushed) > MaxLevel0Inputs {
+			return Job{s, flushed[:MaxLevel0Inputs], 1}, true
 		}
 	}
 	return Job{}, false
 }
 
-// whole merges all that is neither busy nor kept apart into the bottom.
-func whole(s int, runs []Run, c Conditions) Job {
+// bottomJob merges all that is neither busy nor kept apart into the bottom.
+func bottomJob(s int, runs []Run, c PickOptions) Job {
 	j := Job{Slice: s, Level: Bottom}
-	apart := keptApart(runs, c)
+	apart := keptApartFunc(runs, c)
 	for i, r := range runs {
 		if !r.Busy && !apart(r) {
 			j.Runs = append(j.Runs, i)
@@ -206,18 +206,18 @@ func whole(s int, runs []Run, c Conditions) Job {
 	return j
 }
 
-// Tolerated is the part of a slice's bytes that may be garbage while writers are at work. What
+// ToleratedGarbageShare is the part of a slice's bytes that may be garbage while writers are at work. What
 // lies above the bottom may have overwritten as much there, which is the price of merging seldom.
-func Tolerated(all, bottom uint64) float64 {
+func ToleratedGarbageShare(all, bottom uint64) float64 {
 	return min(PurgeShare+float64(all-bottom)/float64(max(all, 1)), BusyShare)
 }
 
-// purges reports whether so many bytes can go that it is worth a merge, and their share. The
+// purgeableShare reports whether so many bytes can go that it is worth a merge, and their share. The
 // records of one run count alike.
-func purges(runs []Run, c Conditions) (share float64, ok bool) {
+func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 	var all, gone float64
 	wasteful := false
-	apart := keptApart(runs, c)
+	apart := keptApartFunc(runs, c)
 	for _, r := range runs {
 		if r.Busy {
 			return 0, false
@@ -232,22 +232,22 @@ func purges(runs []Run, c Conditions) (share float64, ok bool) {
 	return share, wasteful || (gone > 0 && share >= PurgeShare)
 }
 
-// A shape is a slice as bottom sees it.
-type shape struct {
+// A sliceSummary is a slice as bottom sees it.
+type sliceSummary struct {
 	above, bottom uint64 // bytes; above: that are neither busy nor kept apart
 	runs          int    // above
 	busy          bool   // the bottom, or any run where there is no bottom
 }
 
-func shapeOf(runs []Run, c Conditions) shape {
+func summarizeSlice(runs []Run, c PickOptions) sliceSummary {
 	low := -1
 	for i := range runs {
 		if runs[i].Level == Bottom && (low < 0 || runs[low].Bytes < runs[i].Bytes) {
 			low = i
 		}
 	}
-	var s shape
-	apart := keptApart(runs, c)
+	var s sliceSummary
+	apart := keptApartFunc(runs, c)
 	for i, r := range runs {
 		switch {
 		case i == low:
@@ -263,22 +263,24 @@ func shapeOf(runs []Run, c Conditions) shape {
 	return s
 }
 
-func (s shape) ratio() float64 { return float64(s.above) / float64(max(s.bottom, 1)) }
+func (s sliceSummary) upperToBottomRatio() float64 {
+	return float64(s.above) / float64(max(s.bottom, 1))
+}
 
-// bottom chooses the slice whose bottom is to be merged with what is above it.
+// pickBottomSlice chooses the slice whose bottom is to be merged with what is above it.
 //
 // The sum over the slices decides when, the ratio of a slice which one. So the
 // slices take turns, with equal intervals, each when it has collected Share of
 // its bottom, and the waste of the whole tree hardly varies: of n slices the
 // ratios are then Share/n, 2 Share/n, ... Share, Share (n+1)/2n in the mean. A
 // slice that fills faster than the others is merged at a ratio of 1, once the slack is used up.
-func bottom(slices [][]Run, c Conditions, free func(int) bool) (slice int, ok bool) {
+func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
 	best := 0.0
 	at := -1
 	few := true
 	for s, runs := range slices {
-		f := shapeOf(runs, c)
+		f := summarizeSlice(runs, c)
 		above += float64(f.above)
 		below += float64(f.bottom)
 		few = few && f.runs < Width
@@ -286,26 +288,26 @@ func bottom(slices [][]Run, c Conditions, free func(int) bool) (slice int, ok bo
 			n++
 		}
 		switch {
-		case f.busy || f.runs == 0 || !free(s):
+		case f.busy || f.runs == 0 || !isEligible(s):
 		case f.bottom == 0 && f.runs < FirstRuns && !c.Cold:
-		case f.ratio() > best:
-			best = f.ratio()
+		case f.upperToBottomRatio() > best:
+			best = f.upperToBottomRatio()
 			at = s
 		}
 	}
 	switch {
 	case at < 0, few && above < float64(c.Slack) && !c.Resting:
 		return 0, false
-	case best >= c.scale() || (c.Resting && best >= RestShare):
+	case best >= c.limitScale() || (c.Resting && best >= IdleShare):
 		return at, true
 	}
-	return at, n > 0 && above >= c.share()*(n+1)/(2*n)*below && best >= c.share()/4
+	return at, n > 0 && above >= c.upperShare()*(n+1)/(2*n)*below && best >= c.upperShare()/4
 }
 
-// soon reports whether the bottom of a slice is about to be merged: before as much comes
+// isBottomDueSoon reports whether the bottom of a slice is about to be merged: before as much comes
 // above it as the chosen runs hold. To merge these now would write them once more for
 // hardly anything.
-func soon(runs []Run, chosen []int, c Conditions) bool {
+func isBottomDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	var above, now, bottom uint64
 	for _, r := range runs {
 		if r.Level == Bottom {
@@ -317,16 +319,16 @@ func soon(runs []Run, chosen []int, c Conditions) bool {
 	for _, i := range chosen {
 		now += runs[i].Bytes
 	}
-	return bottom > 0 && float64(above+now) >= c.share()*float64(bottom)
+	return bottom > 0 && float64(above+now) >= c.upperShare()*float64(bottom)
 }
 
-// tier chooses Width runs of one level to become one of the next: those of the
+// pickTier chooses Width runs of one level to become one of the next: those of the
 // slice that has most runs, and of the lowest level there.
-func tier(slices [][]Run, c Conditions, free func(int) bool) (Job, bool) {
+func pickTier(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
-	most := 0
+	bestRunCount := 0
 	for s, runs := range slices {
-		if len(runs) <= most || !free(s) {
+		if len(runs) <= bestRunCount || !isEligible(s) {
 			continue
 		}
 		var levels [Bottom + 1][]int
@@ -339,15 +341,15 @@ func tier(slices [][]Run, c Conditions, free func(int) bool) (Job, bool) {
 			if len(chosen) < Width {
 				continue
 			}
-			chosen = alike(runs, chosen, c)
-			if len(chosen) > 0 && (len(runs) > Waiting || !soon(runs, chosen, c)) {
+			chosen = largerHorizonClass(runs, chosen, c)
+			if len(chosen) > 0 && (len(runs) > MaxWaitingRuns || !isBottomDueSoon(runs, chosen, c)) {
 				best = Job{s, chosen, uint8(min(level+1, Bottom-1))}
-				most = len(runs)
+				bestRunCount = len(runs)
 				break
 			}
 		}
 	}
-	return best, most > 0
+	return best, bestRunCount > 0
 }
 
 // Replicas compare what lies above their horizon, and skip only whole tables. A merge spreads a few
@@ -363,9 +365,9 @@ const (
 	fewRuns = 2 * Width
 )
 
-// keptApart gives a function that tells which runs of a slice stay out of merges with the others.
+// keptApartFunc gives a function that tells which runs of a slice stay out of merges with the others.
 // None does in a wasteful slice: its garbage may be what these runs have replaced.
-func keptApart(runs []Run, c Conditions) func(Run) bool {
+func keptApartFunc(runs []Run, c PickOptions) func(Run) bool {
 	var unproven, bottom uint64
 	wasteful := false
 	for _, r := range runs {
@@ -377,24 +379,24 @@ func keptApart(runs []Run, c Conditions) func(Run) bool {
 			unproven += r.Bytes
 		}
 	}
-	if wasteful || float64(unproven) >= UnprovenShare*c.scale()*float64(bottom) {
+	if wasteful || float64(unproven) >= UnprovenShare*c.limitScale()*float64(bottom) {
 		return func(Run) bool { return false }
 	}
 	return func(r Run) bool { return r.Level != Bottom && r.Unproven > 0 }
 }
 
-// alike narrows the chosen runs of a level to those of the kind that it has most of, proven or
+// largerHorizonClass narrows the chosen runs of a level to those of the kind that it has most of, proven or
 // unproven. It gives none if these are fewer than Width, and the slice can wait for more.
-func alike(runs []Run, chosen []int, c Conditions) []int {
-	apart := keptApart(runs, c)
-	most := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
-	if 2*len(most) < len(chosen) {
-		most = slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return !apart(runs[i]) })
+func largerHorizonClass(runs []Run, chosen []int, c PickOptions) []int {
+	apart := keptApartFunc(runs, c)
+	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
+	if 2*len(class) < len(chosen) {
+		class = slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return !apart(runs[i]) })
 	}
-	if len(most) < Width && len(runs) <= fewRuns {
+	if len(class) < Width && len(runs) <= fewRuns {
 		return nil
 	}
-	return most
+	return class
 }
 
 const (
@@ -403,8 +405,8 @@ const (
 	// is half as large: 1/ln 2, so that its false positives halve as well.
 	bottomBits     = 0.87
 	bitsPerHalving = 1 / math.Ln2
-	// mostBits bounds a filter, as a multiple of the mean.
-	mostBits = 1.8
+	// maxBitsFactor bounds a filter, as a multiple of the mean.
+	maxBitsFactor = 1.8
 )
 
 // FilterBits gives the bits a key for the filter of a run, for a mean of bits
@@ -423,5 +425,5 @@ func FilterBits(bits float64, level uint8, bytes, bottom uint64) float64 {
 		return bottomBits * bits
 	}
 	more := bitsPerHalving * math.Log2(float64(bottom)/float64(max(bytes, 1)))
-	return min(bottomBits*bits+max(more, 0), mostBits*bits)
+	return min(bottomBits*bits+max(more, 0), maxBitsFactor*bits)
 }

@@ -78,19 +78,19 @@ func TestPick(t *testing.T) {
 		{name: "purge of what is above too", slices: [][]Run{join(dead(runs(0, 1, 40), 40), runs(Bottom, 1, 100))}, want: Job{0, []int{0, 1}, Bottom}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			j, ok := Pick(c.slices, Conditions{})
+			j, ok := Pick(c.slices, PickOptions{})
 			require.Equal(t, !c.nothing, ok)
 			require.Equal(t, c.want, j)
-			_, ok = Pick(c.slices, Conditions{Held: func(int) bool { return true }})
+			_, ok = Pick(c.slices, PickOptions{Held: func(int) bool { return true }})
 			require.False(t, ok, "every slice is held")
-			if j, ok := Pick(c.slices, Conditions{NoBottoms: true}); ok {
+			if j, ok := Pick(c.slices, PickOptions{NoBottoms: true}); ok {
 				require.NotEqual(t, uint8(Bottom), j.Level)
 			}
 			want := uint64(0)
 			for _, i := range c.want.Runs {
 				want += c.slices[c.want.Slice][i].Bytes
 			}
-			require.GreaterOrEqual(t, Debt(c.slices, Conditions{}), want)
+			require.GreaterOrEqual(t, Debt(c.slices, PickOptions{}), want)
 		})
 	}
 }
@@ -220,7 +220,7 @@ func (s *simulation) compact() {
 		for _, runs := range s.slices {
 			s.runs = max(s.runs, len(runs))
 		}
-		if j, ok := Pick(s.shapes(), Conditions{Resting: s.resting}); ok {
+		if j, ok := Pick(s.shapes(), PickOptions{Resting: s.resting}); ok {
 			s.merge(j)
 		} else {
 			return
@@ -304,7 +304,7 @@ func TestSimulation(t *testing.T) {
 			}
 			s.log("fill")
 			require.Less(t, s.amplification(), 3.0)
-			require.LessOrEqual(t, s.runs, Waiting)
+			require.LessOrEqual(t, s.runs, MaxWaitingRuns)
 
 			s.reset()
 			for range 5 * flushes {
@@ -318,7 +318,7 @@ func TestSimulation(t *testing.T) {
 			}
 			s.log("overwrite")
 			require.Less(t, s.amplification(), 3.5)
-			require.LessOrEqual(t, s.runs, Waiting)
+			require.LessOrEqual(t, s.runs, MaxWaitingRuns)
 			require.Less(t, s.space, worst)
 			f := s.filters
 			t.Logf("filters: %.3f of the memory, %.2f of the false positives of filters that are alike", f.bits/f.alikeBits, f.passed/f.alikePassed)
@@ -346,7 +346,7 @@ func TestSimulation(t *testing.T) {
 			}
 			s.log("deletes")
 			require.Less(t, s.amplification(), 4.5)
-			require.LessOrEqual(t, s.runs, Waiting)
+			require.LessOrEqual(t, s.runs, MaxWaitingRuns)
 			require.Less(t, s.space, 2*worst) // half of the keys are gone, and all were there
 
 			for i := range flushes {
@@ -378,9 +378,9 @@ func TestSlack(t *testing.T) {
 		"many runs":      {runs: join(runs(Bottom, 1, 5), runs(0, Width, 5)), merged: true},
 		"a first bottom": {runs: runs(0, FirstRuns, 25), merged: true},
 	} {
-		j, _ := Pick([][]Run{c.runs}, Conditions{Resting: c.resting, Slack: 100})
+		j, _ := Pick([][]Run{c.runs}, PickOptions{Resting: c.resting, Slack: 100})
 		require.Equal(t, c.merged, j.Level == Bottom, name)
-		require.Equal(t, c.merged && !c.resting, Debt([][]Run{c.runs}, Conditions{Slack: 100}) > 0, name)
+		require.Equal(t, c.merged && !c.resting, Debt([][]Run{c.runs}, PickOptions{Slack: 100}) > 0, name)
 	}
 }
 
@@ -399,7 +399,7 @@ func TestPressure(t *testing.T) {
 		{"the first bottom", [][]Run{runs(Bottom, 1, 500), runs(0, 10, 100)}, 0},
 		{"too much waste", [][]Run{join(runs(Bottom, 1, 1000), runs(1, 10, 1000))}, 1},
 	} {
-		require.InDelta(t, c.want, max(Pressure(c.slices, 40, Conditions{Slack: 100}), 0), 1e-9, c.name)
+		require.InDelta(t, c.want, max(Pressure(c.slices, 40, PickOptions{Slack: 100}), 0), 1e-9, c.name)
 	}
 }
 
@@ -417,7 +417,7 @@ func TestCrowd(t *testing.T) {
 			for s := range all {
 				all[s] = append(all[s], Run{Bytes: 1, Records: 1})
 			}
-			for j, ok := Pick(all, Conditions{}); ok; j, ok = Pick(all, Conditions{}) {
+			for j, ok := Pick(all, PickOptions{}); ok; j, ok = Pick(all, PickOptions{}) {
 				out, rest := Run{Level: j.Level}, []Run(nil)
 				for i, r := range all[j.Slice] {
 					if slices.Contains(j.Runs, i) {
@@ -460,7 +460,7 @@ func TestUnproven(t *testing.T) {
 		"a tier of them":            {join(bottom, runs(0, 2, 1), unproven(runs(0, 6, 1))), []int{3, 4, 5, 6, 7, 8}},
 		"a crowd does not wait":     {join(bottom, runs(0, 4, 1), unproven(runs(0, 3, 1)), runs(1, 5, 1)), []int{1, 2, 3, 4}},
 	} {
-		j, _ := Pick([][]Run{c.runs}, Conditions{Resting: true})
+		j, _ := Pick([][]Run{c.runs}, PickOptions{Resting: true})
 		require.Equal(t, c.want, j.Runs, name)
 	}
 }
@@ -469,7 +469,7 @@ func TestUnproven(t *testing.T) {
 // Runs stay few, and tables with unproven records hold a small multiple of what was written since.
 func TestOutage(t *testing.T) {
 	const lag, most = 2, 24
-	for _, c := range []Conditions{{}, {Cold: true}} {
+	for _, c := range []PickOptions{{}, {Cold: true}} {
 		for stop := 100; stop < 1500; stop += 97 {
 			all, newest := runs(Bottom, 1, 2000), []int{0}
 			for now := 1; now < stop+900; now++ {
@@ -495,7 +495,7 @@ func TestOutage(t *testing.T) {
 				}
 				require.Less(t, len(all), most)
 				written := uint64(now - horizon)
-				if float64(written) < UnprovenShare*c.scale()*2000 {
+				if float64(written) < UnprovenShare*c.limitScale()*2000 {
 					require.LessOrEqual(t, read, written, "stopped at %d, flush %d", stop, now)
 				}
 			}
@@ -505,11 +505,11 @@ func TestOutage(t *testing.T) {
 
 // TestManyFlushedRuns checks that no merge opens all of the runs that a recovery may leave.
 func TestManyFlushedRuns(t *testing.T) {
-	runs := make([]Run, 10*MostFlushed)
+	runs := make([]Run, 10*MaxLevel0Inputs)
 	for i := range runs {
 		runs[i] = Run{Bytes: 1 << 20, Records: 1000}
 	}
-	j, ok := Pick([][]Run{runs}, Conditions{})
+	j, ok := Pick([][]Run{runs}, PickOptions{})
 	require.True(t, ok)
-	require.Len(t, j.Runs, MostFlushed)
+	require.Len(t, j.Runs, MaxLevel0Inputs)
 }
