@@ -114,15 +114,15 @@ func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOpt
 		case !kvstore.Retryable(err) && (unanswered == 0 || attempt >= maxImmediateRetries):
 			return false, err
 		}
-		if run.Pause(ctx, k.backoff(attempt)) != nil {
+		if run.Pause(ctx, k.retryDelay(attempt)) != nil {
 			return false, err
 		}
 	}
 }
 
-// backoff returns the pause after a failed attempt. The jitter is derived from the time, so that simulations are
+// retryDelay returns the pause after a failed attempt. The jitter is derived from the time, so that simulations are
 // reproducible.
-func (k *lockKey) backoff(attempt int) time.Duration {
+func (k *lockKey) retryDelay(attempt int) time.Duration {
 	longest := min(2*time.Millisecond<<min(attempt, 16), k.ttl/4, maxBackoff)
 	return longest/2 + time.Duration(run.Mix(uint64(run.Now().UnixNano()))%uint64(longest/2))
 }

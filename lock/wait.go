@@ -63,7 +63,7 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 // backOff pauses, a little longer with each call.
 func (c *contender) backOff(ctx context.Context) error {
 	c.pauses++
-	return run.Pause(ctx, c.backoff(c.pauses-1))
+	return run.Pause(ctx, c.retryDelay(c.pauses-1))
 }
 
 // awaitHeadOfQueue waits until the waiter is first or has to enter the queue again. Without a watch, it pauses and
