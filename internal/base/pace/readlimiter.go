@@ -53,7 +53,10 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 	limit := d.Limit(now)
 	queued := IsSlow(took) && took > 2*d.baseline
-	if queued && !d.IsChecking() {
+	// If this read started during a check that has seen no queueing, it is unrelated to the outlier that opened
+	// that check, and gets a check of its own.
+	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
+	if queued && (!d.IsChecking() || unrelated) {
 		d.check = queueCheck{from: now, minConcurrent: concurrent}
 		if limit == 0 {
 			// Delay the start of the check. After a single disk stall, all blocked reads finish together, which

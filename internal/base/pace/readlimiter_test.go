@@ -32,17 +32,17 @@ func depths(took func(atOnce int) time.Duration) (mean float64, most int) {
 	return mean / float64(turns), most
 }
 
-func TestDepthKeepsTheQueueOfAThrottledDiskShort(t *testing.T) {
+func TestReadLimitKeepsTheQueueOfAThrottledDiskShort(t *testing.T) {
 	_, most := depths(func(atOnce int) time.Duration { return time.Duration(atOnce) * time.Second / 200 })
 	require.LessOrEqual(t, most, 64)
 }
 
-func TestDepthUsesADiskThatIsSlowButParallel(t *testing.T) {
+func TestReadLimitUsesADiskThatIsSlowButParallel(t *testing.T) {
 	mean, _ := depths(func(int) time.Duration { return 150 * time.Millisecond })
 	require.Greater(t, mean, 100.0)
 }
 
-func TestDepthEndsWithItsCause(t *testing.T) {
+func TestReadLimitEndsWithItsCause(t *testing.T) {
 	var d ReadLimiter
 	now := time.Unix(1e9, 0)
 	for range 1 + minQueuedReads {
@@ -51,4 +51,17 @@ func TestDepthEndsWithItsCause(t *testing.T) {
 	}
 	require.Equal(t, 50, d.Limit(now))
 	require.Zero(t, d.Limit(now.Add(limitLifetime+1)))
+}
+
+func TestStallAfterAnOutlierSetsNoLimit(t *testing.T) {
+	var d ReadLimiter
+	now := time.Unix(1e9, 0)
+	d.NoteRead(now, 150*time.Millisecond, 20, false)
+
+	// The disk stalls once, and all blocked reads finish together.
+	now = now.Add(time.Minute)
+	for range 20 {
+		d.NoteRead(now, 500*time.Millisecond, 20, false)
+	}
+	require.Zero(t, d.Limit(now))
 }
