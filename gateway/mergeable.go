@@ -33,7 +33,7 @@ func requireMergeable(serve func(*call, kvstore.Mergeable) error) func(*call) er
 	return func(c *call) error {
 		m, ok := c.handler.kv.(kvstore.Mergeable)
 		if !ok {
-			return notImplemented("the store behind this gateway has no counters and sets: it is no kvstore.Mergeable")
+			return notImplemented("the store behind this gateway has no counters and sets: it is not a kvstore.Mergeable")
 		}
 		return serve(c, m)
 	}
