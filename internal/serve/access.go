@@ -18,11 +18,11 @@ import (
 const revokedGrace = 500 * time.Millisecond
 
 // Keeper gives each client's connection its *access.Caller as a pass.
-func (s *Server) Keeper() transport.Keeper { return keeper{s.judge} }
+func (s *Server) Keeper() transport.Keeper { return clientAuthenticator{s.judge} }
 
-type keeper struct{ *access.Judge }
+type clientAuthenticator struct{ *access.Judge }
 
-func (k keeper) Admit(v transport.Visitor) any {
+func (k clientAuthenticator) Admit(v transport.Visitor) any {
 	var caller access.Caller
 	switch from, admin := originOf(v.Addr), v.Role == transport.RoleAdmin; {
 	case v.Role == transport.RoleGrantee:
@@ -38,16 +38,18 @@ func (k keeper) Admit(v transport.Visitor) any {
 	return &caller
 }
 
-func (k keeper) Refused(addr string, err error) { k.TurnedAway(originOf(addr), "connection", err) }
+func (k clientAuthenticator) Refused(addr string, err error) {
+	k.TurnedAway(originOf(addr), "connection", err)
+}
 
 func originOf(addr string) access.Origin { return access.Origin{Protocol: "client", Addr: addr} }
 
-// nobody is the caller of a connection that has no pass, such as that of a member.
-var nobody access.Caller
+// unauthenticatedCaller is the caller of a connection that has no pass, such as that of a member.
+var unauthenticatedCaller access.Caller
 
 func callerOf(id transport.Identity) *access.Caller {
 	caller, _ := id.Pass.(*access.Caller)
-	return cmp.Or(caller, &nobody)
+	return cmp.Or(caller, &unauthenticatedCaller)
 }
 
 // authorize refuses a request unless its caller has all rights that it needs.
@@ -87,8 +89,8 @@ func (c *call) concealConflict(err error) {
 	}
 }
 
-// expelRevoked closes the connections of the clients that a change of the grants has revoked.
-func (s *Server) expelRevoked(changed <-chan struct{}) {
+// disconnectRevokedClients closes the connections of the clients that a change of the grants has revoked.
+func (s *Server) disconnectRevokedClients(changed <-chan struct{}) {
 	var due <-chan time.Time
 	for {
 		select {
@@ -103,7 +105,7 @@ func (s *Server) expelRevoked(changed <-chan struct{}) {
 			due = nil
 			s.cluster.HangUp(func(id transport.Identity) bool {
 				caller := callerOf(id)
-				revoked := caller != &nobody && !caller.Admitted()
+				revoked := caller != &unauthenticatedCaller && !caller.Admitted()
 				if revoked {
 					caller.Disconnected()
 				}
@@ -113,11 +115,11 @@ func (s *Server) expelRevoked(changed <-chan struct{}) {
 	}
 }
 
-// argumentsOf gives those of administration for the audit log: members, a directory, or a change.
-func argumentsOf(q *wire.Request) []string {
-	const most = 4 << 10
+// auditArguments gives those of administration for the audit log: members, a directory, or a change.
+func auditArguments(q *wire.Request) []string {
+	const maxValueBytes = 4 << 10
 	if len(q.Value) == 0 {
 		return q.Keys()
 	}
-	return append(q.Keys(), string(q.Value[:min(len(q.Value), most)]))
+	return append(q.Keys(), string(q.Value[:min(len(q.Value), maxValueBytes)]))
 }

@@ -15,97 +15,97 @@ import (
 )
 
 const (
-	// A call ends one part in marginShare before its client's deadline, and at most maxMargin, so
+	// A call ends one part in marginDivisor before its client's deadline, and at most maxMargin, so
 	// that the client learns which owners were late.
-	marginShare, maxMargin = 20, 50 * time.Millisecond
-	// offerEvery is how often a reply is offered to a full queue.
-	offerEvery = time.Millisecond
-	// keepBytes is the largest buffer that is used again.
-	keepBytes = 64 << 10
+	marginDivisor, maxMargin = 20, 50 * time.Millisecond
+	// replyRetryInterval is how often a reply is offered to a full queue.
+	replyRetryInterval = time.Millisecond
+	// maxPooledBufferBytes is the largest buffer that is used again.
+	maxPooledBufferBytes = 64 << 10
 )
 
 // A call is a request that the connection's reader could not answer by itself.
 type call struct {
-	server   *Server
-	conn     *conn
-	to       transport.Responder
-	q        wire.Request
-	size     int64
-	reserved int64      // of conn.reading
-	values   room.Claim // on Server.reading
-	deadline time.Time  // the client's, counted from when the request was read
-	work     func(*call)
-	untimed  untimed
+	server    *Server
+	conn      *conn
+	responder transport.Responder
+	q         wire.Request
+	size      int64
+	reserved  int64      // of conn.reading
+	values    room.Claim // on Server.reading
+	deadline  time.Time  // the client's, counted from when the request was read
+	work      func(*call)
+	timerless timerlessContext
 }
 
-// An untimed context has a deadline but no timer. That is enough for single reads and writes,
+// An timerlessContext context has a deadline but no timer. That is enough for single reads and writes,
 // whose coordinator watches the deadline.
-type untimed struct {
+type timerlessContext struct {
 	context.Context
 	deadline time.Time
 }
 
-func (u *untimed) Deadline() (time.Time, bool) { return u.deadline, true }
+func (u *timerlessContext) Deadline() (time.Time, bool) { return u.deadline, true }
 
-// due is when the work has to end.
-func (c *call) due(now time.Time) time.Time {
-	left := c.left(now)
-	return now.Add(min(left-min(left/marginShare, maxMargin), c.server.life.MaxRequest))
+// workDeadline is when the work has to end.
+func (c *call) workDeadline(now time.Time) time.Time {
+	left := c.timeLeft(now)
+	return now.Add(min(left-min(left/marginDivisor, maxMargin), c.server.life.MaxRequest))
 }
 
 // run carries the call out and answers it.
 func (c *call) run() {
 	defer wire.FreeEntries(c.q.Entries)
 	if c.q.Op.Reads() {
-		c.read()
+		c.serveRead()
 		return
 	}
-	p := c.answer()
+	p := c.execute()
 	defer p.Free()
 	c.reply(p)
 }
 
-func (c *call) answer() wire.Reply {
+func (c *call) execute() wire.Reply {
 	s := c.server
 	now := run.Now()
-	if p, late := c.late(now); late {
+	if p, late := c.refuseIfLate(now); late {
 		return p
 	}
 	if now.After(c.deadline) {
 		s.cluster.ExpiredRequests.Add(1)
-		return failed(errBusy)
+		return errorReply(errBusy)
 	}
 	if !s.calls.Enter() {
-		return failed(errClosing)
+		return errorReply(errClosing)
 	}
 	defer s.calls.Leave()
-	c.untimed = untimed{s.life.Context(), c.due(now)}
+	c.timerless = timerlessContext{s.life.Context(), c.workDeadline(now)}
 	if c.q.Op.Reads() {
-		c.untimed.Context = c.conn.ctx // nobody needs it once the client has gone
+		c.timerless.Context = c.conn.ctx // nobody needs it once the client has gone
 	}
-	var ctx context.Context = &c.untimed
+	var ctx context.Context = &c.timerless
 	if c.q.Op != wire.Get && c.q.Op != wire.Write {
-		timed, cancel := context.WithDeadline(c.untimed.Context, c.untimed.deadline)
+		timed, cancel := context.WithDeadline(c.timerless.Context, c.timerless.deadline)
 		defer cancel()
 		ctx = timed
 	}
 	if c.q.Op.Reads() {
-		c.values.Begin(ctx, s.reading)
+		c.values.Begin(ctx, s.readBudget)
 		ctx = &c.values
 	}
 	if c.q.Op == wire.GetMany {
-		return c.inSession(ctx, c.getMany)
+		return c.runInSession(ctx, c.getMany)
 	}
-	p := c.inSession(ctx, s.node.Answer)
+	p := c.runInSession(ctx, s.node.Answer)
 	if c.q.Op == wire.Get && p.Err == nil {
-		c.conn.saw(p.Item.Size())
+		c.conn.noteValueSize(p.Item.Size())
 	}
 	c.concealConflict(p.Err)
 	return p
 }
 
-// inSession does the work in the client's session, if it has one, and adds what that has seen.
-func (c *call) inSession(ctx context.Context, work func(context.Context, *wire.Request) wire.Reply) wire.Reply {
+// runInSession does the work in the client's session, if it has one, and adds what that has seen.
+func (c *call) runInSession(ctx context.Context, work func(context.Context, *wire.Request) wire.Reply) wire.Reply {
 	if c.q.Session == nil {
 		return work(ctx, &c.q)
 	}
@@ -117,30 +117,30 @@ func (c *call) inSession(ctx context.Context, work func(context.Context, *wire.R
 
 // reply answers, and waits for room in the connection's queue if need be.
 func (c *call) reply(p wire.Reply) {
-	if !offer(c.to, &p) {
-		c.inTurn(func(ctx context.Context) { c.insist(ctx, encode(nil, c.to, &p)) })
+	if !tryReply(c.responder, &p) {
+		c.replyInTurn(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// inTurn replies after the others that are stuck. It gives up when the client has, or after MaxRequest.
-func (c *call) inTurn(reply func(context.Context)) {
-	c.conn.stuck.Add(1)
-	defer c.conn.stuck.Add(-1)
+// replyInTurn replies after the others that are stuck. It gives up when the client has, or after MaxRequest.
+func (c *call) replyInTurn(reply func(context.Context)) {
+	c.conn.blockedReplies.Add(1)
+	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))
 	defer cancel()
-	if c.conn.turn.LockBefore(ctx, run.Forever) != nil {
+	if c.conn.replyTurn.LockBefore(ctx, run.Forever) != nil {
 		return
 	}
-	defer c.conn.turn.Unlock()
+	defer c.conn.replyTurn.Unlock()
 	if ctx.Err() == nil {
 		reply(ctx)
 	}
 }
 
-// insist offers a reply until it is taken or ctx ends.
-func (c *call) insist(ctx context.Context, reply []byte) {
-	for !c.to.Offer(reply) {
-		if run.Pause(ctx, offerEvery) != nil {
+// sendWithRetry offers a reply until it is taken or ctx ends.
+func (c *call) sendWithRetry(ctx context.Context, reply []byte) {
+	for !c.responder.Offer(reply) {
+		if run.Pause(ctx, replyRetryInterval) != nil {
 			return
 		}
 	}
@@ -148,20 +148,20 @@ func (c *call) insist(ctx context.Context, reply []byte) {
 
 var replyBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// encode appends a reply, with its errors in the words of the client.
-func encode(b []byte, to transport.Responder, p *wire.Reply) []byte {
+// appendReply appends a reply, with its errors in the words of the client.
+func appendReply(b []byte, to transport.Responder, p *wire.Reply) []byte {
 	if p.Err != nil || len(p.Results) > 0 {
 		p.WordFor(to.Conn().Remote().Features)
 	}
 	return p.Append(b)
 }
 
-// offer sends a reply unless the connection's queue is full.
-func offer(to transport.Responder, p *wire.Reply) bool {
+// tryReply sends a reply unless the connection's queue is full.
+func tryReply(to transport.Responder, p *wire.Reply) bool {
 	buf := replyBuffers.Get().(*[]byte)
 	defer replyBuffers.Put(buf)
-	b := encode((*buf)[:0], to, p)
-	if cap(b) <= keepBytes {
+	b := appendReply((*buf)[:0], to, p)
+	if cap(b) <= maxPooledBufferBytes {
 		*buf = b
 	}
 	return to.Offer(b)
@@ -172,58 +172,58 @@ var (
 	errOtherClock = fmt.Errorf("%w: the write was meant for another node, or an earlier start of this one", errs.NotReady)
 )
 
-// A clock is the monotonic time since the node started. Clients give the deadlines of writes by
+// A uptimeClock is the monotonic time since the node started. Clients give the deadlines of writes by
 // it: the transport's deadline counts from when a request is read, which at a node that was frozen
 // is long after the client has given up (rule: not-late).
-type clock struct {
+type uptimeClock struct {
 	id     uint64 // differs between nodes, and between starts of one
 	origin time.Time
 }
 
-func newClock(node string) clock {
+func newUptimeClock(node string) uptimeClock {
 	now := run.Now()
-	return clock{id: digest(wire.Layout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
+	return uptimeClock{id: layoutDigest(wire.Layout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
 }
 
-// read is never 0.
-func (k *clock) read(now time.Time) time.Duration { return max(now.Sub(k.origin), 1) }
+// uptimeAt is never 0.
+func (k *uptimeClock) uptimeAt(now time.Time) time.Duration { return max(now.Sub(k.origin), 1) }
 
-// left is the time until the earlier of the call's two deadlines.
-func (c *call) left(now time.Time) time.Duration {
+// timeLeft is the time until the earlier of the call's two deadlines.
+func (c *call) timeLeft(now time.Time) time.Duration {
 	left := c.deadline.Sub(now)
 	if d := c.q.Deadline; d.Clock != 0 {
-		left = min(left, max(d.At, 0)-c.server.clock.read(now))
+		left = min(left, max(d.At, 0)-c.server.clock.uptimeAt(now))
 	}
 	return left
 }
 
-// late gives the refusal of a write that must not begin any more. That has a reading, since the
+// refuseIfLate gives the refusal of a write that must not begin any more. That has a reading, since the
 // client may still be waiting and only have had a poor one.
-func (c *call) late(now time.Time) (p wire.Reply, late bool) {
+func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:
 		return p, false
 	case d.Clock != k.id:
-		return failed(errOtherClock), true
-	case k.read(now) < d.At:
+		return errorReply(errOtherClock), true
+	case k.uptimeAt(now) < d.At:
 		return p, false
 	default:
 		c.server.cluster.ExpiredRequests.Add(1)
-		p = failed(errLate)
-		p.Reading = k.read(now)
+		p = errorReply(errLate)
+		p.Reading = k.uptimeAt(now)
 		return p, true
 	}
 }
 
 const (
 	// maxWorkers leaves room beyond maxRunning for watches, and for refusals that have to wait.
-	maxWorkers = 2 * maxRunning
-	maxIdle    = 512
+	maxWorkers     = 2 * maxRunning
+	maxIdleWorkers = 512
 )
 
-// workers run calls on goroutines that are used again, the latest first: a new one would spend
+// workerPool run calls on goroutines that are used again, the latest first: a new one would spend
 // much of a short call on growing its stack.
-type workers struct {
+type workerPool struct {
 	live sync.WaitGroup
 	mu   struct {
 		sync.Mutex
@@ -233,8 +233,8 @@ type workers struct {
 	}
 }
 
-// run never blocks. It reports false if all workers are busy.
-func (w *workers) run(c *call) bool {
+// tryRun never blocks. It reports false if all workers are busy.
+func (w *workerPool) tryRun(c *call) bool {
 	w.mu.Lock()
 	if n := len(w.mu.idle) - 1; n >= 0 {
 		next := w.mu.idle[n]
@@ -252,8 +252,8 @@ func (w *workers) run(c *call) bool {
 	next <- c
 	w.live.Go(func() {
 		for c := range next {
-			c.perform()
-			if !w.rest(next) {
+			c.runOnWorker()
+			if !w.tryPark(next) {
 				return
 			}
 		}
@@ -261,11 +261,11 @@ func (w *workers) run(c *call) bool {
 	return true
 }
 
-// rest reports whether a worker is to wait for another call.
-func (w *workers) rest(next chan *call) bool {
+// tryPark reports whether a worker is to wait for another call.
+func (w *workerPool) tryPark(next chan *call) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.mu.closed || len(w.mu.idle) == maxIdle {
+	if w.mu.closed || len(w.mu.idle) == maxIdleWorkers {
 		w.mu.count--
 		return false
 	}
@@ -274,7 +274,7 @@ func (w *workers) rest(next chan *call) bool {
 }
 
 // close waits for all workers. Nobody may call run any more.
-func (w *workers) close() {
+func (w *workerPool) close() {
 	w.mu.Lock()
 	for _, next := range w.mu.idle {
 		close(next)

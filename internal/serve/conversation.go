@@ -17,13 +17,13 @@ import (
 const (
 	// closeGrace is how long a closing node waits for the function of a client's Update.
 	closeGrace = time.Second
-	// maxSilence is how long work goes on for a client that does not ask for its next step.
-	maxSilence = 10 * time.Minute
+	// conversationIdleTimeout is how long work goes on for a client that does not ask for its next step.
+	conversationIdleTimeout = 10 * time.Minute
 )
 
 var (
-	errStopped = errors.New("kvstore: the client has ended the call")
-	errOver    = fmt.Errorf("%w: the node has given the call up, as it is closing or has waited too long", errs.NotReady)
+	errStopped       = errors.New("kvstore: the client has ended the call")
+	errCallAbandoned = fmt.Errorf("%w: the node has given the call up, as it is closing or has waited too long", errs.NotReady)
 )
 
 // A conversation is a call of several steps. The node answers each but the last with More, and
@@ -32,44 +32,44 @@ var (
 // A Stop with IfUnchanged says that the function of an Update has given an error. The call goes on until
 // what the function saw is certain, and asks again if the key turns out to hold something else.
 type conversation struct {
-	*call                     // the first step
-	open   *call              // the step that is to be answered, or nil
-	cancel context.CancelFunc // may be called by anybody
+	*call                         // the first step
+	unanswered *call              // the step that is to be answered, or nil
+	cancel     context.CancelFunc // may be called by anybody
 
 	mu struct {
 		sync.Mutex
-		over bool // nobody receives from steps any more
+		ended bool // nobody receives from steps any more
 	}
 	steps chan *call // capacity 1; sent to under mu
 }
 
-// converse begins a conversation, on the connection's reader.
-func (c *call) converse() {
+// startConversation begins a conversation, on the connection's reader.
+func (c *call) startConversation() {
 	ctx, cancel := context.WithCancel(c.conn.ctx)
-	t := &conversation{call: c, open: c, cancel: cancel, steps: make(chan *call, 1)}
+	t := &conversation{call: c, unanswered: c, cancel: cancel, steps: make(chan *call, 1)}
 	if _, taken := c.conn.conversations.LoadOrStore(c.q.Number, t); taken {
 		cancel()
 		c.refuse(wire.ErrMalformed)
-	} else if !c.start(func(*call) { t.end(t.lead(ctx)) }) {
+	} else if !c.start(func(*call) { t.end(t.runSteps(ctx)) }) {
 		cancel()
 		c.conn.conversations.Delete(c.q.Number)
 	}
 }
 
-// continues hands a Next or a Stop to its conversation, on the connection's reader.
-func (c *call) continues() {
-	if t, ok := c.conn.conversations.Load(c.q.Number); !ok || !t.(*conversation).take(c) {
-		c.refuse(errOver)
+// continueConversation hands a Next or a Stop to its conversation, on the connection's reader.
+func (c *call) continueConversation() {
+	if t, ok := c.conn.conversations.Load(c.q.Number); !ok || !t.(*conversation).enqueueStep(c) {
+		c.refuse(errCallAbandoned)
 	}
 }
 
-func (t *conversation) take(step *call) bool {
+func (t *conversation) enqueueStep(step *call) bool {
 	if step.q.Op == wire.Stop && !step.q.IfUnchanged {
 		defer t.cancel()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.mu.over || len(t.steps) > 0 {
+	if t.mu.ended || len(t.steps) > 0 {
 		return false
 	}
 	t.steps <- step
@@ -82,36 +82,36 @@ func (t *conversation) end(last wire.Reply) {
 	t.cancel()
 	t.conn.conversations.Delete(t.q.Number)
 	t.mu.Lock()
-	t.mu.over = true
+	t.mu.ended = true
 	t.mu.Unlock()
-	if t.open != nil {
-		t.open.reply(last)
+	if t.unanswered != nil {
+		t.unanswered.reply(last)
 	}
 	if len(t.steps) > 0 {
 		(<-t.steps).reply(last)
 	}
 }
 
-// ask answers the open step and waits for the next.
-func (t *conversation) ask(ctx context.Context, p wire.Reply) (err error) {
-	if t.open == nil { // an Update runs its function again if the key has changed, even after an error
-		return errOver
+// replyAndAwaitStep answers the open step and waits for the next.
+func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
+	if t.unanswered == nil { // an Update runs its function again if the key has changed, even after an error
+		return errCallAbandoned
 	}
 	p.More = true
-	t.open.reply(p)
+	t.unanswered.reply(p)
 	select {
-	case t.open = <-t.steps:
+	case t.unanswered = <-t.steps:
 	case <-ctx.Done():
-		t.open, err = nil, run.ContextErr(ctx)
-	case <-time.After(maxSilence):
-		t.open = nil
-		err = errOver
+		t.unanswered, err = nil, run.ContextErr(ctx)
+	case <-time.After(conversationIdleTimeout):
+		t.unanswered = nil
+		err = errCallAbandoned
 	case <-t.server.closing:
-		if t.open, err = run.Wait(ctx, run.Now().Add(closeGrace), t.steps); err != nil {
+		if t.unanswered, err = run.Wait(ctx, run.Now().Add(closeGrace), t.steps); err != nil {
 			err = errClosing
 		}
 	}
-	if err == nil && t.open.q.Op == wire.Stop {
+	if err == nil && t.unanswered.q.Op == wire.Stop {
 		return errStopped
 	}
 	if err == nil {
@@ -120,45 +120,45 @@ func (t *conversation) ask(ctx context.Context, p wire.Reply) (err error) {
 	return err
 }
 
-// lead carries the conversation out and gives its last reply.
-func (t *conversation) lead(ctx context.Context) wire.Reply {
+// runSteps carries the conversation out and gives its last reply.
+func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 	if !t.server.calls.Enter() {
-		return failed(errClosing)
+		return errorReply(errClosing)
 	}
 	defer t.server.calls.Leave()
 	if t.q.Op != wire.Update {
-		return t.administer(ctx)
+		return t.runAdminOperation(ctx)
 	}
 	now := run.Now()
-	if p, late := t.late(now); late {
+	if p, late := t.refuseIfLate(now); late {
 		return p
 	}
-	ctx, cancel := context.WithDeadline(ctx, t.due(now)) // which bounds all later steps too
+	ctx, cancel := context.WithDeadline(ctx, t.workDeadline(now)) // which bounds all later steps too
 	defer cancel()
 	size := t.size
-	return t.inSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
+	return t.runInSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
-			if t.open == t.call && t.server.Draining() { // it has waited for its key, and done nothing
+			if t.unanswered == t.call && t.server.Draining() { // it has waited for its key, and done nothing
 				return nil, errClosing
 			}
-			t.resize(size + int64(it.Size()))
-			if t.open == t.call && t.size > smallBytes && t.server.bytes.Load() > buffers.Bound(maxBytes) {
+			t.setChargedBytes(size + int64(it.Size()))
+			if t.unanswered == t.call && t.size > smallBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
 				return nil, errBusy // it was let in before its size was known
 			}
-			if err := t.ask(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
+			if err := t.replyAndAwaitStep(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
 				return nil, err
 			}
-			t.resize(size + t.open.size)
-			if t.open.q.Delete {
+			t.setChargedBytes(size + t.unanswered.size)
+			if t.unanswered.q.Delete {
 				return nil, errs.DeleteKey
 			}
-			return t.open.q.Value, nil
+			return t.unanswered.q.Value, nil
 		})
 	})
 }
 
-// administer passes the steps of long work on, and empty ones while there are none.
-func (t *conversation) administer(ctx context.Context) wire.Reply {
+// runAdminOperation passes the steps of long work on, and empty ones while there are none.
+func (t *conversation) runAdminOperation(ctx context.Context) wire.Reply {
 	steps := make(chan wire.Reply)
 	last := make(chan wire.Reply, 1)
 	var failedStep error
@@ -172,7 +172,7 @@ func (t *conversation) administer(ctx context.Context) wire.Reply {
 		}
 	}
 	t.server.workers.live.Go(func() {
-		ended := t.q.Caller.Administers(t.q.Op.String(), argumentsOf(&t.q)...)
+		ended := t.q.Caller.Administers(t.q.Op.String(), auditArguments(&t.q)...)
 		p := t.server.node.Administer(ctx, &t.q, step)
 		ended(cmp.Or(p.Err, failedStep))
 		last <- p
@@ -188,10 +188,10 @@ func (t *conversation) administer(ctx context.Context) wire.Reply {
 			if p, err := run.Wait(ctx, run.Now().Add(closeGrace), last); err == nil {
 				return p
 			}
-			return failed(fmt.Errorf("%w: the node that did the work; a change that has begun goes on without it", errs.Closed))
+			return errorReply(fmt.Errorf("%w: the node that did the work; a change that has begun goes on without it", errs.Closed))
 		}
-		if err := t.ask(ctx, p); err != nil {
-			return failed(err)
+		if err := t.replyAndAwaitStep(ctx, p); err != nil {
+			return errorReply(err)
 		}
 	}
 }

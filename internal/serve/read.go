@@ -13,83 +13,83 @@ import (
 // connection takes turns with itself, so that little is read in vain for one that is behind. For
 // each key it reserves the size of the largest value that it has read lately.
 const (
-	// maxReading bounds the values in the node, maxReadingEach what is reserved for one
+	// maxReadBytes bounds the values in the node, maxReadBytesPerConn what is reserved for one
 	// connection, and windowBytes for one call.
-	maxReading, maxReadingEach, windowBytes = 128 << 20, 32 << 20, 8 << 20
-	// A connection begins with firstGuess. Each reply with smaller values lowers the guess by one
-	// part in guessDecay, down to leastGuess.
-	firstGuess, leastGuess, guessDecay = 1 << 20, 64 << 10, 16
-	// maxUnsent bounds the replies to reads that wait for room in the queues of all connections.
-	maxUnsent = 64 << 20
+	maxReadBytes, maxReadBytesPerConn, windowBytes = 128 << 20, 32 << 20, 8 << 20
+	// A connection begins with initialSizeEstimate. Each reply with smaller values lowers the guess by one
+	// part in estimateDecayDivisor, down to minSizeEstimate.
+	initialSizeEstimate, minSizeEstimate, estimateDecayDivisor = 1 << 20, 64 << 10, 16
+	// maxUnsentBytes bounds the replies to reads that wait for room in the queues of all connections.
+	maxUnsentBytes = 64 << 20
 )
 
-// read answers a request that changes nothing. The reply may be large, so it is not kept for a
+// serveRead answers a request that changes nothing. The reply may be large, so it is not kept for a
 // client that is behind: the read is done again when its turn has come.
-func (c *call) read() {
-	if c.conn.stuck.Load() > 0 || !c.readAndOffer() {
-		c.inTurn(c.readAndWait)
+func (c *call) serveRead() {
+	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
+		c.replyInTurn(c.readAndReplyWithRetry)
 	}
 }
 
-func (c *call) readAndOffer() bool {
-	defer c.release()
-	p := failed(errBusy)
-	if c.reserve() {
-		if c.conn.stuck.Load() > 0 { // since it began to wait
+func (c *call) readAndTryReply() bool {
+	defer c.releaseReadMemory()
+	p := errorReply(errBusy)
+	if c.reserveReadMemory() {
+		if c.conn.blockedReplies.Load() > 0 { // since it began to wait
 			return false
 		}
-		p = c.answer()
+		p = c.execute()
 	}
 	defer p.Free()
-	return offer(c.to, &p)
+	return tryReply(c.responder, &p)
 }
 
-// readAndWait gives the room for reading back before it waits, so that a slow client holds up no other.
-func (c *call) readAndWait(ctx context.Context) {
-	p := failed(errBusy)
-	if c.reserve() {
-		p = c.answer()
+// readAndReplyWithRetry gives the room for reading back before it waits, so that a slow client holds up no other.
+func (c *call) readAndReplyWithRetry(ctx context.Context) {
+	p := errorReply(errBusy)
+	if c.reserveReadMemory() {
+		p = c.execute()
 	}
-	b := encode(nil, c.to, &p)
-	c.release()
+	b := appendReply(nil, c.responder, &p)
+	c.releaseReadMemory()
 	switch n := int64(len(b)); {
-	case c.to.Offer(b):
+	case c.responder.Offer(b):
 		return
 	case n <= smallBytes:
-	case c.server.unsent.TryAcquire(n):
-		defer c.server.unsent.Free(n)
+	case c.server.unsentBudget.TryAcquire(n):
+		defer c.server.unsentBudget.Free(n)
 	default:
-		p := failed(errBusy)
-		b = encode(nil, c.to, &p)
+		p := errorReply(errBusy)
+		b = appendReply(nil, c.responder, &p)
 	}
-	c.insist(ctx, b)
+	c.sendWithRetry(ctx, b)
 }
 
-// reserve waits for room to read in, and reports whether it came in time.
-func (c *call) reserve() bool {
+// reserveReadMemory waits for room to read in, and reports whether it came in time.
+func (c *call) reserveReadMemory() bool {
 	var err error
-	c.reserved, err = c.conn.reading.Acquire(c.conn.ctx, c.due(run.Now()), c.need)
+	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.workDeadline(run.Now()), c.estimatedReadBytes)
 	return err == nil
 }
 
-func (c *call) release() {
+func (c *call) releaseReadMemory() {
 	c.values.Release()
-	c.conn.reading.Free(c.reserved)
+	c.conn.readBudget.Free(c.reserved)
 	c.reserved = 0
 }
 
-func (c *call) need() int64 {
+func (c *call) estimatedReadBytes() int64 {
 	if c.q.Op == wire.Scan {
 		return windowBytes
 	}
-	return min(int64(max(len(c.q.Entries), 1))*c.conn.guess.Load(), windowBytes)
+	return min(int64(max(len(c.q.Entries), 1))*c.conn.sizeEstimate.Load(), windowBytes)
 }
 
-// saw adapts the guess to the largest value of a read.
-func (c *conn) saw(size int) {
+// noteValueSize adapts the guess to the largest value of a read.
+func (c *conn) noteValueSize(size int) {
 	for {
-		old := c.guess.Load()
-		if next := max(int64(size), old-old/guessDecay, leastGuess); next == old || c.guess.CompareAndSwap(old, next) {
+		old := c.sizeEstimate.Load()
+		if next := max(int64(size), old-old/estimateDecayDivisor, minSizeEstimate); next == old || c.sizeEstimate.CompareAndSwap(old, next) {
 			return
 		}
 	}
@@ -102,7 +102,7 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}} // without q.Key, which Keys would count
 	defer c.values.Hurry(false)
 	for rest, alone, kept := q.Entries, false, 0; len(rest) > 0; c.values.Keep(kept) {
-		n := min(len(rest), int(max(c.reserved/c.conn.guess.Load(), 1)))
+		n := min(len(rest), int(max(c.reserved/c.conn.sizeEstimate.Load(), 1)))
 		if alone {
 			n = 1
 		}
@@ -121,7 +121,7 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 			largest = max(largest, size)
 			kept = kept + size
 		}
-		c.conn.saw(largest)
+		c.conn.noteValueSize(largest)
 		added := page.Add(results)
 		if added < len(results) {
 			break

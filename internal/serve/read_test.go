@@ -16,26 +16,26 @@ func TestReadsOfAConnectionTakeTurns(t *testing.T) {
 		s := &Server{life: &run.Lifecycle{}}
 		s.life.MaxRequest = time.Second
 		admitted := make(chan *call, 1000)
-		from := &conn{ctx: t.Context(), reading: room.NewBudget(maxReadingEach)}
-		from.saw(1 << 20)
+		from := &conn{ctx: t.Context(), readBudget: room.NewBudget(maxReadBytesPerConn)}
+		from.noteValueSize(1 << 20)
 		for range 100 {
 			c := &call{server: s, conn: from, deadline: run.Now().Add(time.Second)}
 			go func() {
-				if c.reserve() {
+				if c.reserveReadMemory() {
 					admitted <- c
 				}
 			}()
 		}
 		synctest.Wait()
 		require.Len(t, admitted, 32)
-		(<-admitted).release()
+		(<-admitted).releaseReadMemory()
 		synctest.Wait()
 		require.Len(t, admitted, 32)
 		time.Sleep(time.Second) // the others give up
 		synctest.Wait()
 		for len(admitted) > 0 {
-			(<-admitted).release()
+			(<-admitted).releaseReadMemory()
 		}
-		require.Zero(t, from.reading.Load())
+		require.Zero(t, from.readBudget.Load())
 	})
 }

@@ -23,12 +23,12 @@ import (
 )
 
 const (
-	// maxRunning bounds the calls of all clients, and maxRunningEach those of one connection,
+	// maxRunning bounds the calls of all clients, and maxRunningPerConn those of one connection,
 	// which include some that the client has given up.
-	maxRunning, maxRunningEach = coord.MaxInFlight / 2, 5 * wire.MaxCalls
-	// maxBytes bounds the running requests and the values of updates. Other requests up to
+	maxRunning, maxRunningPerConn = coord.MaxInFlight / 2, 5 * wire.MaxCalls
+	// maxRequestBytes bounds the running requests and the values of updates. Other requests up to
 	// smallBytes are taken beyond it.
-	maxBytes, smallBytes = 128 << 20, 1 << 10
+	maxRequestBytes, smallBytes = 128 << 20, 1 << 10
 	// entryBytes is the memory of a decoded entry beside its key and value.
 	entryBytes = 128
 )
@@ -61,14 +61,14 @@ type Server struct {
 	cluster *cluster.Cluster
 	node    Node
 	judge   *access.Judge
-	clock   clock
+	clock   uptimeClock
 	calls   *run.Gate
-	workers workers
+	workers workerPool
 	closing chan struct{} // closed by Drain
 	conns   sync.Map      // *conn by transport.Conn
 
-	running, bytes  atomic.Int64
-	reading, unsent *room.Budget
+	running, bytes           atomic.Int64
+	readBudget, unsentBudget *room.Budget
 }
 
 // A conn is one connection of a client.
@@ -79,18 +79,18 @@ type conn struct {
 	running       atomic.Int64 // on workers
 	conversations sync.Map     // *conversation by number
 	subscription  atomic.Pointer[subscription]
-	reading       *room.Budget
-	guess         atomic.Int64 // at the size of the next value
+	readBudget    *room.Budget
+	sizeEstimate  atomic.Int64 // at the size of the next value
 	// Replies that found the queue full count as stuck, and take turns.
-	stuck atomic.Int64
-	turn  run.Semaphore
+	blockedReplies atomic.Int64
+	replyTurn      run.Semaphore
 }
 
 // New registers a server with the cluster.
 func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
 	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
-	s.clock = newClock(node.Layout(nil).Node)
-	s.reading, s.unsent = room.NewBudget(buffers.Bound(maxReading)), room.NewBudget(buffers.Bound(maxUnsent))
+	s.clock = newUptimeClock(node.Layout(nil).Node)
+	s.readBudget, s.unsentBudget = room.NewBudget(buffers.Bound(maxReadBytes)), room.NewBudget(buffers.Bound(maxUnsentBytes))
 	cl.ServeClients(s)
 	return s
 }
@@ -98,7 +98,7 @@ func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judg
 // Start has the server follow changes of the grants.
 func (s *Server) Start() {
 	changed := s.judge.Changed()
-	s.life.Go(func() { s.expelRevoked(changed) })
+	s.life.Go(func() { s.disconnectRevokedClients(changed) })
 }
 
 // Drain refuses further calls, tells the clients, and waits for the calls that run.
@@ -123,8 +123,8 @@ func (s *Server) connOf(tc transport.Conn) *conn {
 	if c, ok := s.conns.Load(tc); ok {
 		return c.(*conn)
 	}
-	c := &conn{caller: callerOf(tc.Remote()), reading: room.NewBudget(maxReadingEach), turn: run.NewSemaphore(1)}
-	c.guess.Store(firstGuess)
+	c := &conn{caller: callerOf(tc.Remote()), readBudget: room.NewBudget(maxReadBytesPerConn), replyTurn: run.NewSemaphore(1)}
+	c.sizeEstimate.Store(initialSizeEstimate)
 	c.ctx, c.cancel = context.WithCancel(s.life.Context())
 	s.conns.Store(tc, c)
 	return c
@@ -142,15 +142,15 @@ func (s *Server) Handle(r *transport.Request) {
 	if err == nil {
 		err = authorize(&q)
 	}
-	if err == nil && q.Op == wire.Get && q.Session == nil && from.stuck.Load() == 0 {
+	if err == nil && q.Op == wire.Get && q.Session == nil && from.blockedReplies.Load() == 0 {
 		if it, ok := s.node.Peek(q.Key, q.Level); ok {
-			from.saw(it.Size())
-			if offer(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
+			from.noteValueSize(it.Size())
+			if tryReply(r.Responder, &wire.Reply{Result: wire.Result{Item: it}}) {
 				return
 			}
 		}
 	}
-	c := &call{server: s, conn: from, to: r.Responder, q: q, deadline: r.Deadline, size: int64(len(r.Body) + entryBytes*len(q.Entries))}
+	c := &call{server: s, conn: from, responder: r.Responder, q: q, deadline: r.Deadline, size: int64(len(r.Body) + entryBytes*len(q.Entries))}
 	switch {
 	case err != nil:
 		c.refuse(err)
@@ -160,14 +160,14 @@ func (s *Server) Handle(r *transport.Request) {
 		c.start((*call).awaitLayout)
 	case q.Op == wire.Subscribe, q.Op == wire.Listen:
 		c.subscribe()
-	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxBytes):
+	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxRequestBytes):
 		c.refuse(errBusy)
 	case q.Op == wire.Next, q.Op == wire.Stop:
-		c.continues()
+		c.continueConversation()
 	case s.running.Load() >= maxRunning:
 		c.refuse(errBusy)
 	case q.Op.Converses():
-		c.converse()
+		c.startConversation()
 	default:
 		c.start((*call).run)
 	}
@@ -176,56 +176,56 @@ func (s *Server) Handle(r *transport.Request) {
 // start runs work on a worker, or else refuses the call.
 func (c *call) start(work func(*call)) bool {
 	c.work = work
-	c.count(1)
+	c.addToRunning(1)
 	c.server.cluster.Hold()
-	if c.conn.running.Load() <= maxRunningEach && c.server.workers.run(c) {
+	if c.conn.running.Load() <= maxRunningPerConn && c.server.workers.tryRun(c) {
 		return true
 	}
 	c.server.cluster.Release()
-	c.count(-1)
-	c.to.Fail(uint8(replica.Overloaded), "too many calls")
+	c.addToRunning(-1)
+	c.responder.Fail(uint8(replica.Overloaded), "too many calls")
 	return false
 }
 
-// perform is what a worker does with a call.
-func (c *call) perform() {
+// runOnWorker is what a worker does with a call.
+func (c *call) runOnWorker() {
 	c.server.cluster.Release()
 	c.work(c)
-	c.count(-1)
+	c.addToRunning(-1)
 }
 
-func (c *call) count(n int64) {
+func (c *call) addToRunning(n int64) {
 	c.conn.running.Add(n)
 	c.server.running.Add(n)
 	c.server.bytes.Add(n * c.size)
 }
 
-// resize changes the bytes that a running call counts for.
-func (c *call) resize(size int64) {
+// setChargedBytes changes the bytes that a running call counts for.
+func (c *call) setChargedBytes(size int64) {
 	c.server.bytes.Add(size - c.size)
 	c.size = size
 }
 
 // refuse answers with an error. It does not block.
 func (c *call) refuse(err error) {
-	if p := failed(err); !offer(c.to, &p) {
+	if p := errorReply(err); !tryReply(c.responder, &p) {
 		c.q = wire.Request{}
 		c.size = 0
 		c.start(func(c *call) { c.reply(p) })
 	}
 }
 
-func failed(err error) wire.Reply { return wire.Reply{Result: wire.Result{Err: err}} }
+func errorReply(err error) wire.Reply { return wire.Reply{Result: wire.Result{Err: err}} }
 
-// readyEvery is how often awaitLayout looks whether the node has become ready.
-const readyEvery = 20 * time.Millisecond
+// readyPollInterval is how often awaitLayout looks whether the node has become ready.
+const readyPollInterval = 20 * time.Millisecond
 
 // awaitLayout answers with the layout as soon as that differs from the one whose digest the client
 // has, and else with nothing after a heartbeat. Each answer has a reading of the clock.
 func (c *call) awaitLayout() {
 	var known wire.Known
 	if json.Unmarshal(c.q.Value, &known) != nil {
-		c.reply(failed(wire.ErrMalformed))
+		c.reply(errorReply(wire.ErrMalformed))
 		return
 	}
 	s := c.server
@@ -236,7 +236,7 @@ func (c *call) awaitLayout() {
 		layout.Clock = s.clock.id
 		layout.Watches = true
 		layout.Bundles = layout.Bundles && c.conn.caller.HasAll() // else one refused key would fail the calls beside it
-		p := wire.Reply{Number: digest(layout)}
+		p := wire.Reply{Number: layoutDigest(layout)}
 		if p.Number != c.q.Number {
 			if layout.Epoch > known.Epoch {
 				layout.Ring, _ = v.Ring.AppendBinary(nil) // it cannot fail
@@ -244,12 +244,12 @@ func (c *call) awaitLayout() {
 			p.Body, p.Err = json.Marshal(layout)
 		}
 		if p.Number != c.q.Number || wait <= 0 {
-			p.Reading = s.clock.read(run.Now())
+			p.Reading = s.clock.uptimeAt(run.Now())
 			c.reply(p)
 			return
 		}
 		if !layout.Ready {
-			wait = min(wait, readyEvery)
+			wait = min(wait, readyPollInterval)
 		}
 		select {
 		case <-v.Replaced():
@@ -259,11 +259,11 @@ func (c *call) awaitLayout() {
 			return
 		}
 	}
-	c.reply(failed(errClosing))
+	c.reply(errorReply(errClosing))
 }
 
-// digest is never 0.
-func digest(l wire.Layout) uint64 {
+// layoutDigest is never 0.
+func layoutDigest(l wire.Layout) uint64 {
 	h := fnv.New64a()
 	_ = json.NewEncoder(h).Encode(l) // neither can fail
 	return h.Sum64() | 1

@@ -14,20 +14,20 @@ import (
 
 // An entry is one key of a feed. A feed may have millions, so what only some of them need lies elsewhere.
 type entry struct {
-	key       string
-	state     atomic.Pointer[State[Read]] // nil before the first read; watchers load it without the lock
-	readAt    instant                     // when the read began that gave state; 0 if a load gave it
-	mentioned instant
-	listedIn  uint64    // the serial of a listing that had the key: see missLocked
-	deadline  *deadline // nil unless one of its values will expire
-	reports   uint32    // counts those that have opened it
-	weight    uint16    // what its next read counts towards readBytes
-	queued    bool      // it is among the unread, or being read
+	key        string
+	state      atomic.Pointer[State[Read]] // nil before the first read; watchers load it without the lock
+	readAt     instant                     // when the read began that gave state; 0 if a load gave it
+	reportedAt instant
+	listedIn   uint64      // the serial of a listing that had the key: see rereadMissingLocked
+	expiry     *expiryItem // nil unless one of its values will expire
+	reports    uint32      // counts those that have opened it
+	weight     uint16      // what its next read counts towards maxReadBytes
+	queued     bool        // it is among the unread, or being read
 }
 
-func (e *entry) name() string { return e.key }
+func (e *entry) itemKey() string { return e.key }
 
-func (e *entry) alive() bool {
+func (e *entry) hasValue() bool {
 	s := e.state.Load()
 	return s != nil && s.Hash != 0
 }
@@ -48,17 +48,17 @@ func (e *entry) size() int64 {
 	return int64(size)
 }
 
-// entries are those of a feed. The zero value has none.
-type entries struct {
-	listed sequence[*entry]
+// entrySet are those of a feed. The zero value has none.
+type entrySet struct {
+	listed tokenOrderedList[*entry]
 	others []*entry          // in the order of their arrival
 	byKey  map[string]*entry // the others
 }
 
-func (es *entries) len() int { return len(es.listed.items) + len(es.others) }
+func (es *entrySet) len() int { return len(es.listed.items) + len(es.others) }
 
 // find gives the entry of a key, or nil.
-func (es *entries) find(key string) *entry {
+func (es *entrySet) find(key string) *entry {
 	if e := es.listed.find(key); e != nil {
 		return *e
 	}
@@ -67,7 +67,7 @@ func (es *entries) find(key string) *entry {
 
 // add takes the entry of a new key. One that no listing has brought stays out of the sequence, where its
 // token would bar the way for all listed keys with lower ones.
-func (es *entries) add(e *entry, listed bool) {
+func (es *entrySet) add(e *entry, listed bool) {
 	if listed && es.listed.add(e) {
 		return
 	}
@@ -78,10 +78,10 @@ func (es *entries) add(e *entry, listed bool) {
 }
 
 // all gives a new slice of the entries.
-func (es *entries) all() []*entry { return slices.Concat(es.listed.items, es.others) }
+func (es *entrySet) all() []*entry { return slices.Concat(es.listed.items, es.others) }
 
 // deleteFunc removes the entries of which drop reports true.
-func (es *entries) deleteFunc(drop func(*entry) bool) {
+func (es *entrySet) deleteFunc(drop func(*entry) bool) {
 	es.listed.deleteFunc(drop)
 	es.others = slices.DeleteFunc(es.others, func(e *entry) bool {
 		dropped := drop(e)
@@ -92,18 +92,18 @@ func (es *entries) deleteFunc(drop func(*entry) bool) {
 	})
 }
 
-// A sequence holds items in the order of their keys' tokens, in which owners list them. To append a large
+// A tokenOrderedList holds items in the order of their keys' tokens, in which owners list them. To append a large
 // first state to it takes a fraction of the time that a map would, also in the garbage collector.
 // Whoever has one keeps the items that come out of order in a map.
-type sequence[T interface{ name() string }] struct {
+type tokenOrderedList[T interface{ itemKey() string }] struct {
 	items []T
 	last  uint64 // no item has a higher token
 	next  int    // the place behind the item that was found last, where a listing's next key mostly is
 }
 
 // add appends an item if its token is above all others, and reports whether it did.
-func (s *sequence[T]) add(item T) bool {
-	token := ring.Token(item.name())
+func (s *tokenOrderedList[T]) add(item T) bool {
+	token := ring.Token(item.itemKey())
 	if token <= s.last {
 		return false
 	}
@@ -116,15 +116,15 @@ func (s *sequence[T]) add(item T) bool {
 }
 
 // find gives the place of a key's item, which is valid until the sequence changes, or nil.
-func (s *sequence[T]) find(key string) *T {
+func (s *tokenOrderedList[T]) find(key string) *T {
 	i := s.next
-	if i >= len(s.items) || s.items[i].name() != key {
+	if i >= len(s.items) || s.items[i].itemKey() != key {
 		token := ring.Token(key)
 		found := false
 		if token <= s.last {
-			i, found = slices.BinarySearchFunc(s.items, token, func(item T, token uint64) int { return cmp.Compare(ring.Token(item.name()), token) })
+			i, found = slices.BinarySearchFunc(s.items, token, func(item T, token uint64) int { return cmp.Compare(ring.Token(item.itemKey()), token) })
 		}
-		if !found || s.items[i].name() != key {
+		if !found || s.items[i].itemKey() != key {
 			return nil
 		}
 	}
@@ -133,27 +133,27 @@ func (s *sequence[T]) find(key string) *T {
 }
 
 // deleteFunc removes the items of which drop reports true.
-func (s *sequence[T]) deleteFunc(drop func(T) bool) {
+func (s *tokenOrderedList[T]) deleteFunc(drop func(T) bool) {
 	s.items = slices.DeleteFunc(s.items, drop)
 	if len(s.items) < cap(s.items)/4 {
 		s.items = append([]T(nil), s.items...)
 	}
 }
 
-// A deadline is the first among the values of an entry.
-type deadline struct {
+// A expiryItem is the first among the values of an entry.
+type expiryItem struct {
 	feed    *feed
 	entry   *entry
 	expires int64 // in Unix milliseconds
 	index   int   // in the heap
 }
 
-// deadlines is a heap of those of all feeds.
-type deadlines []*deadline
+// expiryHeap is a heap of those of all feeds.
+type expiryHeap []*expiryItem
 
-// expireLocked has the keys read whose first deadline has passed, since it may have been put off
+// rereadExpiredLocked has the keys read whose first deadline has passed, since it may have been put off
 // (rule: watch-renewal). It tells how long the next one has, up to a tick.
-func (h *Hub) expireLocked(now instant) time.Duration {
+func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 	for len(h.mu.expiring) > 0 {
 		first, at := h.mu.expiring[0], h.cluster.AgreedTime()
 		left := time.UnixMilli(first.expires).Sub(at)
@@ -163,8 +163,8 @@ func (h *Hub) expireLocked(now instant) time.Duration {
 		f := first.feed
 		e := first.entry
 		h.mu.expiring.set(f, e, 0)
-		if !defences.WatchRenewal && f.storeLocked(e, Read{e.state.Load().Value.Record, at}) {
-			f.announceLocked(now)
+		if !defences.WatchRenewal && f.storeStateLocked(e, Read{e.state.Load().Value.Record, at}) {
+			f.announceChangesLocked(now)
 		}
 		// A read at a node with a faster clock may have missed the value somewhat earlier. A watcher that has begun
 		// since must not be told the value, so the last read proves nothing from then on.
@@ -174,39 +174,39 @@ func (h *Hub) expireLocked(now instant) time.Duration {
 		}
 		since := now + left - lead
 		e.readAt = min(e.readAt, max(since, 1))
-		f.reportLocked(e.key, nil, since, now)
+		f.noteReportLocked(e.key, nil, since, now)
 	}
 	return tick
 }
 
 // set gives an entry of a feed a deadline, or none if that is 0. It reports whether that is now the first.
-func (d *deadlines) set(f *feed, e *entry, expires int64) (first bool) {
-	if e.deadline != nil {
-		heap.Remove(d, e.deadline.index)
-		e.deadline = nil
+func (d *expiryHeap) set(f *feed, e *entry, expires int64) (first bool) {
+	if e.expiry != nil {
+		heap.Remove(d, e.expiry.index)
+		e.expiry = nil
 	}
 	if expires == 0 {
 		return false
 	}
-	e.deadline = &deadline{feed: f, entry: e, expires: expires}
-	heap.Push(d, e.deadline)
-	return e.deadline.index == 0
+	e.expiry = &expiryItem{feed: f, entry: e, expires: expires}
+	heap.Push(d, e.expiry)
+	return e.expiry.index == 0
 }
 
-func (d deadlines) Len() int           { return len(d) }
-func (d deadlines) Less(i, j int) bool { return d[i].expires < d[j].expires }
+func (d expiryHeap) Len() int           { return len(d) }
+func (d expiryHeap) Less(i, j int) bool { return d[i].expires < d[j].expires }
 
-func (d deadlines) Swap(i, j int) {
+func (d expiryHeap) Swap(i, j int) {
 	d[i], d[j] = d[j], d[i]
 	d[i].index, d[j].index = i, j
 }
 
-func (d *deadlines) Push(x any) {
-	x.(*deadline).index = len(*d)
-	*d = append(*d, x.(*deadline))
+func (d *expiryHeap) Push(x any) {
+	x.(*expiryItem).index = len(*d)
+	*d = append(*d, x.(*expiryItem))
 }
 
-func (d *deadlines) Pop() any {
+func (d *expiryHeap) Pop() any {
 	last := len(*d) - 1
 	x := (*d)[last]
 	*d = slices.Delete(*d, last, last+1)

@@ -20,8 +20,8 @@ const (
 	tick = 500 * time.Millisecond
 	// StaleAfter is how long a watch may go without proof before it says so.
 	StaleAfter = 3 * time.Second
-	// maxReading bounds the feeds that read at a time.
-	maxReading = 128
+	// maxReadingFeeds bounds the feeds that read at a time.
+	maxReadingFeeds = 128
 )
 
 // An instant is a reading of this node's monotonic clock: the time since an hour before the hub
@@ -53,21 +53,21 @@ type Hub struct {
 	// mu guards all feeds, with their entries, sources, links and watchers. It is taken before tasks.
 	mu struct {
 		sync.Mutex
-		feeds    map[subject]*feed
+		feeds    map[feedKey]*feed
 		all      []*feed // in the order of their beginning, with those that have ended since the last tick
 		awaited  []*feed // those whose watchers may wait for their first proof
 		view     *cluster.View
-		plans    map[scope]*plan
+		plans    map[planScope]*quorumPlan
 		links    map[uint64]*link // by the owner's UID
-		expiring deadlines
+		expiring expiryHeap
 		serial   uint64 // of the last feed, link or listing
 		bytes    int64
 		busyAt   instant // the latest of all sources
 	}
 }
 
-// A subject is what the watchers of one feed have in common.
-type subject struct {
+// A feedKey is what the watchers of one feed have in common.
+type feedKey struct {
 	wire.Filter
 	level coord.Level
 }
@@ -75,10 +75,10 @@ type subject struct {
 // New makes the hub of a node. maxBytes bounds what all feeds hold.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
-		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReading), loading: run.NewSemaphore(maxLoads)}
-	h.mu.feeds = map[subject]*feed{}
+		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReadingFeeds), loading: run.NewSemaphore(maxLoads)}
+	h.mu.feeds = map[feedKey]*feed{}
 	h.mu.links = map[uint64]*link{}
-	h.reporter = reporter{life: life, store: st, cluster: cl, start: h.start}
+	h.reporter = reporter{life: life, store: st, cluster: cl, startTask: h.startTask}
 	h.reporter.mu.links = map[wire.LinkID]*servedLink{}
 	return h
 }
@@ -89,7 +89,7 @@ func (h *Hub) Serve() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
 // Start begins the background work, which ends with the node's life.
 func (h *Hub) Start() {
 	h.life.Go(func() {
-		h.keep()
+		h.runTimerLoop()
 		h.tasks.Lock()
 		h.tasks.closed = true
 		h.tasks.Unlock()
@@ -97,8 +97,8 @@ func (h *Hub) Start() {
 	})
 }
 
-// start runs a task, which must end with the node's life. It reports false if that is over.
-func (h *Hub) start(task func()) bool {
+// startTask runs a task, which must end with the node's life. It reports false if that is over.
+func (h *Hub) startTask(task func()) bool {
 	h.tasks.Lock()
 	defer h.tasks.Unlock()
 	if !h.tasks.closed {
@@ -109,13 +109,13 @@ func (h *Hub) start(task func()) bool {
 
 func (h *Hub) now() instant { return run.Since(h.origin) }
 
-// keep does what is due by the clock. It sleeps while nothing is watched.
-func (h *Hub) keep() {
+// runTimerLoop does what is due by the clock. It sleeps while nothing is watched.
+func (h *Hub) runTimerLoop() {
 	for due := instant(0); !h.life.Stopped(); {
 		h.mu.Lock()
 		now := h.now()
 		next := run.Forever
-		untilExpiry := h.expireLocked(now)
+		untilExpiry := h.rereadExpiredLocked(now)
 		if now >= due {
 			h.tickLocked(now)
 			due = now + tick
@@ -136,7 +136,7 @@ func (h *Hub) tickLocked(now instant) {
 			f.tickLocked(now)
 		}
 	}
-	h.hurryLocked()
+	h.wakeStartingWatchersLocked()
 }
 
 // followEpochLocked begins all links and listings anew when a new epoch has changed the owners. An owner may
@@ -154,7 +154,7 @@ func (h *Hub) followEpochLocked() {
 		l.closeLocked()
 	}
 	h.mu.view = v
-	h.mu.plans = map[scope]*plan{}
+	h.mu.plans = map[planScope]*quorumPlan{}
 	for _, f := range h.mu.all {
 		if f.ended == nil {
 			f.sources = nil
@@ -192,7 +192,7 @@ func (h *Hub) Metrics() (m Metrics) {
 	m.Bytes = h.mu.bytes
 	for _, f := range h.mu.feeds {
 		m.Watches += len(f.watchers)
-		if h.now()-max(f.asOf, f.began) > StaleAfter && (f.asOf > 0 || !f.loadingLocked(h.now())) {
+		if h.now()-max(f.asOf, f.began) > StaleAfter && (f.asOf > 0 || !f.isLoadingLocked(h.now())) {
 			m.Stale += len(f.watchers)
 		}
 	}

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// A link rests between its requests for firstRest to longestRest, so that one reply stands for many changes.
-	firstRest, longestRest = time.Millisecond, 20 * time.Millisecond
-	// firstRetry is the pause after a failure. It doubles, up to a tick.
-	firstRetry = 10 * time.Millisecond
+	// A link rests between its requests for minLinkPause to maxLinkPause, so that one reply stands for many changes.
+	minLinkPause, maxLinkPause = time.Millisecond, 20 * time.Millisecond
+	// minRetryBackoff is the pause after a failure. It doubles, up to a tick.
+	minRetryBackoff = 10 * time.Millisecond
 )
 
 // A link is this node's end of the one call that it keeps pending at an owner, for all its feeds.
@@ -24,17 +24,17 @@ const (
 type link struct {
 	hub    *Hub
 	uid    uint64
-	news   run.Signal
+	wakeup run.Signal
 	closed bool
 
 	id            wire.LinkID
 	number, after uint64 // as in wire.LinkRequest
-	sources       map[uint64]*source
+	sources       map[uint64]*feedSource
 	remoteFeeds   int                 // how many of the sources' feeds have keys that this node does not store
 	changes       []wire.FilterChange // which the owner has yet to confirm
-	hurried       bool                // the next request must not wait
-	proven        instant             // the owner has reported all that it stored before
-	older         bool                // it knows no links
+	pollNow       bool                // the next request must not wait
+	reportedUpTo  instant             // the owner has reported all that it stored before
+	unsupported   bool                // it knows no links
 	lateAt        instant             // when a load last gave up waiting for its page
 	busyAt        instant             // the latest of its sources
 	failure       error
@@ -43,19 +43,19 @@ type link struct {
 	small, large listingQueue
 }
 
-// An outcome is what came of a request.
-type outcome struct {
+// An linkResult is what came of a request.
+type linkResult struct {
 	wire.LinkReply
 	err error
 }
 
-func (h *Hub) linkLocked(uid uint64) *link {
+func (h *Hub) findOrAddLinkLocked(uid uint64) *link {
 	l := h.mu.links[uid]
 	if l == nil {
-		l = &link{hub: h, uid: uid, news: run.NewSignal(), sources: map[uint64]*source{}}
+		l = &link{hub: h, uid: uid, wakeup: run.NewSignal(), sources: map[uint64]*feedSource{}}
 		l.id = wire.LinkID{Node: h.store.Self.UID, Serial: h.nextSerialLocked()}
 		h.mu.links[uid] = l
-		h.start(l.run)
+		h.startTask(l.run)
 	}
 	return l
 }
@@ -65,20 +65,20 @@ func (l *link) closeLocked() {
 	l.closed = true
 	l.small.waiting = nil
 	l.large.waiting = nil
-	l.news.Set()
+	l.wakeup.Set()
 }
 
-func (l *link) addLocked(s *source) {
+func (l *link) addSourceLocked(s *feedSource) {
 	l.sources[s.feed.id] = s
 	if !s.feed.plan.local {
 		l.remoteFeeds++
 	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: s.feed.id, Filter: s.feed.Filter})
-	l.news.Set()
+	l.wakeup.Set()
 	s.listIfDueLocked(l.hub.now())
 }
 
-func (l *link) removeLocked(f *feed) {
+func (l *link) removeFeedLocked(f *feed) {
 	delete(l.sources, f.id)
 	if !f.plan.local {
 		l.remoteFeeds--
@@ -89,9 +89,9 @@ func (l *link) removeLocked(f *feed) {
 	}
 }
 
-func (l *link) hurryLocked() {
-	l.hurried = true
-	l.news.Set()
+func (l *link) pollNowLocked() {
+	l.pollNow = true
+	l.wakeup.Set()
 }
 
 // restartLocked begins under a new name, when the owner has forgotten the old one. What it stored
@@ -102,7 +102,7 @@ func (l *link) restartLocked() {
 	l.changes = nil
 	for _, id := range slices.Sorted(maps.Keys(l.sources)) {
 		s := l.sources[id]
-		s.listedAt = s.proven()
+		s.listedAt = s.reportedUpTo()
 		s.confirmed = false
 		s.feed.quietUntil = 0
 		s.listed = s.listed && !defences.WatchRelist
@@ -112,54 +112,54 @@ func (l *link) restartLocked() {
 
 func (l *link) run() {
 	h := l.hub
-	var retry, rest time.Duration
+	var retry, pause time.Duration
 	for {
-		q, ok := l.request()
+		q, ok := l.nextRequest()
 		if !ok {
 			return
 		}
 		sent := h.now()
-		out, ok := l.await(&q, l.send(&q))
+		out, ok := l.awaitResult(&q, l.send(&q))
 		if !ok {
 			continue
 		}
-		l.takeIn(&q, sent, &out)
+		l.handleResult(&q, sent, &out)
 		if out.err != nil || out.Gone {
 			h.life.Pause(retry)
-			retry = min(max(2*retry, firstRetry), tick)
+			retry = min(max(2*retry, minRetryBackoff), tick)
 			continue
 		}
 		retry = 0
-		rest = l.restAfter(&out.LinkReply, rest)
-		if rest > 0 {
-			_, _ = run.Wait(h.life.Context(), run.Now().Add(rest), l.news) // A new watcher does not wait for the rest.
+		pause = l.pauseAfterReply(&out.LinkReply, pause)
+		if pause > 0 {
+			_, _ = run.Wait(h.life.Context(), run.Now().Add(pause), l.wakeup) // A new watcher does not wait for the rest.
 		}
 	}
 }
 
-// restAfter gives the pause that follows a reply. last is the one that preceded it.
-func (l *link) restAfter(p *wire.LinkReply, last time.Duration) time.Duration {
+// pauseAfterReply gives the pause that follows a reply. last is the one that preceded it.
+func (l *link) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.Duration {
 	switch {
 	case len(p.Reports) == 0 || p.More:
 		return 0
-	case l.isSpare():
-		return longestRest
+	case l.duplicatesLocalReports():
+		return maxLinkPause
 	case p.Skipped: // A key changes faster than it is reported. That happens once to many keys, but goes on for few.
-		return min(max(2*last, firstRest), longestRest)
+		return min(max(2*lastPause, minLinkPause), maxLinkPause)
 	}
 	return 0
 }
 
-// isSpare reports whether the link is to another node, and this node stores all keys that it is about. The link is
+// duplicatesLocalReports reports whether the link is to another node, and this node stores all keys that it is about. The link is
 // then needed for proofs and for writes that this node has missed, but the others are reported without a message.
-func (l *link) isSpare() bool {
+func (l *link) duplicatesLocalReports() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	return l.uid != l.hub.store.Self.UID && l.remoteFeeds == 0
 }
 
-// request makes the next request. It is not ok when the link is over.
-func (l *link) request() (q wire.LinkRequest, ok bool) {
+// nextRequest makes the next request. It is not ok when the link is over.
+func (l *link) nextRequest() (q wire.LinkRequest, ok bool) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -171,62 +171,62 @@ func (l *link) request() (q wire.LinkRequest, ok bool) {
 		return q, false
 	}
 	n := 0
-	for size := 0; n < min(len(l.changes), wire.LinkEntries) && size < messageBytes && !(l.older && n > 0); n++ {
+	for size := 0; n < min(len(l.changes), wire.LinkEntries) && size < maxMessageBytes && !(l.unsupported && n > 0); n++ {
 		size += len(l.changes[n].Key)
 	}
 	l.number++
 	q = wire.LinkRequest{To: l.uid, Epoch: h.mu.view.Number, Link: l.id, Number: l.number, After: l.after, Changes: l.changes[:n:n]}
-	if n == 0 && !l.hurried && l.failure == nil {
+	if n == 0 && !l.pollNow && l.failure == nil {
 		q.Wait = tick
 	}
-	l.hurried = false
-	l.news.Clear()
+	l.pollNow = false
+	l.wakeup.Clear()
 	return q, true
 }
 
 // send gives a channel on which one outcome arrives.
-func (l *link) send(q *wire.LinkRequest) <-chan outcome {
+func (l *link) send(q *wire.LinkRequest) <-chan linkResult {
 	h := l.hub
-	done := make(chan outcome, 1)
+	done := make(chan linkResult, 1)
 	var err error
 	switch n := h.cluster.View().Node(l.uid); {
 	case n == nil || !n.Up():
 		err = errs.Down
 	case n.Local():
-		h.reporter.take(q, run.Now(), func(p wire.LinkReply, err error) { done <- outcome{p, err} })
+		h.reporter.handleRequest(q, run.Now(), func(p wire.LinkReply, err error) { done <- linkResult{p, err} })
 	default:
 		err = h.cluster.Send(n, wire.OpLink, q.Append(nil), nil, run.Now().Add(StaleAfter), func(a cluster.Answer) {
 			if a.Err == errs.Invalid && a.Body == nil { // it has no handler
 				a.Err = errs.Older
 			}
 			p, err := cluster.Decode(a, wire.DecodeLinkReply)
-			done <- outcome{p, err}
+			done <- linkResult{p, err}
 		})
 	}
 	if err != nil {
-		done <- outcome{err: err}
+		done <- linkResult{err: err}
 	}
 	return done
 }
 
-// await waits for the outcome of a request. It gives up one that the owner holds back when there is
+// awaitResult waits for the outcome of a request. It gives up one that the owner holds back when there is
 // something new to ask; the owner then sends its reports again.
-func (l *link) await(q *wire.LinkRequest, done <-chan outcome) (out outcome, ok bool) {
-	news := l.news
+func (l *link) awaitResult(q *wire.LinkRequest, done <-chan linkResult) (out linkResult, ok bool) {
+	wakeup := l.wakeup
 	if q.Wait == 0 {
-		news = nil
+		wakeup = nil
 	}
 	select {
 	case out = <-done:
 		return out, true
-	case <-news:
+	case <-wakeup:
 	case <-l.hub.life.Context().Done():
 	}
 	return out, false
 }
 
-// takeIn acts on the outcome of a request that was sent at an instant.
-func (l *link) takeIn(q *wire.LinkRequest, sent instant, out *outcome) {
+// handleResult acts on the outcome of a request that was sent at an instant.
+func (l *link) handleResult(q *wire.LinkRequest, sent instant, out *linkResult) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -235,8 +235,8 @@ func (l *link) takeIn(q *wire.LinkRequest, sent instant, out *outcome) {
 	switch {
 	case l.closed || q.Link != l.id:
 		return
-	case out.err == errs.Older && !l.older:
-		l.older = true
+	case out.err == errs.Older && !l.unsupported:
+		l.unsupported = true
 		l.restartLocked()
 		for _, c := range l.changes {
 			l.sources[c.Feed].listIfDueLocked(now)
@@ -248,24 +248,24 @@ func (l *link) takeIn(q *wire.LinkRequest, sent instant, out *outcome) {
 		l.restartLocked()
 		return
 	}
-	l.older = false
+	l.unsupported = false
 	l.after = q.Number
 	l.changes = l.changes[len(q.Changes):]
 	for _, c := range q.Changes {
 		if s := l.sources[c.Feed]; s != nil {
 			s.confirmed = true
-			s.due = 0
+			s.nextListingAt = 0
 			s.listIfDueLocked(now)
 		}
 	}
 	h.Counts.Reports.Add(uint64(len(out.Reports)))
 	for i := range out.Reports {
 		if r := &out.Reports[i]; l.sources[r.Feed] != nil {
-			l.sources[r.Feed].feed.reportLocked(r.Key, &r.History, l.proven, now)
+			l.sources[r.Feed].feed.noteReportLocked(r.Key, &r.History, l.reportedUpTo, now)
 		}
 	}
 	if !out.More {
-		l.proven = sent + min(out.Held, now-sent)
-		h.hurryLocked()
+		l.reportedUpTo = sent + min(out.Held, now-sent)
+		h.wakeStartingWatchersLocked()
 	}
 }

@@ -26,12 +26,12 @@ const (
 	// A listing that has failed goes on at the first tick after relistAfter. An owner that cannot report is listed
 	// again after that time, or after relistFactor times as long as the listing took.
 	relistAfter, relistFactor = 900 * time.Millisecond, 10
-	// A listing waits while the unread keys of its feed take one part in unreadShare of the hub's memory.
-	unreadShare = 16
+	// A listing waits while the unread keys of its feed take one part in unreadMemoryDivisor of the hub's memory.
+	unreadMemoryDivisor = 16
 )
 
-// A source is what one owner has told a feed. Hub.mu guards it.
-type source struct {
+// A feedSource is what one owner has told a feed. Hub.mu guards it.
+type feedSource struct {
 	feed *feed
 	link *link
 	// confirmed says that the owner reports for the feed, and listed that a listing has begun and
@@ -39,12 +39,12 @@ type source struct {
 	confirmed, listed bool
 	listing           bool    // it waits for its listing, or is being listed
 	listedAt          instant // the feed knows all that the owner stored before
-	due               instant // of the next listing
+	nextListingAt     instant // of the next listing
 	failure           error   // of the last one
 	busyAt            instant // when a listing last got a page, or waited for the reads
-	expected          int64   // the forecast of the listing that runs, or 0
-	// behind is the busyAt of the link or the hub while the listing or the load waits for its turn there, or nil.
-	behind *instant
+	expectedBytes     int64   // the forecast of the listing that runs, or 0
+	// queueBusyAt is the busyAt of the link or the hub while the listing or the load waits for its turn there, or nil.
+	queueBusyAt *instant
 	// interrupted is the last listing if that has failed, or nil.
 	interrupted *listing
 }
@@ -65,43 +65,43 @@ type listing struct {
 
 // A listingQueue holds the sources of one link that wait for their listing.
 type listingQueue struct {
-	waiting []*source
+	waiting []*feedSource
 	listers int // the goroutines that work on it
 }
 
-// proven is the instant up to which the feed has been told all that the owner stored.
-func (s *source) proven() instant {
+// reportedUpTo is the instant up to which the feed has been told all that the owner stored.
+func (s *feedSource) reportedUpTo() instant {
 	if s.confirmed && (s.listed || !defences.WatchListed) {
-		return max(s.listedAt, s.link.proven)
+		return max(s.listedAt, s.link.reportedUpTo)
 	}
 	return s.listedAt
 }
 
-// busy reports whether the source is being listed, or waits for listings that advance.
-func (s *source) busy(now instant) bool {
+// isMakingProgress reports whether the source is being listed, or waits for listings that advance.
+func (s *feedSource) isMakingProgress(now instant) bool {
 	recent := func(at instant) bool { return now-at <= StaleAfter }
-	waits := s.behind != nil && recent(*s.behind) && recent(s.link.proven)
+	waits := s.queueBusyAt != nil && recent(*s.queueBusyAt) && recent(s.link.reportedUpTo)
 	return s.failure == nil && (recent(s.busyAt) || waits)
 }
 
-// takeTurnLocked ends the wait behind other feeds. The first page has the usual time from then on.
-func (s *source) takeTurnLocked(now instant) {
-	if s.busy(now) {
+// markDequeuedLocked ends the wait behind other feeds. The first page has the usual time from then on.
+func (s *feedSource) markDequeuedLocked(now instant) {
+	if s.isMakingProgress(now) {
 		s.busyAt = now
 	}
-	s.behind = nil
+	s.queueBusyAt = nil
 }
 
-func (s *source) listIfDueLocked(now instant) {
+func (s *feedSource) listIfDueLocked(now instant) {
 	l := s.link
-	if s.feed.gathering {
-		s.feed.gatherLocked(l)
+	if s.feed.awaitingLoad {
+		s.feed.maybeStartLoadLocked(l)
 	}
-	if s.feed.gathering || s.listed || s.listing || now < s.due || (!s.confirmed && !l.older) {
+	if s.feed.awaitingLoad || s.listed || s.listing || now < s.nextListingAt || (!s.confirmed && !l.unsupported) {
 		return
 	}
 	s.listing = true
-	s.behind = &l.busyAt
+	s.queueBusyAt = &l.busyAt
 	if s.feed.asOf > 0 && s.feed.bytes <= smallFeedBytes {
 		l.enqueueLocked(&l.small, s, maxSmallListers)
 	} else {
@@ -110,19 +110,19 @@ func (s *source) listIfDueLocked(now instant) {
 }
 
 // enqueueLocked adds a source to one of the link's queues, and starts a lister unless that queue has its limit.
-func (l *link) enqueueLocked(q *listingQueue, s *source, limit int) {
+func (l *link) enqueueLocked(q *listingQueue, s *feedSource, limit int) {
 	q.waiting = append(q.waiting, s)
 	if q.listers == limit {
 		return
 	}
-	started := l.hub.start(func() { l.list(q) })
+	started := l.hub.startTask(func() { l.runListings(q) })
 	if started {
 		q.listers++
 	}
 }
 
-// list carries out the listings that wait in a queue.
-func (l *link) list(q *listingQueue) {
+// runListings carries out the listings that wait in a queue.
+func (l *link) runListings(q *listingQueue) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -133,36 +133,36 @@ func (l *link) list(q *listingQueue) {
 		turn := h.now()
 		v := h.mu.view
 		pl := s.feed.plan
-		s.takeTurnLocked(turn)
+		s.markDequeuedLocked(turn)
 		if s.feed.ended != nil {
 			continue
 		}
 		ls := s.nextListingLocked(turn)
 		h.mu.Unlock()
-		err := s.list(v, pl, ls)
+		err := s.listPartitions(v, pl, ls)
 		h.mu.Lock()
 		now := h.now()
 		s.listing = false
 		s.failure = err
-		s.expected = 0
+		s.expectedBytes = 0
 		if err != nil {
 			s.interrupted = ls
-			s.due = now + relistAfter
+			s.nextListingAt = now + relistAfter
 			continue
 		}
-		s.missLocked(v, ls.entries, now)
-		s.finishLocked(ls.began, ls.confirmed && ls.link == l.id)
+		s.rereadMissingLocked(v, ls.entries, now)
+		s.finishListingLocked(ls.began, ls.confirmed && ls.link == l.id)
 		if !s.confirmed {
-			s.due = turn + max(relistAfter, relistFactor*(now-turn))
+			s.nextListingAt = turn + max(relistAfter, relistFactor*(now-turn))
 		}
-		s.feed.hurryLocked()
+		s.feed.wakeStartingWatchersLocked()
 	}
 	q.listers--
 }
 
 // nextListingLocked gives the listing that was interrupted, or a new one. If the link has begun anew since, the old
 // listing would have to be followed by another in any case (rule: watch-relist).
-func (s *source) nextListingLocked(now instant) *listing {
+func (s *feedSource) nextListingLocked(now instant) *listing {
 	old := s.interrupted
 	s.interrupted = nil
 	if old != nil && old.link == s.link.id && old.confirmed == s.confirmed {
@@ -171,23 +171,23 @@ func (s *source) nextListingLocked(now instant) *listing {
 	return &listing{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.feed.plan.first}
 }
 
-// finishLocked takes in that a listing has ended. linked says that the owner has reported all the while.
-func (s *source) finishLocked(began instant, linked bool) {
+// finishListingLocked takes in that a listing has ended. linked says that the owner has reported all the while.
+func (s *feedSource) finishListingLocked(began instant, linked bool) {
 	s.feed.hub.Counts.Listings.Add(1)
 	s.listedAt = max(s.listedAt, began)
 	s.listed = linked
 }
 
-// list reports to the feed each key of the owner's copy that ls has yet to reach.
-func (s *source) list(v *cluster.View, pl *plan, ls *listing) error {
-	lo, hi := s.feed.tokens()
+// listPartitions reports to the feed each key of the owner's copy that ls has yet to reach.
+func (s *feedSource) listPartitions(v *cluster.View, pl *quorumPlan, ls *listing) error {
+	lo, hi := s.feed.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
-		if !s.holds(v, p) {
+		if !s.holdsPartition(v, p) {
 			continue
 		}
 		ls.partition = p
 		first, _ := v.Ring.Range(p)
-		for p < pl.last && s.holds(v, p+1) {
+		for p < pl.last && s.holdsPartition(v, p+1) {
 			p++
 		}
 		_, last := v.Ring.Range(p)
@@ -199,16 +199,16 @@ func (s *source) list(v *cluster.View, pl *plan, ls *listing) error {
 	return nil
 }
 
-func (s *source) listRange(epoch, lo, hi uint64, ls *listing) error {
+func (s *feedSource) listRange(epoch, lo, hi uint64, ls *listing) error {
 	f := s.feed
 	h := s.feed.hub
 	if ls.after != nil {
 		lo = ring.Token(string(ls.after))
 	}
 	q := replica.ScanRequest{To: s.link.uid, Epoch: epoch, Lo: lo, Hi: hi, After: ls.after, Prefix: []byte(f.Key)}
-	size := newForecast(f.Key, lo, hi)
+	size := newSizeForecast(f.Key, lo, hi)
 	for {
-		page, err := s.page(q)
+		page, err := s.fetchPage(q)
 		if err != nil {
 			return err
 		}
@@ -216,13 +216,13 @@ func (s *source) listRange(epoch, lo, hi uint64, ls *listing) error {
 		if page.More {
 			reached = ring.Token(string(page.Last))
 		}
-		size.add(page.Records, reached, h.cluster.AgreedTime())
+		size.addPage(page.Records, reached, h.cluster.AgreedTime())
 		h.mu.Lock()
-		s.expectLocked(size.bytes())
+		s.applyForecastLocked(size.bytes())
 		now := f.awaitReadsLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
-				ls.entries = append(ls.entries, s.reportLocked(r, now))
+				ls.entries = append(ls.entries, s.noteListedRecordLocked(r, now))
 			}
 		}
 		over := f.ended != nil || s.link.closed
@@ -244,20 +244,20 @@ func (s *source) listRange(epoch, lo, hi uint64, ls *listing) error {
 // awaitReadsLocked holds a page back while the reads lag, and gives up the lock meanwhile. Until a listed key
 // is read it takes memory, also one that turns out to be deleted. So the owners' pages go in one at a time.
 // The sources that wait count as busy all the while. It gives the time at which it returns.
-func (f *feed) awaitReadsLocked(waiting ...*source) (now instant) {
+func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
 	for h := f.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
 			s.busyAt, s.link.busyAt = now, now
 		}
 		h.mu.busyAt = now
-		if int64(len(f.unread)) <= min(readKeys, h.maxBytes/unreadShare/entryBytes) || f.ended != nil || h.life.Stopped() {
+		if int64(len(f.unread)) <= min(maxReadKeys, h.maxBytes/unreadMemoryDivisor/entryBytes) || f.ended != nil || h.life.Stopped() {
 			return now
 		}
-		if f.taken == nil {
-			f.taken = make(chan struct{})
+		if f.unreadTaken == nil {
+			f.unreadTaken = make(chan struct{})
 		}
-		taken := f.taken
+		taken := f.unreadTaken
 		h.mu.Unlock()
 		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // the loop looks again in any case
 		h.mu.Lock()
@@ -265,36 +265,36 @@ func (f *feed) awaitReadsLocked(waiting ...*source) (now instant) {
 }
 
 func (f *feed) resumeListingsLocked() {
-	if f.taken != nil {
-		close(f.taken)
-		f.taken = nil
+	if f.unreadTaken != nil {
+		close(f.unreadTaken)
+		f.unreadTaken = nil
 	}
 }
 
-// reportLocked takes in a listed record, and gives its entry. One that is older than the feed's state
+// noteListedRecordLocked takes in a listed record, and gives its entry. One that is older than the feed's state
 // is read too: the owners may have lost that state, and the feed then follows the reads.
-func (s *source) reportLocked(r *replica.KeyRecord, now instant) *entry {
+func (s *feedSource) noteListedRecordLocked(r *replica.KeyRecord, now instant) *entry {
 	f, key, history := s.feed, string(r.Key), historyOf(r.Record)
 	e := f.entries.find(key)
 	if e == nil {
-		e = f.addLocked(key, true)
+		e = f.addEntryLocked(key, true)
 	}
 	e.weight = uint16(min(r.Size(), maxWeight))
 	switch {
 	case f.ended != nil:
 	case e.history().After(history):
-		f.openLocked(e, nil, s.listedAt, now)
+		f.markDirtyLocked(e, nil, s.listedAt, now)
 	default:
-		f.openLocked(e, &history, s.listedAt, now)
+		f.markDirtyLocked(e, &history, s.listedAt, now)
 	}
 	return e
 }
 
-// page asks the owner for a page of its copy. After a time-out it asks again with more time.
-func (s *source) page(q replica.ScanRequest) (replica.ScanReply, error) {
+// fetchPage asks the owner for a page of its copy. After a time-out it asks again with more time.
+func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	h := s.feed.hub
 	if q.To == h.store.Self.UID {
-		return h.ownPage(q)
+		return h.readLocalPage(q)
 	}
 	owner := h.cluster.View().Reach(q.To)
 	if owner == nil {
@@ -304,47 +304,47 @@ func (s *source) page(q replica.ScanRequest) (replica.ScanReply, error) {
 	for step := allowance.Next(); ; step = allowance.After(step) {
 		a := h.cluster.AskStep(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
 		h.cluster.NoteStep(allowance, step, a)
-		if a.Err != errs.Timeout || step.IsLast() || !s.wanted() {
+		if a.Err != errs.Timeout || step.IsLast() || !s.isStillNeeded() {
 			return cluster.Decode(a, replica.DecodeScanReply)
 		}
 	}
 }
 
-// wanted reports whether a listing of the source is still of use.
-func (s *source) wanted() bool {
+// isStillNeeded reports whether a listing of the source is still of use.
+func (s *feedSource) isStillNeeded() bool {
 	s.feed.hub.mu.Lock()
 	defer s.feed.hub.mu.Unlock()
 	return s.feed.ended == nil && !s.link.closed
 }
 
-// ownPage reads a page of this node's copy.
-func (h *Hub) ownPage(q replica.ScanRequest) (replica.ScanReply, error) {
+// readLocalPage reads a page of this node's copy.
+func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
 	return h.owner.Page(new(owner.Memory), &q, owner.Form{}, run.Now().Add(h.life.MaxRequest))
 }
 
-// missLocked is that of the feed, for a listing of this owner alone.
-func (s *source) missLocked(v *cluster.View, listed []*entry, now instant) {
+// rereadMissingLocked is that of the feed, for a listing of this owner alone.
+func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now instant) {
 	serial := s.feed.hub.nextSerialLocked()
 	for _, e := range listed {
 		e.listedIn = serial
 	}
-	s.feed.missLocked(serial, s.listedAt, now, func(key string) bool { return s.holds(v, v.Ring.Partition(ring.Token(key))) })
+	s.feed.rereadMissingLocked(serial, s.listedAt, now, func(key string) bool { return s.holdsPartition(v, v.Ring.Partition(ring.Token(key))) })
 }
 
-// missLocked has the keys read that the feed has, or may be about to have, and that the listing with a serial
+// rereadMissingLocked has the keys read that the feed has, or may be about to have, and that the listing with a serial
 // lacks although its owners hold their partition. Their tombstones may have been purged (rule: watch-missing).
-func (f *feed) missLocked(serial uint64, since, now instant, held func(key string) bool) {
+func (f *feed) rereadMissingLocked(serial uint64, since, now instant, held func(key string) bool) {
 	for _, e := range f.entries.all() {
-		if e.listedIn != serial && (e.alive() || e.queued) && defences.WatchMissing && held(e.key) {
-			f.openLocked(e, nil, since, now)
+		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && held(e.key) {
+			f.markDirtyLocked(e, nil, since, now)
 		}
 	}
 }
 
-// holds reports whether the owner stores the writes of a partition.
-func (s *source) holds(v *cluster.View, p int) bool {
+// holdsPartition reports whether the owner stores the writes of a partition.
+func (s *feedSource) holdsPartition(v *cluster.View, p int) bool {
 	return slices.ContainsFunc(v.Holders(p), func(i int32) bool { return v.Nodes[i].UID == s.link.uid })
 }

@@ -18,12 +18,12 @@ import (
 )
 
 const (
-	// A feed reads up to readKeys keys and readBytes at a time. That is a page of a scan, so the
+	// A feed reads up to maxReadKeys keys and maxReadBytes at a time. That is a page of a scan, so the
 	// reads of a first state keep pace with its listings.
-	readKeys, readBytes = owner.PageRecords, owner.PageBytes
-	// fewKeys are read at a time if the values are large, or their sizes unknown.
-	fewKeys   = 128
-	maxWeight = readBytes / fewKeys
+	maxReadKeys, maxReadBytes = owner.PageRecords, owner.PageBytes
+	// smallBatchKeys are read at a time if the values are large, or their sizes unknown.
+	smallBatchKeys = 128
+	maxWeight      = maxReadBytes / smallBatchKeys
 )
 
 // A Read is a record, with the time by which its deadlines were judged. Its value is shared.
@@ -32,78 +32,78 @@ type Read struct {
 	At     time.Time
 }
 
-// A gap is what the state of an open entry may lack: writes that were acknowledged after since.
-type gap struct {
+// A unreadWrites is what the state of an open entry may lack: writes that were acknowledged after since.
+type unreadWrites struct {
 	since    instant
 	reported vclock.History // which a read has to cover
-	blind    bool           // there is a report without a history, which any later read answers
+	mustRead bool           // there is a report without a history, which any later read answers
 }
 
-// reportLocked takes in that an owner has stored the writes of a history, which it had not yet by
+// noteReportLocked takes in that an owner has stored the writes of a history, which it had not yet by
 // the instant since. Without a history the key is read whatever the feed has.
-func (f *feed) reportLocked(key string, history *vclock.History, since, now instant) {
+func (f *feed) noteReportLocked(key string, history *vclock.History, since, now instant) {
 	e := f.entries.find(key)
 	if e == nil {
-		e = f.addLocked(key, false)
+		e = f.addEntryLocked(key, false)
 	}
 	if f.ended == nil {
 		e.weight = maxWeight
-		f.openLocked(e, history, since, now)
+		f.markDirtyLocked(e, history, since, now)
 	}
 }
 
-// addLocked makes the entry of a new key, which was listed or else reported. That may end the feed.
-func (f *feed) addLocked(key string, listed bool) *entry {
+// addEntryLocked makes the entry of a new key, which was listed or else reported. That may end the feed.
+func (f *feed) addEntryLocked(key string, listed bool) *entry {
 	e := &entry{key: key, queued: true} // so that it is not forgotten to make room
 	if f.ended == nil {
 		f.entries.add(e, listed)
-		f.growLocked(e.size())
+		f.chargeMemoryLocked(e.size())
 	}
 	e.queued = false
 	return e
 }
 
-// openLocked is reportLocked for a key that has its entry.
-func (f *feed) openLocked(e *entry, history *vclock.History, since, now instant) {
-	e.mentioned = now
+// markDirtyLocked is reportLocked for a key that has its entry.
+func (f *feed) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
+	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
 		return
 	}
-	if f.open == nil {
-		f.open = map[*entry]*gap{}
+	if f.dirty == nil {
+		f.dirty = map[*entry]*unreadWrites{}
 	}
-	g := f.open[e]
+	g := f.dirty[e]
 	if g == nil {
-		g = &gap{since: since}
-		f.open[e] = g
+		g = &unreadWrites{since: since}
+		f.dirty[e] = g
 	}
 	g.since = max(min(since, g.since), e.readAt)
 	e.reports = e.reports + 1
 	f.quietUntil = 0
 	if history == nil {
-		g.blind = true
+		g.mustRead = true
 	} else {
 		g.reported = g.reported.Join(*history)
 	}
-	f.queueLocked(e)
+	f.queueReadLocked(e)
 }
 
-func (f *feed) queueLocked(e *entry) {
+func (f *feed) queueReadLocked(e *entry) {
 	if !e.queued {
 		e.queued, f.unread = true, append(f.unread, e)
 	}
 	if !f.reading {
-		f.reading = f.hub.start(f.read)
+		f.reading = f.hub.startTask(f.readQueuedKeys)
 	}
 }
 
-// read reads the reported keys until none is left. A feed has one such goroutine at most, so the
+// readQueuedKeys reads the reported keys until none is left. A feed has one such goroutine at most, so the
 // reads of a key follow each other, and its state never goes back.
-func (f *feed) read() {
+func (f *feed) readQueuedKeys() {
 	h := f.hub
 	for more := true; more && h.reading.LockBefore(h.life.Context(), run.Forever) == nil; {
 		h.mu.Lock()
-		b := batchOf(f.takeUnreadLocked())
+		b := newReadBatch(f.takeUnreadLocked())
 		h.mu.Unlock()
 		// Deadlines are judged by the time before the read. One that passes during it may have been
 		// put off by then.
@@ -115,21 +115,21 @@ func (f *feed) read() {
 
 		h.mu.Lock()
 		changed := false
-		f.failure = nil
+		f.readErr = nil
 		for i := 0; i < len(b.entries) && f.ended == nil; i++ {
 			e := b.entries[i]
 			if b.failed[i] != nil { // the next tick tries again
-				f.failure = b.failed[i]
+				f.readErr = b.failed[i]
 				e.queued = false
 				continue
 			}
-			changed = f.storeLocked(e, Read{got[i].Record, h.judgedAt(&got[i].Record, at)}) || changed
-			f.answerLocked(e, began, e.reports != b.reports[i])
+			changed = f.storeStateLocked(e, Read{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
+			f.finishReadLocked(e, began, e.reports != b.reports[i])
 		}
 		if changed {
-			f.announceLocked(h.now())
+			f.announceChangesLocked(h.now())
 		}
-		f.hurryLocked()
+		f.wakeStartingWatchersLocked()
 		more = len(f.unread) > 0
 		if !more {
 			f.reading = false
@@ -139,9 +139,9 @@ func (f *feed) read() {
 	}
 }
 
-// judgedAt gives the time by which the deadlines of a record are judged, whose read began at a time. A slow read may find
+// expiryCheckTime gives the time by which the deadlines of a record are judged, whose read began at a time. A slow read may find
 // a sibling that was written later, and what had expired by then has never stood beside that one.
-func (h *Hub) judgedAt(r *replica.Record, began time.Time) time.Time {
+func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 	if !r.Causal {
 		return began
 	}
@@ -153,35 +153,35 @@ func (h *Hub) judgedAt(r *replica.Record, began time.Time) time.Time {
 }
 
 // takeUnreadLocked gives the entries of the next read.
-func (f *feed) takeUnreadLocked() (some []*entry) {
+func (f *feed) takeUnreadLocked() (batch []*entry) {
 	n := 0
-	for size := 0; n < min(len(f.unread), readKeys) && size < readBytes; n++ {
+	for size := 0; n < min(len(f.unread), maxReadKeys) && size < maxReadBytes; n++ {
 		size += int(f.unread[n].weight)
 	}
-	some = f.unread[:n:n]
+	batch = f.unread[:n:n]
 	f.unread = f.unread[n:]
 	f.resumeListingsLocked()
-	return some
+	return batch
 }
 
-// A batch is the entries of one read, with the count of each one's reports when it began.
-type batch struct {
+// A readBatch is the entries of one read, with the count of each one's reports when it began.
+type readBatch struct {
 	entries []*entry
 	keys    []string
 	reports []uint32
 	failed  []error
 }
 
-func batchOf(entries []*entry) batch {
-	b := batch{entries, make([]string, len(entries)), make([]uint32, len(entries)), make([]error, len(entries))}
+func newReadBatch(entries []*entry) readBatch {
+	b := readBatch{entries, make([]string, len(entries)), make([]uint32, len(entries)), make([]error, len(entries))}
 	for i, e := range entries {
 		b.keys[i], b.reports[i] = e.key, e.reports
 	}
 	return b
 }
 
-// storeLocked makes a read the state of an entry, and reports whether watchers see a difference.
-func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
+// storeStateLocked makes a read the state of an entry, and reports whether watchers see a difference.
+func (f *feed) storeStateLocked(e *entry, r Read) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
 	// What has expired stays so if the clocks are set back. A record that has changed is judged anew, as a read would.
@@ -202,9 +202,9 @@ func (f *feed) storeLocked(e *entry, r Read) (changed bool) {
 	}
 	changed = (old == nil && s.Hash != 0) || (old != nil && old.Hash != s.Hash)
 	if changed {
-		f.logLocked(e)
+		f.logChangeLocked(e)
 	}
-	f.growLocked(e.size() - size)
+	f.chargeMemoryLocked(e.size() - size)
 	return changed
 }
 
@@ -254,61 +254,61 @@ func expiredAt(old *State[Read], r Read) int64 {
 	return old.Deadline
 }
 
-// answerLocked closes an entry if the read that began at an instant has answered its reports. A
+// finishReadLocked closes an entry if the read that began at an instant has answered its reports. A
 // write that the read did not find may yet be acknowledged without another word from the owners
 // that can be heard, so the entry stays open and is read at each tick (rule: watch-cover).
-func (f *feed) answerLocked(e *entry, began instant, reportedMeanwhile bool) {
+func (f *feed) finishReadLocked(e *entry, began instant, reportedMeanwhile bool) {
 	e.queued = false
 	e.readAt = began
 	if f.ended != nil {
 		return
 	}
-	g := f.open[e] // only this closes an entry, and only open ones are read
+	g := f.dirty[e] // only this closes an entry, and only open ones are read
 	g.since = max(g.since, began)
-	g.blind = g.blind && reportedMeanwhile
+	g.mustRead = g.mustRead && reportedMeanwhile
 	switch {
-	case !g.blind && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):
-		delete(f.open, e)
-		if len(f.open) == 0 {
-			f.open = nil // maps do not shrink
+	case !g.mustRead && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):
+		delete(f.dirty, e)
+		if len(f.dirty) == 0 {
+			f.dirty = nil // maps do not shrink
 		}
 	case reportedMeanwhile:
-		f.queueLocked(e)
+		f.queueReadLocked(e)
 	}
 }
 
-// rereadLocked has the open entries read again that no read is coming for.
-func (f *feed) rereadLocked() {
+// rereadDirtyLocked has the open entries read again that no read is coming for.
+func (f *feed) rereadDirtyLocked() {
 	var idle []*entry
-	for e := range f.open {
+	for e := range f.dirty {
 		if !e.queued {
 			idle = append(idle, e)
 		}
 	}
 	slices.SortFunc(idle, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
 	for _, e := range idle {
-		f.queueLocked(e)
+		f.queueReadLocked(e)
 	}
-	if len(idle) > 0 && !f.settling && f.failure == nil {
-		f.settling = f.hub.start(func() { f.settle(idle) })
+	if len(idle) > 0 && !f.readingAllOwners && f.readErr == nil {
+		f.readingAllOwners = f.hub.startTask(func() { f.readFromAllOwners(idle) })
 	}
 }
 
-// settle reads keys at all their owners, which spreads what only a few had. A report that even this
+// readFromAllOwners reads keys at all their owners, which spreads what only a few had. A report that even this
 // read does not cover was of a copy that has since been purged or lost, and is forgotten.
-func (f *feed) settle(entries []*entry) {
+func (f *feed) readFromAllOwners(entries []*entry) {
 	h := f.hub
-	for some := range slices.Chunk(entries, fewKeys) {
+	for batch := range slices.Chunk(entries, smallBatchKeys) {
 		h.mu.Lock()
-		b := batchOf(some)
+		b := newReadBatch(batch)
 		h.mu.Unlock()
 		ctx, cancel := context.WithTimeout(h.life.Context(), StaleAfter)
 		got := make([]coord.Found, len(b.keys))
 		h.coord.GetMany(ctx, b.keys, coord.All, coord.Apart, got, b.failed)
 		cancel()
 		h.mu.Lock()
-		for i, e := range some {
-			if g := f.open[e]; g != nil && b.failed[i] == nil && e.reports == b.reports[i] {
+		for i, e := range batch {
+			if g := f.dirty[e]; g != nil && b.failed[i] == nil && e.reports == b.reports[i] {
 				g.reported = historyOf(got[i].Record)
 			}
 		}
@@ -319,6 +319,6 @@ func (f *feed) settle(entries []*entry) {
 		}
 	}
 	h.mu.Lock()
-	f.settling = false
+	f.readingAllOwners = false
 	h.mu.Unlock()
 }

@@ -17,45 +17,45 @@ import (
 )
 
 const (
-	// An owner drops a link that has been silent for linkSilence, or for which more than
-	// maxWaiting reports, or keys of maxWaitingBytes, wait. Its watcher then lists again.
-	linkSilence                 = 30 * time.Second
-	maxWaiting, maxWaitingBytes = 1 << 16, 16 << 20
-	// messageBytes bounds the keys of one request or reply, but for one more.
-	messageBytes = 512 << 10
+	// An owner drops a link that has been silent for linkIdleTimeout, or for which more than
+	// maxWaitingReports reports, or keys of maxWaitingBytes, wait. Its watcher then lists again.
+	linkIdleTimeout                    = 30 * time.Second
+	maxWaitingReports, maxWaitingBytes = 1 << 16, 16 << 20
+	// maxMessageBytes bounds the keys of one request or reply, but for one more.
+	maxMessageBytes = 512 << 10
 )
 
 // A reporter tells the links of watching nodes, this one among them, what this owner stores.
 type reporter struct {
-	life    *run.Lifecycle
-	store   *store.Store
-	cluster *cluster.Cluster
-	start   func(func()) bool // a goroutine, unless the node closes
+	life      *run.Lifecycle
+	store     *store.Store
+	cluster   *cluster.Cluster
+	startTask func(func()) bool // a goroutine, unless the node closes
 
 	// mu is taken before that of a link.
 	mu struct {
 		sync.RWMutex
 		links map[wire.LinkID]*servedLink
-		index index
+		index subscriptionIndex
 	}
 }
 
 // A servedLink is the owner's end of a link. It has one goroutine, which answers.
 type servedLink struct {
-	id     wire.LinkID
-	moment store.Generation
-	news   run.Signal
-	feeds  map[uint64]*subscription // guarded by the reporter's mu
+	id         wire.LinkID
+	generation store.Generation
+	wakeup     run.Signal
+	feeds      map[uint64]*subscription // guarded by the reporter's mu
 
 	mu struct {
 		sync.Mutex
-		number  uint64 // of the latest request
-		heard   time.Time
-		pending *question
-		waiting []wire.Report
-		at      map[changed]int // in waiting
-		bytes   int             // of the keys in waiting
-		skipped bool
+		number        uint64 // of the latest request
+		lastRequestAt time.Time
+		pending       *pendingRequest
+		waiting       []wire.Report
+		indexOf       map[reportKey]int // in waiting
+		bytes         int               // of the keys in waiting
+		skipped       bool
 		// sent are the reports of the reply to the request sentFor, which may get lost.
 		sent     []wire.Report
 		sentFor  uint64
@@ -63,14 +63,14 @@ type servedLink struct {
 	}
 }
 
-// changed is what a report is about.
-type changed struct {
+// reportKey is what a report is about.
+type reportKey struct {
 	feed uint64
 	key  string
 }
 
-// A question is a request that waits for its answer, which must not block.
-type question struct {
+// A pendingRequest is a request that waits for its answer, which must not block.
+type pendingRequest struct {
 	arrived, until time.Time
 	answer         func(wire.LinkReply, error)
 }
@@ -82,7 +82,7 @@ func (o *reporter) serve(r cluster.Request) {
 		return
 	}
 	q.Wait = min(q.Wait, r.Deadline.Sub(r.Arrived)/2)
-	o.take(&q, r.Arrived, func(p wire.LinkReply, err error) {
+	o.handleRequest(&q, r.Arrived, func(p wire.LinkReply, err error) {
 		head := o.store.Head(errs.Status(err))
 		if !r.TryReply(p.Append(head.AppendHead(nil)), nil) {
 			r.Answer(replica.Overloaded)
@@ -90,9 +90,9 @@ func (o *reporter) serve(r cluster.Request) {
 	})
 }
 
-// take makes q the pending request of its link. It does not block, and leads to one answer.
-func (o *reporter) take(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
-	replaced, ok := o.enter(q, &question{arrived, arrived.Add(q.Wait), answer})
+// handleRequest makes q the pending request of its link. It does not block, and leads to one answer.
+func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
+	replaced, ok := o.registerRequest(q, &pendingRequest{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
 		answer(wire.LinkReply{Gone: true}, nil)
 	} else if replaced != nil {
@@ -100,13 +100,13 @@ func (o *reporter) take(q *wire.LinkRequest, arrived time.Time, answer func(wire
 	}
 }
 
-// enter is not ok if the link is unknown, or has had a later request.
-func (o *reporter) enter(q *wire.LinkRequest, asked *question) (replaced *question, ok bool) {
+// registerRequest is not ok if the link is unknown, or has had a later request.
+func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (replaced *pendingRequest, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := o.mu.links[q.Link]
 	if l == nil && q.After == 0 {
-		l = o.openLocked(q)
+		l = o.openLinkLocked(q)
 	}
 	if l == nil {
 		return nil, false
@@ -127,31 +127,31 @@ func (o *reporter) enter(q *wire.LinkRequest, asked *question) (replaced *questi
 	}
 	if q.After != l.mu.sentFor && defences.WatchResend {
 		for _, r := range l.mu.sent {
-			l.addLocked(r)
+			l.addReportLocked(r)
 		}
 	}
 	replaced = l.mu.pending
 	l.mu.number = q.Number
-	l.mu.heard = asked.arrived
+	l.mu.lastRequestAt = asked.arrived
 	l.mu.pending = asked
 	l.mu.sent = nil
-	l.news.Set()
+	l.wakeup.Set()
 	return replaced, true
 }
 
-func (o *reporter) openLocked(q *wire.LinkRequest) *servedLink {
-	l := &servedLink{id: q.Link, moment: o.store.Generation(q.Epoch), news: run.NewSignal(), feeds: map[uint64]*subscription{}}
-	l.mu.heard = run.Now()
-	if !o.start(func() { o.attend(l) }) {
+func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedLink {
+	l := &servedLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), feeds: map[uint64]*subscription{}}
+	l.mu.lastRequestAt = run.Now()
+	if !o.startTask(func() { o.serveLink(l) }) {
 		return nil
 	}
 	o.mu.links[l.id] = l
-	o.store.Observe(o.see)
+	o.store.Observe(o.observeRecord)
 	return l
 }
 
-// see is called by the engine with each record that has become visible.
-func (o *reporter) see(rec lsm.Record) {
+// observeRecord is called by the engine with each record that has become visible.
+func (o *reporter) observeRecord(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
 	matched := o.mu.index.match(space[:0], rec.Key)
@@ -162,11 +162,11 @@ func (o *reporter) see(rec lsm.Record) {
 	key, history := string(rec.Key), historyOf(store.Record(rec))
 	for _, s := range matched {
 		s.link.mu.Lock()
-		s.link.addLocked(wire.Report{Feed: s.feed, Key: key, History: history})
+		s.link.addReportLocked(wire.Report{Feed: s.feed, Key: key, History: history})
 		asked := s.link.mu.pending != nil
 		s.link.mu.Unlock()
 		if asked {
-			s.link.news.Set()
+			s.link.wakeup.Set()
 		}
 	}
 }
@@ -180,58 +180,58 @@ func historyOf(r replica.Record) vclock.History {
 	return set.History
 }
 
-func (l *servedLink) addLocked(r wire.Report) {
-	switch i, waits := l.mu.at[changed{r.Feed, r.Key}]; {
+func (l *servedLink) addReportLocked(r wire.Report) {
+	switch i, waits := l.mu.indexOf[reportKey{r.Feed, r.Key}]; {
 	case waits && !l.mu.waiting[i].History.Covers(r.History):
 		l.mu.waiting[i].History = l.mu.waiting[i].History.Join(r.History)
 		l.mu.skipped = true
 	case waits, l.mu.overflow:
-	case len(l.mu.waiting) == maxWaiting || l.mu.bytes > maxWaitingBytes:
+	case len(l.mu.waiting) == maxWaitingReports || l.mu.bytes > maxWaitingBytes:
 		l.mu.overflow = true
-		l.news.Set()
+		l.wakeup.Set()
 	default:
-		if l.mu.at == nil {
-			l.mu.at = map[changed]int{}
+		if l.mu.indexOf == nil {
+			l.mu.indexOf = map[reportKey]int{}
 		}
-		l.mu.at[changed{r.Feed, r.Key}] = len(l.mu.waiting)
+		l.mu.indexOf[reportKey{r.Feed, r.Key}] = len(l.mu.waiting)
 		l.mu.waiting = append(l.mu.waiting, r)
 		l.mu.bytes = l.mu.bytes + len(r.Key)
 	}
 }
 
-// attend answers the requests of a link until it has to be dropped.
-func (o *reporter) attend(l *servedLink) {
-	defer o.drop(l)
+// serveLink answers the requests of a link until it has to be dropped.
+func (o *reporter) serveLink(l *servedLink) {
+	defer o.dropLink(l)
 	for {
 		now := run.Now()
-		asked, p, next := l.collect(now)
+		asked, p, next := l.takeDueReply(now)
 		// This comes after the reports, so that it holds for the time that they prove.
-		if place := o.store.Place(); place.Number != l.moment.Epoch && keepsOwnersSince(place, l.moment.Epoch) {
-			l.moment.Epoch = place.Number
+		if place := o.store.Place(); place.Number != l.generation.Epoch && keepsOwnersSince(place, l.generation.Epoch) {
+			l.generation.Epoch = place.Number
 		}
-		void := (o.store.CheckGeneration(l.moment) != nil && defences.WatchEpoch) || !next.After(now)
+		mustDrop := (o.store.CheckGeneration(l.generation) != nil && defences.WatchEpoch) || !next.After(now)
 		switch {
 		case asked == nil:
-		case void:
+		case mustDrop:
 			asked.answer(wire.LinkReply{Gone: true}, nil)
 		case !o.cluster.TrustedInCentre() || o.store.JoinFence.Raised():
 			asked.answer(wire.LinkReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)
 		}
-		if void || o.life.Stopped() || (asked != nil && o.unused(l)) {
+		if mustDrop || o.life.Stopped() || (asked != nil && o.hasNoFeeds(l)) {
 			return
 		}
-		_, _ = run.Wait(o.life.Context(), next, l.news)
+		_, _ = run.Wait(o.life.Context(), next, l.wakeup)
 	}
 }
 
-// collect gives the pending request with its reply if that is due, and when to look again. A time
+// takeDueReply gives the pending request with its reply if that is due, and when to look again. A time
 // that has come says that the link is over.
-func (l *servedLink) collect(now time.Time) (asked *question, p wire.LinkReply, next time.Time) {
+func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	asked, next = l.mu.pending, l.mu.heard.Add(linkSilence)
+	asked, next = l.mu.pending, l.mu.lastRequestAt.Add(linkIdleTimeout)
 	switch {
 	case l.mu.overflow:
 		return nil, p, now
@@ -242,7 +242,7 @@ func (l *servedLink) collect(now time.Time) (asked *question, p wire.LinkReply, 
 	}
 	all := l.mu.waiting
 	n := 0
-	for size := 0; n < min(len(all), wire.LinkEntries) && size < messageBytes; n++ {
+	for size := 0; n < min(len(all), wire.LinkEntries) && size < maxMessageBytes; n++ {
 		size += len(all[n].Key) + 16*len(all[n].History.V)
 	}
 	p = wire.LinkReply{Held: max(now.Sub(asked.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
@@ -250,23 +250,23 @@ func (l *servedLink) collect(now time.Time) (asked *question, p wire.LinkReply, 
 	l.mu.sent = p.Reports
 	l.mu.sentFor = l.mu.number
 	l.mu.waiting = nil
-	l.mu.at = nil
+	l.mu.indexOf = nil
 	l.mu.bytes = 0
 	l.mu.skipped = false
 	for _, r := range all[n:] {
-		l.addLocked(r)
+		l.addReportLocked(r)
 	}
 	return asked, p, next
 }
 
-func (o *reporter) unused(l *servedLink) bool {
+func (o *reporter) hasNoFeeds(l *servedLink) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	return len(l.feeds) == 0
 }
 
-// drop forgets a link. Without any, the engine no longer calls see.
-func (o *reporter) drop(l *servedLink) {
+// dropLink forgets a link. Without any, the engine no longer calls see.
+func (o *reporter) dropLink(l *servedLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
 	for _, s := range l.feeds {
@@ -292,62 +292,62 @@ type subscription struct {
 	feed uint64
 }
 
-// An index finds the subscriptions of a key with one lookup, and one more for each length that a
+// An subscriptionIndex finds the subscriptions of a key with one lookup, and one more for each length that a
 // watched prefix has.
-type index struct {
-	by      map[wire.Filter][]*subscription
-	lengths []int       // of the prefixes, ascending
-	ofEach  map[int]int // how many subscriptions have a prefix of each length
+type subscriptionIndex struct {
+	byFilter      map[wire.Filter][]*subscription
+	lengths       []int       // of the prefixes, ascending
+	countByLength map[int]int // how many subscriptions have a prefix of each length
 }
 
-func (x *index) add(s *subscription) {
-	if x.by == nil {
-		x.by = map[wire.Filter][]*subscription{}
-		x.ofEach = map[int]int{}
+func (x *subscriptionIndex) add(s *subscription) {
+	if x.byFilter == nil {
+		x.byFilter = map[wire.Filter][]*subscription{}
+		x.countByLength = map[int]int{}
 	}
-	x.by[s.Filter] = append(x.by[s.Filter], s)
-	x.count(s.Filter, 1)
+	x.byFilter[s.Filter] = append(x.byFilter[s.Filter], s)
+	x.countPrefixLength(s.Filter, 1)
 }
 
-func (x *index) remove(s *subscription) {
-	x.by[s.Filter] = without(x.by[s.Filter], s)
-	if len(x.by[s.Filter]) == 0 {
-		delete(x.by, s.Filter)
+func (x *subscriptionIndex) remove(s *subscription) {
+	x.byFilter[s.Filter] = removeElement(x.byFilter[s.Filter], s)
+	if len(x.byFilter[s.Filter]) == 0 {
+		delete(x.byFilter, s.Filter)
 	}
-	x.count(s.Filter, -1)
-	if len(x.by) == 0 {
-		*x = index{} // maps do not shrink
+	x.countPrefixLength(s.Filter, -1)
+	if len(x.byFilter) == 0 {
+		*x = subscriptionIndex{} // maps do not shrink
 	}
 }
 
-func (x *index) count(f wire.Filter, n int) {
+func (x *subscriptionIndex) countPrefixLength(f wire.Filter, delta int) {
 	if !f.Prefix {
 		return
 	}
 	length := len(f.Key)
-	x.ofEach[length] += n
+	x.countByLength[length] += delta
 	switch i, listed := slices.BinarySearch(x.lengths, length); {
 	case !listed:
 		x.lengths = slices.Insert(x.lengths, i, length)
-	case x.ofEach[length] == 0:
+	case x.countByLength[length] == 0:
 		x.lengths = slices.Delete(x.lengths, i, i+1)
-		delete(x.ofEach, length)
+		delete(x.countByLength, length)
 	}
 }
 
 // match appends the subscriptions that a key matches.
-func (x *index) match(all []*subscription, key []byte) []*subscription {
-	all = append(all, x.by[wire.Filter{Key: string(key)}]...)
+func (x *subscriptionIndex) match(all []*subscription, key []byte) []*subscription {
+	all = append(all, x.byFilter[wire.Filter{Key: string(key)}]...)
 	for _, n := range x.lengths {
 		if n > len(key) {
 			break
 		}
-		all = append(all, x.by[wire.Filter{Key: string(key[:n]), Prefix: true}]...)
+		all = append(all, x.byFilter[wire.Filter{Key: string(key[:n]), Prefix: true}]...)
 	}
 	return all
 }
 
-// without removes one element of a slice.
-func without[T comparable](all []T, one T) []T {
-	return slices.DeleteFunc(all, func(t T) bool { return t == one })
+// removeElement removes one element of a slice.
+func removeElement[T comparable](all []T, element T) []T {
+	return slices.DeleteFunc(all, func(t T) bool { return t == element })
 }

@@ -64,24 +64,24 @@ type Event[T any] struct {
 // be given to it again, and all of them when it is not known which have changed.
 type Teller[T any] struct {
 	// The keys that were told are in order or among the others. Of those in order, dead have lost their value.
-	inOrder sequence[told]
-	others  map[string]*told
-	dead    int
-	wholes  uint32 // counts the whole states
+	inOrder   tokenOrderedList[deliveredKey]
+	others    map[string]*deliveredKey
+	dead      int
+	snapshots uint32 // counts the whole states
 	// sum is that of all told hashes and of empty, which stands for the filter.
 	sum, empty uint64
-	// resumed is the cursor that the consumer came with, until the first whole state.
-	resumed string
+	// resumeCursor is the cursor that the consumer came with, until the first whole state.
+	resumeCursor string
 }
 
-type told struct {
+type deliveredKey struct {
 	key      string
 	hash     uint64
 	deadline int64
-	whole    uint32 // Teller.wholes when the key's state was last given
+	snapshot uint32 // Teller.wholes when the key's state was last given
 }
 
-func (k told) name() string { return k.key }
+func (k deliveredKey) itemKey() string { return k.key }
 
 // NewTeller makes the teller of a watch that goes on from a cursor, unless that is "".
 func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
@@ -89,18 +89,18 @@ func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; give that of an event, or none", cursor)
 	}
 	empty := run.Mix(ring.Token(filter.Key))
-	return &Teller[T]{others: map[string]*told{}, sum: empty, empty: empty, resumed: cursor}, nil
+	return &Teller[T]{others: map[string]*deliveredKey{}, sum: empty, empty: empty, resumeCursor: cursor}, nil
 }
 
 // Blank reports whether the consumer knows of no key, also by its cursor. A whole state then only adds keys, so
 // it may be given in parts, as changes are.
 func (t *Teller[T]) Blank() bool {
-	return t.resumed == "" && len(t.inOrder.items) == t.dead && len(t.others) == 0
+	return t.resumeCursor == "" && len(t.inOrder.items) == t.dead && len(t.others) == 0
 }
 
 func (t *Teller[T]) cursor() string {
-	if t.resumed != "" {
-		return t.resumed
+	if t.resumeCursor != "" {
+		return t.resumeCursor
 	}
 	return strconv.FormatUint(t.sum, 16)
 }
@@ -111,21 +111,21 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 		e.Cursor = t.cursor()
 		return yield(e)
 	}
-	if n.Whole && t.resumed != "" && !t.resume(n.States) && !emit(Event[T]{Kind: Reset}) {
+	if n.Whole && t.resumeCursor != "" && !t.resumeFromCursor(n.States) && !emit(Event[T]{Kind: Reset}) {
 		return false
 	}
 	mayLack := n.Whole && !t.Blank()
 	if mayLack {
-		t.wholes++
+		t.snapshots++
 	}
 	for s := range n.States {
-		if kind := t.note(s); kind != 0 && !emit(Event[T]{Kind: kind, State: s}) {
+		if kind := t.applyState(s); kind != 0 && !emit(Event[T]{Kind: kind, State: s}) {
 			return false
 		}
 	}
-	var missing []told
+	var missing []deliveredKey
 	if mayLack {
-		missing = t.missing()
+		missing = t.keysMissingFromSnapshot()
 	}
 	for _, k := range missing {
 		s := &State[T]{Key: k.key}
@@ -133,7 +133,7 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 		if k.deadline != 0 && k.deadline <= run.Now().UnixMilli() {
 			kind = Expired
 		}
-		t.note(s)
+		t.applyState(s)
 		if !emit(Event[T]{Kind: kind, State: s}) {
 			return false
 		}
@@ -144,25 +144,25 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 	return n.Stale == nil || emit(Event[T]{Kind: Stale, AsOf: n.AsOf, Cause: n.Stale})
 }
 
-// resume takes all states for told, if they are those of the consumer's cursor.
-func (t *Teller[T]) resume(states iter.Seq[*State[T]]) (same bool) {
+// resumeFromCursor takes all states for told, if they are those of the consumer's cursor.
+func (t *Teller[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 	for s := range states {
-		t.note(s)
+		t.applyState(s)
 	}
-	cursor := t.resumed
-	t.resumed = ""
+	cursor := t.resumeCursor
+	t.resumeCursor = ""
 	if t.cursor() == cursor {
 		return true
 	}
-	t.inOrder = sequence[told]{}
-	t.others = map[string]*told{}
+	t.inOrder = tokenOrderedList[deliveredKey]{}
+	t.others = map[string]*deliveredKey{}
 	t.dead = 0
 	t.sum = t.empty
 	return false
 }
 
-// note takes a state for told, and gives the kind of its event, or 0 if it is none.
-func (t *Teller[T]) note(s *State[T]) Kind {
+// applyState takes a state for told, and gives the kind of its event, or 0 if it is none.
+func (t *Teller[T]) applyState(s *State[T]) Kind {
 	k := t.inOrder.find(s.Key)
 	inOrder := k != nil
 	if !inOrder {
@@ -172,14 +172,14 @@ func (t *Teller[T]) note(s *State[T]) Kind {
 	case k == nil && s.Hash == 0:
 		return 0
 	case k == nil:
-		t.add(told{s.Key, s.Hash, s.Deadline, t.wholes})
+		t.add(deliveredKey{s.Key, s.Hash, s.Deadline, t.snapshots})
 		return Stored
 	}
 	before := k.hash
 	t.sum += s.Hash - before
 	k.hash = s.Hash
 	k.deadline = s.Deadline
-	k.whole = t.wholes
+	k.snapshot = t.snapshots
 	switch {
 	case s.Hash == before:
 		return 0
@@ -189,7 +189,7 @@ func (t *Teller[T]) note(s *State[T]) Kind {
 		}
 		return Stored
 	case inOrder:
-		t.countDead()
+		t.noteDeadKey()
 	default:
 		delete(t.others, s.Key)
 	}
@@ -199,7 +199,7 @@ func (t *Teller[T]) note(s *State[T]) Kind {
 	return Deleted
 }
 
-func (t *Teller[T]) add(k told) {
+func (t *Teller[T]) add(k deliveredKey) {
 	t.sum += k.hash
 	appended := t.inOrder.add(k)
 	if !appended {
@@ -207,27 +207,27 @@ func (t *Teller[T]) add(k told) {
 	}
 }
 
-// countDead notes that a key in order has lost its value. Such keys are removed when they are the majority.
-func (t *Teller[T]) countDead() {
+// noteDeadKey notes that a key in order has lost its value. Such keys are removed when they are the majority.
+func (t *Teller[T]) noteDeadKey() {
 	t.dead++
 	if t.dead > len(t.inOrder.items)/2 {
-		t.inOrder.deleteFunc(func(k told) bool { return k.hash == 0 })
+		t.inOrder.deleteFunc(func(k deliveredKey) bool { return k.hash == 0 })
 		t.dead = 0
 	}
 }
 
-// missing gives the told keys that the last whole state has lacked, in their order.
-func (t *Teller[T]) missing() (keys []told) {
+// keysMissingFromSnapshot gives the told keys that the last whole state has lacked, in their order.
+func (t *Teller[T]) keysMissingFromSnapshot() (keys []deliveredKey) {
 	for _, k := range t.inOrder.items {
-		if k.hash != 0 && k.whole != t.wholes {
+		if k.hash != 0 && k.snapshot != t.snapshots {
 			keys = append(keys, k)
 		}
 	}
 	for _, k := range t.others {
-		if k.whole != t.wholes {
+		if k.snapshot != t.snapshots {
 			keys = append(keys, *k)
 		}
 	}
-	slices.SortFunc(keys, func(a, b told) int { return strings.Compare(a.key, b.key) })
+	slices.SortFunc(keys, func(a, b deliveredKey) int { return strings.Compare(a.key, b.key) })
 	return keys
 }

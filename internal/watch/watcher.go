@@ -13,12 +13,12 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// heartbeatAfter is the least time between two heartbeats. They go out at a tick, so every second.
-const heartbeatAfter = time.Second - tick/2
+// minHeartbeatInterval is the least time between two heartbeats. They go out at a tick, so every second.
+const minHeartbeatInterval = time.Second - tick/2
 
-// A whole state of up to sortedKeys is told in the order of its keys, for people who read it. To sort a
+// A whole state of up to maxSortedKeys is told in the order of its keys, for people who read it. To sort a
 // large one would take longer than to list it.
-const sortedKeys = 1 << 14
+const maxSortedKeys = 1 << 14
 
 // A Watcher is one consumer's place in a feed. Hub.mu guards it.
 type Watcher struct {
@@ -27,11 +27,11 @@ type Watcher struct {
 	heartbeat bool
 	start     instant
 
-	begun  bool    // it has been given the whole state
-	next   uint64  // the number of the first change that it has not been given
-	asOf   instant // of the last proof that it was given
-	proved instant // when that was; before the first one, when it last got empty news
-	stale  bool
+	begun      bool    // it has been given the whole state
+	next       uint64  // the number of the first change that it has not been given
+	asOf       instant // of the last proof that it was given
+	notifiedAt instant // when that was; before the first one, when it last got empty news
+	stale      bool
 }
 
 // Watch begins to watch the keys of a filter, with reads at a level. Close must follow. wake is
@@ -40,10 +40,10 @@ func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
-	f := h.feedLocked(subject{filter, level}, now)
-	w := &Watcher{feed: f, wake: wake, heartbeat: heartbeat, start: now, proved: now}
+	f := h.findOrAddFeedLocked(feedKey{filter, level}, now)
+	w := &Watcher{feed: f, wake: wake, heartbeat: heartbeat, start: now, notifiedAt: now}
 	f.watchers = append(f.watchers, w)
-	f.awaitLocked(now)
+	f.requestProofLocked(now)
 	return w
 }
 
@@ -52,7 +52,7 @@ func (w *Watcher) Close() {
 	f := w.feed
 	f.hub.mu.Lock()
 	defer f.hub.mu.Unlock()
-	f.watchers = without(f.watchers, w)
+	f.watchers = removeElement(f.watchers, w)
 	if len(f.watchers) == 0 {
 		f.endLocked(errs.Closed)
 	}
@@ -81,8 +81,8 @@ func (c Changes) All(yield func(*State[Read]) bool) {
 // Poll gives what there is to tell, if anything: news, whose States are those of the changes. Empty
 // news say that the first state is still being loaded. Poll fails when the feed has ended.
 func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
-	changes, ok, err = w.take(&n)
-	if n.Whole && len(changes) <= sortedKeys {
+	changes, ok, err = w.takeNews(&n)
+	if n.Whole && len(changes) <= maxSortedKeys {
 		slices.SortFunc(changes, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
 	}
 	n.States = changes.All
@@ -108,9 +108,9 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], erro
 	return News[Read]{}, errs.Closed
 }
 
-// take fills in n but for its states, whose entries it gives. Changes and proof are taken
+// takeNews fills in n but for its states, whose entries it gives. Changes and proof are taken
 // together, so a proof never overtakes the changes that it is about.
-func (w *Watcher) take(n *News[Read]) (entries []*entry, ok bool, err error) {
+func (w *Watcher) takeNews(n *News[Read]) (entries []*entry, ok bool, err error) {
 	f := w.feed
 	h := w.feed.hub
 	h.mu.Lock()
@@ -119,41 +119,41 @@ func (w *Watcher) take(n *News[Read]) (entries []*entry, ok bool, err error) {
 		return nil, false, f.ended
 	}
 	now := h.now()
-	if w.lacksProofLocked(now) {
-		f.advanceLocked()
+	if w.isStaleLocked(now) {
+		f.advanceAsOfLocked()
 	}
-	turnsStale := !w.stale && w.lacksProofLocked(now)
-	n.CaughtUp = w.hasProofLocked(now)
+	turnsStale := !w.stale && w.isStaleLocked(now)
+	n.CaughtUp = w.isCaughtUpDueLocked(now)
 	if n.CaughtUp || (w.begun && (turnsStale || w.next < f.announced)) {
-		entries, n.Whole = w.changesLocked()
+		entries, n.Whole = w.takeChangesLocked()
 	}
 	if n.CaughtUp {
 		w.begun = true
 		w.asOf = f.asOf
-		w.proved = now
+		w.notifiedAt = now
 		w.stale = false
 	} else if turnsStale {
 		w.stale = true
 		f.quietUntil = 0
-		n.Stale = f.causeLocked(now)
+		n.Stale = f.staleCauseLocked(now)
 	}
 	if w.begun {
 		n.AsOf = h.origin.Add(f.asOf)
 	}
-	loads := w.loadsLocked(now)
+	loads := w.isLoadingNoticeDueLocked(now)
 	if loads {
-		w.proved = now
+		w.notifiedAt = now
 	}
 	return entries, loads || n.Whole || len(entries) > 0 || n.CaughtUp || n.Stale != nil, nil
 }
 
-// changesLocked gives the entries that have changed since it was last called, or else all.
-func (w *Watcher) changesLocked() (entries []*entry, all bool) {
+// takeChangesLocked gives the entries that have changed since it was last called, or else all.
+func (w *Watcher) takeChangesLocked() (entries []*entry, all bool) {
 	f := w.feed
 	from := w.next
-	w.next = f.logged + uint64(len(f.log))
-	if w.begun && (from >= f.logged || !defences.WatchLog) {
-		return f.log[max(from, f.logged)-f.logged:], false // the log is only appended to
+	w.next = f.logStart + uint64(len(f.log))
+	if w.begun && (from >= f.logStart || !defences.WatchLog) {
+		return f.log[max(from, f.logStart)-f.logStart:], false // the log is only appended to
 	}
 	return f.entries.all(), true
 }
@@ -164,29 +164,29 @@ func (w *Watcher) mayBeginLocked() bool {
 	return w.feed.asOf >= w.start || (!defences.WatchStart && w.feed.asOf > 0)
 }
 
-// lacksProofLocked reports whether the watcher is stale. One that waits for its first state is not
+// isStaleLocked reports whether the watcher is stale. One that waits for its first state is not
 // while that is being loaded, or a client would turn to another node and begin anew.
-func (w *Watcher) lacksProofLocked(now instant) bool {
-	return now-max(w.feed.asOf, w.start) > StaleAfter && (w.begun || !w.feed.loadingLocked(now))
+func (w *Watcher) isStaleLocked(now instant) bool {
+	return now-max(w.feed.asOf, w.start) > StaleAfter && (w.begun || !w.feed.isLoadingLocked(now))
 }
 
-// loadsLocked reports whether it is time to tell that the first state is still being loaded.
-func (w *Watcher) loadsLocked(now instant) bool {
-	return !w.begun && now-w.proved >= heartbeatAfter && w.feed.loadingLocked(now)
+// isLoadingNoticeDueLocked reports whether it is time to tell that the first state is still being loaded.
+func (w *Watcher) isLoadingNoticeDueLocked(now instant) bool {
+	return !w.begun && now-w.notifiedAt >= minHeartbeatInterval && w.feed.isLoadingLocked(now)
 }
 
-func (w *Watcher) hasProofLocked(now instant) bool {
+func (w *Watcher) isCaughtUpDueLocked(now instant) bool {
 	switch {
 	case !w.begun:
 		return w.mayBeginLocked()
-	case w.lacksProofLocked(now) || w.feed.asOf == w.asOf:
+	case w.isStaleLocked(now) || w.feed.asOf == w.asOf:
 		return false
 	}
-	return w.stale || (w.heartbeat && now-w.proved >= heartbeatAfter)
+	return w.stale || (w.heartbeat && now-w.notifiedAt >= minHeartbeatInterval)
 }
 
 func (w *Watcher) hasNewsLocked(now instant) bool {
-	return w.hasProofLocked(now) || w.loadsLocked(now) || (!w.stale && w.lacksProofLocked(now))
+	return w.isCaughtUpDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 
 // FilterOf gives the filter that the options of a watch name. Each is "" if it was not given.
@@ -204,19 +204,19 @@ func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
 
 // LevelOf gives the level of a watch's reads, among so many owners: the one that it names, else
 // that of reads, raised as far as it must be for them to meet the writes.
-func LevelOf(named, ofReads coord.Level, owners int) (coord.Level, error) {
+func LevelOf(requested, readLevel coord.Level, owners int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||
 			(l > coord.AtLeast && int(l-coord.AtLeast) > owners/2)
 	}
 	switch {
-	case fits(named):
-		return named, nil
-	case named != coord.Default:
-		return named, errs.Invalidf("a watch cannot read at the level %q; use quorum, local quorum, each quorum or all", named)
-	case fits(ofReads):
-		return ofReads, nil
-	case ofReads == coord.LocalOne:
+	case fits(requested):
+		return requested, nil
+	case requested != coord.Default:
+		return requested, errs.Invalidf("a watch cannot read at the level %q; use quorum, local quorum, each quorum or all", requested)
+	case fits(readLevel):
+		return readLevel, nil
+	case readLevel == coord.LocalOne:
 		return coord.LocalQuorum, nil
 	}
 	return coord.Quorum, nil

@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// kinds are the errors that errors.Is finds on both sides, a bit each. The list is append-only.
-var kinds = []error{errs.NotFound, errs.Invalid, errs.KeyTooLarge, errs.ValueTooLarge, errs.Unavailable, errs.Conflict,
+// sentinelErrors are the errors that errors.Is finds on both sides, a bit each. The list is append-only.
+var sentinelErrors = []error{errs.NotFound, errs.Invalid, errs.KeyTooLarge, errs.ValueTooLarge, errs.Unavailable, errs.Conflict,
 	errs.TooManySiblings, errs.WrongType, errs.Overflow, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Timeout,
 	errs.Partial, errs.NoSpace, errs.ReadOnly, errs.DataLoss, errs.Closed, errs.Locked, errs.Incompatible, errs.Corrupt,
 	errs.JoinRefused, errs.Listen, errs.Aborted, context.Canceled, context.DeadlineExceeded, access.ErrDenied}
@@ -72,28 +72,28 @@ func appendError(b []byte, err error, to wording.Reader) []byte {
 	switch e := err.(type) {
 	case *coord.Failure:
 		b = append(appendFlags(append(b, formQuorum), e.Unknown), byte(e.Level))
-		b = appendPlain(appendPlain(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, to), e.Cause, to)
+		b = appendPlainError(appendPlainError(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, to), e.Cause, to)
 		for _, n := range []int{e.Required, e.Received, e.Alive, len(e.Replicas)} {
 			b = appendNumber(b, n)
 		}
 		for _, r := range e.Replicas {
-			b = appendNumber(appendPlain(appendBytes(b, r.Node), r.Err, to), r.Took)
+			b = appendNumber(appendPlainError(appendBytes(b, r.Node), r.Err, to), r.Took)
 		}
 		return b
 	case *Conflict:
 		return e.Item.append(appendFlags(append(b, formConflict), e.Unknown))
 	case coord.Abort:
-		return appendPlain(appendFlags(append(b, formAbort), e.Unknown), e.Err, to)
+		return appendPlainError(appendFlags(append(b, formAbort), e.Unknown), e.Err, to)
 	}
-	return appendPlain(b, err, to)
+	return appendPlainError(b, err, to)
 }
 
-func appendPlain(b []byte, err error, to wording.Reader) []byte {
+func appendPlainError(b []byte, err error, to wording.Reader) []byte {
 	if err == nil {
 		return append(b, formNone)
 	}
 	var bits uint64
-	for i, kind := range kinds {
+	for i, kind := range sentinelErrors {
 		if errors.Is(err, kind) {
 			bits |= 1 << i
 		}
@@ -101,49 +101,49 @@ func appendPlain(b []byte, err error, to wording.Reader) []byte {
 	return appendBytes(appendNumber(append(b, formPlain), bits), to.Tell(err))
 }
 
-func (r *reader) error() error {
-	switch form := r.byte(); form {
+func (r *decoder) readError() error {
+	switch form := r.readByte(); form {
 	case formQuorum:
-		return r.failure()
+		return r.readQuorumFailure()
 	case formConflict:
 		e := &Conflict{}
-		r.flags(&e.Unknown)
-		r.item(&e.Item, len(r.b))
+		r.readFlags(&e.Unknown)
+		r.readItem(&e.Item, len(r.b))
 		return e
 	case formAbort:
 		var e coord.Abort
-		r.flags(&e.Unknown)
-		e.Err = r.plain(r.byte())
+		r.readFlags(&e.Unknown)
+		e.Err = r.readPlainError(r.readByte())
 		if e.Err == nil {
 			r.fail()
 		}
 		return e
 	default:
-		return r.plain(form)
+		return r.readPlainError(form)
 	}
 }
 
-func (r *reader) failure() *coord.Failure {
+func (r *decoder) readQuorumFailure() *coord.Failure {
 	e := &coord.Failure{}
-	r.flags(&e.Unknown)
-	e.Level, e.Op, e.Key, e.Kind, e.Cause = coord.Level(r.byte()), r.string(), r.string(), r.plain(r.byte()), r.plain(r.byte())
-	e.Required, e.Received, e.Alive = int(r.number()), int(r.number()), int(r.number())
-	for range r.count(replica.ManyKeys) {
-		e.Replicas = append(e.Replicas, coord.ReplicaError{Node: r.string(), Err: r.plain(r.byte()), Took: time.Duration(r.number())})
+	r.readFlags(&e.Unknown)
+	e.Level, e.Op, e.Key, e.Kind, e.Cause = coord.Level(r.readByte()), r.readString(), r.readString(), r.readPlainError(r.readByte()), r.readPlainError(r.readByte())
+	e.Required, e.Received, e.Alive = int(r.readNumber()), int(r.readNumber()), int(r.readNumber())
+	for range r.readCount(replica.ManyKeys) {
+		e.Replicas = append(e.Replicas, coord.ReplicaError{Node: r.readString(), Err: r.readPlainError(r.readByte()), Took: time.Duration(r.readNumber())})
 	}
 	return e
 }
 
-// plain gives the kind itself for an error that says no more, since callers compare with ==.
-func (r *reader) plain(form byte) error {
+// readPlainError gives the kind itself for an error that says no more, since callers compare with ==.
+func (r *decoder) readPlainError(form byte) error {
 	if form == formNone {
 		return nil
 	} else if form != formPlain {
 		r.fail()
 	}
-	bits := r.number()
-	e := &plainError{text: r.string()}
-	for i, kind := range kinds {
+	bits := r.readNumber()
+	e := &plainError{text: r.readString()}
+	for i, kind := range sentinelErrors {
 		if bits>>i&1 == 0 {
 			continue
 		} else if kind.Error() == e.text {

@@ -34,26 +34,26 @@ func appendDot(b []byte, d vclock.Dot) []byte {
 }
 
 func appendHistory(b []byte, h vclock.History) []byte {
-	var room [64]byte
-	return appendBytes(b, vclock.AppendHistory(room[:0], h))
+	var buf [64]byte
+	return appendBytes(b, vclock.AppendHistory(buf[:0], h))
 }
 
 func appendVersion(b []byte, v *vclock.Version) []byte {
 	return appendDot(appendHistory(b, v.Past), v.Own)
 }
 
-// A reader takes fields from a message. After an error it gives zeros.
-type reader struct {
+// A decoder takes fields from a message. After an error it gives zeros.
+type decoder struct {
 	b   []byte
 	err error
 }
 
-func (r *reader) fail() {
+func (r *decoder) fail() {
 	r.b = nil
 	r.err = ErrMalformed
 }
 
-func (r *reader) byte() byte {
+func (r *decoder) readByte() byte {
 	if len(r.b) == 0 {
 		r.fail()
 		return 0
@@ -63,9 +63,9 @@ func (r *reader) byte() byte {
 	return first
 }
 
-// flags refuses bits that it does not know: they would change the meaning.
-func (r *reader) flags(flags ...*bool) {
-	all := r.byte()
+// readFlags refuses bits that it does not know: they would change the meaning.
+func (r *decoder) readFlags(flags ...*bool) {
+	all := r.readByte()
 	for i, f := range flags {
 		*f = all>>i&1 == 1
 	}
@@ -74,9 +74,9 @@ func (r *reader) flags(flags ...*bool) {
 	}
 }
 
-func (r *reader) number() uint64 {
+func (r *decoder) readNumber() uint64 {
 	if len(r.b) > 0 && r.b[0] < 0x80 { // Most numbers are lengths and counts of one byte.
-		return uint64(r.byte())
+		return uint64(r.readByte())
 	}
 	n, size := binary.Uvarint(r.b)
 	if size <= 0 {
@@ -87,9 +87,9 @@ func (r *reader) number() uint64 {
 	return n
 }
 
-// count reads how many things follow, of which each has at least a byte.
-func (r *reader) count(limit int) int {
-	n := r.number()
+// readCount reads how many things follow, of which each has at least a byte.
+func (r *decoder) readCount(limit int) int {
+	n := r.readNumber()
 	if n > uint64(min(limit, len(r.b))) {
 		r.fail()
 		return 0
@@ -97,17 +97,17 @@ func (r *reader) count(limit int) int {
 	return int(n)
 }
 
-// view gives bytes that are part of the message.
-func (r *reader) view() []byte {
-	n := r.count(len(r.b))
+// readBytesNoCopy gives bytes that are part of the message.
+func (r *decoder) readBytesNoCopy() []byte {
+	n := r.readCount(len(r.b))
 	b := r.b[:n]
 	r.b = r.b[n:]
 	return b
 }
 
-// bytes gives a copy, or nil if that would be empty.
-func (r *reader) bytes() []byte {
-	view := r.view()
+// readBytes gives a copy, or nil if that would be empty.
+func (r *decoder) readBytes() []byte {
+	view := r.readBytesNoCopy()
 	if len(view) == 0 {
 		return nil
 	}
@@ -116,20 +116,22 @@ func (r *reader) bytes() []byte {
 	return own
 }
 
-func (r *reader) string() string { return string(r.view()) }
+func (r *decoder) readString() string { return string(r.readBytesNoCopy()) }
 
-func (r *reader) dot() vclock.Dot { return vclock.Dot{Stamp: r.number(), Actor: r.number()} }
+func (r *decoder) readDot() vclock.Dot {
+	return vclock.Dot{Stamp: r.readNumber(), Actor: r.readNumber()}
+}
 
-func (r *reader) history() vclock.History {
-	h, err := vclock.DecodeHistory(r.view())
+func (r *decoder) readHistory() vclock.History {
+	h, err := vclock.DecodeHistory(r.readBytesNoCopy())
 	if err != nil {
 		r.fail()
 	}
 	return h
 }
 
-func (r *reader) version(v *vclock.Version) {
-	v.Past, v.Own = r.history(), r.dot()
+func (r *decoder) readVersion(v *vclock.Version) {
+	v.Past, v.Own = r.readHistory(), r.readDot()
 	if !v.Own.IsZero() && v.Past.Contains(v.Own) {
 		r.fail()
 	}

@@ -65,13 +65,13 @@ func AppendSteps(b []byte, first bool, steps []Step) []byte {
 
 // DecodeSteps is the reverse of AppendSteps.
 func DecodeSteps(b []byte) (first bool, steps []Step, err error) {
-	r := reader{b: b}
-	r.flags(&first)
-	for n := r.count(MaxSteps); n > 0 && r.err == nil; n-- {
-		s := Step{Watch: r.number()}
-		r.flags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
+	r := decoder{b: b}
+	r.readFlags(&first)
+	for n := r.readCount(MaxSteps); n > 0 && r.err == nil; n-- {
+		s := Step{Watch: r.readNumber()}
+		r.readFlags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
 		if s.Begin {
-			s.Level, s.Key = coord.Level(r.byte()), r.string()
+			s.Level, s.Key = coord.Level(r.readByte()), r.readString()
 		}
 		steps = append(steps, s)
 	}
@@ -92,17 +92,17 @@ func (n *News) Append(b []byte, to wording.Reader) []byte {
 
 // DecodeNews reads the body of the reply to a Listen.
 func DecodeNews(b []byte) (all []News, err error) {
-	r := reader{b: b}
+	r := decoder{b: b}
 	for len(r.b) > 0 {
-		n := News{Watch: r.number()}
-		r.flags(&n.Whole, &n.More, &n.CaughtUp, &n.Stale)
-		zigzag := r.number()
-		n.AsOf, n.Err = time.Duration(zigzag>>1)^-time.Duration(zigzag&1), r.error()
-		count := r.count(len(r.b))
+		n := News{Watch: r.readNumber()}
+		r.readFlags(&n.Whole, &n.More, &n.CaughtUp, &n.Stale)
+		zigzag := r.readNumber()
+		n.AsOf, n.Err = time.Duration(zigzag>>1)^-time.Duration(zigzag&1), r.readError()
+		count := r.readCount(len(r.b))
 		n.States = slices.Grow(n.States, min(count, UsualStates))
 		for ; count > 0 && r.err == nil; count-- {
-			n.States = append(n.States, State{r.number(), int64(r.number()), Item{}})
-			r.item(&n.States[len(n.States)-1].Item, vclock.MaxSiblings)
+			n.States = append(n.States, State{r.readNumber(), int64(r.readNumber()), Item{}})
+			r.readItem(&n.States[len(n.States)-1].Item, vclock.MaxSiblings)
 		}
 		all = append(all, n)
 	}

@@ -12,8 +12,8 @@ import (
 // move has copied 2 GiB.
 func DecodeJSON(body []byte, value any) error {
 	err := json.Unmarshal(body, value)
-	if misfit, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && misfit.Type.Kind() == reflect.Int {
-		number, isNumber := strings.CutPrefix(misfit.Value, "number ")
+	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Type.Kind() == reflect.Int {
+		number, isNumber := strings.CutPrefix(typeErr.Value, "number ")
 		if isNumber && strings.Trim(number, "0123456789") == "" {
 			return nil
 		}

@@ -77,12 +77,12 @@ func (q *LinkRequest) Append(b []byte) []byte {
 
 // DecodeLinkRequest is the reverse of Append.
 func DecodeLinkRequest(b []byte) (LinkRequest, error) {
-	r := reader{b: b}
-	q := LinkRequest{To: r.number(), Epoch: r.number(), Link: LinkID{r.number(), r.number()}, Number: r.number(), After: r.number(), Wait: r.duration()}
-	for n := r.count(LinkEntries); n > 0 && r.err == nil; n-- {
-		c := FilterChange{Feed: r.number()}
-		r.flags(&c.Prefix, &c.End)
-		c.Key = r.string()
+	r := decoder{b: b}
+	q := LinkRequest{To: r.readNumber(), Epoch: r.readNumber(), Link: LinkID{r.readNumber(), r.readNumber()}, Number: r.readNumber(), After: r.readNumber(), Wait: r.readDuration()}
+	for n := r.readCount(LinkEntries); n > 0 && r.err == nil; n-- {
+		c := FilterChange{Feed: r.readNumber()}
+		r.readFlags(&c.Prefix, &c.End)
+		c.Key = r.readString()
 		q.Changes = append(q.Changes, c)
 	}
 	return q, r.err
@@ -100,13 +100,15 @@ func (p *LinkReply) Append(b []byte) []byte {
 // DecodeLinkReply reads a whole reply, with its head.
 func DecodeLinkReply(b []byte) (p LinkReply, err error) {
 	_, rest, err := replica.CutReply(b)
-	r := reader{b: rest, err: err}
-	r.flags(&p.Gone, &p.More, &p.Skipped)
-	p.Held = r.duration()
-	for n := r.count(LinkEntries); n > 0 && r.err == nil; n-- {
-		p.Reports = append(p.Reports, Report{r.number(), r.string(), r.history()})
+	r := decoder{b: rest, err: err}
+	r.readFlags(&p.Gone, &p.More, &p.Skipped)
+	p.Held = r.readDuration()
+	for n := r.readCount(LinkEntries); n > 0 && r.err == nil; n-- {
+		p.Reports = append(p.Reports, Report{r.readNumber(), r.readString(), r.readHistory()})
 	}
 	return p, r.err
 }
 
-func (r *reader) duration() time.Duration { return time.Duration(min(r.number(), math.MaxInt64)) }
+func (r *decoder) readDuration() time.Duration {
+	return time.Duration(min(r.readNumber(), math.MaxInt64))
+}

@@ -14,11 +14,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxOwn bounds the single dots of a session in one message.
-const maxOwn = 1 << 18
+// maxSessionDots bounds the single dots of a session in one message.
+const maxSessionDots = 1 << 18
 
 // The shortest encodings bound how many entries and results a message can have, whatever it claims.
-const leastEntryBytes, leastResultBytes = 5, 10
+const minEntryBytes, minResultBytes = 5, 10
 
 // A Request has the same form for all operations, each of which uses some of the fields.
 //
@@ -135,7 +135,7 @@ func (q *Request) Keys() []string {
 func (q *Request) Append(b []byte) []byte {
 	size := 0
 	for i := range q.Entries {
-		size += 2*leastEntryBytes + len(q.Entries[i].Key) + len(q.Entries[i].Value)
+		size += 2*minEntryBytes + len(q.Entries[i].Key) + len(q.Entries[i].Value)
 	}
 	b = slices.Grow(b, size)
 	b = appendNumber(appendNumber(q.Entry.append(b), q.Number), len(q.Entries))
@@ -154,22 +154,22 @@ func (q *Request) Append(b []byte) []byte {
 
 // DecodeRequest is the reverse of Append.
 func DecodeRequest(op Op, b []byte) (Request, error) {
-	r := reader{b: b}
+	r := decoder{b: b}
 	q := Request{Op: op}
-	r.entry(&q.Entry)
-	q.Number = r.number()
-	q.Entries = NewEntries(r.count(min(replica.ManyKeys, len(b)/leastEntryBytes)))
+	r.readEntry(&q.Entry)
+	q.Number = r.readNumber()
+	q.Entries = NewEntries(r.readCount(min(replica.ManyKeys, len(b)/minEntryBytes)))
 	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
-		r.entry(&q.Entries[i])
+		r.readEntry(&q.Entries[i])
 	}
-	q.Session = r.session()
-	q.Deadline.Clock = r.number()
+	q.Session = r.readSession()
+	q.Deadline.Clock = r.readNumber()
 	if q.Deadline.Clock != 0 {
-		q.Deadline.At = time.Duration(r.number())
+		q.Deadline.At = time.Duration(r.readNumber())
 	}
 	if op == Scan && len(r.b) > 0 {
-		r.flags(&q.KeysOnly)
-		q.NamePrefix = r.string()
+		r.readFlags(&q.KeysOnly)
+		q.NamePrefix = r.readString()
 	}
 	return q, r.err
 }
@@ -186,15 +186,15 @@ func (e *Entry) append(b []byte) []byte {
 	return b
 }
 
-// entry fills in an entry that is zero.
-func (r *reader) entry(e *Entry) {
+// readEntry fills in an entry that is zero.
+func (r *decoder) readEntry(e *Entry) {
 	var more bool
-	r.flags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
-	e.Level, e.TTL, e.Key, e.Value = coord.Level(r.byte()), time.Duration(r.number()), r.string(), r.bytes()
+	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
+	e.Level, e.TTL, e.Key, e.Value = coord.Level(r.readByte()), time.Duration(r.readNumber()), r.readString(), r.readBytes()
 	if e.Replaces {
-		r.version(&e.Seen)
+		r.readVersion(&e.Seen)
 	}
-	if more && e.DecodeMore(r.view()) != nil {
+	if more && e.DecodeMore(r.readBytesNoCopy()) != nil {
 		r.fail()
 	}
 }
@@ -216,15 +216,15 @@ func (p *Reply) Append(b []byte) []byte {
 
 // DecodeReply is the reverse of Append.
 func DecodeReply(b []byte) (p Reply, err error) {
-	r := reader{b: b}
-	r.result(&p.Result)
-	r.flags(&p.More)
-	p.Number, p.Body = r.number(), r.bytes()
-	p.Results = NewResults(r.count(len(b) / leastResultBytes))
+	r := decoder{b: b}
+	r.readResult(&p.Result)
+	r.readFlags(&p.More)
+	p.Number, p.Body = r.readNumber(), r.readBytes()
+	p.Results = NewResults(r.readCount(len(b) / minResultBytes))
 	for i := 0; i < len(p.Results) && r.err == nil; i++ {
-		r.result(&p.Results[i])
+		r.readResult(&p.Results[i])
 	}
-	p.Session, p.Reading = r.session(), time.Duration(r.number())
+	p.Session, p.Reading = r.readSession(), time.Duration(r.readNumber())
 	return p, r.err
 }
 
@@ -232,10 +232,10 @@ func (s *Result) append(b []byte, to wording.Reader) []byte {
 	return s.Item.append(appendError(b, s.Err, to))
 }
 
-// result fills in a result that is zero.
-func (r *reader) result(s *Result) {
-	s.Err = r.error()
-	r.item(&s.Item, vclock.MaxSiblings)
+// readResult fills in a result that is zero.
+func (r *decoder) readResult(s *Result) {
+	s.Err = r.readError()
+	r.readItem(&s.Item, vclock.MaxSiblings)
 }
 
 // A Page is a reply that is being filled.
@@ -272,32 +272,32 @@ func (it *Item) Size() int {
 }
 
 func (it *Item) append(b []byte) []byte {
-	asFirst := len(it.Siblings) > 0 && bytes.Equal(it.Value, it.Siblings[0].Value)
-	b = appendVersion(appendBytes(appendFlags(b, it.Found, asFirst, it.Conflicted), it.Key), &it.Version)
+	sameAsFirstSibling := len(it.Siblings) > 0 && bytes.Equal(it.Value, it.Siblings[0].Value)
+	b = appendVersion(appendBytes(appendFlags(b, it.Found, sameAsFirstSibling, it.Conflicted), it.Key), &it.Version)
 	b = appendNumber(appendNumber(appendNumber(b, it.Modified), it.Expires), len(it.Siblings))
 	for i := range it.Siblings {
 		b = it.Siblings[i].append(b)
 	}
-	if asFirst {
+	if sameAsFirstSibling {
 		return b
 	}
 	return appendBytes(b, it.Value)
 }
 
-// item fills in an item that is zero.
-func (r *reader) item(it *Item, maxSiblings int) {
-	var asFirst bool
-	r.flags(&it.Found, &asFirst, &it.Conflicted)
-	it.Key = r.string()
-	r.version(&it.Version)
-	it.Modified, it.Expires = int64(r.number()), int64(r.number())
-	for n := r.count(maxSiblings); n > 0 && r.err == nil; n-- {
+// readItem fills in an item that is zero.
+func (r *decoder) readItem(it *Item, maxSiblings int) {
+	var sameAsFirstSibling bool
+	r.readFlags(&it.Found, &sameAsFirstSibling, &it.Conflicted)
+	it.Key = r.readString()
+	r.readVersion(&it.Version)
+	it.Modified, it.Expires = int64(r.readNumber()), int64(r.readNumber())
+	for n := r.readCount(maxSiblings); n > 0 && r.err == nil; n-- {
 		it.Siblings = append(it.Siblings, Item{})
-		r.item(&it.Siblings[len(it.Siblings)-1], 0)
+		r.readItem(&it.Siblings[len(it.Siblings)-1], 0)
 	}
 	switch {
-	case !asFirst:
-		it.Value = r.bytes()
+	case !sameAsFirstSibling:
+		it.Value = r.readBytes()
 	case it.Siblings == nil:
 		r.fail()
 	default:
@@ -323,21 +323,21 @@ func appendSession(b []byte, e *session.Excerpt) []byte {
 	return b
 }
 
-func (r *reader) session() *session.Excerpt {
+func (r *decoder) readSession() *session.Excerpt {
 	var present bool
-	r.flags(&present)
+	r.readFlags(&present)
 	if !present {
 		return nil
 	}
 	e := &session.Excerpt{}
-	room := maxOwn
-	for n := r.count(replica.ManyKeys); n > 0 && r.err == nil; n-- {
-		k := session.Seen{Key: r.string(), Past: r.history()}
-		for range r.count(room) {
-			k.Own = append(k.Own, r.dot())
+	dotsLeft := maxSessionDots
+	for n := r.readCount(replica.ManyKeys); n > 0 && r.err == nil; n-- {
+		k := session.Seen{Key: r.readString(), Past: r.readHistory()}
+		for range r.readCount(dotsLeft) {
+			k.Own = append(k.Own, r.readDot())
 		}
 		e.Keys = append(e.Keys, k)
-		room = room - len(k.Own)
+		dotsLeft = dotsLeft - len(k.Own)
 	}
 	return e
 }

@@ -45,9 +45,9 @@ const OnlyPrune = "prune "
 
 // What an operation is like.
 const (
-	reads = 1 << iota
-	writes
-	converses
+	traitReads = 1 << iota
+	traitWrites
+	traitConverses
 )
 
 var operations = [256]struct {
@@ -62,28 +62,28 @@ var operations = [256]struct {
 	Subscribe: {"subscribe", access.Open, 0},
 	Listen:    {"listen", access.Open, 0},
 
-	Get:     {"get", access.Read, reads},
-	GetMany: {"get many", access.Read, reads},
-	Explain: {"explain", access.Read, reads},
-	Scan:    {"scan", access.List, reads},
-	Status:  {"status", access.Status, reads},
-	Plan:    {"plan", access.Status, reads},
+	Get:     {"get", access.Read, traitReads},
+	GetMany: {"get many", access.Read, traitReads},
+	Explain: {"explain", access.Read, traitReads},
+	Scan:    {"scan", access.List, traitReads},
+	Status:  {"status", access.Status, traitReads},
+	Plan:    {"plan", access.Status, traitReads},
 
-	Write:  {"write", access.Write, writes},
-	Apply:  {"apply", access.Write, writes},
-	Mutate: {"mutate", access.Write, writes},
-	Update: {"update", access.ReadWrite, writes | converses},
+	Write:  {"write", access.Write, traitWrites},
+	Apply:  {"apply", access.Write, traitWrites},
+	Mutate: {"mutate", access.Write, traitWrites},
+	Update: {"update", access.ReadWrite, traitWrites | traitConverses},
 
-	Change:            {"change", access.Admin, converses},
-	AbortChange:       {"abort change", access.Admin, converses},
-	Remove:            {"remove", access.Admin, converses},
-	Leave:             {"leave", access.Admin, converses},
-	Repair:            {"repair", access.Admin, converses},
-	Checkpoint:        {"checkpoint", access.Admin, converses},
-	Backup:            {"backup", access.Admin, converses},
-	BackupIncremental: {"incremental backup", access.Admin, converses},
-	Recover:           {"recover", access.Admin, converses},
-	Upgrade:           {"upgrade", access.Admin, converses},
+	Change:            {"change", access.Admin, traitConverses},
+	AbortChange:       {"abort change", access.Admin, traitConverses},
+	Remove:            {"remove", access.Admin, traitConverses},
+	Leave:             {"leave", access.Admin, traitConverses},
+	Repair:            {"repair", access.Admin, traitConverses},
+	Checkpoint:        {"checkpoint", access.Admin, traitConverses},
+	Backup:            {"backup", access.Admin, traitConverses},
+	BackupIncremental: {"incremental backup", access.Admin, traitConverses},
+	Recover:           {"recover", access.Admin, traitConverses},
+	Upgrade:           {"upgrade", access.Admin, traitConverses},
 }
 
 // String is the name in the audit log. It is empty for a number that is no operation.
@@ -102,13 +102,13 @@ func (e *Entry) Class(op Op) access.Class {
 }
 
 // Reads reports whether op may be carried out any number of times.
-func (op Op) Reads() bool { return operations[op].traits&reads != 0 }
+func (op Op) Reads() bool { return operations[op].traits&traitReads != 0 }
 
 // Writes reports whether op begins a write, and so has a Deadline.
-func (op Op) Writes() bool { return operations[op].traits&writes != 0 }
+func (op Op) Writes() bool { return operations[op].traits&traitWrites != 0 }
 
 // Converses reports whether op begins a conversation, which Next continues and Stop ends.
-func (op Op) Converses() bool { return operations[op].traits&converses != 0 }
+func (op Op) Converses() bool { return operations[op].traits&traitConverses != 0 }
 
 const (
 	// Heartbeat is how long a node leaves an AwaitLayout, a Listen, or a step of long work, unanswered.

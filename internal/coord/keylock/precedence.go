@@ -21,20 +21,20 @@ const precedenceTime = 100 * time.Millisecond
 type Precedence struct {
 	mu struct {
 		sync.Mutex
-		queues map[string]*queue // by key
+		queues map[string]*nodeQueue // by key
 	}
 }
 
-// A queue has one place for each node that updates a key: there are no more than
+// A nodeQueue has one place for each node that updates a key: there are no more than
 // members. It is never empty.
-type queue struct {
-	places []*waiter
+type nodeQueue struct {
+	nodes []*queuedNode
 	// timeout takes the first place away from a node that does not come.
 	timeout *time.Timer
 }
 
-// A waiter is the place of a node, which is known by its address; this node is "".
-type waiter struct {
+// A queuedNode is the place of a node, which is known by its address; this node is "".
+type queuedNode struct {
 	node     string
 	admitted chan struct{} // closed by admit, which may be called again
 	admit    func()
@@ -48,7 +48,7 @@ func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.
 		p.mu.Unlock()
 		return nil
 	}
-	mine := l.places[l.join(node)]
+	mine := l.nodes[l.findOrAppend(node)]
 	p.mu.Unlock()
 	_, err := run.Wait(ctx, deadline, mine.admitted)
 	if err != nil {
@@ -65,13 +65,13 @@ func (p *Precedence) Stay(key, node string) {
 	l := p.mu.queues[key]
 	if l == nil {
 		if p.mu.queues == nil {
-			p.mu.queues = map[string]*queue{}
+			p.mu.queues = map[string]*nodeQueue{}
 		}
-		l = &queue{}
+		l = &nodeQueue{}
 		p.mu.queues[key] = l
 	}
-	if l.join(node) == 0 {
-		p.admitLocked(key, l)
+	if l.findOrAppend(node) == 0 {
+		p.admitFirstLocked(key, l)
 	}
 }
 
@@ -80,28 +80,28 @@ func (p *Precedence) Leave(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if l := p.mu.queues[key]; l != nil {
-		if i := l.find(node); i >= 0 {
+		if i := l.indexOf(node); i >= 0 {
 			p.removeLocked(key, l, i)
 		}
 	}
 }
 
-func (p *Precedence) removeLocked(key string, l *queue, i int) {
-	l.places[i].admit() // other Updates of that node may wait in the same place
-	l.places = slices.Delete(l.places, i, i+1)
+func (p *Precedence) removeLocked(key string, l *nodeQueue, i int) {
+	l.nodes[i].admit() // other Updates of that node may wait in the same place
+	l.nodes = slices.Delete(l.nodes, i, i+1)
 	switch {
 	case i > 0:
-	case len(l.places) > 0:
-		p.admitLocked(key, l)
+	case len(l.nodes) > 0:
+		p.admitFirstLocked(key, l)
 	default:
 		l.timeout.Stop()
 		delete(p.mu.queues, key)
 	}
 }
 
-// admitLocked gives the first in the queue its turn, which lasts precedenceTime.
-func (p *Precedence) admitLocked(key string, l *queue) {
-	first := l.places[0]
+// admitFirstLocked gives the first in the queue its turn, which lasts precedenceTime.
+func (p *Precedence) admitFirstLocked(key string, l *nodeQueue) {
+	first := l.nodes[0]
 	first.admit()
 	if l.timeout != nil {
 		l.timeout.Stop()
@@ -109,23 +109,23 @@ func (p *Precedence) admitLocked(key string, l *queue) {
 	l.timeout = time.AfterFunc(precedenceTime, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.mu.queues[key] == l && l.places[0] == first {
+		if p.mu.queues[key] == l && l.nodes[0] == first {
 			p.removeLocked(key, l, 0)
 		}
 	})
 }
 
-// join gives the index of node's place, the last one if it had none.
-func (l *queue) join(node string) int {
-	if i := l.find(node); i >= 0 {
+// findOrAppend gives the index of node's place, the last one if it had none.
+func (l *nodeQueue) findOrAppend(node string) int {
+	if i := l.indexOf(node); i >= 0 {
 		return i
 	}
 	admitted := make(chan struct{})
-	l.places = append(l.places, &waiter{node, admitted, sync.OnceFunc(func() { close(admitted) })})
-	return len(l.places) - 1
+	l.nodes = append(l.nodes, &queuedNode{node, admitted, sync.OnceFunc(func() { close(admitted) })})
+	return len(l.nodes) - 1
 }
 
-// find gives the index of node's place, or -1.
-func (l *queue) find(node string) int {
-	return slices.IndexFunc(l.places, func(x *waiter) bool { return x.node == node })
+// indexOf gives the index of node's place, or -1.
+func (l *nodeQueue) indexOf(node string) int {
+	return slices.IndexFunc(l.nodes, func(x *queuedNode) bool { return x.node == node })
 }

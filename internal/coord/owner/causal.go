@@ -15,7 +15,7 @@ import (
 // answerCausal tells what this node holds after a causal write, unless that is just what
 // was sent. If it cannot tell, the answer is Uncertain: the write is stored.
 func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
-	started := o.withCopy(sent.Key, func(c store.LocalRecord, err error) {
+	started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
 			r.Answer(replica.Uncertain)
 			return
@@ -24,7 +24,7 @@ func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
 			c = store.LocalRecord{Doubts: c.Doubts}
 		}
 		var head [128]byte
-		p := o.readReply(r, c, &replica.Request{Firm: true})
+		p := o.newReadReply(r, c, &replica.Request{Firm: true})
 		r.Reply(p.AppendReadHead(head[:0]), p.Record.Value)
 	})
 	if !started {
@@ -32,9 +32,9 @@ func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
 	}
 }
 
-// isCausalWriteBack reports whether the answer of a read may rest on w, and that has a causal record. A read that
+// isCausalReadRepair reports whether the answer of a read may rest on w, and that has a causal record. A read that
 // finds the value of a ballot rests on firm answers instead.
-func (o *Owner) isCausalWriteBack(w *store.Write) bool {
+func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false
 	}
@@ -42,9 +42,9 @@ func (o *Owner) isCausalWriteBack(w *store.Write) bool {
 	return r.Causal && !paxos.Proposed(r) && defences.MissedBallots
 }
 
-// objectIfBallotMissed changes w.Done for one use, so that a causal write-back is answered with an objection if it has
+// rejectIfBallotMissed changes w.Done for one use, so that a causal write-back is answered with an objection if it has
 // missed a ballot. The reader then takes a ballot of its own.
-func (o *Owner) objectIfBallotMissed(w *store.Write) {
+func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 	w.Detach() // the record is needed after the log has answered
 	done := w.Done
 	w.Done = func(err error) {
@@ -56,11 +56,11 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 			return
 		}
 		w.InGroup = false // The copy may be read on another goroutine.
-		started := o.withCopy(sent.Key, func(c store.LocalRecord, unread error) {
+		started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, readErr error) {
 			written, _ := sent.Set() // the store has checked both
 			held, _ := c.Set()
 			switch {
-			case unread != nil:
+			case readErr != nil:
 				answer.Status = replica.Uncertain
 			case c.Contested, paxos.HasMissedBallot(written, held):
 				*answer = replica.ManyAnswer{Status: replica.Superseded}
@@ -76,12 +76,12 @@ func (o *Owner) objectIfBallotMissed(w *store.Write) {
 	}
 }
 
-// withCopy calls use with the copy of a key, at once if memory has it and else from a worker. It never blocks,
+// withLocalRecord calls use with the copy of a key, at once if memory has it and else from a worker. It never blocks,
 // and reports false if no worker is free.
-func (o *Owner) withCopy(key []byte, use func(store.LocalRecord, error)) bool {
-	inMemory := o.store.Peek(key, func(c store.LocalRecord) { use(c, nil) })
+func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) bool {
+	inMemory := o.store.Peek(key, func(c store.LocalRecord) { visit(c, nil) })
 	if inMemory {
 		return true
 	}
-	return o.life.Workers.Run(func() { use(o.store.Read(key)) })
+	return o.life.Workers.Run(func() { visit(o.store.Read(key)) })
 }

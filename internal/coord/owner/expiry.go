@@ -22,11 +22,11 @@ const OpConfirmExpiry replica.Op = 29
 
 func (o *Owner) serveConfirmExpiry(r cluster.Request) {
 	q, err := replica.DecodeWriteMany(r.Body)
-	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.admitRead(r) {
 		return
 	}
 	p := o.ConfirmExpiry(&q, r.Deadline)
-	o.insist(r, nil, p.Append(nil))
+	o.replyWithRetry(r, nil, p.Append(nil))
 }
 
 // ConfirmExpiry answers an OpConfirmExpiry. It writes nothing, but may read the disk.
@@ -50,12 +50,12 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	if status != replica.OK {
 		return status
 	}
-	drops := o.store.Ballots.Drops()
+	forgetCount := o.store.Ballots.Drops()
 	check := func(c store.LocalRecord) {
 		switch {
 		case paxos.Fingerprint(&c.Record) != expired.Dot:
 			status = replica.Behind
-		case o.store.Ballots.MayRenew(drops, token, expired.Key, &c.Record, c.Horizon.Stamp):
+		case o.store.Ballots.MayRenew(forgetCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
 			status = replica.Superseded
 		}
 	}
@@ -72,9 +72,9 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	return status
 }
 
-// coverIfExpired raises the watermark over a record whose values have all expired, and reports whether it has. The
+// raiseWatermarkIfExpired raises the watermark over a record whose values have all expired, and reports whether it has. The
 // proposer that is shown the record then finds it expired too, so reads need not wait for its ballot.
-func (o *Owner) coverIfExpired(r *replica.Record) bool {
+func (o *Owner) raiseWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.FinalDeadline(r)
 	if deadline == 0 || o.cluster.ClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
 		return false

@@ -24,30 +24,30 @@ type Listed struct {
 
 // List is Page, and judges the records as a read would.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
-	return o.list(new(Memory), q, deadline)
+	return o.listInto(new(Memory), q, deadline)
 }
 
-func (o *Owner) list(m *Memory, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
-	drops := o.store.Ballots.Drops()
+func (o *Owner) listInto(m *Memory, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+	forgetCount := o.store.Ballots.Drops()
 	p, err := o.Page(m, q, Form{}, deadline)
 	var c store.LocalRecord
-	inDoubt := func(r replica.KeyRecord) bool {
+	mayBeContested := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
-		c.Doubts = o.store.Ballots.Doubts(drops, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		c.Doubts = o.store.Ballots.Doubts(forgetCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgotten(&c.Record)
 		return c.MayBeContested() || c.Swept // a page takes long enough for a ballot to end and be forgotten
 	}
-	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, inDoubt)}, err
+	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
 }
 
-// answerScan puts the reply to a scan or to OpList into m.Message. A scan is spared the judging.
-func (o *Owner) answerScan(m *Memory, op replica.Op, q *replica.ScanRequest, form Form, deadline time.Time) error {
+// encodeScanReply puts the reply to a scan or to OpList into m.Message. A scan is spared the judging.
+func (o *Owner) encodeScanReply(m *Memory, op replica.Op, q *replica.ScanRequest, opts Form, deadline time.Time) error {
 	if op == OpList {
-		p, err := o.list(m, q, deadline)
+		p, err := o.listInto(m, q, deadline)
 		m.Message = p.Append(m.Message)
 		return err
 	}
-	p, err := o.Page(m, q, form, deadline)
+	p, err := o.Page(m, q, opts, deadline)
 	m.Message = p.Append(m.Message)
 	return err
 }

@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// keepMemoryBytes is the largest Memory that is used again. It holds a full page of small values, and its message.
-	// keepSmallBytes is the same for those of NewSmallMemory.
-	keepMemoryBytes, keepSmallBytes = 4 * PageBytes, 256 << 10
+	// maxPooledArenaBytes is the largest Memory that is used again. It holds a full page of small values, and its message.
+	// maxPooledSmallArenaBytes is the same for those of NewSmallMemory.
+	maxPooledArenaBytes, maxPooledSmallArenaBytes = 4 * PageBytes, 256 << 10
 	// entryBytes is about the size of one of the Records or Answers.
 	entryBytes = 96
-	// Keys and values up to smallBytes share chunks, of which the first has firstChunkBytes.
-	smallBytes, firstChunkBytes = 512, 4 << 10
+	// Keys and values up to maxChunkedBytes share chunks, of which the first has firstChunkBytes.
+	maxChunkedBytes, firstChunkBytes = 512, 4 << 10
 )
 
 // A Memory holds a request or reply with many records, at the owner or at the coordinator. It is used again, since the
@@ -28,20 +28,20 @@ type Memory struct {
 	Answers []replica.ManyAnswer
 
 	chunk []byte
-	small bool // it is one of smallMemories
+	small bool // it is one of smallArenaPool
 }
 
 var (
-	memories      = sync.Pool{New: func() any { return new(Memory) }}
-	smallMemories = sync.Pool{New: func() any { return &Memory{small: true} }}
+	arenaPool      = sync.Pool{New: func() any { return new(Memory) }}
+	smallArenaPool = sync.Pool{New: func() any { return &Memory{small: true} }}
 )
 
 // NewMemory gives an empty Memory. It is left to the collector unless Free follows.
-func NewMemory() *Memory { return memories.Get().(*Memory) }
+func NewMemory() *Memory { return arenaPool.Get().(*Memory) }
 
 // NewSmallMemory is NewMemory for a caller who may hold it for long, as while an owner hangs. It never gives the
 // megabytes that a page has left.
-func NewSmallMemory() *Memory { return smallMemories.Get().(*Memory) }
+func NewSmallMemory() *Memory { return smallArenaPool.Get().(*Memory) }
 
 // Free ends the use of m, and of all keys and values that lie in it.
 func (m *Memory) Free() {
@@ -57,15 +57,15 @@ func (m *Memory) Free() {
 	m.chunk = m.chunk[:0]
 	size := cap(m.Message) + cap(m.chunk) + entryBytes*(cap(m.Records)+cap(m.Answers))
 	switch {
-	case m.small && size <= keepSmallBytes:
-		smallMemories.Put(m)
-	case !m.small && size <= keepMemoryBytes:
-		memories.Put(m)
+	case m.small && size <= maxPooledSmallArenaBytes:
+		smallArenaPool.Put(m)
+	case !m.small && size <= maxPooledArenaBytes:
+		arenaPool.Put(m)
 	}
 }
 
 // Shares reports whether Clone would put b into a Memory. Otherwise it gives b memory of its own.
-func Shares(b []byte) bool { return len(b) > 0 && len(b) <= smallBytes }
+func Shares(b []byte) bool { return len(b) > 0 && len(b) <= maxChunkedBytes }
 
 // Clone is store.CloneValue that puts what is small into m.
 func (m *Memory) Clone(b []byte) []byte {

@@ -12,9 +12,9 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// maxAnswering bounds the values that are read for answers and wait to be sent. Each is copied once
+// maxPendingReplyBytes bounds the values that are read for answers and wait to be sent. Each is copied once
 // more, into its message.
-const maxAnswering = 32 << 20
+const maxPendingReplyBytes = 32 << 20
 
 // An Owner serves this node's copy.
 type Owner struct {
@@ -25,17 +25,17 @@ type Owner struct {
 	store   *store.Store
 	cluster *cluster.Cluster
 	replies *transport.Flusher
-	// promised and waited wake the loops of prepare.go.
-	promised, waited run.Signal
-	answering        *room.Budget
-	released         releases
+	// promiseMade and waited wake the loops of prepare.go.
+	promiseMade, leaseAwaited run.Signal
+	replyBudget               *room.Budget
+	released                  recentReleases
 }
 
 // New registers the handlers of an owner. replies belongs to the log's goroutine, which
 // flushes it after each group: one write to each connection for all answers.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
-	o := &Owner{life: life, store: st, cluster: cl, replies: replies, answering: room.NewBudget(maxAnswering)}
-	o.promised, o.waited = run.NewSignal(), run.NewSignal()
+	o := &Owner{life: life, store: st, cluster: cl, replies: replies, replyBudget: room.NewBudget(maxPendingReplyBytes)}
+	o.promiseMade, o.leaseAwaited = run.NewSignal(), run.NewSignal()
 	cl.Handle(replica.OpWrite, o.serveWrite)
 	cl.Handle(replica.OpCausal, o.serveWrite)
 	cl.Handle(replica.OpWriteMany, o.serveWriteMany)

@@ -17,12 +17,12 @@ import (
 
 // The odd nanoseconds keep these timers apart from others: a simulation cannot order two of one instant.
 const (
-	// endLeasesEvery is how late a lease may end.
-	endLeasesEvery = 20*time.Millisecond + 23*time.Nanosecond
-	// longestYield is how long a write waits for a ballot that holds its key.
-	longestYield = 100*time.Millisecond + 31*time.Nanosecond
-	// sweepEvery is how long obsolete promises are kept.
-	sweepEvery = 500*time.Millisecond + 29*time.Nanosecond
+	// leaseCheckInterval is how late a lease may end.
+	leaseCheckInterval = 20*time.Millisecond + 23*time.Nanosecond
+	// maxLeaseWait is how long a write waits for a ballot that holds its key.
+	maxLeaseWait = 100*time.Millisecond + 31*time.Nanosecond
+	// promiseSweepInterval is how long obsolete promises are kept.
+	promiseSweepInterval = 500*time.Millisecond + 29*time.Nanosecond
 )
 
 // An Answer takes the outcome of a prepare: the copy with OK, and the promise that stands against it
@@ -33,18 +33,18 @@ type Answer func(status replica.Status, c store.LocalRecord, higher uint64)
 func (o *Owner) Start() {
 	ballots := &o.store.Ballots
 	o.life.Go(func() {
-		o.whileNeeded(o.waited, endLeasesEvery, ballots.Waiting, func() { ballots.EndLeases(run.Now()) })
+		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.Waiting, func() { ballots.EndLeases(run.Now()) })
 	})
 	o.life.Go(func() {
-		o.whileNeeded(o.promised, sweepEvery, func() bool { return ballots.Size() > 0 }, ballots.Sweep)
+		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.Size() > 0 }, ballots.Sweep)
 	})
 }
 
-// whileNeeded does work at intervals, from each signal on for as long as it is needed.
-func (o *Owner) whileNeeded(signal run.Signal, every time.Duration, needed func() bool, work func()) {
+// repeatWhileNeeded does work at intervals, from each signal on for as long as it is needed.
+func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, needed func() bool, work func()) {
 	for !o.life.Stopped() {
 		_, _ = run.Wait(o.life.Context(), run.Forever, signal)
-		for needed() && o.life.Pause(every+o.store.Self.Jitter()) {
+		for needed() && o.life.Pause(interval+o.store.Self.Jitter()) {
 			work()
 		}
 	}
@@ -52,11 +52,11 @@ func (o *Owner) whileNeeded(signal run.Signal, every time.Duration, needed func(
 
 func (o *Owner) servePrepare(r cluster.Request) {
 	q, p, err := paxos.DecodePrepare(r.Body)
-	if r.AdmitKey(err, &q) == nil || !o.readable(r) {
+	if r.AdmitKey(err, &q) == nil || !o.admitRead(r) {
 		return
 	}
 	o.Counts.Reads.Add(1)
-	remote := o.newPreparing(q.Epoch, p, r.Deadline)
+	remote := o.newPendingPrepare(q.Epoch, p, r.Deadline)
 	remote.request = r
 	remote.request.Body = nil
 	remote.begin()
@@ -71,14 +71,14 @@ func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store
 		r.Reply(refusal.AppendHead(head[:0]), nil)
 		return
 	}
-	reply := o.readReply(r, c, &replica.Request{Firm: true})
+	reply := o.newReadReply(r, c, &replica.Request{Firm: true})
 	if !r.TryReply(reply.AppendReadHead(head[:0]), c.Value) {
 		r.Answer(replica.Overloaded)
 	}
 }
 
-// A preparing is a prepare on its way through this owner. It is used again once it has been answered.
-type preparing struct {
+// A pendingPrepare is a prepare on its way through this owner. It is used again once it has been answered.
+type pendingPrepare struct {
 	paxos.Prepare
 	owner    *Owner
 	epoch    uint64 // the proposer's
@@ -88,12 +88,12 @@ type preparing struct {
 	request cluster.Request
 }
 
-var preparings = sync.Pool{New: func() any { return new(preparing) }}
+var pendingPreparePool = sync.Pool{New: func() any { return new(pendingPrepare) }}
 
-func (o *Owner) newPreparing(epoch uint64, prepare paxos.Prepare, deadline time.Time) *preparing {
-	p := preparings.Get().(*preparing)
+func (o *Owner) newPendingPrepare(epoch uint64, prepare paxos.Prepare, deadline time.Time) *pendingPrepare {
+	p := pendingPreparePool.Get().(*pendingPrepare)
 	if p.Decided == nil {
-		p.Decided = p.decided
+		p.Decided = p.handleDecision
 	}
 	prepare.Decided = p.Decided
 	p.Prepare = prepare
@@ -104,25 +104,25 @@ func (o *Owner) newPreparing(epoch uint64, prepare paxos.Prepare, deadline time.
 }
 
 // answer tells the outcome, as to an Answer. Afterwards p must not be used.
-func (p *preparing) answer(status replica.Status, c store.LocalRecord, higher uint64) {
+func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, higher uint64) {
 	if p.local != nil {
 		p.local(status, c, higher)
 	} else {
 		p.owner.replyToPrepare(p.request, status, c, higher)
 	}
-	*p = preparing{Prepare: paxos.Prepare{Decided: p.Decided}}
-	preparings.Put(p)
+	*p = pendingPrepare{Prepare: paxos.Prepare{Decided: p.Decided}}
+	pendingPreparePool.Put(p)
 }
 
 // Prepare promises a ballot when it has its turn, and then reads the key. It never blocks.
 func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
-	p := o.newPreparing(epoch, prepare, deadline)
+	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
 	p.begin()
 }
 
 // begin refuses the prepare, or asks the acceptor as soon as a later start would take the ballot for promised.
-func (p *preparing) begin() {
+func (p *pendingPrepare) begin() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
 	status, higher := ballots.Admit(p.epoch, p.Token, p.Ballot)
@@ -132,14 +132,14 @@ func (p *preparing) begin() {
 	case o.store.Clock.Observe(p.Ballot) != nil:
 		p.answer(replica.ClockSkew, store.LocalRecord{}, 0)
 	case ballots.Reserved(p.Ballot):
-		p.ask()
+		p.submitToAcceptor()
 	default:
 		started := o.life.Workers.RunWaiting(len(p.Key), func() {
 			if err := ballots.Reserve(o.life.Context(), p.Ballot, p.deadline); err != nil {
 				p.answer(errs.Status(err), store.LocalRecord{}, 0)
 				return
 			}
-			p.ask()
+			p.submitToAcceptor()
 		})
 		if !started {
 			p.answer(replica.Overloaded, store.LocalRecord{}, 0)
@@ -147,22 +147,22 @@ func (p *preparing) begin() {
 	}
 }
 
-// ask hands the prepare to the acceptor, which calls decided.
-func (p *preparing) ask() {
+// submitToAcceptor hands the prepare to the acceptor, which calls decided.
+func (p *pendingPrepare) submitToAcceptor() {
 	o := p.owner
 	asked := p.Prepare // p may have been answered when the acceptor returns.
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
 	if o.released.has(&asked) {
 		o.store.Ballots.Release(run.Now(), &asked)
 	}
-	o.promised.Set()
+	o.promiseMade.Set()
 	if o.store.Ballots.Waiting() {
-		o.waited.Set()
+		o.leaseAwaited.Set()
 	}
 }
 
-// decided reads the key if the ballot is promised.
-func (p *preparing) decided(status replica.Status, higher uint64) {
+// handleDecision reads the key if the ballot is promised.
+func (p *pendingPrepare) handleDecision(status replica.Status, higher uint64) {
 	s := p.owner.store
 	if status == replica.OK { // a move that begins from now on finds the promise
 		status, higher = s.Ballots.Admit(p.epoch, p.Token, p.Ballot)
@@ -172,7 +172,7 @@ func (p *preparing) decided(status replica.Status, higher uint64) {
 		return
 	}
 	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // reads do not change it
-	if s.Peek(key, p.show) {
+	if s.Peek(key, p.answerWithRecord) {
 		return
 	}
 	started := s.Go(func() {
@@ -181,22 +181,22 @@ func (p *preparing) decided(status replica.Status, higher uint64) {
 			p.refuse(errs.Status(err), 0)
 			return
 		}
-		p.show(c)
+		p.answerWithRecord(c)
 	})
 	if !started {
 		p.refuse(replica.Overloaded, 0)
 	}
 }
 
-// show answers a prepare that is promised. Its ballot is of no use unless it is above the record.
-func (p *preparing) show(c store.LocalRecord) {
+// answerWithRecord answers a prepare that is promised. Its ballot is of no use unless it is above the record.
+func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 	if c.Dot.Stamp >= p.Ballot {
 		p.refuse(replica.Superseded, c.Dot.Stamp)
 		return
 	}
 	if c.Causal || c.Deadline > 0 {
 		takesWatermark := p.local != nil || p.request.TakesWatermarks
-		p.FindsExpired = takesWatermark && p.owner.coverIfExpired(&c.Record)
+		p.FindsExpired = takesWatermark && p.owner.raiseWatermarkIfExpired(&c.Record)
 	}
 	if c.MayHaveExpired && !p.FindsExpired { // The proposer asks the other owners, or tries again.
 		p.refuse(replica.Behind, 0)
@@ -207,32 +207,32 @@ func (p *preparing) show(c store.LocalRecord) {
 	p.answer(replica.OK, c, 0)
 }
 
-func (p *preparing) refuse(status replica.Status, higher uint64) {
+func (p *pendingPrepare) refuse(status replica.Status, higher uint64) {
 	p.owner.store.Ballots.Release(run.Now(), &p.Prepare)
 	p.answer(status, store.LocalRecord{}, higher)
 }
 
 // AwaitFree waits briefly while a ballot holds a key, which a write would otherwise overtake.
 func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitFree(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), longestYield, deadline)
+	o.awaitLeaseEnd(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
 }
 
 // AwaitLease is AwaitFree for as long as the lease lasts.
 func (o *Owner) AwaitLease(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitFree(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
+	o.awaitLeaseEnd(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
 }
 
-// awaitFree waits until free is closed, unless that is nil. The write goes on whether or not the lease has ended.
-func (o *Owner) awaitFree(ctx context.Context, free <-chan struct{}, longest time.Duration, deadline time.Time) {
-	if free == nil {
+// awaitLeaseEnd waits until free is closed, unless that is nil. The write goes on whether or not the lease has ended.
+func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, maxWait time.Duration, deadline time.Time) {
+	if leaseEnded == nil {
 		return
 	}
-	o.waited.Set()
-	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(longest)), free)
+	o.leaseAwaited.Set()
+	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteByCopy is the vote for a record under a ballot that has gone into the log by a reread.
-func (o *Owner) voteByCopy(sent replica.KeyRecord) error {
+// voteAfterReread is the vote for a record under a ballot that has gone into the log by a reread.
+func (o *Owner) voteAfterReread(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {
 		return errs.Superseded

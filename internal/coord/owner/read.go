@@ -13,14 +13,14 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// digestAbove is the size of a value that is worth a digest.
-const digestAbove = 512
+// digestThresholdBytes is the size of a value that is worth a digest.
+const digestThresholdBytes = 512
 
-// offerEvery is how often an answer is offered to a full queue.
-const offerEvery = time.Millisecond
+// replyRetryInterval is how often an answer is offered to a full queue.
+const replyRetryInterval = time.Millisecond
 
-// readable reports whether an admitted read may be served now. If not it has dealt with it.
-func (o *Owner) readable(r cluster.Request) bool {
+// admitRead reports whether an admitted read may be served now. If not it has dealt with it.
+func (o *Owner) admitRead(r cluster.Request) bool {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {
 	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(): // An older copy does not know its promises.
@@ -38,14 +38,14 @@ func (o *Owner) readable(r cluster.Request) bool {
 // serveRead answers at once if memory knows the key and the connection has room, else from a worker.
 func (o *Owner) serveRead(r cluster.Request) {
 	q, err := replica.DecodeRead(r.Body)
-	if r.AdmitKey(err, &q) == nil || !o.readable(r) {
+	if r.AdmitKey(err, &q) == nil || !o.admitRead(r) {
 		return
 	}
 	o.Counts.Reads.Add(1)
 	answered := false
 	o.store.Peek(q.Key, func(c store.LocalRecord) {
 		var head [128]byte
-		p := o.readReply(r, c, &q)
+		p := o.newReadReply(r, c, &q)
 		answered = r.TryReply(p.AppendReadHead(head[:0]), p.Record.Value)
 	})
 	if !answered {
@@ -60,12 +60,12 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 		return
 	}
 	var claim room.Claim
-	claim.Begin(o.life.Context(), o.answering)
+	claim.Begin(o.life.Context(), o.replyBudget)
 	defer claim.Release()
 	for {
 		var p replica.Reply
 		err := o.store.VisitForCall(q.Key, r.Deadline, func(c store.LocalRecord) {
-			p = o.readReply(r, c, &q)
+			p = o.newReadReply(r, c, &q)
 			p.Record.Value = store.CloneValue(p.Record.Value) // Of a digest that is next to nothing.
 		})
 		if err != nil {
@@ -75,7 +75,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 		size := len(p.Record.Value)
 		if claim.Take(size) {
 			var head [128]byte
-			o.insist(r, p.AppendReadHead(head[:0]), p.Record.Value)
+			o.replyWithRetry(r, p.AppendReadHead(head[:0]), p.Record.Value)
 			return
 		}
 		if claim.Wait(o.life.Context(), r.Deadline, size) != nil {
@@ -85,27 +85,27 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	}
 }
 
-// insist replies when the connection has room. A plain reply would close one whose queue is full.
-func (o *Owner) insist(r cluster.Request, head, body []byte) {
+// replyWithRetry replies when the connection has room. A plain reply would close one whose queue is full.
+func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 	for !r.TryReply(head, body) {
-		if run.Now().After(r.Deadline) || !o.life.Pause(offerEvery) {
+		if run.Now().After(r.Deadline) || !o.life.Pause(replyRetryInterval) {
 			r.Answer(replica.Overloaded)
 			return
 		}
 	}
 }
 
-// readReply has the record or, if there is none, the horizon behind which
+// newReadReply has the record or, if there is none, the horizon behind which
 // that is as good as a delete (rule: covered). A causal record comes with the horizon too, for sessions.
 // During a move every record does: new owners need no write-back of what lies behind it.
-func (o *Owner) readReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
+func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
 	p := o.store.HeadAt(r.Arrived, replica.OK)
 	p.Record = c.Record
 	if !c.Found() || c.Causal || o.store.Place().Move != nil {
 		p.Dot = c.Horizon
 	}
 	p.Open = c.IsContestedFor(q)
-	large := len(c.Value) > digestAbove || (worst.Digests && len(c.Value) > 0)
+	large := len(c.Value) > digestThresholdBytes || (worst.Digests && len(c.Value) > 0)
 	if q.Digest && large {
 		p.Record = digestFor(r, c.Record)
 		o.Counts.Digests.Add(1)

@@ -25,37 +25,37 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 		return err
 	}
 	// A reader has just seen its write-back at some owner. The first one to answer may lack it, as this node does.
-	suffices := func(there replica.Record) bool {
-		known, err := replica.Join(own.Record, there)
-		return w.Source != replica.WrittenBack || err != nil || vouched(known, late.Record, before.Promised)
+	suffices := func(remote replica.Record) bool {
+		known, err := replica.Join(own.Record, remote)
+		return w.Source != replica.WrittenBack || err != nil || confirmsClosedWrites(known, late.Record, before.Promised)
 	}
-	there, ok := o.readElsewhere(v, late.Key, suffices, deadline)
+	remote, ok := o.readFromOtherOwners(v, late.Key, suffices, deadline)
 	if !ok {
 		return errs.Behind
 	}
-	known, err := replica.Join(own.Record, there)
-	if err != nil || !vouched(known, late.Record, before.Promised) {
+	known, err := replica.Join(own.Record, remote)
+	if err != nil || !confirmsClosedWrites(known, late.Record, before.Promised) {
 		return errs.Behind
 	}
-	take := there
+	toStore := remote
 	if late.Causal {
 		// What supersedes an old sibling may be purged here, so the record is not stored alone.
-		take, err = replica.Join(known, late.Record)
+		toStore, err = replica.Join(known, late.Record)
 		if err != nil {
 			return errs.Damaged
 		}
-	} else if !there.Found() || there.Dot.Stamp <= before.Recorded {
+	} else if !remote.Found() || remote.Dot.Stamp <= before.Recorded {
 		return nil
 	}
 	return o.store.TakeAndWait(&store.Write{
-		Records: []replica.KeyRecord{{Key: late.Key, Record: take}}, Epoch: w.Epoch, Source: replica.Exchanged,
+		Records: []replica.KeyRecord{{Key: late.Key, Record: toStore}}, Epoch: w.Epoch, Source: replica.Exchanged,
 		Valid: func(p int) bool { return o.store.Horizons.At(p).Recorded == before.Recorded },
 	})
 }
 
-// readElsewhere joins the answers of the key's other live owners until that suffices, or none is left. It asks the next one
+// readFromOtherOwners joins the answers of the key's other live owners until that suffices, or none is left. It asks the next one
 // after each answer, and after HedgeAfter without one. It is ok if an owner has answered well, or if there is none to ask.
-func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
+func (o *Owner) readFromOtherOwners(v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
 	for asked, answered := 0, 0; answered < len(others) && !o.life.Stopped(); {
@@ -74,7 +74,7 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica
 			continue
 		}
 		answered++
-		joined, err := o.joinAnswer(rec, a)
+		joined, err := o.mergeAnswer(rec, a)
 		if err != nil {
 			continue
 		}
@@ -87,8 +87,8 @@ func (o *Owner) readElsewhere(v *cluster.View, key []byte, suffices func(replica
 	return rec, ok || len(others) == 0
 }
 
-// joinAnswer joins rec with the record in another owner's answer to a read.
-func (o *Owner) joinAnswer(rec replica.Record, a cluster.Answer) (replica.Record, error) {
+// mergeAnswer joins rec with the record in another owner's answer to a read.
+func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Record, error) {
 	p, err := cluster.Decode(a, replica.DecodeReadReply)
 	if err != nil {
 		return rec, err
@@ -102,9 +102,9 @@ func (o *Owner) joinAnswer(rec replica.Record, a cluster.Answer) (replica.Record
 	return replica.Join(rec, p.Record)
 }
 
-// vouched reports whether known accounts for all that rec holds at or below a closed timestamp:
+// confirmsClosedWrites reports whether known accounts for all that rec holds at or below a closed timestamp:
 // each such value is alive in known, or superseded by it.
-func vouched(known, rec replica.Record, closed uint64) bool {
+func confirmsClosedWrites(known, rec replica.Record, closed uint64) bool {
 	have, err1 := known.Set()
 	set, err2 := rec.Set()
 	return known.Found() && err1 == nil && err2 == nil &&

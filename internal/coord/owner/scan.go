@@ -15,29 +15,29 @@ import (
 
 // What one page of a scan holds, and looks at, at most.
 const (
-	PageRecords = 1024
-	PageBytes   = 1 << 20 // and one more record
-	pageLooks   = 1 << 14
+	PageRecords        = 1024
+	PageBytes          = 1 << 20 // and one more record
+	maxExaminedRecords = 1 << 14
 	// shortPageValues is enough for a list of 100 items, and for the one more that shows whether the list goes on.
 	shortPageValues = 101
-	// wholeBytes bounds the values of a page before they are abridged, which a repair may have to read and write.
-	wholeBytes = 16 * PageBytes
-	// A page reads the clock after each clockBytes of records, which is less than a block of the disk. A small record may
-	// hide a large older one that was read as well, so it also does after clockRecords, and at each tombstone.
-	clockBytes, clockRecords = 2 << 10, 8
+	// maxUnabridgedBytes bounds the values of a page before they are abridged, which a repair may have to read and write.
+	maxUnabridgedBytes = 16 * PageBytes
+	// A page reads the clock after each clockCheckBytes of records, which is less than a block of the disk. A small record may
+	// hide a large older one that was read as well, so it also does after clockCheckRecords, and at each tombstone.
+	clockCheckBytes, clockCheckRecords = 2 << 10, 8
 )
 
-// pageWork is how long a page goes on after its first record, unless that was slow to come. Scans and watches take an
+// pageTimeBudget is how long a page goes on after its first record, unless that was slow to come. Scans and watches take an
 // owner for silent if a page needs much longer.
-const pageWork = 250 * time.Millisecond
+const pageTimeBudget = 250 * time.Millisecond
 
 func (o *Owner) serveScan(r cluster.Request) {
 	run.GrowStack()
-	q, form, err := decodeScan(r.Op, r.Body)
-	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.readable(r) {
+	q, opts, err := decodeScan(r.Op, r.Body)
+	if r.Admit(err, q.To, q.Epoch, q.Stamp) == nil || !o.admitRead(r) {
 		return
 	}
-	claim := o.answering.Claim(o.life.Context())
+	claim := o.replyBudget.Claim(o.life.Context())
 	defer claim.Release()
 	if claim.Reserve(claim, r.Deadline, 2*PageBytes) != nil {
 		r.Answer(replica.Overloaded)
@@ -45,13 +45,13 @@ func (o *Owner) serveScan(r cluster.Request) {
 	}
 	m := NewMemory()
 	defer m.Free()
-	err = o.answerScan(m, r.Op, &q, form, r.Deadline)
+	err = o.encodeScanReply(m, r.Op, &q, opts, r.Deadline)
 	if err != nil {
 		r.Answer(errs.Status(err))
 		return
 	}
 	claim.Keep(2 * len(m.Message)) // The records stay beside their encoding.
-	o.insist(r, nil, m.Message)
+	o.replyWithRetry(r, nil, m.Message)
 }
 
 // Page reads one page of a scan into m. The page ends before damaged data; if nothing precedes
@@ -60,7 +60,7 @@ func (o *Owner) serveScan(r cluster.Request) {
 // The page leaves out what the engine may purge at any moment: deletes and expired values behind the
 // horizon. It tells the lowest horizon of its range, by which the coordinator knows that an owner which
 // still has such a record agrees (rule: covered), and that one which has a value does not.
-func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time.Time) (replica.ScanReply, error) {
+func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.BeginScan(q.Lo, q.Hi)
 	place := o.store.Place()
 	p := replica.ScanReply{Reply: o.store.Head(replica.OK)}
@@ -72,45 +72,45 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 			p.Dot = horizon
 		}
 	}
-	var looks, live, size, wholeSize, unclocked int
-	var passed []byte // memory for a key that the page leaves out
-	most := form.Bytes()
-	mostWhole := form.shortened(wholeBytes)
-	behindAfter := len(q.After) == 0
+	var examined, live, size, wholeSize, sinceClockCheck int
+	var skippedKey []byte // memory for a key that the page leaves out
+	maxSize := opts.Bytes()
+	maxWholeSize := opts.scaleLimit(maxUnabridgedBytes)
+	pastStartKey := len(q.After) == 0
 	began := run.Now()
 	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
 	now := vclock.NewStamp(o.cluster.Time())    // a horizon may be ahead of the time, by which values expire
 	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
-		if err != nil && (looks == 0 || errs.Status(err) != replica.Damaged) {
+		if err != nil && (examined == 0 || errs.Status(err) != replica.Damaged) {
 			return p, errs.FromEngine(err)
 		}
-		if err == nil && !behindAfter && store.CompareKeys(rec.Key, q.After) <= 0 {
+		if err == nil && !pastStartKey && store.CompareKeys(rec.Key, q.After) <= 0 {
 			continue
 		}
-		behindAfter = true
-		full := looks == pageLooks || len(m.Records) == PageRecords || size >= most || wholeSize >= mostWhole
+		pastStartKey = true
+		full := examined == maxExaminedRecords || len(m.Records) == PageRecords || size >= maxSize || wholeSize >= maxWholeSize
 		late := false
-		unclocked += len(rec.Key) + len(rec.Value)
-		if unclocked >= clockBytes || looks%clockRecords == 0 || rec.Kind == lsm.Tombstone {
-			late = looks > 0 && run.Since(until) > 0
-			unclocked = 0
+		sinceClockCheck += len(rec.Key) + len(rec.Value)
+		if sinceClockCheck >= clockCheckBytes || examined%clockCheckRecords == 0 || rec.Kind == lsm.Tombstone {
+			late = examined > 0 && run.Since(until) > 0
+			sinceClockCheck = 0
 		}
 		if err != nil || full || late || live == shortPageValues {
 			p.More = true
 			break
 		}
-		if looks == 0 { // Where a scan is slow to begin, most of the time is still to go into records.
-			until = run.Earlier(until, run.Now().Add(max(pageWork, 2*run.Since(began))))
+		if examined == 0 { // Where a scan is slow to begin, most of the time is still to go into records.
+			until = run.Earlier(until, run.Now().Add(max(pageTimeBudget, 2*run.Since(began))))
 		}
-		looks++
-		if !bytes.HasPrefix(rec.Key, q.Prefix) || o.isGone(place, &rec, now) {
-			passed = append(passed[:0], rec.Key...)
-			p.Last = passed
+		examined++
+		if !bytes.HasPrefix(rec.Key, q.Prefix) || o.isPurgeable(place, &rec, now) {
+			skippedKey = append(skippedKey[:0], rec.Key...)
+			p.Last = skippedKey
 			continue
 		}
-		kept := m.add(&rec, form.Detail)
+		kept := m.appendRecord(&rec, opts.Detail)
 		p.Last = kept.Key
-		if form.Short && !kept.Gone(now) {
+		if opts.Short && !kept.Gone(now) {
 			live++
 		}
 		wholeSize += len(rec.Value)
@@ -121,8 +121,8 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, form Form, deadline time
 	return p, end()
 }
 
-// isGone reports whether a record is deleted or expired behind the horizon, and before the stamp now.
-func (o *Owner) isGone(place *store.Place, rec *lsm.Record, now uint64) bool {
+// isPurgeable reports whether a record is deleted or expired behind the horizon, and before the stamp now.
+func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) bool {
 	if rec.Kind == lsm.Value && rec.Deadline == 0 {
 		return false
 	}
@@ -130,8 +130,8 @@ func (o *Owner) isGone(place *store.Place, rec *lsm.Record, now uint64) bool {
 	return store.Record(*rec).Gone(min(horizon.Stamp, now))
 }
 
-// add copies a record of the engine to the end of m.Records.
-func (m *Memory) add(rec *lsm.Record, detail Detail) *replica.KeyRecord {
+// appendRecord copies a record of the engine to the end of m.Records.
+func (m *Memory) appendRecord(rec *lsm.Record, detail Detail) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]
 	kept.Record = store.Record(*rec)

@@ -26,10 +26,10 @@ type Form struct {
 const shortFlag = 1 << 7
 
 // Bytes is how many bytes of keys and values the page may have before its last record.
-func (f Form) Bytes() int { return f.shortened(PageBytes) }
+func (f Form) Bytes() int { return f.scaleLimit(PageBytes) }
 
-func (f Form) shortened(full int) int {
-	_, size := f.Step.Shape(1, full, 1)
+func (f Form) scaleLimit(fullPageLimit int) int {
+	_, size := f.Step.Shape(1, fullPageLimit, 1)
 	return size
 }
 
@@ -92,14 +92,14 @@ func abridgedValue(s vclock.Sibling, keepStates bool) []byte {
 
 // decodeScan decodes the request of any operation that reads a page.
 func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, Form, error) {
-	var form Form
+	var opts Form
 	if op == OpScanKeys {
 		if len(b) < 2 || Detail(b[0]&^shortFlag) > Keys {
-			return replica.ScanRequest{}, form, replica.ErrMalformed
+			return replica.ScanRequest{}, opts, replica.ErrMalformed
 		}
-		form = Form{Detail: Detail(b[0] &^ shortFlag), Step: pace.Step(b[1]), Short: b[0]&shortFlag != 0}
+		opts = Form{Detail: Detail(b[0] &^ shortFlag), Step: pace.Step(b[1]), Short: b[0]&shortFlag != 0}
 		b = b[2:]
 	}
 	q, err := replica.DecodeScan(b)
-	return q, form, err
+	return q, opts, err
 }

@@ -16,8 +16,8 @@ import (
 func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	w.CanReread = true
 	w.CanWait = true
-	if o.isCausalWriteBack(w) {
-		o.objectIfBallotMissed(w)
+	if o.isCausalReadRepair(w) {
+		o.rejectIfBallotMissed(w)
 	}
 	if w.Source == replica.WrittenBack && len(w.Records) == 1 && o.store.Engine().Refuses() {
 		o.confirmOrWrite(w, deadline)
@@ -46,7 +46,7 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 	if verdict := o.store.Take(w); verdict != store.Handled {
 		size := w.Detach()
 		w.Began = time.Time{} // the wait is not the log's
-		slowly := func() { o.writeSlowly(w, verdict, deadline) }
+		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
 		if verdict != store.Reread {
 			started = o.life.Workers.RunWaiting(size, slowly)
@@ -59,11 +59,11 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 	}
 }
 
-func (o *Owner) writeSlowly(w *store.Write, verdict store.WriteResult, deadline time.Time) {
+func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadline time.Time) {
 	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.Take(w) {
 		if verdict == store.KeyLeased { // only once, or a stream of ballots would starve the write
 			w.CanWait = false
-			o.awaitFree(o.life.Context(), w.Free, longestYield, deadline)
+			o.awaitLeaseEnd(o.life.Context(), w.Free, maxLeaseWait, deadline)
 		}
 		if o.store.AwaitOpen(o.life.Context(), deadline) != nil || o.cluster.Expired(deadline) {
 			w.End(replica.NotReady)
@@ -73,7 +73,7 @@ func (o *Owner) writeSlowly(w *store.Write, verdict store.WriteResult, deadline 
 	if verdict == store.Reread {
 		err := o.reread(w, deadline)
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
-			err = o.voteByCopy(w.Records[0])
+			err = o.voteAfterReread(w.Records[0])
 		}
 		w.End(errs.Status(err))
 	}
@@ -87,7 +87,7 @@ type remoteWrite struct {
 	head    []byte // memory for the reply
 }
 
-var remoteWrites sync.Pool
+var remoteWritePool sync.Pool
 
 func (o *Owner) serveWrite(r cluster.Request) {
 	q, err := replica.DecodeWrite(r.Body)
@@ -106,11 +106,11 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		return
 	}
 	o.Counts.Writes.Add(1)
-	w, _ := remoteWrites.Get().(*remoteWrite)
+	w, _ := remoteWritePool.Get().(*remoteWrite)
 	if w == nil {
 		w = &remoteWrite{}
 		w.Origin = store.Remote
-		w.Done = w.answer
+		w.Done = w.sendReply
 	}
 	w.owner = o
 	w.request = r
@@ -130,7 +130,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	o.Write(&w.Write, r.Deadline)
 }
 
-func (w *remoteWrite) answer(error) {
+func (w *remoteWrite) sendReply(error) {
 	switch o, a := w.owner, &w.Answers[0]; {
 	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
 		o.answerCausal(w.request, w.Records[0])
@@ -149,7 +149,7 @@ func (w *remoteWrite) answer(error) {
 	w.owner = nil
 	w.request = cluster.Request{}
 	w.Records[0] = replica.KeyRecord{}
-	remoteWrites.Put(w)
+	remoteWritePool.Put(w)
 }
 
 func (o *Owner) serveWriteMany(r cluster.Request) {
@@ -174,12 +174,12 @@ func replyMany(r cluster.Request, p *replica.ManyReply) {
 	r.Reply(m.Message, nil)
 }
 
-var manyWrites = sync.Pool{New: func() any { return new(store.Write) }}
+var batchWritePool = sync.Pool{New: func() any { return new(store.Write) }}
 
 // WriteMany is Write for the plain records of a batch, which are not needed once it has returned. done must not
 // block, and must not keep the answers.
 func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline time.Time, done func(replica.ManyReply)) {
-	w := manyWrites.Get().(*store.Write)
+	w := batchWritePool.Get().(*store.Write)
 	// The records are copied since a write that has to wait goes on using them, after the caller has freed its own.
 	w.Records = append(w.Records[:0], q.Records...)
 	w.Epoch = q.Epoch
@@ -189,7 +189,7 @@ func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline ti
 		done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers})
 		clear(w.Records)
 		w.Done = nil
-		manyWrites.Put(w)
+		batchWritePool.Put(w)
 	}
 	o.Write(w, deadline)
 }

@@ -28,7 +28,7 @@ func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, key := range keys {
-		if k := s.enterLocked(key); k != nil {
+		if k := s.findOrAddLocked(key); k != nil {
 			e.Keys = append(e.Keys, Seen{key, k.past, slices.Clone(k.own)})
 		}
 	}
@@ -42,7 +42,7 @@ func (e *Excerpt) Context(ctx context.Context) context.Context {
 	for _, k := range e.Keys {
 		s.mu.seen[k.Key] = &seenKey{k.Past, slices.Clone(k.Own)}
 	}
-	return context.WithValue(ctx, sessionKey{}, s)
+	return context.WithValue(ctx, contextKey{}, s)
 }
 
 // AddTo has the session of ctx remember e.

@@ -10,15 +10,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// sessionKeys is how many keys a session knows the versions of.
-const sessionKeys = 1000
+// maxSessionKeys is how many keys a session knows the versions of.
+const maxSessionKeys = 1000
 
-type sessionKey struct{}
+type contextKey struct{}
 
 // A Session remembers, for each key, what its calls have seen and a read must cover.
 type Session struct {
-	limit int // of keys
-	mu    struct {
+	maxKeys int // of keys
+	mu      struct {
 		sync.Mutex
 		seen map[string]*seenKey
 	}
@@ -33,14 +33,14 @@ type seenKey struct {
 
 // With gives a context that carries a new session.
 func With(ctx context.Context) context.Context {
-	s := &Session{limit: sessionKeys}
+	s := &Session{maxKeys: maxSessionKeys}
 	s.mu.seen = map[string]*seenKey{}
-	return context.WithValue(ctx, sessionKey{}, s)
+	return context.WithValue(ctx, contextKey{}, s)
 }
 
 // Of gives the context's session, or nil.
 func Of(ctx context.Context) *Session {
-	s, _ := ctx.Value(sessionKey{}).(*Session)
+	s, _ := ctx.Value(contextKey{}).(*Session)
 	return s
 }
 
@@ -85,7 +85,7 @@ func (s *Session) Note(key string, v vclock.Version) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.enterLocked(key)
+	k := s.findOrAddLocked(key)
 	if k == nil {
 		return
 	}
@@ -104,10 +104,10 @@ func NoteRecord(ctx context.Context, key string, r replica.Record) {
 	}
 }
 
-// enterLocked gives the key's entry, a new one if need be, or nil if there is no room.
-func (s *Session) enterLocked(key string) *seenKey {
+// findOrAddLocked gives the key's entry, a new one if need be, or nil if there is no room.
+func (s *Session) findOrAddLocked(key string) *seenKey {
 	k := s.mu.seen[key]
-	if k == nil && len(s.mu.seen) < s.limit {
+	if k == nil && len(s.mu.seen) < s.maxKeys {
 		k = &seenKey{}
 		s.mu.seen[key] = k
 	}
@@ -121,5 +121,5 @@ func (s *Session) HasRoom(key string) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.seen[key] != nil || len(s.mu.seen) < s.limit
+	return s.mu.seen[key] != nil || len(s.mu.seen) < s.maxKeys
 }

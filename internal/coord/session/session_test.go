@@ -24,7 +24,7 @@ func TestASessionDoesNotGoBack(t *testing.T) {
 
 func TestAFullSessionKeepsItsKeys(t *testing.T) {
 	s := Of(With(t.Context()))
-	for i := range sessionKeys {
+	for i := range maxSessionKeys {
 		s.Note(strconv.Itoa(i), upTo(5))
 	}
 	require.False(t, s.HasRoom("new"))

@@ -33,9 +33,9 @@ func emptiedKind(s vclock.Sibling) crdt.Kind {
 	return state.Kind()
 }
 
-// appendEmptied appends to the live values of a set the empty states that merge with them. These expire with the last
+// appendEmptiedStates appends to the live values of a set the empty states that merge with them. These expire with the last
 // of those values.
-func appendEmptied(alive []vclock.Sibling, set vclock.Set, merged merger) []vclock.Sibling {
+func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedState) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsEmptied) {
 		return alive
 	}
@@ -45,7 +45,7 @@ func appendEmptied(alive []vclock.Sibling, set vclock.Set, merged merger) []vclo
 	}
 	deadline := LastDeadline(alive)
 	for _, s := range set.Siblings {
-		if emptiedKind(s) == state.Kind() && !merged.hasTakenIn(s) {
+		if emptiedKind(s) == state.Kind() && !merged.includes(s) {
 			shown := paxos.Shown(s)
 			alive = append(alive, vclock.Sibling{Dot: shown.Dot, Deadline: deadline, Value: shown.Value})
 		}

@@ -24,7 +24,7 @@ const MaxSiblings, MaxSiblingBytes = 100, 1 << 20
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowest time.Time) (vclock.Set, vclock.Version, error) {
 	set = withoutExpired(set, slowest)
 	next, version := paxos.Replace(set, seen, value)
-	if checkSiblings(next) == nil || !defences.SiblingLimit {
+	if checkSiblingLimits(next) == nil || !defences.SiblingLimit {
 		return next, version, nil
 	}
 	set = withoutExpired(set, now)
@@ -33,14 +33,14 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 	if len(next.Siblings) < len(set.Siblings) {
 		return next, version, nil
 	}
-	return next, version, checkSiblings(next)
+	return next, version, checkSiblingLimits(next)
 }
 
 // withoutExpired gives a copy of a set without the siblings that have expired. The value of a ballot stays while siblings
 // that it has taken in stand beside it. Without it they would count again, and they must not go before it is chosen.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
-	merged := mergerOf(set)
-	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.hasTakenIn(s) && !Expired(s, now) })
+	merged := mergedStateOf(set)
+	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
 		stays := (hidesSome && s.Dot == merged.dot) || IsEmptied(s)
 		return Expired(s, now) && !stays
@@ -48,8 +48,8 @@ func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	return set
 }
 
-// checkSiblings fails if a set is beyond the limits. A single value never is.
-func checkSiblings(set vclock.Set) error {
+// checkSiblingLimits fails if a set is beyond the limits. A single value never is.
+func checkSiblingLimits(set vclock.Set) error {
 	n := len(set.Siblings)
 	size := 0
 	for i := range set.Siblings {
@@ -66,14 +66,14 @@ func checkSiblings(set vclock.Set) error {
 // Alive gives the siblings that are neither deleted nor expired, as callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	set = paxos.WithoutLate(set)
-	merged := mergerOf(set)
+	merged := mergedStateOf(set)
 	for _, s := range set.Siblings {
-		if !s.Tombstone && !Expired(s, now) && !merged.hasTakenIn(s) {
+		if !s.Tombstone && !Expired(s, now) && !merged.includes(s) {
 			alive = append(alive, paxos.Shown(s))
 		}
 	}
 	if len(alive) > 0 && len(alive) < len(set.Siblings) {
-		alive = appendEmptied(alive, set, merged)
+		alive = appendEmptiedStates(alive, set, merged)
 	}
 	if len(alive) < 2 {
 		return alive
@@ -86,21 +86,21 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 // HidesSome reports whether the value of a ballot has siblings beside it that it has taken in.
 func HidesSome(set vclock.Set) bool {
 	set = paxos.WithoutLate(set)
-	return slices.ContainsFunc(set.Siblings, mergerOf(set).hasTakenIn)
+	return slices.ContainsFunc(set.Siblings, mergedStateOf(set).includes)
 }
 
-// A merger is the counter, set or map of a ballot. The siblings that it has taken in stand beside it until it is
+// A mergedState is the counter, set or map of a ballot. The siblings that it has taken in stand beside it until it is
 // chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen). The zero merger has taken in nothing.
-type merger struct {
+type mergedState struct {
 	dot     vclock.Dot
 	context vclock.History
-	// isSeal says that the ballot has only sealed another write, whose context contains that write itself.
-	isSeal bool
+	// isNoOp says that the ballot has only sealed another write, whose context contains that write itself.
+	isNoOp bool
 }
 
-func mergerOf(set vclock.Set) merger {
+func mergedStateOf(set vclock.Set) mergedState {
 	if len(set.Siblings) < 2 {
-		return merger{}
+		return mergedState{}
 	}
 	// The value that a ballot has written need not come first, since a seal gives newer causal writes strong dots too.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.Shown(s).Dot.Strong() })
@@ -108,21 +108,21 @@ func mergerOf(set vclock.Set) merger {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 	}
 	if strong < 0 {
-		return merger{}
+		return mergedState{}
 	}
 	shown := paxos.Shown(set.Siblings[strong])
 	state, _ := crdt.Decode(shown.Value) // any other value has merged nothing
-	return merger{dot: set.Siblings[strong].Dot, context: state.Context(), isSeal: !shown.Dot.Strong()}
+	return mergedState{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
-// hasTakenIn reports whether a sibling is part of the merger. A seal may have given it the dot of a ballot since.
-func (m merger) hasTakenIn(s vclock.Sibling) bool {
+// includes reports whether a sibling is part of the merger. A seal may have given it the dot of a ballot since.
+func (m mergedState) includes(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.Shown(s)
-	sealedChanges := m.isSeal && crdt.Encoded(shown.Value) // These merge, and none stands for the others.
-	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !sealedChanges
+	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value) // These merge, and none stands for the others.
+	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
 
 // Expired reports whether the deadline of a value has passed.
@@ -184,18 +184,18 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 }
 
 // AllExpired reports whether a key has no value because its last one has expired.
-func AllExpired(set vclock.Set, now time.Time) (some bool) {
+func AllExpired(set vclock.Set, now time.Time) (expired bool) {
 	set = paxos.WithoutLate(set)
-	merged := mergerOf(set)
+	merged := mergedStateOf(set)
 	for _, s := range set.Siblings {
-		if merged.hasTakenIn(s) {
+		if merged.includes(s) {
 			continue
 		}
 		s = paxos.Shown(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false
 		}
-		some = some || !s.Tombstone
+		expired = expired || !s.Tombstone
 	}
-	return some && defences.SealExpiry
+	return expired && defences.SealExpiry
 }
