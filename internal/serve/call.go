@@ -18,28 +18,31 @@ const (
 	// A call ends one part in marginDivisor before its client's deadline, and at most maxMargin, so
 	// that the client learns which owners were late.
 	marginDivisor, maxMargin = 20, 50 * time.Millisecond
-	// replyRetryInterval is how often a reply is offered to a full queue.
+	// replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 	replyRetryInterval = time.Millisecond
-	// maxPooledBufferBytes is the largest buffer that is used again.
+	// maxPooledBufferBytes is the capacity of the largest reply buffer that is reused.
 	maxPooledBufferBytes = 64 << 10
 )
 
-// A call is a request that the connection's reader could not answer by itself.
+// A call is a client request that the connection's reader goroutine could not answer immediately.
 type call struct {
 	server    *Server
 	conn      *conn
 	responder transport.Responder
 	q         wire.Request
 	size      int64
-	reserved  int64      // of conn.reading
-	values    room.Claim // on Server.reading
-	deadline  time.Time  // the client's, counted from when the request was read
+	// reserved is the number of bytes that the call holds in conn.readBudget.
+	reserved int64
+	// values charges the values that the call reads to Server.readBudget.
+	values room.Claim
+	// deadline is the client's timeout, counted from when the node read the request.
+	deadline  time.Time
 	work      func(*call)
 	timerless timerlessContext
 }
 
-// An timerlessContext context has a deadline but no timer. That is enough for single reads and writes,
-// whose coordinator watches the deadline.
+// A timerlessContext reports a deadline, but has no timer that cancels it. That is enough for single-key reads and
+// writes, because the coordinator enforces their deadline.
 type timerlessContext struct {
 	context.Context
 	deadline time.Time
@@ -47,13 +50,14 @@ type timerlessContext struct {
 
 func (u *timerlessContext) Deadline() (time.Time, bool) { return u.deadline, true }
 
-// workDeadline is when the work has to end.
+// workDeadline returns the time by which the node must finish the call, which is slightly before the client's
+// deadline.
 func (c *call) workDeadline(now time.Time) time.Time {
 	left := c.timeLeft(now)
 	return now.Add(min(left-min(left/marginDivisor, maxMargin), c.server.life.MaxRequest))
 }
 
-// run carries the call out and answers it.
+// run executes the call and sends its reply.
 func (c *call) run() {
 	defer wire.FreeEntries(c.q.Entries)
 	if c.q.Op.Reads() {
@@ -81,7 +85,7 @@ func (c *call) execute() wire.Reply {
 	defer s.calls.Leave()
 	c.timerless = timerlessContext{s.life.Context(), c.workDeadline(now)}
 	if c.q.Op.Reads() {
-		c.timerless.Context = c.conn.ctx // nobody needs it once the client has gone
+		c.timerless.Context = c.conn.ctx // Cancel reads when the client disconnects.
 	}
 	var ctx context.Context = &c.timerless
 	if c.q.Op != wire.Get && c.q.Op != wire.Write {
@@ -104,7 +108,8 @@ func (c *call) execute() wire.Reply {
 	return p
 }
 
-// runInSession does the work in the client's session, if it has one, and adds what that has seen.
+// runInSession calls work in the client's session, if the request has one, and adds the updated session to the
+// reply.
 func (c *call) runInSession(ctx context.Context, work func(context.Context, *wire.Request) wire.Reply) wire.Reply {
 	if c.q.Session == nil {
 		return work(ctx, &c.q)
@@ -115,14 +120,15 @@ func (c *call) runInSession(ctx context.Context, work func(context.Context, *wir
 	return p
 }
 
-// reply answers, and waits for room in the connection's queue if need be.
+// reply sends p to the client. It waits if the connection's send queue is full.
 func (c *call) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
 		c.replyInTurn(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// replyInTurn replies after the others that are stuck. It gives up when the client has, or after MaxRequest.
+// replyInTurn calls reply after the connection's other blocked replies have been sent. It gives up when the client
+// disconnects, at the client's deadline, or after MaxRequest.
 func (c *call) replyInTurn(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
@@ -137,7 +143,7 @@ func (c *call) replyInTurn(reply func(context.Context)) {
 	}
 }
 
-// sendWithRetry offers a reply until it is taken or ctx ends.
+// sendWithRetry retries an encoded reply until the send queue accepts it or ctx ends.
 func (c *call) sendWithRetry(ctx context.Context, reply []byte) {
 	for !c.responder.Offer(reply) {
 		if run.Pause(ctx, replyRetryInterval) != nil {
@@ -148,7 +154,8 @@ func (c *call) sendWithRetry(ctx context.Context, reply []byte) {
 
 var replyBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// appendReply appends a reply, with its errors in the words of the client.
+// appendReply appends the encoding of p to b. Error messages name Go options or kvctl flags, whichever the client
+// asked for.
 func appendReply(b []byte, to transport.Responder, p *wire.Reply) []byte {
 	if p.Err != nil || len(p.Results) > 0 {
 		p.WordFor(to.Conn().Remote().Features)
@@ -156,7 +163,7 @@ func appendReply(b []byte, to transport.Responder, p *wire.Reply) []byte {
 	return p.Append(b)
 }
 
-// tryReply sends a reply unless the connection's queue is full.
+// tryReply sends p, or returns false if the connection's send queue is full.
 func tryReply(to transport.Responder, p *wire.Reply) bool {
 	buf := replyBuffers.Get().(*[]byte)
 	defer replyBuffers.Put(buf)
@@ -172,11 +179,12 @@ var (
 	errOtherClock = fmt.Errorf("%w: the write was meant for another node, or an earlier start of this one", errs.NotReady)
 )
 
-// A uptimeClock is the monotonic time since the node started. Clients give the deadlines of writes by
-// it: the transport's deadline counts from when a request is read, which at a node that was frozen
-// is long after the client has given up (rule: not-late).
+// An uptimeClock measures monotonic time since the node started. Clients express write deadlines on this clock. The
+// transport's deadline is not enough, because it counts from when the request is read, and a node that was frozen
+// may read it long after the client has given up (rule: not-late).
 type uptimeClock struct {
-	id     uint64 // differs between nodes, and between starts of one
+	// id is different for each node and for each start of a node.
+	id     uint64
 	origin time.Time
 }
 
@@ -185,10 +193,10 @@ func newUptimeClock(node string) uptimeClock {
 	return uptimeClock{id: layoutDigest(wire.Layout{Node: node, Clock: uint64(now.UnixNano())}), origin: now}
 }
 
-// uptimeAt is never 0.
+// uptimeAt returns the clock's reading at the time now. The result is never 0.
 func (k *uptimeClock) uptimeAt(now time.Time) time.Duration { return max(now.Sub(k.origin), 1) }
 
-// timeLeft is the time until the earlier of the call's two deadlines.
+// timeLeft returns the time until the transport's deadline or the request's write deadline, whichever is earlier.
 func (c *call) timeLeft(now time.Time) time.Duration {
 	left := c.deadline.Sub(now)
 	if d := c.q.Deadline; d.Clock != 0 {
@@ -197,8 +205,9 @@ func (c *call) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfLate gives the refusal of a write that must not begin any more. That has a reading, since the
-// client may still be waiting and only have had a poor one.
+// refuseIfLate returns an error reply for a write whose deadline has passed or refers to another clock. In the
+// first case the reply includes a clock reading, because the client may still be waiting and may only have
+// misjudged the node's clock.
 func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:
@@ -216,24 +225,26 @@ func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 }
 
 const (
-	// maxWorkers leaves room beyond maxRunning for watches, and for refusals that have to wait.
+	// maxWorkers exceeds maxRunning to leave workers for watches, and for refusals that must wait for a full send
+	// queue.
 	maxWorkers     = 2 * maxRunning
 	maxIdleWorkers = 512
 )
 
-// workerPool run calls on goroutines that are used again, the latest first: a new one would spend
-// much of a short call on growing its stack.
+// A workerPool runs calls on reused goroutines, and picks the most recently used one first. A new goroutine would
+// spend much of a short call on growing its stack.
 type workerPool struct {
 	live sync.WaitGroup
 	mu   struct {
 		sync.Mutex
-		count  int
-		idle   []chan *call // capacity 1 each; closed by close
+		count int
+		// idle holds one channel of capacity 1 for each idle worker. Closing the channel stops the worker.
+		idle   []chan *call
 		closed bool
 	}
 }
 
-// tryRun never blocks. It reports false if all workers are busy.
+// tryRun passes c to a worker without blocking. It returns false if all workers are busy.
 func (w *workerPool) tryRun(c *call) bool {
 	w.mu.Lock()
 	if n := len(w.mu.idle) - 1; n >= 0 {
@@ -261,7 +272,7 @@ func (w *workerPool) tryRun(c *call) bool {
 	return true
 }
 
-// tryPark reports whether a worker is to wait for another call.
+// tryPark adds a worker to the idle list. It returns false if the worker should exit instead.
 func (w *workerPool) tryPark(next chan *call) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -273,7 +284,7 @@ func (w *workerPool) tryPark(next chan *call) bool {
 	return true
 }
 
-// close waits for all workers. Nobody may call run any more.
+// close stops the workers and waits for them to exit. No call of tryRun may follow.
 func (w *workerPool) close() {
 	w.mu.Lock()
 	for _, next := range w.mu.idle {

@@ -17,7 +17,7 @@ import (
 const (
 	// closeGrace is how long a closing node waits for the function of a client's Update.
 	closeGrace = time.Second
-	// conversationIdleTimeout is how long work goes on for a client that does not ask for its next step.
+	// conversationIdleTimeout is how long a multi-step call waits for the client's next request.
 	conversationIdleTimeout = 10 * time.Minute
 )
 
@@ -26,24 +26,26 @@ var (
 	errCallAbandoned = fmt.Errorf("%w: the node has given the call up, as it is closing or has waited too long", errs.NotReady)
 )
 
-// A conversation is a call of several steps. The node answers each but the last with More, and
-// the client then sends Next, or Stop. One worker owns it.
+// A conversation is a multi-step call: an Update or an admin operation. Every reply except the last has More set,
+// and the client responds with Next or Stop. A single worker goroutine owns the conversation.
 //
-// A Stop with IfUnchanged says that the function of an Update has given an error. The call goes on until
-// what the function saw is certain, and asks again if the key turns out to hold something else.
+// A Stop with IfUnchanged means that the Update's function returned an error. The node then still verifies the
+// value that the function saw, and calls the function again if the key turns out to hold a different value.
 type conversation struct {
-	*call                         // the first step
-	unanswered *call              // the step that is to be answered, or nil
-	cancel     context.CancelFunc // may be called by anybody
+	*call                         // the request that started the conversation
+	unanswered *call              // the request that awaits a reply, or nil
+	cancel     context.CancelFunc // safe to call from any goroutine
 
 	mu struct {
 		sync.Mutex
-		ended bool // nobody receives from steps any more
+		// ended is set once the worker has stopped receiving from steps.
+		ended bool
 	}
-	steps chan *call // capacity 1; sent to under mu
+	// steps passes the client's Next and Stop requests to the worker. It has capacity 1, and senders hold mu.
+	steps chan *call
 }
 
-// startConversation begins a conversation, on the connection's reader.
+// startConversation starts a multi-step call. It runs on the connection's reader goroutine.
 func (c *call) startConversation() {
 	ctx, cancel := context.WithCancel(c.conn.ctx)
 	t := &conversation{call: c, unanswered: c, cancel: cancel, steps: make(chan *call, 1)}
@@ -56,7 +58,8 @@ func (c *call) startConversation() {
 	}
 }
 
-// continueConversation hands a Next or a Stop to its conversation, on the connection's reader.
+// continueConversation passes a Next or Stop request to its multi-step call. It runs on the connection's reader
+// goroutine.
 func (c *call) continueConversation() {
 	if t, ok := c.conn.conversations.Load(c.q.Number); !ok || !t.(*conversation).enqueueStep(c) {
 		c.refuse(errCallAbandoned)
@@ -76,9 +79,10 @@ func (t *conversation) enqueueStep(step *call) bool {
 	return true
 }
 
-// end gives the last reply to all steps that have none.
+// end finishes the conversation and sends the final reply to every unanswered request.
 func (t *conversation) end(last wire.Reply) {
-	last.Number = t.q.Number // which tells it from a refusal
+	// The number lets the client distinguish the final reply from the refusal of a step.
+	last.Number = t.q.Number
 	t.cancel()
 	t.conn.conversations.Delete(t.q.Number)
 	t.mu.Lock()
@@ -92,9 +96,10 @@ func (t *conversation) end(last wire.Reply) {
 	}
 }
 
-// replyAndAwaitStep answers the open step and waits for the next.
+// replyAndAwaitStep sends p as an intermediate reply and waits for the client's next request.
 func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
-	if t.unanswered == nil { // an Update runs its function again if the key has changed, even after an error
+	if t.unanswered == nil {
+		// An earlier step has failed. Update calls its function again if the key has changed, even after an error.
 		return errCallAbandoned
 	}
 	p.More = true
@@ -115,12 +120,12 @@ func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err
 		return errStopped
 	}
 	if err == nil {
-		err = authorize(&t.q) // the grants may have changed since the first step
+		err = authorize(&t.q) // The grants may have changed since the first step.
 	}
 	return err
 }
 
-// runSteps carries the conversation out and gives its last reply.
+// runSteps executes the multi-step call and returns its final reply.
 func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 	if !t.server.calls.Enter() {
 		return errorReply(errClosing)
@@ -133,17 +138,20 @@ func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 	if p, late := t.refuseIfLate(now); late {
 		return p
 	}
-	ctx, cancel := context.WithDeadline(ctx, t.workDeadline(now)) // which bounds all later steps too
+	// The first request's deadline also applies to all later steps.
+	ctx, cancel := context.WithDeadline(ctx, t.workDeadline(now))
 	defer cancel()
 	size := t.size
 	return t.runInSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
-			if t.unanswered == t.call && t.server.Draining() { // it has waited for its key, and done nothing
+			if t.unanswered == t.call && t.server.Draining() {
+				// So far the Update has only waited for its key, so it is safe to refuse.
 				return nil, errClosing
 			}
 			t.setChargedBytes(size + int64(it.Size()))
 			if t.unanswered == t.call && t.size > smallBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
-				return nil, errBusy // it was let in before its size was known
+				// The Update was admitted before the size of its value was known.
+				return nil, errBusy
 			}
 			if err := t.replyAndAwaitStep(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {
 				return nil, err
@@ -157,7 +165,8 @@ func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 	})
 }
 
-// runAdminOperation passes the steps of long work on, and empty ones while there are none.
+// runAdminOperation runs a long admin operation and forwards its progress to the client. It sends empty replies as
+// heartbeats while there is no progress to report.
 func (t *conversation) runAdminOperation(ctx context.Context) wire.Reply {
 	steps := make(chan wire.Reply)
 	last := make(chan wire.Reply, 1)
@@ -184,7 +193,9 @@ func (t *conversation) runAdminOperation(ctx context.Context) wire.Reply {
 		case <-time.After(wire.Heartbeat):
 		case p = <-last:
 			return p
-		case <-t.server.closing: // perhaps because it has left, which is what the client waits for
+		case <-t.server.closing:
+			// The node may be closing because this very operation made it leave the cluster, so wait briefly for the
+			// result.
 			if p, err := run.Wait(ctx, run.Now().Add(closeGrace), last); err == nil {
 				return p
 			}

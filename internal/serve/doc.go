@@ -1,13 +1,13 @@
-// Package serve is a node's side of its clients' connections. It bounds what they may hold,
-// runs their calls, and sends them away when the node closes. What a call does is up to the Node.
+// Package serve is the server side of client connections. It limits the resources that clients use, runs their
+// calls, and refuses new calls when the node closes. The Node interface implements the calls themselves.
 //
-//	taking requests in, draining    serve.go
-//	who may do what                 access.go
-//	running and answering one       call.go
-//	bounding the memory of reads    read.go
-//	refusing writes that are late   call.go
-//	Update and long work            conversation.go
-//	telling of changes              subscription.go
+//	accepting requests, draining       serve.go
+//	authentication and authorization   access.go
+//	running and answering a call       call.go
+//	refusing late writes               call.go
+//	limiting the memory of reads       read.go
+//	Update and admin operations        conversation.go
+//	watches                            subscription.go
 //
-// A request that is refused here has done nothing, so its client may send it to another node.
+// A request that this package refuses has had no effect, so the client may retry it on another node.
 package serve

@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// The values of all clients are counted as they are read: see package room. Before that each
-// connection takes turns with itself, so that little is read in vain for one that is behind. For
-// each key it reserves the size of the largest value that it has read lately.
+// Two budgets limit the memory of reads. Values are charged to a node-wide budget as they are read (see package
+// room). Before that, each read reserves an estimate from its connection's budget, so that little is read in vain
+// for a slow client. The estimate per key is the size of the largest value that the connection has read recently.
 const (
 	// maxReadBytes bounds the values in the node, maxReadBytesPerConn what is reserved for one
 	// connection, and windowBytes for one call.
@@ -19,12 +19,13 @@ const (
 	// A connection begins with initialSizeEstimate. Each reply with smaller values lowers the guess by one
 	// part in estimateDecayDivisor, down to minSizeEstimate.
 	initialSizeEstimate, minSizeEstimate, estimateDecayDivisor = 1 << 20, 64 << 10, 16
-	// maxUnsentBytes bounds the replies to reads that wait for room in the queues of all connections.
+	// maxUnsentBytes limits the total size of the read replies that are waiting for full send queues, across all
+	// connections.
 	maxUnsentBytes = 64 << 20
 )
 
-// serveRead answers a request that changes nothing. The reply may be large, so it is not kept for a
-// client that is behind: the read is done again when its turn has come.
+// serveRead answers a read-only request. If the send queue is full, the possibly large reply is discarded, and the
+// read is repeated after the connection's other blocked replies have been sent.
 func (c *call) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
 		c.replyInTurn(c.readAndReplyWithRetry)
@@ -35,7 +36,8 @@ func (c *call) readAndTryReply() bool {
 	defer c.releaseReadMemory()
 	p := errorReply(errBusy)
 	if c.reserveReadMemory() {
-		if c.conn.blockedReplies.Load() > 0 { // since it began to wait
+		if c.conn.blockedReplies.Load() > 0 {
+			// The send queue filled up while this call was waiting for memory.
 			return false
 		}
 		p = c.execute()
@@ -44,7 +46,8 @@ func (c *call) readAndTryReply() bool {
 	return tryReply(c.responder, &p)
 }
 
-// readAndReplyWithRetry gives the room for reading back before it waits, so that a slow client holds up no other.
+// readAndReplyWithRetry executes the read and waits until the reply can be sent. It releases its read budget before
+// waiting, so that a slow client does not delay other clients.
 func (c *call) readAndReplyWithRetry(ctx context.Context) {
 	p := errorReply(errBusy)
 	if c.reserveReadMemory() {
@@ -65,7 +68,8 @@ func (c *call) readAndReplyWithRetry(ctx context.Context) {
 	c.sendWithRetry(ctx, b)
 }
 
-// reserveReadMemory waits for room to read in, and reports whether it came in time.
+// reserveReadMemory reserves the call's estimated size from the connection's budget. It returns false if the memory
+// does not become available in time.
 func (c *call) reserveReadMemory() bool {
 	var err error
 	c.reserved, err = c.conn.readBudget.Acquire(c.conn.ctx, c.workDeadline(run.Now()), c.estimatedReadBytes)
@@ -85,7 +89,7 @@ func (c *call) estimatedReadBytes() int64 {
 	return min(int64(max(len(c.q.Entries), 1))*c.conn.sizeEstimate.Load(), windowBytes)
 }
 
-// noteValueSize adapts the guess to the largest value of a read.
+// noteValueSize updates the connection's size estimate with the largest value that a read returned.
 func (c *conn) noteValueSize(size int) {
 	for {
 		old := c.sizeEstimate.Load()
@@ -95,11 +99,12 @@ func (c *conn) noteValueSize(size int) {
 	}
 }
 
-// getMany answers for as many of the first keys as fit into a reply, and as there is room for.
-// It reads a window at a time, and waits for room only while it holds nothing.
+// getMany returns results for as many leading keys of q as fit into one reply and into the memory budget. It reads
+// the keys in batches, and waits for memory only while it holds no values.
 func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.Page
-	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}} // without q.Key, which Keys would count
+	// Leave out q.Key, which Request.Keys would return as an additional key.
+	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}}
 	defer c.values.Hurry(false)
 	for rest, alone, kept := q.Entries, false, 0; len(rest) > 0; c.values.Keep(kept) {
 		n := min(len(rest), int(max(c.reserved/c.conn.sizeEstimate.Load(), 1)))

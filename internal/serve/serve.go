@@ -29,7 +29,7 @@ const (
 	// maxRequestBytes bounds the running requests and the values of updates. Other requests up to
 	// smallBytes are taken beyond it.
 	maxRequestBytes, smallBytes = 128 << 20, 1 << 10
-	// entryBytes is the memory of a decoded entry beside its key and value.
+	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
 	entryBytes = 128
 )
 
@@ -38,20 +38,21 @@ var (
 	errBusy    = fmt.Errorf("%w: the node has as many calls of clients as it takes; try again later, with fewer calls at a time", errs.Overloaded)
 )
 
-// A Node does what clients ask for.
+// A Node executes the requests of clients.
 type Node interface {
-	// Layout tells of the node in a view, which may be nil. It leaves the ring out.
+	// Layout describes the node and its cluster according to v, which may be nil. The result's Ring is not set.
 	Layout(v *cluster.View) wire.Layout
 	// Peek answers a Get if it can without waiting.
 	Peek(key string, level coord.Level) (it wire.Item, ok bool)
-	// Answer carries out a request that begins no conversation.
+	// Answer executes a single-step request.
 	Answer(ctx context.Context, q *wire.Request) wire.Reply
-	// Update carries out an update whose function runs at the client.
+	// Update executes an update whose function runs in the client.
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
-	// Watch begins a watch, as watch.Hub does, and Watched makes an item of one of its states.
+	// Watch starts a watch. See watch.Hub.Watch.
 	Watch(begin wire.Step, wake func()) (*watch.Watcher, error)
+	// Watched converts the state of a watched key to an item.
 	Watched(state *watch.State[watch.Read]) wire.Item
-	// Administer does long work, and tells of its steps until step returns false.
+	// Administer runs a long admin operation. It reports progress by calling step, until step returns false.
 	Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply
 }
 
@@ -74,19 +75,20 @@ type Server struct {
 // A conn is one connection of a client.
 type conn struct {
 	caller        *access.Caller
-	ctx           context.Context // ends with the connection
+	ctx           context.Context // cancelled when the connection closes
 	cancel        context.CancelFunc
-	running       atomic.Int64 // on workers
+	running       atomic.Int64 // number of calls running on workers
 	conversations sync.Map     // *conversation by number
 	subscription  atomic.Pointer[subscription]
 	readBudget    *room.Budget
-	sizeEstimate  atomic.Int64 // at the size of the next value
-	// Replies that found the queue full count as stuck, and take turns.
+	sizeEstimate  atomic.Int64 // expected size of the next value read
+	// blockedReplies counts the replies that found the send queue full. They retry one at a time, holding
+	// replyTurn.
 	blockedReplies atomic.Int64
 	replyTurn      run.Semaphore
 }
 
-// New registers a server with the cluster.
+// New creates a Server and registers it with cl.
 func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
 	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
 	s.clock = newUptimeClock(node.Layout(nil).Node)
@@ -95,13 +97,13 @@ func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judg
 	return s
 }
 
-// Start has the server follow changes of the grants.
+// Start starts the goroutine that disconnects clients whose grants are revoked.
 func (s *Server) Start() {
 	changed := s.judge.Changed()
 	s.life.Go(func() { s.disconnectRevokedClients(changed) })
 }
 
-// Drain refuses further calls, tells the clients, and waits for the calls that run.
+// Drain refuses new calls, notifies the clients that the node is closing, and waits for running calls to finish.
 func (s *Server) Drain() {
 	if s.calls.Shut() {
 		close(s.closing)
@@ -112,7 +114,7 @@ func (s *Server) Drain() {
 // Close waits for the workers. No more requests may arrive.
 func (s *Server) Close() { s.workers.close() }
 
-// Departed ends what waits for the client of a connection.
+// Departed cancels the work that depends on a client connection that has closed.
 func (s *Server) Departed(tc transport.Conn) {
 	if c, ok := s.conns.LoadAndDelete(tc); ok {
 		c.(*conn).cancel()
@@ -130,10 +132,10 @@ func (s *Server) connOf(tc transport.Conn) *conn {
 	return c
 }
 
-// Handle takes a request on its connection's reader.
+// Handle dispatches a client request. It runs on the connection's reader goroutine.
 func (s *Server) Handle(r *transport.Request) {
 	if r.Conn() == nil {
-		return // clients have no one-way messages
+		return // Clients send no one-way messages.
 	}
 	from := s.connOf(r.Conn())
 	q, err := wire.DecodeRequest(wire.Op(r.Op), r.Body)
@@ -142,6 +144,7 @@ func (s *Server) Handle(r *transport.Request) {
 	if err == nil {
 		err = authorize(&q)
 	}
+	// Fast path: answer a Get on this goroutine if that needs no waiting.
 	if err == nil && q.Op == wire.Get && q.Session == nil && from.blockedReplies.Load() == 0 {
 		if it, ok := s.node.Peek(q.Key, q.Level); ok {
 			from.noteValueSize(it.Size())
@@ -173,7 +176,7 @@ func (s *Server) Handle(r *transport.Request) {
 	}
 }
 
-// start runs work on a worker, or else refuses the call.
+// start runs work on a worker. If too many calls are running, it refuses the call and returns false.
 func (c *call) start(work func(*call)) bool {
 	c.work = work
 	c.addToRunning(1)
@@ -187,20 +190,20 @@ func (c *call) start(work func(*call)) bool {
 	return false
 }
 
-// runOnWorker is what a worker does with a call.
 func (c *call) runOnWorker() {
 	c.server.cluster.Release()
 	c.work(c)
 	c.addToRunning(-1)
 }
 
+// addToRunning adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
 func (c *call) addToRunning(n int64) {
 	c.conn.running.Add(n)
 	c.server.running.Add(n)
 	c.server.bytes.Add(n * c.size)
 }
 
-// setChargedBytes changes the bytes that a running call counts for.
+// setChargedBytes changes how many bytes a running call counts towards maxRequestBytes.
 func (c *call) setChargedBytes(size int64) {
 	c.server.bytes.Add(size - c.size)
 	c.size = size
@@ -217,11 +220,11 @@ func (c *call) refuse(err error) {
 
 func errorReply(err error) wire.Reply { return wire.Reply{Result: wire.Result{Err: err}} }
 
-// readyPollInterval is how often awaitLayout looks whether the node has become ready.
+// readyPollInterval is how often awaitLayout checks whether the node has become ready.
 const readyPollInterval = 20 * time.Millisecond
 
-// awaitLayout answers with the layout as soon as that differs from the one whose digest the client
-// has, and else with nothing after a heartbeat. Each answer has a reading of the clock.
+// awaitLayout serves a long poll for the cluster layout. It replies with the layout as soon as its digest differs
+// from the client's, or without a layout after wire.Heartbeat. Both replies include a reading of the node's clock.
 func (c *call) awaitLayout() {
 	var known wire.Known
 	if json.Unmarshal(c.q.Value, &known) != nil {
@@ -235,11 +238,13 @@ func (c *call) awaitLayout() {
 		wait := until.Sub(run.Now())
 		layout.Clock = s.clock.id
 		layout.Watches = true
-		layout.Bundles = layout.Bundles && c.conn.caller.HasAll() // else one refused key would fail the calls beside it
+		// Only clients with access to all keys may bundle calls. Otherwise one denied key would fail the other
+		// calls in its bundle.
+		layout.Bundles = layout.Bundles && c.conn.caller.HasAll()
 		p := wire.Reply{Number: layoutDigest(layout)}
 		if p.Number != c.q.Number {
 			if layout.Epoch > known.Epoch {
-				layout.Ring, _ = v.Ring.AppendBinary(nil) // it cannot fail
+				layout.Ring, _ = v.Ring.AppendBinary(nil) // AppendBinary cannot fail.
 			}
 			p.Body, p.Err = json.Marshal(layout)
 		}
@@ -262,10 +267,10 @@ func (c *call) awaitLayout() {
 	c.reply(errorReply(errClosing))
 }
 
-// layoutDigest is never 0.
+// layoutDigest returns a nonzero hash of l.
 func layoutDigest(l wire.Layout) uint64 {
 	h := fnv.New64a()
-	_ = json.NewEncoder(h).Encode(l) // neither can fail
+	_ = json.NewEncoder(h).Encode(l) // Neither encoding nor hashing can fail.
 	return h.Sum64() | 1
 }
 

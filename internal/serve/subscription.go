@@ -13,52 +13,59 @@ import (
 )
 
 const (
-	// maxWatches bounds those of one connection.
+	// maxWatches is the maximum number of watches on one connection.
 	maxWatches = 1 << 17
-	// maxNewsBytes bounds the items of one reply, but for one more. Other calls share the connection.
+	// maxNewsBytes limits the total size of the items in one Listen reply, so that watches do not delay other calls
+	// on the connection. The last item may exceed it.
 	maxNewsBytes = 512 << 10
-	// subscriptionIdleTimeout is how long the watches of a client that does not listen are kept.
+	// subscriptionIdleTimeout is how long a client's watches are kept while the client sends no Listen request.
 	subscriptionIdleTimeout = 30 * time.Second
 )
 
 var errTooManyWatches = fmt.Errorf("%w: the client has %d watches at this node; watch groups instead of single keys", errs.Overloaded, maxWatches)
 
-// A subscription is all watches of one connection. One worker owns it.
+// A subscription holds all the watches of one connection. A single worker goroutine owns it.
 type subscription struct {
-	server   *Server
-	caller   *access.Caller
-	number   uint64
-	replaced chan struct{} // closed when the connection has a later one
-	calls    chan *call    // capacity 2, for a Subscribe and a Listen; sent to under mu
-	news     run.Signal
+	server *Server
+	caller *access.Caller
+	number uint64
+	// replaced is closed when the connection starts a newer subscription.
+	replaced chan struct{}
+	// calls passes requests to the worker. It has capacity for one Subscribe and one Listen, and senders hold mu.
+	calls chan *call
+	news  run.Signal
 
 	watches    map[uint64]*servedWatch
-	listener   *call // the Listen that waits, or nil
+	listener   *call // the pending Listen request, or nil
 	listenedAt time.Time
 
-	// mu is a leaf: feeds take it under their own lock.
+	// No other lock may be acquired while mu is held, because package watch calls wake with its own lock held.
 	mu struct {
 		sync.Mutex
-		ended bool           // nobody receives from calls any more
-		woken []*servedWatch // they may have news
+		// ended is set once the worker has stopped receiving from calls.
+		ended bool
+		// woken lists the watches that may have updates to send.
+		woken []*servedWatch
 	}
 }
 
-// A servedWatch watch is one of a subscription.
+// A servedWatch is one watch in a subscription.
 type servedWatch struct {
-	id        uint64
-	filter    wire.Filter
-	watcher   *watch.Watcher // nil if it was refused
-	refusal   error
-	wantsNews bool // the client waits for news
+	id      uint64
+	filter  wire.Filter
+	watcher *watch.Watcher // nil if the watch was refused
+	refusal error
+	// wantsNews is set while the client is waiting for this watch's next update.
+	wantsNews bool
 	woken     bool // guarded by the subscription's mu
-	// news are being sent, as long as changes are left.
-	news    watch.News[watch.Read]
+	// news is the update that is being sent, possibly over several replies.
+	news watch.News[watch.Read]
+	// changes holds the keys of that update that have not been sent yet.
 	changes watch.Changes
 }
 
-// subscribe hands a Subscribe or a Listen to the connection's subscription, which it may begin.
-// It runs on the connection's reader.
+// subscribe passes a Subscribe or Listen request to the connection's subscription, and starts a new subscription if
+// the request asks for that. It runs on the connection's reader goroutine.
 func (c *call) subscribe() {
 	first, _, err := wire.DecodeSteps(c.q.Value)
 	s := c.conn.subscription.Load()
@@ -88,7 +95,8 @@ func (s *subscription) enqueueCall(c *call) bool {
 	return true
 }
 
-// serve answers the calls of a subscription until it has no watches, or the client or the node goes.
+// serve handles the subscription's requests until the client ends or replaces the subscription, goes idle or
+// disconnects, or the node closes.
 func (s *subscription) serve(first *call) {
 	defer s.end()
 	timer := time.NewTimer(subscriptionIdleTimeout)
@@ -117,7 +125,8 @@ func (s *subscription) serve(first *call) {
 		case <-s.server.closing:
 			return
 		}
-		// This comes after every event, since select may prefer news to a change that came before them.
+		// Check the grants after every event, because select may pick a watch update even though the grants changed
+		// first.
 		if latest := s.server.judge.Changed(); latest != changed {
 			changed = latest
 			s.reauthorizeWatches()
@@ -133,7 +142,8 @@ func (s *subscription) serve(first *call) {
 	}
 }
 
-// handleCall keeps a Listen, or carries out a Subscribe. It reports whether the subscription goes on.
+// handleCall stores a Listen request to be answered later, or executes a Subscribe request. It returns false if the
+// subscription should end.
 func (s *subscription) handleCall(c *call) bool {
 	if c.q.Op == wire.Listen && s.listener == nil {
 		s.listener, s.listenedAt = c, run.Now()
@@ -146,7 +156,8 @@ func (s *subscription) handleCall(c *call) bool {
 	}
 	for _, step := range steps {
 		switch w := s.watches[step.Watch]; {
-		case w == nil && step.Begin && len(s.watches) > 2*maxWatches: // it does not end those that were refused
+		case w == nil && step.Begin && len(s.watches) > 2*maxWatches:
+			// The client keeps starting watches without ending those that were refused.
 			c.reply(errorReply(errTooManyWatches))
 			return false
 		case w == nil && step.Begin:
@@ -199,7 +210,7 @@ func (s *subscription) removeWatch(w *servedWatch) {
 	}
 }
 
-// wake may be called by anybody, and does not block.
+// wake queues w to be polled for updates. It may be called from any goroutine, and does not block.
 func (s *subscription) wake(w *servedWatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -222,7 +233,7 @@ func (s *subscription) popWokenWatch() (w *servedWatch) {
 	return w
 }
 
-// encodePendingNews encodes the news that the client has asked for, as far as they fit into a reply.
+// encodePendingNews encodes as many of the watch updates that the client is waiting for as fit into one reply.
 func (s *subscription) encodePendingNews() (body []byte) {
 	for len(body) < maxNewsBytes {
 		w := s.popWokenWatch()
@@ -237,7 +248,8 @@ func (s *subscription) encodePendingNews() (body []byte) {
 	return body
 }
 
-// pollWatch gives the next news of a watch, if it has any and is asked for them.
+// pollWatch returns the next update of w, limited to about bytesLeft bytes. ok is false if there is no update or
+// the client has not asked for one.
 func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.News, ok bool) {
 	n.Watch = w.id
 	n.Err = w.refusal
@@ -265,7 +277,7 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.News, ok
 	return n, true
 }
 
-// end closes the watches, and answers the calls that are left.
+// end closes the watches and fails all unanswered requests.
 func (s *subscription) end() {
 	for _, w := range s.watches {
 		s.removeWatch(w)

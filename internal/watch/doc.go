@@ -1,26 +1,31 @@
-// Package watch follows keys: owners report what has changed, and the watching node reads it.
+// Package watch implements watches. Owners report which keys have changed, and the watching node reads those keys.
 //
 //	owner                          watching node
-//	engine ─> Reporter ═ link ═> feed ─> Watcher ─> Teller ─> events
-//	Owner.Page ─────── listing ─> │
-//	                              └─ reads at the level, by coord
+//	engine ─> reporter ═ link ═> feed ─> Watcher ─> Differ ─> events
+//	Owner.ScanPage ─── listing ─> │
+//	                              └─ quorum reads, through coord
+//
+// A feed is a node's cache of the keys that match a filter. A link is a long poll on which an owner reports changed
+// keys. A listing is a scan of one owner's data.
 //
 // Rules:
-//   - Only reads change a feed, or pages on which the owners of a read agree. A report just says what to read.
-//   - A feed is as of a time if enough owners have reported all that they held then, and each
-//     reported key was read since, or has a state that covers the report.
-//   - Links and listings hold for one epoch.
-//   - Nothing is queued for a watcher.
+//   - A feed is updated only by reads, or by scan pages on which a read quorum agrees. A report only says which key
+//     to read.
+//   - A feed is current as of time T if a read quorum has reported everything that it had stored by T, and each
+//     reported key has been read since T or already reflects the reported writes.
+//   - Links and listings are valid until an epoch changes the owners.
+//   - No events are queued for a watcher.
 //
-// DESIGN.md has the reasons.
+// DESIGN.md explains the reasons.
 //
-//	the owner's side                                reporter.go
-//	the feeds of a node                             hub.go
-//	one feed, and the keys that it holds            feed.go, reads.go, proof.go, entries.go
-//	its sources                                     link.go, listing.go
-//	its first listing, and how large it will be     load.go
-//	a feed for one consumer                         watcher.go
-//	the events made of that, in a client too        teller.go
+//	the owner's side                              reporter.go
+//	all feeds of a node                           hub.go
+//	one feed and its keys                         feed.go, reads.go, entries.go
+//	proving that a feed is current                proof.go
+//	learning of changes from owners               link.go, listing.go
+//	the initial load and its size forecast        load.go
+//	one consumer's position in a feed             watcher.go
+//	turning states into events, also in clients   differ.go
 //
-// The root package, serve and client may call it.
+// The root package, serve and client may call this package.
 package watch

@@ -12,17 +12,26 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An entry is one key of a feed. A feed may have millions, so what only some of them need lies elsewhere.
+// An entry is one cached key of a feed. A feed may have millions of entries, so data that only a few keys need is
+// stored outside this struct.
 type entry struct {
-	key        string
-	state      atomic.Pointer[State[Read]] // nil before the first read; watchers load it without the lock
-	readAt     instant                     // when the read began that gave state; 0 if a load gave it
+	key string
+	// state is nil until the key has been read. Watchers load it without holding Hub.mu.
+	state atomic.Pointer[State[Read]]
+	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
+	readAt     instant
 	reportedAt instant
-	listedIn   uint64      // the serial of a listing that had the key: see rereadMissingLocked
-	expiry     *expiryItem // nil unless one of its values will expire
-	reports    uint32      // counts those that have opened it
-	weight     uint16      // what its next read counts towards maxReadBytes
-	queued     bool        // it is among the unread, or being read
+	// listedIn is the serial number of the last listing that contained the key. See feed.rereadMissingLocked.
+	listedIn uint64
+	// expiry is nil unless one of the key's values will expire.
+	expiry *expiryItem
+	// reports counts how often the key was marked dirty, which lets a read detect reports that arrived while it
+	// ran.
+	reports uint32
+	// weight is the number of bytes that the key's next read counts towards maxReadBytes.
+	weight uint16
+	// queued is set while the key is in feed.unread or is being read.
+	queued bool
 }
 
 func (e *entry) itemKey() string { return e.key }
@@ -32,7 +41,7 @@ func (e *entry) hasValue() bool {
 	return s != nil && s.Hash != 0
 }
 
-// history is that of the entry's state.
+// history returns the writes that the entry's state reflects.
 func (e *entry) history() vclock.History {
 	if s := e.state.Load(); s != nil {
 		return historyOf(s.Value.Record)
@@ -48,16 +57,18 @@ func (e *entry) size() int64 {
 	return int64(size)
 }
 
-// entrySet are those of a feed. The zero value has none.
+// An entrySet holds the entries of a feed. The zero value is an empty set.
 type entrySet struct {
 	listed tokenOrderedList[*entry]
-	others []*entry          // in the order of their arrival
-	byKey  map[string]*entry // the others
+	// others holds the entries that are not in listed, in arrival order.
+	others []*entry
+	// byKey indexes the entries in others.
+	byKey map[string]*entry
 }
 
 func (es *entrySet) len() int { return len(es.listed.items) + len(es.others) }
 
-// find gives the entry of a key, or nil.
+// find returns the entry for key, or nil.
 func (es *entrySet) find(key string) *entry {
 	if e := es.listed.find(key); e != nil {
 		return *e
@@ -65,8 +76,8 @@ func (es *entrySet) find(key string) *entry {
 	return es.byKey[key]
 }
 
-// add takes the entry of a new key. One that no listing has brought stays out of the sequence, where its
-// token would bar the way for all listed keys with lower ones.
+// add inserts the entry of a new key. Only keys that come from a listing go into the token-ordered list. A key from
+// a change report may have a high token, after which no listed key with a lower token could be appended.
 func (es *entrySet) add(e *entry, listed bool) {
 	if listed && es.listed.add(e) {
 		return
@@ -77,10 +88,10 @@ func (es *entrySet) add(e *entry, listed bool) {
 	es.byKey[e.key], es.others = e, append(es.others, e)
 }
 
-// all gives a new slice of the entries.
+// all returns the entries in a new slice.
 func (es *entrySet) all() []*entry { return slices.Concat(es.listed.items, es.others) }
 
-// deleteFunc removes the entries of which drop reports true.
+// deleteFunc removes the entries for which drop returns true.
 func (es *entrySet) deleteFunc(drop func(*entry) bool) {
 	es.listed.deleteFunc(drop)
 	es.others = slices.DeleteFunc(es.others, func(e *entry) bool {
@@ -92,13 +103,15 @@ func (es *entrySet) deleteFunc(drop func(*entry) bool) {
 	})
 }
 
-// A tokenOrderedList holds items in the order of their keys' tokens, in which owners list them. To append a large
-// first state to it takes a fraction of the time that a map would, also in the garbage collector.
-// Whoever has one keeps the items that come out of order in a map.
+// A tokenOrderedList holds items sorted by the token of their key, which is the order in which owners scan. For a
+// large initial load it is several times cheaper than a map, both to fill and for the garbage collector. Callers
+// keep items that arrive out of order in a separate map.
 type tokenOrderedList[T interface{ itemKey() string }] struct {
 	items []T
-	last  uint64 // no item has a higher token
-	next  int    // the place behind the item that was found last, where a listing's next key mostly is
+	// last is an upper bound on the tokens of all items.
+	last uint64
+	// next is the index after the most recently found item. During a scan, the next key is usually there.
+	next int
 }
 
 // add appends an item if its token is above all others, and reports whether it did.
@@ -108,14 +121,16 @@ func (s *tokenOrderedList[T]) add(item T) bool {
 		return false
 	}
 	if len(s.items) == cap(s.items) {
-		s.items = slices.Grow(s.items, len(s.items)) // append would copy a large slice five times over
+		// Double the capacity. With append's slower growth, a large slice would be copied about five times in
+		// total.
+		s.items = slices.Grow(s.items, len(s.items))
 	}
 	s.items = append(s.items, item)
 	s.last = token
 	return true
 }
 
-// find gives the place of a key's item, which is valid until the sequence changes, or nil.
+// find returns a pointer to the item for key, or nil. The pointer is valid until the list changes.
 func (s *tokenOrderedList[T]) find(key string) *T {
 	i := s.next
 	if i >= len(s.items) || s.items[i].itemKey() != key {
@@ -132,7 +147,7 @@ func (s *tokenOrderedList[T]) find(key string) *T {
 	return &s.items[i]
 }
 
-// deleteFunc removes the items of which drop reports true.
+// deleteFunc removes the items for which drop returns true.
 func (s *tokenOrderedList[T]) deleteFunc(drop func(T) bool) {
 	s.items = slices.DeleteFunc(s.items, drop)
 	if len(s.items) < cap(s.items)/4 {
@@ -140,19 +155,20 @@ func (s *tokenOrderedList[T]) deleteFunc(drop func(T) bool) {
 	}
 }
 
-// A expiryItem is the first among the values of an entry.
+// An expiryItem records the earliest expiry time among an entry's values.
 type expiryItem struct {
 	feed    *feed
 	entry   *entry
 	expires int64 // in Unix milliseconds
-	index   int   // in the heap
+	index   int   // position in the expiryHeap
 }
 
-// expiryHeap is a heap of those of all feeds.
+// An expiryHeap is a min-heap of the upcoming expiries in all feeds.
 type expiryHeap []*expiryItem
 
-// rereadExpiredLocked has the keys read whose first deadline has passed, since it may have been put off
-// (rule: watch-renewal). It tells how long the next one has, up to a tick.
+// rereadExpiredLocked schedules a read of each key whose earliest expiry time has passed. The read is needed
+// because the value may have been renewed (rule: watch-renewal). It returns the time until the next expiry, capped
+// at one tick.
 func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 	for len(h.mu.expiring) > 0 {
 		first, at := h.mu.expiring[0], h.cluster.AgreedTime()
@@ -166,10 +182,12 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		if !defences.WatchRenewal && f.storeStateLocked(e, Read{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
-		// A read at a node with a faster clock may have missed the value somewhat earlier. A watcher that has begun
-		// since must not be told the value, so the last read proves nothing from then on.
+		// A node with a faster clock may have seen the value expire slightly earlier, and a watcher that started
+		// after that must not receive the value. Backdate the change by the possible clock skew.
 		lead := h.life.MaxClockOffset
-		if f.asOf >= f.awaited { // No watcher is waiting to begin, and a long lead would make a busy feed stale.
+		if f.asOf >= f.awaited {
+			// No watcher is waiting to start. Limit the backdating, which would otherwise make a feed with frequent
+			// expiries stale.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead
@@ -179,7 +197,8 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 	return tick
 }
 
-// set gives an entry of a feed a deadline, or none if that is 0. It reports whether that is now the first.
+// set schedules the expiry of e, or cancels it if expires is 0. It reports whether e is now the first entry to
+// expire.
 func (d *expiryHeap) set(f *feed, e *entry, expires int64) (first bool) {
 	if e.expiry != nil {
 		heap.Remove(d, e.expiry.index)

@@ -12,12 +12,12 @@ const (
 	// A watcher may lag behind by minLogLength changes before it has to compare all keys, or by one for
 	// each logLengthDivisor keys if that is more: a large state takes long to tell, and changes meanwhile.
 	minLogLength, logLengthDivisor = 4096, 4
-	// deadKeyRetention is how long a key without a value is remembered after it was last reported, so that
-	// the reports of other owners cost no read.
+	// deadKeyRetention is how long a key without a value is remembered after it was last reported. Reports of the
+	// same delete from other owners then cause no further read.
 	deadKeyRetention = 3 * time.Second
 	// About so much memory is taken by a feed, and by an entry beside its key and value.
 	feedBytes, entryBytes = 600, 350
-	// evictionFactor is how many times larger a feed must be than another one to end for its sake.
+	// evictionFactor is how many times larger than a growing feed another feed must be to be evicted in its place.
 	evictionFactor = 2
 	// After a change a feed leaves its watchers alone for notifyPausePerWatcher for each of them, if that comes
 	// to minNotifyPause, and for a tick at most. notifyPausePerWatcher is about what it costs to tell a watcher over
@@ -25,9 +25,9 @@ const (
 	notifyPausePerWatcher, minNotifyPause = 25 * time.Microsecond, 5 * time.Millisecond
 )
 
-// A feed is this node's copy of the keys that match a filter. Hub.mu guards it.
+// A feed is this node's cache of the keys that match a watch filter. It is guarded by Hub.mu.
 type feed struct {
-	// quietUntil is when a tick next has something to do. An idle feed skips most.
+	// quietUntil is the time before which tickLocked has nothing to do. It lets an idle feed skip most ticks.
 	quietUntil instant
 	ended      error
 
@@ -38,35 +38,47 @@ type feed struct {
 	watchers []*Watcher
 	bytes    int64
 
-	entries  entrySet
-	dead     int      // about how many entries have no value
-	log      []*entry // the latest changes, of which logged were before
+	entries entrySet
+	dead    int // approximate number of entries without a value
+	// log holds the most recently changed entries, oldest first.
+	log []*entry
+	// logStart is the sequence number of the change in log[0].
 	logStart uint64
-	// Watchers are given the first announced changes, and no more before pausedUntil unless a proof
-	// needs them. resting says that a timer will announce the rest then.
-	announced         uint64
-	pausedUntil       instant
+	// announced is the number of changes that watchers have been woken for. Later changes wait for the next
+	// announcement, unless a CaughtUp or Stale event needs them sooner.
+	announced uint64
+	// pausedUntil is the earliest time at which watchers are woken for changes again.
+	pausedUntil instant
+	// announceScheduled is set while a timer is waiting to announce changes at pausedUntil.
 	announceScheduled bool
 
 	plan    *quorumPlan
 	sources []feedSource // one for each of plan.owners
-	asOf    instant
-	awaited instant // the start of the newest watcher, while asOf is before it
+	// asOf is the time up to which the feed is proven to reflect all acknowledged writes. It is 0 before the first
+	// proof.
+	asOf instant
+	// awaited is the start time of the newest watcher. It is reset to 0 after asOf has reached it.
+	awaited instant
 
-	// awaitingLoad says that no owner is listed until enough have confirmed the filter for a load.
+	// awaitingLoad is set until enough owners have confirmed the filter for the initial load to start. No owner is
+	// scanned before then.
 	awaitingLoad bool
-	// lastForgetAt is when a key was last forgotten that had been read. An older page may still have its value.
+	// lastForgetAt is when the feed last dropped a key that a read had found deleted. A page requested before then
+	// may still contain the key's old value.
 	lastForgetAt instant
 
-	dirty            map[*entry]*unreadWrites
-	unread           []*entry
-	unreadTaken      chan struct{} // closed when some of the unread are taken; nil unless a listing waits
+	// dirty holds the entries with reported writes that no read has returned yet.
+	dirty  map[*entry]*unreadWrites
+	unread []*entry
+	// unreadTaken is closed when a batch is taken from unread. It is nil unless a listing is waiting for reads to
+	// catch up.
+	unreadTaken      chan struct{}
 	reading          bool
 	readingAllOwners bool
-	readErr          error // of the last read
+	readErr          error // error from the most recent batch of reads
 }
 
-// findOrAddFeedLocked gives the feed of a subject, a new one if need be.
+// findOrAddFeedLocked returns the feed for a filter and level, creating it if necessary.
 func (h *Hub) findOrAddFeedLocked(s feedKey, now instant) *feed {
 	h.followEpochLocked()
 	if f := h.mu.feeds[s]; f != nil {
@@ -84,7 +96,7 @@ func (h *Hub) findOrAddFeedLocked(s feedKey, now instant) *feed {
 	return f
 }
 
-// endLocked gives the feed up. Its watchers, if there are any, end with err.
+// endLocked shuts the feed down and frees its memory. Any remaining watchers fail with err.
 func (f *feed) endLocked(err error) {
 	if f.ended != nil {
 		return
@@ -107,7 +119,8 @@ func (f *feed) endLocked(err error) {
 	f.wakeWatchersLocked()
 }
 
-// chargeMemoryLocked counts memory. If there is too little, it ends this feed or a much larger one.
+// chargeMemoryLocked adds n bytes to the feed's memory usage. If the hub then exceeds its limit, it drops deleted
+// keys, and if necessary ends this feed or a much larger feed.
 func (f *feed) chargeMemoryLocked(n int64) {
 	h := f.hub
 	f.bytes, h.mu.bytes = f.bytes+n, h.mu.bytes+n
@@ -123,8 +136,9 @@ func (f *feed) chargeMemoryLocked(n int64) {
 	}
 }
 
-// feedToEvictLocked gives the feed that has to end because f has grown: the largest, if that takes evictionFactor
-// times what f needs. Feeds of a like size would else end each other in turn, as their watchers come back.
+// feedToEvictLocked chooses the feed to end when f's growth exceeds the memory limit. It returns the largest feed
+// if that uses more than evictionFactor times what f needs, and otherwise f. Without the factor, feeds of similar
+// size would keep evicting each other as their watchers retried.
 func (f *feed) feedToEvictLocked() *feed {
 	victim := f
 	threshold := evictionFactor * f.expectedBytesLocked()
@@ -137,7 +151,7 @@ func (f *feed) feedToEvictLocked() *feed {
 	return victim
 }
 
-// expectedBytesLocked is the memory that the feed has, or will have when its listings have ended.
+// expectedBytesLocked returns the feed's memory usage, or the forecast of a running listing if that is larger.
 func (f *feed) expectedBytesLocked() int64 {
 	need := f.bytes
 	for i := range f.sources {
@@ -146,13 +160,13 @@ func (f *feed) expectedBytesLocked() int64 {
 	return need
 }
 
-// tooLargeError is the error of a feed that needs so many bytes.
+// tooLargeError returns the error for a feed that needs the given number of bytes and does not fit into memory.
 func (h *Hub) tooLargeError(bytes int64) error {
 	return wording.Errorf("%w: the watches of this node may hold %d bytes of keys and values together, and this one needs about %d or more; watch fewer keys, or raise {Options.WatchBytes|--watch-bytes}",
 		errs.Overloaded, h.maxBytes, bytes)
 }
 
-// forgetDeadKeysLocked drops the keys without a value that nobody has mentioned after an instant.
+// forgetDeadKeysLocked drops the keys that have no value and have not been reported since the given time.
 func (f *feed) forgetDeadKeysLocked(before instant) {
 	if f.dead == 0 {
 		return
@@ -174,10 +188,11 @@ func (f *feed) forgetDeadKeysLocked(before instant) {
 	})
 }
 
-// logChangeLocked notes a change for the watchers. A small feed keeps a short log, since comparing all
-// its keys costs as little.
+// logChangeLocked appends e to the change log that watchers follow, and trims the log. A small feed keeps a short
+// log, because comparing all its keys is as cheap as replaying the log.
 func (f *feed) logChangeLocked(e *entry) {
-	if f.asOf == 0 { // no watcher has begun, and each begins with the whole state
+	if f.asOf == 0 {
+		// No watcher has started yet, and each watcher starts with a full snapshot.
 		return
 	}
 	f.log = append(f.log, e)
@@ -193,13 +208,15 @@ func (f *feed) wakeWatchersLocked() {
 	}
 }
 
-// announceChangesLocked wakes the watchers for a change, now or after the feed's rest.
+// announceChangesLocked wakes the watchers after a change. If notifications are paused, it schedules the wakeup for
+// pausedUntil.
 func (f *feed) announceChangesLocked(now instant) {
 	switch {
 	case f.announceScheduled:
 	case now < f.pausedUntil:
 		f.announceScheduled = f.hub.startTask(func() {
-			f.hub.life.Pause(f.pausedUntil - now) // which does not change meanwhile
+			// pausedUntil can be read without the lock, because it does not change while announceScheduled is set.
+			f.hub.life.Pause(f.pausedUntil - now)
 			f.hub.mu.Lock()
 			defer f.hub.mu.Unlock()
 			f.announceScheduled = false
@@ -214,7 +231,8 @@ func (f *feed) announceChangesLocked(now instant) {
 	}
 }
 
-// tickLocked repeats what has failed, and wakes the watchers that have a proof or its lack to tell.
+// tickLocked does the feed's periodic work. It retries failed reads and listings, and wakes the watchers that are
+// due a CaughtUp or Stale event.
 func (f *feed) tickLocked(now instant) {
 	f.rereadDirtyLocked()
 	if now/deadKeyRetention != (now-tick)/deadKeyRetention || f.entries.len() <= 1 {

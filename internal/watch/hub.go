@@ -16,21 +16,22 @@ import (
 )
 
 const (
-	// tick is how often feeds are looked after, and how long an owner keeps a link waiting.
+	// tick is the interval of periodic work on feeds. It is also how long an owner holds a long poll when it has
+	// nothing to report.
 	tick = 500 * time.Millisecond
-	// StaleAfter is how long a watch may go without proof before it says so.
+	// StaleAfter is how long a watch may go without proof that it is current before it reports that it is stale.
 	StaleAfter = 3 * time.Second
-	// maxReadingFeeds bounds the feeds that read at a time.
+	// maxReadingFeeds is the maximum number of feeds that read keys concurrently.
 	maxReadingFeeds = 128
 )
 
-// An instant is a reading of this node's monotonic clock: the time since an hour before the hub
-// was made. So the zero instant is long ago.
+// An instant is a time on this node's monotonic clock. It counts from one hour before the hub was created, so that
+// the zero instant is long in the past.
 type instant = time.Duration
 
-// A Hub has the feeds of one node, and reports to those of all nodes.
+// A Hub runs the watches of one node, and reports this node's writes to all watching nodes.
 type Hub struct {
-	// Counts are for kvstore.Metrics.
+	// Counts holds counters for kvstore.Metrics.
 	Counts struct{ Reports, Listings atomic.Uint64 }
 
 	life     *run.Lifecycle
@@ -41,7 +42,7 @@ type Hub struct {
 	reporter reporter
 	maxBytes int64
 	origin   time.Time
-	alarm    run.Signal // wakes keep
+	alarm    run.Signal // wakes runTimerLoop
 	reading  run.Semaphore
 	loading  run.Semaphore
 
@@ -53,26 +54,30 @@ type Hub struct {
 	// mu guards all feeds, with their entries, sources, links and watchers. It is taken before tasks.
 	mu struct {
 		sync.Mutex
-		feeds    map[feedKey]*feed
-		all      []*feed // in the order of their beginning, with those that have ended since the last tick
-		awaited  []*feed // those whose watchers may wait for their first proof
+		feeds map[feedKey]*feed
+		// all lists the feeds in creation order. Feeds that have ended are removed at the next tick.
+		all []*feed
+		// awaited lists the feeds that may have watchers waiting for their first snapshot.
+		awaited  []*feed
 		view     *cluster.View
 		plans    map[planScope]*quorumPlan
 		links    map[uint64]*link // by the owner's UID
 		expiring expiryHeap
-		serial   uint64 // of the last feed, link or listing
-		bytes    int64
-		busyAt   instant // the latest of all sources
+		// serial is the last serial number assigned to a feed, link or listing.
+		serial uint64
+		bytes  int64
+		// busyAt is when any listing on this node last made progress.
+		busyAt instant
 	}
 }
 
-// A feedKey is what the watchers of one feed have in common.
+// A feedKey identifies a feed. Watchers with the same filter and consistency level share one feed.
 type feedKey struct {
 	wire.Filter
 	level coord.Level
 }
 
-// New makes the hub of a node. maxBytes bounds what all feeds hold.
+// New creates a node's Hub. maxBytes limits the total memory of all feeds.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
 		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReadingFeeds), loading: run.NewSemaphore(maxLoads)}
@@ -83,10 +88,11 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	return h
 }
 
-// Serve registers the handler of links. Without it other nodes take this one for version 0.2.0.
+// Serve registers the handler for wire.OpLink. Without the handler, other nodes treat this node like version 0.2.0
+// and scan it periodically.
 func (h *Hub) Serve() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
 
-// Start begins the background work, which ends with the node's life.
+// Start starts the hub's background work, which runs until the node stops.
 func (h *Hub) Start() {
 	h.life.Go(func() {
 		h.runTimerLoop()
@@ -97,7 +103,8 @@ func (h *Hub) Start() {
 	})
 }
 
-// startTask runs a task, which must end with the node's life. It reports false if that is over.
+// startTask runs task on a new goroutine, or returns false if the hub has shut down. The task must return when the
+// node stops.
 func (h *Hub) startTask(task func()) bool {
 	h.tasks.Lock()
 	defer h.tasks.Unlock()
@@ -109,7 +116,7 @@ func (h *Hub) startTask(task func()) bool {
 
 func (h *Hub) now() instant { return run.Since(h.origin) }
 
-// runTimerLoop does what is due by the clock. It sleeps while nothing is watched.
+// runTimerLoop handles ticks and expiries until the node stops. It sleeps while nothing is watched.
 func (h *Hub) runTimerLoop() {
 	for due := instant(0); !h.life.Stopped(); {
 		h.mu.Lock()
@@ -139,8 +146,8 @@ func (h *Hub) tickLocked(now instant) {
 	h.wakeStartingWatchersLocked()
 }
 
-// followEpochLocked begins all links and listings anew when a new epoch has changed the owners. An owner may
-// have got tables since, of which it reports nothing (rule: watch-epoch).
+// followEpochLocked restarts all links and listings if a new epoch has changed the owners. An owner may have
+// received whole tables during a partition move, and does not report the keys in them (rule: watch-epoch).
 func (h *Hub) followEpochLocked() {
 	v := h.cluster.View()
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {
@@ -163,26 +170,26 @@ func (h *Hub) followEpochLocked() {
 	}
 }
 
-// keepsOwnersSince reports whether no partition has changed its owners, or moved, between an earlier epoch and the one
-// of place. That is so when standbys come and go, or when a member gets its turn to restart.
+// keepsOwnersSince reports whether no partition has changed owners or started to move between the given epoch and
+// the epoch of place. For example, epochs that add a standby or let a member restart change no owners.
 func keepsOwnersSince(place *store.Place, epoch uint64) bool {
 	changed := place.Ring.Select(func(p int) bool { return place.Ring.Changed(p) > epoch })
 	return epoch <= place.Number && place.Self >= 0 && place.Move == nil && changed.Len() == 0
 }
 
-// nextSerialLocked gives a number that no earlier start of the node has used either.
+// nextSerialLocked returns a serial number that is unique even across restarts of the node.
 func (h *Hub) nextSerialLocked() uint64 {
 	h.mu.serial = max(h.mu.serial+1, h.store.Clock.Now())
 	return h.mu.serial
 }
 
-// Metrics are figures of a hub, as in kvstore.Metrics.
+// Metrics holds the hub's gauges for kvstore.Metrics.
 type Metrics struct {
 	Watches, Stale, Links int
 	Bytes                 int64
 }
 
-// Metrics gives the present figures.
+// Metrics returns the current values of the hub's gauges.
 func (h *Hub) Metrics() (m Metrics) {
 	h.reporter.mu.RLock()
 	m.Links = len(h.reporter.mu.links)

@@ -15,12 +15,12 @@ import (
 const (
 	// A link rests between its requests for minLinkPause to maxLinkPause, so that one reply stands for many changes.
 	minLinkPause, maxLinkPause = time.Millisecond, 20 * time.Millisecond
-	// minRetryBackoff is the pause after a failure. It doubles, up to a tick.
+	// minRetryBackoff is the shortest pause between failed requests. The pause doubles up to one tick.
 	minRetryBackoff = 10 * time.Millisecond
 )
 
-// A link is this node's end of the one call that it keeps pending at an owner, for all its feeds.
-// It lasts until the owners change at most, and has one goroutine. Hub.mu guards it.
+// A link is the watching node's end of a long poll for changed keys. All feeds share one link per owner. A link has
+// one goroutine, and is closed at the latest when the owners change. It is guarded by Hub.mu.
 type link struct {
 	hub    *Hub
 	uid    uint64
@@ -28,22 +28,30 @@ type link struct {
 	closed bool
 
 	id            wire.LinkID
-	number, after uint64 // as in wire.LinkRequest
+	number, after uint64 // see wire.LinkRequest.Number and After
 	sources       map[uint64]*feedSource
-	remoteFeeds   int                 // how many of the sources' feeds have keys that this node does not store
-	changes       []wire.FilterChange // which the owner has yet to confirm
-	pollNow       bool                // the next request must not wait
-	reportedUpTo  instant             // the owner has reported all that it stored before
-	unsupported   bool                // it knows no links
-	lateAt        instant             // when a load last gave up waiting for its page
-	busyAt        instant             // the latest of its sources
-	failure       error
+	// remoteFeeds counts the link's feeds that cover keys which this node does not store.
+	remoteFeeds int
+	// changes holds the filter changes that the owner has not confirmed yet.
+	changes []wire.FilterChange
+	// pollNow makes the next request ask for an immediate reply.
+	pollNow bool
+	// reportedUpTo is the time up to which the owner has reported every write that it stored.
+	reportedUpTo instant
+	// unsupported is set if the owner runs an old version without wire.OpLink.
+	unsupported bool
+	// lateAt is when an initial load last timed out waiting for a page from this owner.
+	lateAt instant
+	// busyAt is when a listing of this owner last made progress.
+	busyAt  instant
+	failure error
 
-	// The sources wait here for their listing: those of feeds that are known to be small, and all others.
+	// small and large queue the feeds that are waiting to scan this owner. Only feeds that are known to be small
+	// use the first queue.
 	small, large listingQueue
 }
 
-// An linkResult is what came of a request.
+// A linkResult is the reply to a link request, or its error.
 type linkResult struct {
 	wire.LinkReply
 	err error
@@ -85,7 +93,9 @@ func (l *link) removeFeedLocked(f *feed) {
 	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: f.id, End: true})
 	if len(l.changes) > 2*len(l.sources)+wire.LinkEntries && l.failure != nil {
-		l.restartLocked() // watches come and go while the owner is away
+		// The owner is unreachable while watches come and go. Restart so that the unconfirmed filter changes do not
+		// pile up.
+		l.restartLocked()
 	}
 }
 
@@ -94,8 +104,8 @@ func (l *link) pollNowLocked() {
 	l.wakeup.Set()
 }
 
-// restartLocked begins under a new name, when the owner has forgotten the old one. What it stored
-// meanwhile is found by listing again (rule: watch-relist).
+// restartLocked gives the link a new ID and registers all filters again, for example after the owner has dropped
+// the link. New listings find the writes that the owner stored in between (rule: watch-relist).
 func (l *link) restartLocked() {
 	l.id.Serial = l.hub.nextSerialLocked()
 	l.after = 0
@@ -132,33 +142,36 @@ func (l *link) run() {
 		retry = 0
 		pause = l.pauseAfterReply(&out.LinkReply, pause)
 		if pause > 0 {
-			_, _ = run.Wait(h.life.Context(), run.Now().Add(pause), l.wakeup) // A new watcher does not wait for the rest.
+			_, _ = run.Wait(h.life.Context(), run.Now().Add(pause), l.wakeup) // A new watcher interrupts the pause.
 		}
 	}
 }
 
-// pauseAfterReply gives the pause that follows a reply. last is the one that preceded it.
+// pauseAfterReply returns how long to wait before the next request, so that one reply covers many changes.
+// lastPause is the previous result.
 func (l *link) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.Duration {
 	switch {
 	case len(p.Reports) == 0 || p.More:
 		return 0
 	case l.duplicatesLocalReports():
 		return maxLinkPause
-	case p.Skipped: // A key changes faster than it is reported. That happens once to many keys, but goes on for few.
+	case p.Skipped:
+		// A key is changing faster than it is reported. Back off gradually, because most such bursts are short.
 		return min(max(2*lastPause, minLinkPause), maxLinkPause)
 	}
 	return 0
 }
 
-// duplicatesLocalReports reports whether the link is to another node, and this node stores all keys that it is about. The link is
-// then needed for proofs and for writes that this node has missed, but the others are reported without a message.
+// duplicatesLocalReports reports whether the link goes to another node although this node stores all the watched
+// keys. Most changes are then reported locally, and the link is needed only for missed writes and to prove that the
+// feeds are current.
 func (l *link) duplicatesLocalReports() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	return l.uid != l.hub.store.Self.UID && l.remoteFeeds == 0
 }
 
-// nextRequest makes the next request. It is not ok when the link is over.
+// nextRequest builds the link's next request. ok is false if the link is closed or the node is stopping.
 func (l *link) nextRequest() (q wire.LinkRequest, ok bool) {
 	h := l.hub
 	h.mu.Lock()
@@ -184,7 +197,7 @@ func (l *link) nextRequest() (q wire.LinkRequest, ok bool) {
 	return q, true
 }
 
-// send gives a channel on which one outcome arrives.
+// send sends q to the owner, and returns a channel that receives exactly one result.
 func (l *link) send(q *wire.LinkRequest) <-chan linkResult {
 	h := l.hub
 	done := make(chan linkResult, 1)
@@ -196,7 +209,8 @@ func (l *link) send(q *wire.LinkRequest) <-chan linkResult {
 		h.reporter.handleRequest(q, run.Now(), func(p wire.LinkReply, err error) { done <- linkResult{p, err} })
 	default:
 		err = h.cluster.Send(n, wire.OpLink, q.Append(nil), nil, run.Now().Add(StaleAfter), func(a cluster.Answer) {
-			if a.Err == errs.Invalid && a.Body == nil { // it has no handler
+			if a.Err == errs.Invalid && a.Body == nil {
+				// The owner has no handler for OpLink.
 				a.Err = errs.Older
 			}
 			p, err := cluster.Decode(a, wire.DecodeLinkReply)
@@ -209,8 +223,8 @@ func (l *link) send(q *wire.LinkRequest) <-chan linkResult {
 	return done
 }
 
-// awaitResult waits for the outcome of a request. It gives up one that the owner holds back when there is
-// something new to ask; the owner then sends its reports again.
+// awaitResult waits for the result of q. It abandons a long poll, and returns false, as soon as there is a new
+// request to send. The owner then resends any reports from the abandoned reply.
 func (l *link) awaitResult(q *wire.LinkRequest, done <-chan linkResult) (out linkResult, ok bool) {
 	wakeup := l.wakeup
 	if q.Wait == 0 {
@@ -225,7 +239,7 @@ func (l *link) awaitResult(q *wire.LinkRequest, done <-chan linkResult) (out lin
 	return out, false
 }
 
-// handleResult acts on the outcome of a request that was sent at an instant.
+// handleResult processes the result of the request q, which was sent at the given time.
 func (l *link) handleResult(q *wire.LinkRequest, sent instant, out *linkResult) {
 	h := l.hub
 	h.mu.Lock()

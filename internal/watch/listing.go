@@ -17,59 +17,73 @@ import (
 )
 
 const (
-	// maxListers bounds the listings that run at one owner, beside the loads.
+	// maxListers limits the concurrent listings of one owner, not counting initial loads and small feeds.
 	maxListers = 4
-	// Up to maxSmallListers further listings are of feeds that hold at most smallFeedBytes. Together they fetch at most
-	// 2 MiB, and thousands of such feeds are listed again before they become stale.
+	// maxSmallListers limits the concurrent listings of one owner for small feeds. Together they fetch at most 2
+	// MiB, and the high limit lets thousands of small feeds be listed again before they become stale.
 	maxSmallListers = 128
-	smallFeedBytes  = 16 << 10
+	// smallFeedBytes is the size up to which a feed counts as small.
+	smallFeedBytes = 16 << 10
 	// A listing that has failed goes on at the first tick after relistAfter. An owner that cannot report is listed
 	// again after that time, or after relistFactor times as long as the listing took.
 	relistAfter, relistFactor = 900 * time.Millisecond, 10
-	// A listing waits while the unread keys of its feed take one part in unreadMemoryDivisor of the hub's memory.
+	// unreadMemoryDivisor provides backpressure: a listing pauses while its feed's unread keys use more than
+	// 1/unreadMemoryDivisor of the hub's memory limit.
 	unreadMemoryDivisor = 16
 )
 
-// A feedSource is what one owner has told a feed. Hub.mu guards it.
+// A feedSource tracks what one feed has learned from one owner. It is guarded by Hub.mu.
 type feedSource struct {
 	feed *feed
 	link *link
 	// confirmed says that the owner reports for the feed, and listed that a listing has begun and
 	// ended since. Only then has nothing slipped between the two (rule: watch-listed).
 	confirmed, listed bool
-	listing           bool    // it waits for its listing, or is being listed
-	listedAt          instant // the feed knows all that the owner stored before
-	nextListingAt     instant // of the next listing
-	failure           error   // of the last one
-	busyAt            instant // when a listing last got a page, or waited for the reads
-	expectedBytes     int64   // the forecast of the listing that runs, or 0
-	// queueBusyAt is the busyAt of the link or the hub while the listing or the load waits for its turn there, or nil.
+	// listing is set while a listing of the owner is queued or running.
+	listing bool
+	// listedAt is a time up to which the feed knows of every write that the owner stored, even without the current
+	// link.
+	listedAt      instant
+	nextListingAt instant
+	failure       error // error from the last listing
+	// busyAt is when a listing last received a page or waited for reads to catch up.
+	busyAt instant
+	// expectedBytes is the feed size that the running listing forecasts, or 0.
+	expectedBytes int64
+	// queueBusyAt shows whether the queue in which this source waits is advancing. It points to link.busyAt for a
+	// queued listing, to the hub's busyAt for a queued initial load, and is otherwise nil.
 	queueBusyAt *instant
-	// interrupted is the last listing if that has failed, or nil.
+	// interrupted is the failed listing that should be resumed, or nil.
 	interrupted *listing
 }
 
-// A listing is a scan of one owner's copy, and how far it has come. It outlasts a failed page, or one that takes
-// longer than the time between two failures would never end. The pause hides no write, just as that between any
-// two pages does not: the link reports meanwhile, and without reports a listing proves only what was stored before it began.
+// A listing records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
+// takes longer than the interval between failures would otherwise never finish.
+//
+// No write is missed during the pause, just as none is missed between two pages. The link keeps reporting, and
+// without a link a listing only accounts for writes stored before it began.
 type listing struct {
-	// These are the time, and the state of the source and of its link, before the first page.
+	// began, confirmed and link record the time, feedSource.confirmed and the link's ID at the start of the
+	// listing.
 	began     instant
 	confirmed bool
 	link      wire.LinkID
 
-	partition int      // the first of the run that is being listed
-	after     []byte   // the last key that was listed of that run, or nil
-	entries   []*entry // of all keys so far
+	// partition is the start of the range of consecutive partitions that is being scanned.
+	partition int
+	// after is the last key scanned in the current range, or nil.
+	after []byte
+	// entries holds the entries of all keys scanned so far.
+	entries []*entry
 }
 
 // A listingQueue holds the sources of one link that wait for their listing.
 type listingQueue struct {
 	waiting []*feedSource
-	listers int // the goroutines that work on it
+	listers int // number of goroutines serving the queue
 }
 
-// reportedUpTo is the instant up to which the feed has been told all that the owner stored.
+// reportedUpTo returns the time up to which the feed has learned of every write that the owner stored.
 func (s *feedSource) reportedUpTo() instant {
 	if s.confirmed && (s.listed || !defences.WatchListed) {
 		return max(s.listedAt, s.link.reportedUpTo)
@@ -77,14 +91,16 @@ func (s *feedSource) reportedUpTo() instant {
 	return s.listedAt
 }
 
-// isMakingProgress reports whether the source is being listed, or waits for listings that advance.
+// isMakingProgress reports whether the source's listing has advanced recently, or is queued behind listings that
+// have.
 func (s *feedSource) isMakingProgress(now instant) bool {
 	recent := func(at instant) bool { return now-at <= StaleAfter }
 	waits := s.queueBusyAt != nil && recent(*s.queueBusyAt) && recent(s.link.reportedUpTo)
 	return s.failure == nil && (recent(s.busyAt) || waits)
 }
 
-// markDequeuedLocked ends the wait behind other feeds. The first page has the usual time from then on.
+// markDequeuedLocked records that the source's listing has left its queue. If the queue was advancing, the listing
+// gets the full StaleAfter to fetch its first page.
 func (s *feedSource) markDequeuedLocked(now instant) {
 	if s.isMakingProgress(now) {
 		s.busyAt = now
@@ -109,7 +125,8 @@ func (s *feedSource) listIfDueLocked(now instant) {
 	}
 }
 
-// enqueueLocked adds a source to one of the link's queues, and starts a lister unless that queue has its limit.
+// enqueueLocked adds s to a listing queue, and starts another goroutine for the queue if fewer than limit are
+// running.
 func (l *link) enqueueLocked(q *listingQueue, s *feedSource, limit int) {
 	q.waiting = append(q.waiting, s)
 	if q.listers == limit {
@@ -121,7 +138,7 @@ func (l *link) enqueueLocked(q *listingQueue, s *feedSource, limit int) {
 	}
 }
 
-// runListings carries out the listings that wait in a queue.
+// runListings runs the listings in q until the queue is empty.
 func (l *link) runListings(q *listingQueue) {
 	h := l.hub
 	h.mu.Lock()
@@ -160,8 +177,8 @@ func (l *link) runListings(q *listingQueue) {
 	q.listers--
 }
 
-// nextListingLocked gives the listing that was interrupted, or a new one. If the link has begun anew since, the old
-// listing would have to be followed by another in any case (rule: watch-relist).
+// nextListingLocked returns the interrupted listing to resume, or a new listing. Resuming is pointless if the link
+// has restarted since, because a restart requires a complete new listing (rule: watch-relist).
 func (s *feedSource) nextListingLocked(now instant) *listing {
 	old := s.interrupted
 	s.interrupted = nil
@@ -171,14 +188,15 @@ func (s *feedSource) nextListingLocked(now instant) *listing {
 	return &listing{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.feed.plan.first}
 }
 
-// finishListingLocked takes in that a listing has ended. linked says that the owner has reported all the while.
+// finishListingLocked records a completed listing. linked is true if the owner was reporting changes throughout the
+// listing.
 func (s *feedSource) finishListingLocked(began instant, linked bool) {
 	s.feed.hub.Counts.Listings.Add(1)
 	s.listedAt = max(s.listedAt, began)
 	s.listed = linked
 }
 
-// listPartitions reports to the feed each key of the owner's copy that ls has yet to reach.
+// listPartitions scans the owner's partitions from the position in ls, and reports each key to the feed.
 func (s *feedSource) listPartitions(v *cluster.View, pl *quorumPlan, ls *listing) error {
 	lo, hi := s.feed.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
@@ -235,15 +253,18 @@ func (s *feedSource) listRange(epoch, lo, hi uint64, ls *listing) error {
 		case (len(q.After) > 0 && store.CompareKeys(page.Last, q.After) <= 0) || len(page.Last) == 0:
 			return replica.ErrMalformed
 		}
-		ls.after = bytes.Clone(page.Last) // else an interrupted listing would keep the page
+		// Clone the key so that an interrupted listing does not keep the whole page in memory.
+		ls.after = bytes.Clone(page.Last)
 		q.After = ls.after
 		q.Lo = reached
 	}
 }
 
-// awaitReadsLocked holds a page back while the reads lag, and gives up the lock meanwhile. Until a listed key
-// is read it takes memory, also one that turns out to be deleted. So the owners' pages go in one at a time.
-// The sources that wait count as busy all the while. It gives the time at which it returns.
+// awaitReadsLocked blocks while the feed has too many unread keys, and returns the current time. It releases Hub.mu
+// while it waits, and the waiting sources count as making progress.
+//
+// A listed key uses memory until it is read, even if it turns out to be deleted. The owners' pages are therefore
+// admitted one at a time.
 func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
 	for h := f.hub; ; {
 		now = h.now()
@@ -259,7 +280,7 @@ func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
 		}
 		taken := f.unreadTaken
 		h.mu.Unlock()
-		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // the loop looks again in any case
+		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // The loop rechecks after any error.
 		h.mu.Lock()
 	}
 }
@@ -271,8 +292,9 @@ func (f *feed) resumeListingsLocked() {
 	}
 }
 
-// noteListedRecordLocked takes in a listed record, and gives its entry. One that is older than the feed's state
-// is read too: the owners may have lost that state, and the feed then follows the reads.
+// noteListedRecordLocked treats a scanned record as a change report, and returns the key's entry. The key is also
+// read if the record is older than the cached state, because the owners may have lost that state, and the feed must
+// show what reads return.
 func (s *feedSource) noteListedRecordLocked(r *replica.KeyRecord, now instant) *entry {
 	f, key, history := s.feed, string(r.Key), historyOf(r.Record)
 	e := f.entries.find(key)
@@ -290,7 +312,7 @@ func (s *feedSource) noteListedRecordLocked(r *replica.KeyRecord, now instant) *
 	return e
 }
 
-// fetchPage asks the owner for a page of its copy. After a time-out it asks again with more time.
+// fetchPage requests a scan page from the owner. After a timeout it retries with a longer timeout.
 func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	h := s.feed.hub
 	if q.To == h.store.Self.UID {
@@ -310,14 +332,14 @@ func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error)
 	}
 }
 
-// isStillNeeded reports whether a listing of the source is still of use.
+// isStillNeeded reports whether both the source's feed and its link are still open.
 func (s *feedSource) isStillNeeded() bool {
 	s.feed.hub.mu.Lock()
 	defer s.feed.hub.mu.Unlock()
 	return s.feed.ended == nil && !s.link.closed
 }
 
-// readLocalPage reads a page of this node's copy.
+// readLocalPage reads a scan page from the local store.
 func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
 		return replica.ScanReply{}, errs.NotReady
@@ -325,7 +347,7 @@ func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	return h.owner.Page(new(owner.Memory), &q, owner.Form{}, run.Now().Add(h.life.MaxRequest))
 }
 
-// rereadMissingLocked is that of the feed, for a listing of this owner alone.
+// rereadMissingLocked schedules reads of the cached keys that this owner should hold but did not list.
 func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now instant) {
 	serial := s.feed.hub.nextSerialLocked()
 	for _, e := range listed {
@@ -334,8 +356,9 @@ func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now i
 	s.feed.rereadMissingLocked(serial, s.listedAt, now, func(key string) bool { return s.holdsPartition(v, v.Ring.Partition(ring.Token(key))) })
 }
 
-// rereadMissingLocked has the keys read that the feed has, or may be about to have, and that the listing with a serial
-// lacks although its owners hold their partition. Their tombstones may have been purged (rule: watch-missing).
+// rereadMissingLocked schedules reads of the live or queued keys that the listing with the given serial number did
+// not return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). The held function
+// reports whether the listed owners store a key's partition.
 func (f *feed) rereadMissingLocked(serial uint64, since, now instant, held func(key string) bool) {
 	for _, e := range f.entries.all() {
 		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && held(e.key) {
@@ -344,7 +367,7 @@ func (f *feed) rereadMissingLocked(serial uint64, since, now instant, held func(
 	}
 }
 
-// holdsPartition reports whether the owner stores the writes of a partition.
+// holdsPartition reports whether the owner stores the writes of partition p.
 func (s *feedSource) holdsPartition(v *cluster.View, p int) bool {
 	return slices.ContainsFunc(v.Holders(p), func(i int32) bool { return v.Nodes[i].UID == s.link.uid })
 }

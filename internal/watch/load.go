@@ -21,33 +21,34 @@ const (
 	// loadPageTimeout is how long a load waits for a page. The owners are then listed each by itself, so that one
 	// which hangs holds up nobody. For lateOwnerPenalty no further load waits for that owner.
 	loadPageTimeout, lateOwnerPenalty = 2 * tick, 10 * tick
-	// maxLoads bounds the loads that run at once, each with two pages of each owner.
+	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// After a load of more than largeLoadKeys the other owners wait for a tick before they are listed. No proof needs
-	// them yet, and the watchers need the processor to take the state.
+	// largeLoadKeys is the size of an initial load above which scanning the remaining owners is delayed by one
+	// tick. The feed is current without them, and the watchers need the CPU to consume the snapshot.
 	largeLoadKeys = 1 << 16
 )
 
-// A initialLoad is the first listing of a feed. It lists the owners of a read in step, as a scan does, so a
-// record on which their pages agree needs no read of its own.
+// An initialLoad fills a new feed. It scans a read quorum of owners in lockstep, so a record on which their pages
+// agree needs no separate read.
 type initialLoad struct {
 	feed    *feed
 	view    *cluster.View
 	plan    *quorumPlan
 	serial  uint64
-	sources []feedSource  // all of the feed
-	members []*feedSource // those that are listed in step
-	links   []wire.LinkID // of the members, when the load began
+	sources []feedSource  // all sources of the feed
+	members []*feedSource // the sources that are scanned in lockstep
+	links   []wire.LinkID // each member's link ID when the load began
 	size    sizeForecast
 }
 
-// An pageResult is what came of asking for a page.
+// A pageResult is a page from one owner, or the error from requesting it.
 type pageResult struct {
 	page owner.Listed
 	err  error
 }
 
-// A clockReadings is a reading of both clocks: that of proofs, and that of deadlines.
+// clockReadings holds one point in time on two clocks: the local monotonic clock, and the cluster time by which
+// values expire.
 type clockReadings struct {
 	instant instant
 	time    time.Time
@@ -55,8 +56,9 @@ type clockReadings struct {
 
 func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.cluster.AgreedTime()} }
 
-// maybeStartLoadLocked begins the load once the owners of a read have confirmed the filter. Those are the nearest.
-// There is no load if the link that has answered last is one to an owner which cannot confirm.
+// maybeStartLoadLocked starts the initial load once a read quorum has confirmed the filter. The first owners to
+// confirm are the nearest. The load is skipped if latest, the link that answered last, goes to an owner that does
+// not support links.
 func (f *feed) maybeStartLoadLocked(latest *link) {
 	confirmed := func(s *feedSource) bool { return s.confirmed }
 	if latest.unsupported {
@@ -81,7 +83,8 @@ func (f *feed) maybeStartLoadLocked(latest *link) {
 	f.hub.startTask(l.run)
 }
 
-// run carries out the load, and then has the owners listed that are left: all of them if it has failed.
+// run performs the load, and then schedules separate listings of the remaining owners. If the load fails, every
+// owner is listed separately.
 func (l *initialLoad) run() {
 	f := l.feed
 	h := l.feed.hub
@@ -113,7 +116,7 @@ func (l *initialLoad) run() {
 	f.wakeStartingWatchersLocked()
 }
 
-// listPartitions goes through the runs of partitions that the same members hold.
+// listPartitions scans the feed's partitions. Consecutive partitions with the same owners are scanned as one range.
 func (l *initialLoad) listPartitions() error {
 	h := l.feed.hub
 	if err := h.loading.LockBefore(h.life.Context(), run.Forever); err != nil {
@@ -148,7 +151,8 @@ func (l *initialLoad) markDequeued() {
 	}
 }
 
-// shouldAbandon reports whether the feed has ended while the load waited for its turn, or a member has lately been late.
+// shouldAbandon reports whether the feed ended while the load was queued, or one of the load's owners has timed out
+// recently.
 func (l *initialLoad) shouldAbandon() bool {
 	h := l.feed.hub
 	h.mu.Lock()
@@ -168,7 +172,8 @@ func (l *initialLoad) membersHolding(p int) []*feedSource {
 	return slices.DeleteFunc(slices.Clone(l.members), func(s *feedSource) bool { return !s.holdsPartition(l.view, p) })
 }
 
-// listRange asks for the next pages before it takes in the last ones.
+// listRange scans the tokens from lo to hi on all holders. It requests the next pages before it applies the current
+// pages.
 func (l *initialLoad) listRange(holders []*feedSource, lo, hi uint64) error {
 	h := l.feed.hub
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.feed.Key)}
@@ -194,7 +199,8 @@ func (l *initialLoad) listRange(holders []*feedSource, lo, hi uint64) error {
 	}
 }
 
-// requestPages gives a channel for each holder, on which one answer arrives unless the node closes.
+// requestPages sends q to each holder. It returns one channel per holder, which receives one result unless the node
+// closes.
 func (l *initialLoad) requestPages(holders []*feedSource, q replica.ScanRequest) (asked []chan pageResult) {
 	for _, s := range holders {
 		q := q
@@ -209,7 +215,8 @@ func (l *initialLoad) requestPages(holders []*feedSource, q replica.ScanRequest)
 	return asked
 }
 
-// awaitPages gives the pages, cut behind the key last where the shortest ends. That is nil if all are whole.
+// awaitPages waits for every holder's page, and truncates the pages so that they all cover the same key range. It
+// also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(holders []*feedSource, asked []chan pageResult, after []byte) (pages []owner.Listed, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
@@ -235,7 +242,8 @@ func (l *initialLoad) awaitPages(holders []*feedSource, asked []chan pageResult,
 	return pages, last, nil
 }
 
-// addToForecast counts the smallest of the pages, since the owners of the others may have missed deletes.
+// addToForecast adds the smallest of the pages to the size forecast. Larger pages may come from owners that missed
+// deletes.
 func (l *initialLoad) addToForecast(pages []owner.Listed, reached uint64, now time.Time) {
 	before := l.size
 	for i := range pages {
@@ -247,8 +255,8 @@ func (l *initialLoad) addToForecast(pages []owner.Listed, reached uint64, now ti
 	}
 }
 
-// applyPages gives the feed the records of the holders' pages, which were asked for at a moment. It fails when
-// the feed or the epoch is over.
+// applyPages adds the records in the holders' pages to the feed. The at argument is when the pages were requested.
+// It fails if the feed has ended or the owners have changed.
 func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, at clockReadings) error {
 	f := l.feed
 	h := l.feed.hub
@@ -289,7 +297,8 @@ func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, at
 	return errs.Stale
 }
 
-// peekNextRecord gives the first record of the pages, and tells whether all of them have it and are firm.
+// peekNextRecord returns the record that comes first in scan order among the pages. agreed is true if every page
+// starts with that same record and no page is contested by a Paxos ballot.
 func peekNextRecord(pages []owner.Listed) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
 	for i := range pages {
@@ -315,17 +324,21 @@ func peekNextRecord(pages []owner.Listed) (first *replica.KeyRecord, agreed bool
 	return first, agreed
 }
 
-// addAgreedRecordLocked makes the entry of a new key, whose state is a record that the owners of a read agree on.
+// addAgreedRecordLocked adds a new key to the feed without reading it, using a record on which a read quorum
+// agrees.
 func (f *feed) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
 	e := f.addEntryLocked(key, true)
 	if f.ended == nil {
-		r.Value = bytes.Clone(r.Value)     // else it would keep its page
-		f.storeStateLocked(e, Read{r, at}) // no watcher has begun, so none needs waking
+		// Clone the value so that the entry does not keep the whole page in memory.
+		r.Value = bytes.Clone(r.Value)
+		// No watcher has started yet, so the change need not be announced.
+		f.storeStateLocked(e, Read{r, at})
 	}
 	return e
 }
 
-// fetchLoadPage is page with the owner's word on whether the records are firm.
+// fetchLoadPage requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot contests any
+// record.
 func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.Listed, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
@@ -341,12 +354,12 @@ const (
 	// A forecast needs minSampleKeys keys, and counts no more than maxSampleBytes of each, so that a few
 	// large values do not decide it. Its standard error is then about 6 %.
 	minSampleKeys, maxSampleBytes = 512, 1 << 10
-	// forecastMargin is how many times the hub's memory a forecast must be to end a feed.
+	// forecastMargin is the factor by which a size forecast must exceed the hub's memory limit to end a feed early.
 	forecastMargin = 1.5
 )
 
-// A sizeForecast tells from the first pages of a listing how much memory all its keys will take. Tokens
-// are hashes, so the pages are a random sample of the range.
+// A sizeForecast estimates from the first pages of a scan how much memory all its keys will use. Tokens are hashes,
+// so the pages are a random sample of the range.
 type sizeForecast struct {
 	lo, hi, reached uint64
 	ofGroup         bool
@@ -358,8 +371,8 @@ func newSizeForecast(prefix string, lo, hi uint64) sizeForecast {
 	return sizeForecast{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// addPage counts the live keys of a page that has reached a token. In a range of many groups it leaves theirs
-// out, since they are not spread evenly there.
+// addPage adds the live keys of a page that ends at the token reached. Unless the watch covers a single group, keys
+// in groups are ignored, because they are not spread evenly over the token range.
 func (c *sizeForecast) addPage(records []replica.KeyRecord, reached uint64, now time.Time) {
 	c.reached = reached
 	stamp := vclock.NewStamp(now)
@@ -378,7 +391,7 @@ func inGroup(key []byte) bool {
 	return ok
 }
 
-// bytes is the forecast, or 0 while the sample is too small.
+// bytes returns the estimated total size, or 0 while the sample is too small.
 func (c *sizeForecast) bytes() int64 {
 	if c.keys < minSampleKeys || c.reached <= c.lo {
 		return 0
@@ -386,8 +399,9 @@ func (c *sizeForecast) bytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applyForecastLocked notes the forecast of a listing, and ends a feed that is sure not to fit before it has
-// taken the memory. That needs the owners of a read: fewer may all have missed the deletes.
+// applyForecastLocked records a listing's size forecast, and ends a feed that clearly will not fit before it uses
+// the memory. A read quorum must agree that the feed is too large, because fewer owners might all have missed
+// deletes.
 func (s *feedSource) applyForecastLocked(bytes int64) {
 	f := s.feed
 	s.expectedBytes = bytes

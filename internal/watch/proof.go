@@ -17,28 +17,33 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A planScope is the partitions of a feed, with its level.
+// A planScope is the range of partitions that a feed covers, together with its consistency level.
 type planScope struct {
 	first, last int
 	level       coord.Level
 }
 
-// A quorumPlan says whose word a feed needs in one epoch. It is immutable, and shared by feeds.
+// A quorumPlan lists the owners whose reports a feed needs in one epoch. It is immutable, and feeds with the same
+// scope share it.
 type quorumPlan struct {
 	planScope
-	owners  []uint64     // UIDs
-	quorums []readQuorum // one for each set of owners that some of the partitions have
-	local   bool         // this node is an owner of all the partitions
-	err     error        // the level cannot be met
+	owners []uint64 // UIDs
+	// quorums has one element for each distinct set of owners among the partitions.
+	quorums []readQuorum
+	// local is set if this node is an owner of all the partitions.
+	local bool
+	// err is set if the consistency level cannot be met.
+	err error
 }
 
-// A readQuorum is what a read of some partitions needs.
+// A readQuorum describes which owners must answer a read, for partitions that have the same owners.
 type readQuorum struct {
-	owners []int // among those of the plan, in the order of need's bits
+	// owners holds indexes into quorumPlan.owners. Element i corresponds to bit i in need.
+	owners []int
 	need   replica.Need
 }
 
-// tokenRange gives the first and the last token that a key of the feed may have.
+// tokenRange returns the lowest and highest token that a key of the feed can have.
 func (f *feed) tokenRange() (lo, hi uint64) {
 	if !f.Prefix {
 		return ring.Token(f.Key), ring.Token(f.Key)
@@ -93,7 +98,7 @@ func (f *feed) connectLocked() {
 	}
 }
 
-// isMetBy reports whether the owners of which something holds are enough for a read.
+// isMetBy reports whether the sources for which matches returns true form a read quorum.
 func (q *readQuorum) isMetBy(sources []feedSource, matches func(*feedSource) bool) bool {
 	var set uint64
 	for bit, i := range q.owners {
@@ -104,8 +109,8 @@ func (q *readQuorum) isMetBy(sources []feedSource, matches func(*feedSource) boo
 	return q.need.Met(set)
 }
 
-// reportedUpTo is the latest instant up to which enough owners have told all that they stored
-// (rule: watch-quorum).
+// reportedUpTo returns the latest time up to which a read quorum has reported every stored write (rule:
+// watch-quorum).
 func (q *readQuorum) reportedUpTo(sources []feedSource) (latest instant) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].reportedUpTo()
@@ -116,12 +121,14 @@ func (q *readQuorum) reportedUpTo(sources []feedSource) (latest instant) {
 	return latest
 }
 
-// advanceAsOfLocked raises asOf as far as the owners and the open entries allow (rule: watch-open).
+// advanceAsOfLocked advances f.asOf to the time up to which every quorum has reported, but not past a reported
+// write that has not been read yet (rule: watch-open).
 func (f *feed) advanceAsOfLocked() {
 	if len(f.sources) == 0 {
 		return
 	}
-	if len(f.hub.mu.expiring) > 0 { // a deadline that passed during a read has not opened its key yet
+	if len(f.hub.mu.expiring) > 0 {
+		// A value may have expired during a read. Mark its key dirty before asOf advances.
 		f.hub.rereadExpiredLocked(f.hub.now())
 	}
 	proven := f.plan.quorums[0].reportedUpTo(f.sources)
@@ -137,7 +144,8 @@ func (f *feed) advanceAsOfLocked() {
 	f.asOf = max(f.asOf, proven)
 }
 
-// requestProofLocked has the feed prove as soon as it can that it is as of an instant.
+// requestProofLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as soon as
+// possible.
 func (f *feed) requestProofLocked(start instant) {
 	if f.awaited == 0 {
 		f.hub.mu.awaited = append(f.hub.mu.awaited, f)
@@ -149,8 +157,8 @@ func (f *feed) requestProofLocked(start instant) {
 	}
 }
 
-// wakeStartingWatchersLocked tells the watchers that wait for their first proof if it is there, without waiting
-// for the next tick.
+// wakeStartingWatchersLocked advances f.asOf and wakes the new watchers whose start time it has reached, so that
+// they need not wait for the next tick.
 func (f *feed) wakeStartingWatchersLocked() {
 	before := f.asOf
 	if f.ended != nil || before >= f.awaited {
@@ -164,7 +172,7 @@ func (f *feed) wakeStartingWatchersLocked() {
 	}
 }
 
-// wakeStartingWatchersLocked is that for all feeds, after a link has proven something.
+// wakeStartingWatchersLocked wakes the new watchers of every feed that has now caught up with their start time.
 func (h *Hub) wakeStartingWatchersLocked() {
 	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *feed) bool {
 		f.wakeStartingWatchersLocked()
@@ -175,19 +183,20 @@ func (h *Hub) wakeStartingWatchersLocked() {
 	})
 }
 
-// isLoadingLocked reports whether the feed is on its way to a proof, and only the number of its keys
-// holds it up: enough owners are being listed or have been, and no read fails.
+// isLoadingLocked reports whether the feed is behind only because it has many keys to load: enough owners are
+// current or being scanned, and no read is failing.
 func (f *feed) isLoadingLocked(now instant) bool {
 	busy := func(s *feedSource) bool { return s.isMakingProgress(now) }
 	healthy := func(s *feedSource) bool { return busy(s) || now-s.reportedUpTo() <= StaleAfter }
-	working := f.asOf == 0 && f.reading && len(f.dirty) > smallBatchKeys // the keys of the last pages are being read
+	// After the scans have finished, the keys from their last pages may still have to be read.
+	working := f.asOf == 0 && f.reading && len(f.dirty) > smallBatchKeys
 	for i := range f.sources {
 		working = working || busy(&f.sources[i])
 	}
 	return working && len(f.sources) > 0 && f.readErr == nil && !slices.ContainsFunc(f.plan.quorums, func(q readQuorum) bool { return !q.isMetBy(f.sources, healthy) })
 }
 
-// staleCauseLocked says why the feed has had no proof for so long.
+// staleCauseLocked returns an error that explains why the feed is stale.
 func (f *feed) staleCauseLocked(now instant) error {
 	h := f.hub
 	switch {

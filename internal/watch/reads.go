@@ -21,26 +21,30 @@ const (
 	// A feed reads up to maxReadKeys keys and maxReadBytes at a time. That is a page of a scan, so the
 	// reads of a first state keep pace with its listings.
 	maxReadKeys, maxReadBytes = owner.PageRecords, owner.PageBytes
-	// smallBatchKeys are read at a time if the values are large, or their sizes unknown.
+	// smallBatchKeys is the number of keys that are read at a time if the values are large or of unknown size.
 	smallBatchKeys = 128
 	maxWeight      = maxReadBytes / smallBatchKeys
 )
 
-// A Read is a record, with the time by which its deadlines were judged. Its value is shared.
+// A ReadResult is a record together with the time at which its expiry was evaluated. The record's value is shared
+// and must not be modified.
 type Read struct {
 	Record replica.Record
 	At     time.Time
 }
 
-// A unreadWrites is what the state of an open entry may lack: writes that were acknowledged after since.
+// unreadWrites describes the writes that the cached state of a dirty entry may be missing.
 type unreadWrites struct {
-	since    instant
-	reported vclock.History // which a read has to cover
-	mustRead bool           // there is a report without a history, which any later read answers
+	// since is a time before which none of the missing writes was acknowledged.
+	since instant
+	// reported is the merged history of all reports. The entry stays dirty until a read covers it.
+	reported vclock.History
+	// mustRead is set by a report without a history. Any read that starts later clears it.
+	mustRead bool
 }
 
-// noteReportLocked takes in that an owner has stored the writes of a history, which it had not yet by
-// the instant since. Without a history the key is read whatever the feed has.
+// noteReportLocked records that an owner stored the writes in history after the time since, and schedules a read of
+// key if the feed lacks them. If history is nil, the key is always read.
 func (f *feed) noteReportLocked(key string, history *vclock.History, since, now instant) {
 	e := f.entries.find(key)
 	if e == nil {
@@ -52,9 +56,11 @@ func (f *feed) noteReportLocked(key string, history *vclock.History, since, now 
 	}
 }
 
-// addEntryLocked makes the entry of a new key, which was listed or else reported. That may end the feed.
+// addEntryLocked creates the entry for a new key, which came from a listing if listed is true. The feed may end as
+// a result, if it exceeds the memory limit.
 func (f *feed) addEntryLocked(key string, listed bool) *entry {
-	e := &entry{key: key, queued: true} // so that it is not forgotten to make room
+	// Set queued temporarily, so that chargeMemoryLocked does not drop the new entry to free memory.
+	e := &entry{key: key, queued: true}
 	if f.ended == nil {
 		f.entries.add(e, listed)
 		f.chargeMemoryLocked(e.size())
@@ -63,7 +69,8 @@ func (f *feed) addEntryLocked(key string, listed bool) *entry {
 	return e
 }
 
-// markDirtyLocked is reportLocked for a key that has its entry.
+// markDirtyLocked marks e as dirty and schedules a read, unless e's state already covers history. See
+// noteReportLocked for the arguments.
 func (f *feed) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
@@ -97,16 +104,16 @@ func (f *feed) queueReadLocked(e *entry) {
 	}
 }
 
-// readQueuedKeys reads the reported keys until none is left. A feed has one such goroutine at most, so the
-// reads of a key follow each other, and its state never goes back.
+// readQueuedKeys reads queued keys until none are left. At most one goroutine per feed runs it, so the reads of a
+// key are sequential and the key's state never goes back in time.
 func (f *feed) readQueuedKeys() {
 	h := f.hub
 	for more := true; more && h.reading.LockBefore(h.life.Context(), run.Forever) == nil; {
 		h.mu.Lock()
 		b := newReadBatch(f.takeUnreadLocked())
 		h.mu.Unlock()
-		// Deadlines are judged by the time before the read. One that passes during it may have been
-		// put off by then.
+		// Evaluate expiry at the time before the read. A value whose deadline passes during the read may have been
+		// renewed without the read seeing it.
 		began := h.now()
 		at := h.cluster.AgreedTime()
 		got := make([]coord.Found, len(b.keys))
@@ -118,7 +125,8 @@ func (f *feed) readQueuedKeys() {
 		f.readErr = nil
 		for i := 0; i < len(b.entries) && f.ended == nil; i++ {
 			e := b.entries[i]
-			if b.failed[i] != nil { // the next tick tries again
+			if b.failed[i] != nil {
+				// The entry stays dirty, so the next tick retries the read.
 				f.readErr = b.failed[i]
 				e.queued = false
 				continue
@@ -139,8 +147,9 @@ func (f *feed) readQueuedKeys() {
 	}
 }
 
-// expiryCheckTime gives the time by which the deadlines of a record are judged, whose read began at a time. A slow read may find
-// a sibling that was written later, and what had expired by then has never stood beside that one.
+// expiryCheckTime returns the time at which to evaluate the expiry of r, which is normally the start of the read.
+// If a slow read finds a sibling written after its start, the time of that write is used. Otherwise the watch could
+// show the sibling together with a value that had expired before the sibling existed.
 func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 	if !r.Causal {
 		return began
@@ -152,7 +161,7 @@ func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 	return run.Earlier(written, h.cluster.AgreedTime())
 }
 
-// takeUnreadLocked gives the entries of the next read.
+// takeUnreadLocked removes the next batch of entries from the read queue and returns it.
 func (f *feed) takeUnreadLocked() (batch []*entry) {
 	n := 0
 	for size := 0; n < min(len(f.unread), maxReadKeys) && size < maxReadBytes; n++ {
@@ -164,7 +173,7 @@ func (f *feed) takeUnreadLocked() (batch []*entry) {
 	return batch
 }
 
-// A readBatch is the entries of one read, with the count of each one's reports when it began.
+// A readBatch holds the entries of one multi-key read, with each entry's report count at the start of the read.
 type readBatch struct {
 	entries []*entry
 	keys    []string
@@ -180,11 +189,12 @@ func newReadBatch(entries []*entry) readBatch {
 	return b
 }
 
-// storeStateLocked makes a read the state of an entry, and reports whether watchers see a difference.
+// storeStateLocked sets the state of e from a read, and reports whether the change is visible to watchers.
 func (f *feed) storeStateLocked(e *entry, r Read) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
-	// What has expired stays so if the clocks are set back. A record that has changed is judged anew, as a read would.
+	// An expired value stays expired even if the clocks are set back. A changed record is evaluated at the new
+	// time, as in a normal read.
 	unchanged := old != nil && old.Value.Record.Same(r.Record)
 	if unchanged && r.At.Before(old.Value.At) {
 		r.At = old.Value.At
@@ -208,11 +218,13 @@ func (f *feed) storeStateLocked(e *entry, r Read) (changed bool) {
 	return changed
 }
 
-// stateOf sums up the values of a read that are alive. It also gives the first of their deadlines.
+// stateOf builds a key's State from the live values in r. It also returns their earliest expiry time, or 0 if none
+// expires.
 func stateOf(key string, r Read) (s *State[Read], expires int64) {
-	alive := []vclock.Sibling{{Dot: r.Record.Dot}} // most records are one lasting value, and need no set
+	// Fast path: most records have a single value without expiry, and need not be decoded.
+	alive := []vclock.Sibling{{Dot: r.Record.Dot}}
 	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
-		set, _ := rec.Set() // the read has decoded it
+		set, _ := rec.Set() // The read has already validated the record.
 		alive = siblings.Alive(set, r.At)
 	}
 	s = &State[Read]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
@@ -228,8 +240,9 @@ func stateOf(key string, r Read) (s *State[Read], expires int64) {
 	return s, expires
 }
 
-// expiredAt gives the deadline at which a key without a value has lost it, or 0 if it was deleted. The
-// read may no longer tell: a strong call deletes a value that it finds expired, and a purge drops it.
+// expiredAt returns the time at which a key's value expired, or 0 if the value was deleted. It needs the old state
+// because the new record may not show the difference: a strong call deletes a value that it finds expired, and
+// compaction purges expired values.
 func expiredAt(old *State[Read], r Read) int64 {
 	set, _ := r.Record.Set()
 	gone := r.At
@@ -238,13 +251,15 @@ func expiredAt(old *State[Read], r Read) int64 {
 		if !newest.Tombstone {
 			return vclock.Expiry(newest.Deadline)
 		}
-		if paxos.IsExpiry(set.Siblings[0]) { // The clock that has judged the value may be ahead of this node's.
+		if paxos.IsExpiry(set.Siblings[0]) {
+			// The node that found the value expired may have a faster clock, so cap the result at the time of the read.
 			if old != nil && old.Deadline != 0 {
 				return min(old.Deadline, r.At.UnixMilli())
 			}
 			return r.At.UnixMilli()
 		}
-		if !newest.Dot.IsZero() { // a zero dot is the seal of nothing
+		if !newest.Dot.IsZero() {
+			// A zero dot marks a Paxos no-op on an absent key, which has no deletion time.
 			gone = vclock.StampTime(newest.Dot.Stamp)
 		}
 	}
@@ -254,30 +269,31 @@ func expiredAt(old *State[Read], r Read) int64 {
 	return old.Deadline
 }
 
-// finishReadLocked closes an entry if the read that began at an instant has answered its reports. A
-// write that the read did not find may yet be acknowledged without another word from the owners
-// that can be heard, so the entry stays open and is read at each tick (rule: watch-cover).
+// finishReadLocked marks e as clean if the read that started at began covers all reported writes. Otherwise e stays
+// dirty and is read at every tick, because a write that the read missed may still be acknowledged without any
+// further report from a reachable owner (rule: watch-cover).
 func (f *feed) finishReadLocked(e *entry, began instant, reportedMeanwhile bool) {
 	e.queued = false
 	e.readAt = began
 	if f.ended != nil {
 		return
 	}
-	g := f.dirty[e] // only this closes an entry, and only open ones are read
+	// g is not nil: only dirty entries are read, and only this function marks them clean.
+	g := f.dirty[e]
 	g.since = max(g.since, began)
 	g.mustRead = g.mustRead && reportedMeanwhile
 	switch {
 	case !g.mustRead && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):
 		delete(f.dirty, e)
 		if len(f.dirty) == 0 {
-			f.dirty = nil // maps do not shrink
+			f.dirty = nil // Go maps do not shrink, so release the memory.
 		}
 	case reportedMeanwhile:
 		f.queueReadLocked(e)
 	}
 }
 
-// rereadDirtyLocked has the open entries read again that no read is coming for.
+// rereadDirtyLocked schedules another read of each dirty entry that is not already queued.
 func (f *feed) rereadDirtyLocked() {
 	var idle []*entry
 	for e := range f.dirty {
@@ -294,8 +310,8 @@ func (f *feed) rereadDirtyLocked() {
 	}
 }
 
-// readFromAllOwners reads keys at all their owners, which spreads what only a few had. A report that even this
-// read does not cover was of a copy that has since been purged or lost, and is forgotten.
+// readFromAllOwners reads the keys at level All, so that read repair replicates writes that only a minority has. A
+// reported write that even this read does not find has been purged or lost, and the feed stops waiting for it.
 func (f *feed) readFromAllOwners(entries []*entry) {
 	h := f.hub
 	for batch := range slices.Chunk(entries, smallBatchKeys) {

@@ -17,22 +17,24 @@ import (
 )
 
 const (
-	// An owner drops a link that has been silent for linkIdleTimeout, or for which more than
-	// maxWaitingReports reports, or keys of maxWaitingBytes, wait. Its watcher then lists again.
+	// linkIdleTimeout is how long an owner keeps a link that sends no requests. After a link is dropped, the
+	// watching node scans the owner again.
 	linkIdleTimeout                    = 30 * time.Second
 	maxWaitingReports, maxWaitingBytes = 1 << 16, 16 << 20
-	// maxMessageBytes bounds the keys of one request or reply, but for one more.
+	// maxMessageBytes limits the total size of the keys in one link request or reply. The last key may exceed it.
 	maxMessageBytes = 512 << 10
 )
 
-// A reporter tells the links of watching nodes, this one among them, what this owner stores.
+// A reporter is the owner's side of watches. It reports the writes that this node stores to all watching nodes,
+// including this node.
 type reporter struct {
-	life      *run.Lifecycle
-	store     *store.Store
-	cluster   *cluster.Cluster
-	startTask func(func()) bool // a goroutine, unless the node closes
+	life    *run.Lifecycle
+	store   *store.Store
+	cluster *cluster.Cluster
+	// startTask starts a goroutine, or returns false if the node is closing.
+	startTask func(func()) bool
 
-	// mu is taken before that of a link.
+	// mu must be acquired before servedLink.mu.
 	mu struct {
 		sync.RWMutex
 		links map[wire.LinkID]*servedLink
@@ -40,7 +42,7 @@ type reporter struct {
 	}
 }
 
-// A servedLink is the owner's end of a link. It has one goroutine, which answers.
+// A servedLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
 type servedLink struct {
 	id         wire.LinkID
 	generation store.Generation
@@ -49,33 +51,33 @@ type servedLink struct {
 
 	mu struct {
 		sync.Mutex
-		number        uint64 // of the latest request
+		number        uint64 // number of the latest request
 		lastRequestAt time.Time
 		pending       *pendingRequest
 		waiting       []wire.Report
-		indexOf       map[reportKey]int // in waiting
-		bytes         int               // of the keys in waiting
+		indexOf       map[reportKey]int // position of each report in waiting
+		bytes         int               // total size of the keys in waiting
 		skipped       bool
-		// sent are the reports of the reply to the request sentFor, which may get lost.
+		// sent holds the reports in the reply to request number sentFor. They are resent if that reply is lost.
 		sent     []wire.Report
 		sentFor  uint64
 		overflow bool
 	}
 }
 
-// reportKey is what a report is about.
+// A reportKey identifies a changed key within a feed. Waiting reports with the same reportKey are merged.
 type reportKey struct {
 	feed uint64
 	key  string
 }
 
-// A pendingRequest is a request that waits for its answer, which must not block.
+// A pendingRequest is a long poll that is waiting for its reply. Its answer callback must not block.
 type pendingRequest struct {
 	arrived, until time.Time
 	answer         func(wire.LinkReply, error)
 }
 
-// serve takes a request of another node, on the connection's reader.
+// serve handles an OpLink request from another node. It runs on the connection's reader goroutine.
 func (o *reporter) serve(r cluster.Request) {
 	q, err := wire.DecodeLinkRequest(r.Body)
 	if r.Admit(err, q.To, q.Epoch, 0) == nil {
@@ -90,7 +92,8 @@ func (o *reporter) serve(r cluster.Request) {
 	})
 }
 
-// handleRequest makes q the pending request of its link. It does not block, and leads to one answer.
+// handleRequest makes q the pending request of its link, without blocking. The answer callback is called exactly
+// once.
 func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
 	replaced, ok := o.registerRequest(q, &pendingRequest{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
@@ -100,7 +103,8 @@ func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer 
 	}
 }
 
-// registerRequest is not ok if the link is unknown, or has had a later request.
+// registerRequest applies the filter changes in q, makes q the link's pending request, and returns the request that
+// q replaces. ok is false if the link is unknown or has already received a later request.
 func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (replaced *pendingRequest, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -116,7 +120,8 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (
 	if q.Number <= l.mu.number {
 		return nil, false
 	}
-	for _, c := range q.Changes { // they may have come before
+	for _, c := range q.Changes {
+		// A retried request may repeat filter changes that were already applied.
 		if s := l.feeds[c.Feed]; s == nil && !c.End {
 			l.feeds[c.Feed] = &subscription{c.Filter, l, c.Feed}
 			o.mu.index.add(l.feeds[c.Feed])
@@ -125,6 +130,7 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (
 			o.mu.index.remove(s)
 		}
 	}
+	// Queue the previous reports again if the watching node did not process their reply.
 	if q.After != l.mu.sentFor && defences.WatchResend {
 		for _, r := range l.mu.sent {
 			l.addReportLocked(r)
@@ -150,7 +156,8 @@ func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedLink {
 	return l
 }
 
-// observeRecord is called by the engine with each record that has become visible.
+// observeRecord queues a report for each feed whose filter matches rec. The engine calls it for every record that
+// becomes visible.
 func (o *reporter) observeRecord(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
@@ -171,7 +178,8 @@ func (o *reporter) observeRecord(rec lsm.Record) {
 	}
 }
 
-// historyOf gives the writes that a record reflects. Records are checked before they are stored.
+// historyOf returns the writes that r reflects. It ignores decoding errors, because records are validated before
+// they are stored.
 func historyOf(r replica.Record) vclock.History {
 	if !r.Causal {
 		return vclock.History{Floor: r.Dot}
@@ -199,13 +207,14 @@ func (l *servedLink) addReportLocked(r wire.Report) {
 	}
 }
 
-// serveLink answers the requests of a link until it has to be dropped.
+// serveLink answers a link's requests until the link has to be dropped.
 func (o *reporter) serveLink(l *servedLink) {
 	defer o.dropLink(l)
 	for {
 		now := run.Now()
 		asked, p, next := l.takeDueReply(now)
-		// This comes after the reports, so that it holds for the time that they prove.
+		// Check for ownership changes and data loss after collecting the reports, so that the check covers the
+		// whole period that the reply accounts for.
 		if place := o.store.Place(); place.Number != l.generation.Epoch && keepsOwnersSince(place, l.generation.Epoch) {
 			l.generation.Epoch = place.Number
 		}
@@ -226,8 +235,8 @@ func (o *reporter) serveLink(l *servedLink) {
 	}
 }
 
-// takeDueReply gives the pending request with its reply if that is due, and when to look again. A time
-// that has come says that the link is over.
+// takeDueReply returns the pending request and its reply if the reply is due. next is the time to call it again. If
+// next is not after now, the link must be dropped.
 func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -265,7 +274,7 @@ func (o *reporter) hasNoFeeds(l *servedLink) bool {
 	return len(l.feeds) == 0
 }
 
-// dropLink forgets a link. Without any, the engine no longer calls see.
+// dropLink removes a link. After the last link is removed, the engine stops calling observeRecord.
 func (o *reporter) dropLink(l *servedLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
@@ -285,19 +294,19 @@ func (o *reporter) dropLink(l *servedLink) {
 	}
 }
 
-// A subscription has the changes that match a filter reported to one feed.
+// A subscription routes the changes that match a filter to one feed on a watching node.
 type subscription struct {
 	wire.Filter
 	link *servedLink
 	feed uint64
 }
 
-// An subscriptionIndex finds the subscriptions of a key with one lookup, and one more for each length that a
-// watched prefix has.
+// A subscriptionIndex finds the subscriptions that match a key. It needs one map lookup, plus one for each distinct
+// length of a watched prefix.
 type subscriptionIndex struct {
 	byFilter      map[wire.Filter][]*subscription
-	lengths       []int       // of the prefixes, ascending
-	countByLength map[int]int // how many subscriptions have a prefix of each length
+	lengths       []int       // distinct prefix lengths, ascending
+	countByLength map[int]int // number of subscriptions per prefix length
 }
 
 func (x *subscriptionIndex) add(s *subscription) {
@@ -316,7 +325,7 @@ func (x *subscriptionIndex) remove(s *subscription) {
 	}
 	x.countPrefixLength(s.Filter, -1)
 	if len(x.byFilter) == 0 {
-		*x = subscriptionIndex{} // maps do not shrink
+		*x = subscriptionIndex{} // Go maps do not shrink, so release the memory.
 	}
 }
 
@@ -347,7 +356,6 @@ func (x *subscriptionIndex) match(all []*subscription, key []byte) []*subscripti
 	return all
 }
 
-// removeElement removes one element of a slice.
 func removeElement[T comparable](all []T, element T) []T {
 	return slices.DeleteFunc(all, func(t T) bool { return t == element })
 }

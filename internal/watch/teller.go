@@ -13,31 +13,33 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A State is what a key holds. It is immutable.
+// A State is the contents of a watched key. It is immutable.
 type State[T any] struct {
 	Key string
-	// Hash is of the key, and the dots and deadlines of its live values. It is the same at every
-	// node, and 0 only if there are none.
+	// Hash is computed from the key and from the dots and deadlines of its live values. It is the same on every
+	// node, and is 0 only if the key has no live value.
 	Hash uint64
-	// Deadline is when the last of those values ends, in Unix milliseconds; 0 is never. Without any
-	// it is when the key's value has expired, or 0 if that was deleted.
+	// Deadline is when the last live value expires, in Unix milliseconds, or 0 for never. If the key has no live
+	// value, Deadline is when the value expired, or 0 if it was deleted.
 	Deadline int64
 	Value    T
 }
 
-// News are what a consumer has to know since it last asked.
+// News is an update for one consumer of a watch. It contains everything that has happened since the consumer's last
+// poll.
 type News[T any] struct {
-	// States are those of keys that may have changed. If they are Whole, no other key has a value.
+	// States yields the states of the keys that may have changed.
 	States iter.Seq[*State[T]]
-	Whole  bool
-	// CaughtUp says that the states reflect all writes that were acknowledged before AsOf.
+	// Whole is true if States is a full snapshot, which means that no other key has a value.
+	Whole bool
+	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
 	CaughtUp bool
 	AsOf     time.Time
-	// Stale, if not nil, says why there has been no such proof for StaleAfter.
+	// Stale, if not nil, explains why the watch could not be proven current for StaleAfter.
 	Stale error
 }
 
-// A Kind is a kvstore.EventKind: the numbers are the same.
+// A Kind is the type of an Event. Its numeric values equal those of kvstore.EventKind.
 type Kind uint8
 
 // The kinds of events.
@@ -50,40 +52,46 @@ const (
 	Reset
 )
 
-// An Event is a kvstore.Event, whose item has yet to be made.
+// An Event is the internal form of a kvstore.Event, with a State in place of the item.
 type Event[T any] struct {
 	Kind Kind
-	// State is that of a key, or nil. Its Value is zero if the key has left no trace.
+	// State is the key's new state, or nil if the event is not about a key. Its Value is zero if the key was simply
+	// missing from a snapshot.
 	State  *State[T]
 	AsOf   time.Time
 	Cause  error
 	Cursor string
 }
 
-// A Teller remembers what one consumer has been told, and tells it the differences. So states may
-// be given to it again, and all of them when it is not known which have changed.
+// A Differ turns states into events by comparing them with what one consumer has already received. It is therefore
+// safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
 type Teller[T any] struct {
-	// The keys that were told are in order or among the others. Of those in order, dead have lost their value.
-	inOrder   tokenOrderedList[deliveredKey]
-	others    map[string]*deliveredKey
-	dead      int
-	snapshots uint32 // counts the whole states
+	// inOrder holds the delivered keys that arrived in token order.
+	inOrder tokenOrderedList[deliveredKey]
+	// others holds the delivered keys that are not in inOrder.
+	others map[string]*deliveredKey
+	// dead counts the keys in inOrder that no longer have a value.
+	dead int
+	// snapshots counts the full snapshots that were compared with the delivered keys.
+	snapshots uint32
 	// sum is that of all told hashes and of empty, which stands for the filter.
 	sum, empty uint64
-	// resumeCursor is the cursor that the consumer came with, until the first whole state.
+	// resumeCursor is the cursor that the consumer started from. The first full snapshot clears it.
 	resumeCursor string
 }
 
+// A deliveredKey records the state of a key that the consumer last received.
 type deliveredKey struct {
 	key      string
 	hash     uint64
 	deadline int64
-	snapshot uint32 // Teller.wholes when the key's state was last given
+	// snapshot is the value of Differ.snapshots when the key was last seen.
+	snapshot uint32
 }
 
 func (k deliveredKey) itemKey() string { return k.key }
 
-// NewTeller makes the teller of a watch that goes on from a cursor, unless that is "".
+// NewDiffer creates the Differ for a watch. If cursor is not empty, the watch resumes from it.
 func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
 	if _, err := strconv.ParseUint(cursor, 16, 64); cursor != "" && err != nil {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; give that of an event, or none", cursor)
@@ -92,8 +100,8 @@ func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
 	return &Teller[T]{others: map[string]*deliveredKey{}, sum: empty, empty: empty, resumeCursor: cursor}, nil
 }
 
-// Blank reports whether the consumer knows of no key, also by its cursor. A whole state then only adds keys, so
-// it may be given in parts, as changes are.
+// KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. A full snapshot can
+// then only add keys, so it may be passed in parts like ordinary changes.
 func (t *Teller[T]) Blank() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.dead && len(t.others) == 0
 }
@@ -105,7 +113,7 @@ func (t *Teller[T]) cursor() string {
 	return strconv.FormatUint(t.sum, 16)
 }
 
-// Tell yields the events that follow from news, and reports false if yield did.
+// EmitEvents calls yield for each event that results from n. It stops and returns false if yield returns false.
 func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 	emit := func(e Event[T]) bool {
 		e.Cursor = t.cursor()
@@ -144,7 +152,8 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 	return n.Stale == nil || emit(Event[T]{Kind: Stale, AsOf: n.AsOf, Cause: n.Stale})
 }
 
-// resumeFromCursor takes all states for told, if they are those of the consumer's cursor.
+// resumeFromCursor reports whether a full snapshot matches the consumer's cursor. If so, it marks all the states as
+// delivered.
 func (t *Teller[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 	for s := range states {
 		t.applyState(s)
@@ -161,7 +170,8 @@ func (t *Teller[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 	return false
 }
 
-// applyState takes a state for told, and gives the kind of its event, or 0 if it is none.
+// applyState marks s as delivered. It returns the kind of event to emit, or 0 if the consumer already has this
+// state.
 func (t *Teller[T]) applyState(s *State[T]) Kind {
 	k := t.inOrder.find(s.Key)
 	inOrder := k != nil
@@ -207,7 +217,8 @@ func (t *Teller[T]) add(k deliveredKey) {
 	}
 }
 
-// noteDeadKey notes that a key in order has lost its value. Such keys are removed when they are the majority.
+// noteDeadKey records that a key in inOrder has lost its value. Such keys are removed once they make up more than
+// half of the list.
 func (t *Teller[T]) noteDeadKey() {
 	t.dead++
 	if t.dead > len(t.inOrder.items)/2 {
@@ -216,7 +227,8 @@ func (t *Teller[T]) noteDeadKey() {
 	}
 }
 
-// keysMissingFromSnapshot gives the told keys that the last whole state has lacked, in their order.
+// keysMissingFromSnapshot returns the delivered live keys that the last full snapshot did not contain, sorted by
+// key.
 func (t *Teller[T]) keysMissingFromSnapshot() (keys []deliveredKey) {
 	for _, k := range t.inOrder.items {
 		if k.hash != 0 && k.snapshot != t.snapshots {

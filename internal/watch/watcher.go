@@ -13,29 +13,35 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// minHeartbeatInterval is the least time between two heartbeats. They go out at a tick, so every second.
+// minHeartbeatInterval is the minimum time between two heartbeats. Heartbeats are sent on ticks, so the effective
+// interval is one second.
 const minHeartbeatInterval = time.Second - tick/2
 
-// A whole state of up to maxSortedKeys is told in the order of its keys, for people who read it. To sort a
-// large one would take longer than to list it.
+// maxSortedKeys is the size up to which a full snapshot is sorted by key, for human readers. Sorting a larger
+// snapshot would take longer than scanning it.
 const maxSortedKeys = 1 << 14
 
-// A Watcher is one consumer's place in a feed. Hub.mu guards it.
+// A Watcher is one consumer's position in a feed's change log. It is guarded by Hub.mu.
 type Watcher struct {
 	feed      *feed
 	wake      func()
 	heartbeat bool
 	start     instant
 
-	begun      bool    // it has been given the whole state
-	next       uint64  // the number of the first change that it has not been given
-	asOf       instant // of the last proof that it was given
-	notifiedAt instant // when that was; before the first one, when it last got empty news
+	// begun is set once the consumer has received its first full snapshot.
+	begun bool
+	// next is the sequence number of the first change that the consumer has not received.
+	next uint64
+	// asOf is the feed's asOf time in the consumer's last CaughtUp update.
+	asOf instant
+	// notifiedAt is when the consumer last received a CaughtUp update, or an empty update during the initial load.
+	notifiedAt instant
 	stale      bool
 }
 
-// Watch begins to watch the keys of a filter, with reads at a level. Close must follow. wake is
-// called when Poll may have something new. It must neither block nor call the watcher.
+// Watch starts watching the keys that match filter, and reads them at the given level. The caller must Close the
+// Watcher. The wake callback is called when Poll may have an update. It must not block or call the Watcher's
+// methods.
 func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake func()) *Watcher {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -47,7 +53,7 @@ func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake 
 	return w
 }
 
-// Close ends the watcher, and its feed if that has no other.
+// Close stops the watcher. Closing a feed's last watcher also ends the feed.
 func (w *Watcher) Close() {
 	f := w.feed
 	f.hub.mu.Lock()
@@ -58,18 +64,18 @@ func (w *Watcher) Close() {
 	}
 }
 
-// Changes are keys whose states a consumer has yet to be given. Each state is loaded when its turn
-// has come, so a slow consumer holds no old values.
+// Changes lists the keys whose states have yet to be delivered to a consumer. Each state is loaded only at
+// delivery, so a slow consumer keeps no old values in memory.
 type Changes []*entry
 
-// Pop takes the first key off, and gives its state. That is nil if it has not been read yet.
+// Pop removes the first key and returns its state, or nil if the key has not been read yet.
 func (c *Changes) Pop() *State[Read] {
 	e := (*c)[0]
 	*c = (*c)[1:]
 	return e.state.Load()
 }
 
-// All gives the states that Pop would.
+// All yields the states of the keys that have been read, without removing them from c.
 func (c Changes) All(yield func(*State[Read]) bool) {
 	for rest := c; len(rest) > 0; {
 		if s := rest.Pop(); s != nil && !yield(s) {
@@ -78,8 +84,8 @@ func (c Changes) All(yield func(*State[Read]) bool) {
 	}
 }
 
-// Poll gives what there is to tell, if anything: news, whose States are those of the changes. Empty
-// news say that the first state is still being loaded. Poll fails when the feed has ended.
+// Poll returns the next update without waiting. ok is false if there is none. n.States iterates over changes. An
+// empty update means that the initial load is still running. Poll returns an error if the feed has ended.
 func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
 	changes, ok, err = w.takeNews(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {
@@ -89,8 +95,8 @@ func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
 	return n, changes, ok, err
 }
 
-// Await waits for news, if woken is set by the watcher's wake. It also fails when ctx or the node
-// has ended.
+// Await blocks until Poll returns an update or an error, ctx ends, or the node stops. The wake callback that was
+// passed to Watch must set woken.
 func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], error) {
 	for life := w.feed.hub.life; !life.Stopped(); {
 		if err := run.ContextErr(ctx); err != nil {
@@ -108,8 +114,8 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], erro
 	return News[Read]{}, errs.Closed
 }
 
-// takeNews fills in n but for its states, whose entries it gives. Changes and proof are taken
-// together, so a proof never overtakes the changes that it is about.
+// takeNews fills in n except for States, and returns the changed entries. It does both under one lock, so that
+// CaughtUp is never delivered before the changes that it covers.
 func (w *Watcher) takeNews(n *News[Read]) (entries []*entry, ok bool, err error) {
 	f := w.feed
 	h := w.feed.hub
@@ -147,30 +153,32 @@ func (w *Watcher) takeNews(n *News[Read]) (entries []*entry, ok bool, err error)
 	return entries, loads || n.Whole || len(entries) > 0 || n.CaughtUp || n.Stale != nil, nil
 }
 
-// takeChangesLocked gives the entries that have changed since it was last called, or else all.
+// takeChangesLocked returns the entries that have changed since the previous call. It returns all entries if the
+// watcher is new or has fallen behind the change log.
 func (w *Watcher) takeChangesLocked() (entries []*entry, all bool) {
 	f := w.feed
 	from := w.next
 	w.next = f.logStart + uint64(len(f.log))
 	if w.begun && (from >= f.logStart || !defences.WatchLog) {
-		return f.log[max(from, f.logStart)-f.logStart:], false // the log is only appended to
+		// The slice can be shared, because elements of the log are never overwritten.
+		return f.log[max(from, f.logStart)-f.logStart:], false
 	}
 	return f.entries.all(), true
 }
 
-// mayBeginLocked reports whether the feed has caught up with all that the consumer can have seen
-// elsewhere (rule: watch-start).
+// mayBeginLocked reports whether the feed is current as of the watcher's start. Before that, the feed may be older
+// than what the consumer has already read elsewhere (rule: watch-start).
 func (w *Watcher) mayBeginLocked() bool {
 	return w.feed.asOf >= w.start || (!defences.WatchStart && w.feed.asOf > 0)
 }
 
-// isStaleLocked reports whether the watcher is stale. One that waits for its first state is not
-// while that is being loaded, or a client would turn to another node and begin anew.
+// isStaleLocked reports whether the feed has not been proven current for StaleAfter. A new watcher is not stale
+// while the initial load makes progress. Otherwise a client would switch to another node and start loading again.
 func (w *Watcher) isStaleLocked(now instant) bool {
 	return now-max(w.feed.asOf, w.start) > StaleAfter && (w.begun || !w.feed.isLoadingLocked(now))
 }
 
-// isLoadingNoticeDueLocked reports whether it is time to tell that the first state is still being loaded.
+// isLoadingNoticeDueLocked reports whether it is time to tell the consumer that the initial load is still running.
 func (w *Watcher) isLoadingNoticeDueLocked(now instant) bool {
 	return !w.begun && now-w.notifiedAt >= minHeartbeatInterval && w.feed.isLoadingLocked(now)
 }
@@ -189,7 +197,7 @@ func (w *Watcher) hasNewsLocked(now instant) bool {
 	return w.isCaughtUpDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 
-// FilterOf gives the filter that the options of a watch name. Each is "" if it was not given.
+// FilterOf returns the filter for a watch's options. An empty argument means that the option was not set.
 func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
 	switch {
 	case scanCursor != "":
@@ -202,8 +210,9 @@ func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
 	return wire.Filter{Key: prefix, Prefix: true}, nil
 }
 
-// LevelOf gives the level of a watch's reads, among so many owners: the one that it names, else
-// that of reads, raised as far as it must be for them to meet the writes.
+// LevelOf returns the consistency level for a watch's reads, given the number of owners per key. A requested level
+// must be a majority or more. The default is readLevel, raised to a quorum if necessary so that reads overlap with
+// writes.
 func LevelOf(requested, readLevel coord.Level, owners int) (coord.Level, error) {
 	fits := func(l coord.Level) bool {
 		return l == coord.Quorum || l == coord.All || l == coord.LocalQuorum || l == coord.EachQuorum ||

@@ -1,12 +1,13 @@
-// Package wire has the messages between clients and nodes, as client/PROTOCOL.md specifies them.
+// Package wire encodes and decodes the messages between clients and nodes, as specified in client/PROTOCOL.md.
 //
-//	operations, layout   ops.go
-//	requests, replies    message.go
-//	a client's watches   follow.go
-//	links between nodes  link.go
-//	bodies in JSON       json.go
-//	errors               errors.go
-//	numbers and strings  fields.go
+//	operations, cluster layout   ops.go
+//	requests, replies            message.go
+//	client watches               watch.go
+//	watch links between nodes    link.go
+//	JSON bodies                  json.go
+//	errors                       errors.go
+//	numbers and strings          fields.go
 //
-// What is decoded never refers to the bytes that it came from.
+// Decoded values never share memory with the input. In the encodings shown in comments, "flags 1" is a field of one
+// byte, and "*" marks a repeated group.
 package wire

@@ -12,13 +12,14 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// sentinelErrors are the errors that errors.Is finds on both sides, a bit each. The list is append-only.
+// sentinelErrors lists the errors that errors.Is still matches after an error has crossed the network. Each error's
+// index is its bit in the encoding, so the list is append-only.
 var sentinelErrors = []error{errs.NotFound, errs.Invalid, errs.KeyTooLarge, errs.ValueTooLarge, errs.Unavailable, errs.Conflict,
 	errs.TooManySiblings, errs.WrongType, errs.Overflow, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Timeout,
 	errs.Partial, errs.NoSpace, errs.ReadOnly, errs.DataLoss, errs.Closed, errs.Locked, errs.Incompatible, errs.Corrupt,
 	errs.JoinRefused, errs.Listen, errs.Aborted, context.Canceled, context.DeadlineExceeded, access.ErrDenied}
 
-// The forms of an error.
+// The first byte of an encoded error is one of these type tags.
 const (
 	formNone = iota
 	formPlain
@@ -27,7 +28,8 @@ const (
 	formAbort
 )
 
-// A plainError has the text and the kinds of an error in another process.
+// A plainError is an error from another process. It keeps the message and the sentinel errors that the original
+// matched.
 type plainError struct {
 	text  string
 	kinds []error
@@ -36,19 +38,20 @@ type plainError struct {
 func (e *plainError) Error() string   { return e.text }
 func (e *plainError) Unwrap() []error { return e.kinds }
 
-// A Conflict is a kvstore.ConflictError.
+// A Conflict is the wire form of a kvstore.ConflictError.
 type Conflict struct {
 	Item    Item
 	Unknown bool
 }
 
-// Error is that of its kind.
+// Error returns the message of errs.Conflict.
 func (*Conflict) Error() string { return errs.Conflict.Error() }
 
-// ForKvctl is the feature by which a client asks for errors in the words of kvctl.
+// ForKvctl is the feature bit with which a client asks for error messages that name kvctl flags instead of Go
+// options.
 const ForKvctl = 1
 
-// Features gives what a client of this process says of itself.
+// Features returns the feature bits that clients in this process send in their handshake.
 func Features() uint64 {
 	if wording.Own() == wording.Kvctl {
 		return ForKvctl
@@ -56,10 +59,10 @@ func Features() uint64 {
 	return 0
 }
 
-// WordFor has the errors of p told in the words of a client with these features.
+// SetErrorWording makes Append word the errors of p for a client with the given feature bits.
 func (p *Reply) WordFor(features uint64) { p.reader = ReaderOf(features) }
 
-// ReaderOf tells whose words a client with these features wants.
+// ErrorWordingFor returns the wording of errors (Go or kvctl) that a client with the given feature bits wants.
 func ReaderOf(features uint64) wording.Reader {
 	if features&ForKvctl != 0 {
 		return wording.Kvctl
@@ -67,7 +70,8 @@ func ReaderOf(features uint64) wording.Reader {
 	return wording.Go
 }
 
-// appendError does not look behind a wrapper for the form, since that of access.Conceal hides a key.
+// appendError appends the encoding of err. It deliberately does not unwrap err to find a structured error, because
+// that would expose a key that access.Conceal has hidden.
 func appendError(b []byte, err error, to wording.Reader) []byte {
 	switch e := err.(type) {
 	case *coord.Failure:
@@ -134,7 +138,8 @@ func (r *decoder) readQuorumFailure() *coord.Failure {
 	return e
 }
 
-// readPlainError gives the kind itself for an error that says no more, since callers compare with ==.
+// readPlainError decodes an unstructured error whose type tag has already been read. If the message equals a
+// matching sentinel error's message, it returns that sentinel, because callers compare with ==.
 func (r *decoder) readPlainError(form byte) error {
 	if form == formNone {
 		return nil

@@ -9,17 +9,18 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the messages of a client's watches. All at one node share a subscription, with one
-// Listen pending, so an idle watch costs no calls.
+// This file defines the messages for client watches. All of a client's watches on one node share a subscription
+// with a single pending Listen request, so an idle watch causes no additional calls.
 
-// MaxSteps bounds the steps of one Subscribe.
+// MaxSteps is the maximum number of WatchSteps in one Subscribe request.
 const MaxSteps = 1024
 
-// UsualStates is about how many states of small keys fill a reply. Room for so many is made at once.
+// TypicalStatesPerReply is roughly how many states of small keys fill a reply. It limits how many states are
+// preallocated.
 const UsualStates = 5000
 
-// A Step is what a client wants for one of its watches: to begin it, to end it, or else its next
-// news. A node sends news once for each beginning, and each wish for the next.
+// A WatchStep is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
+// update. The node sends one News for each step that does not end the watch. The encoding is:
 //
 //	watch | flags 1 | level 1 and key, if it begins
 type Step struct {
@@ -30,28 +31,29 @@ type Step struct {
 	Heartbeat bool
 }
 
-// News are those of one watch, as in watch.News.
+// News is an update for one watch, and is the wire form of watch.News. The encoding is:
 //
 //	watch | flags 1 | as of, zigzag | error | count | (hash | deadline | item)*
 type News struct {
 	Watch uint64
 	// More says that the next news go on with the states. Only the last of them has a proof.
 	Whole, More, CaughtUp, Stale bool
-	// AsOf counts from the arrival of the Listen, and is mostly negative.
+	// AsOf is the time up to which the watch is current, relative to the arrival of the Listen request. It is
+	// usually negative.
 	AsOf time.Duration
-	// Err is the cause if the watch is Stale, and else has ended it.
+	// Err is the reason for staleness if Stale is set. Otherwise a non-nil Err means that the watch has ended.
 	Err    error
 	States []State
 }
 
-// A State is one of a key, as in watch.State.
+// A State is the state of one watched key, and is the wire form of watch.State.
 type State struct {
 	Hash     uint64
 	Deadline int64
 	Item     Item
 }
 
-// AppendSteps appends the value of a Subscribe. first says that it begins the subscription.
+// AppendSteps appends the Value of a Subscribe request. If first is true, the request starts a new subscription.
 func AppendSteps(b []byte, first bool, steps []Step) []byte {
 	b = appendNumber(appendFlags(b, first), len(steps))
 	for _, s := range steps {
@@ -78,8 +80,8 @@ func DecodeSteps(b []byte) (first bool, steps []Step, err error) {
 	return first, steps, r.err
 }
 
-// Append appends the encoding of n, with its error in the words of a reader. The body of the reply
-// to a Listen is any number of these.
+// Append appends the encoding of n, with its error worded for the given reader. The body of a Listen reply is a
+// sequence of these encodings.
 func (n *News) Append(b []byte, to wording.Reader) []byte {
 	b = appendFlags(appendNumber(b, n.Watch), n.Whole, n.More, n.CaughtUp, n.Stale)
 	b = appendNumber(appendError(appendNumber(b, n.AsOf<<1^n.AsOf>>63), n.Err, to), len(n.States))

@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// DecodeJSON decodes the body of a reply such as a status. A whole number that is too large for its int stays zero, as
-// does any later value that does not fit its field. A client with 32 bits could otherwise not see the status once a
-// move has copied 2 GiB.
+// DecodeJSON decodes a JSON reply body, such as a status. An integer that overflows its int field is left at zero
+// without an error, as is any later value that does not fit its field. Otherwise a 32-bit client could not read the
+// status once a partition move had copied 2 GiB.
 func DecodeJSON(body []byte, value any) error {
 	err := json.Unmarshal(body, value)
 	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Type.Kind() == reflect.Int {

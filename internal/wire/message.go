@@ -14,56 +14,63 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxSessionDots bounds the single dots of a session in one message.
+// maxSessionDots limits the total number of individual dots (session.KeyHistory.Own) in one message.
 const maxSessionDots = 1 << 18
 
 // The shortest encodings bound how many entries and results a message can have, whatever it claims.
 const minEntryBytes, minResultBytes = 5, 10
 
-// A Request has the same form for all operations, each of which uses some of the fields.
+// A Request is a message from a client to a node. All operations share this type, and each uses only some of the
+// fields. The encoding is:
 //
 //	entry | number | count | entries | session | deadline | wishes, if a scan has any
 type Request struct {
-	Op Op // the transport carries it
+	// Op is sent in the transport's frame, not in the message body.
+	Op Op
 	Entry
 	Number   uint64
 	Entries  []Entry
 	Session  *session.Excerpt
 	Deadline Deadline
 	Wishes
-	Reader wording.Reader // the handshake tells it
-	Caller *access.Caller // and this too
+	// Reader selects the wording of errors. The node sets it from the connection's handshake.
+	Reader wording.Reader
+	// Caller is the authenticated client. The node sets it from the connection's handshake.
+	Caller *access.Caller
 }
 
-// Wishes say what a scan may leave out. Nodes up to version 0.5.0 ignore them, so the client has to leave it out too.
+// ScanOptions specify what a node may omit from a scan. Nodes up to version 0.5.0 ignore them, so the client must
+// also filter the results. The encoding is:
 //
 //	flags 1 | name prefix
 type Wishes struct {
 	KeysOnly bool
-	// NamePrefix is what the names begin with, if the scan is of a group.
+	// NamePrefix restricts the scan of a group to the names that start with this prefix.
 	NamePrefix string
 }
 
-// A Deadline is the reading of a node's clock from which on a write must not begin.
+// A Deadline is the time on a node's uptime clock from which a write must no longer start. The encoding is:
 //
 //	clock | at, unless clock is 0
 type Deadline struct {
-	Clock uint64 // as in Layout; 0 is no deadline
+	// Clock identifies the node's clock (see Layout.Clock). Zero means that there is no deadline.
+	Clock uint64
 	At    time.Duration
 }
 
-// An Entry is a key with what is to be done to it.
+// An Entry is one key of a request, with its value and options. The encoding is:
 //
 //	flags 1 | level 1 | TTL | key | value | version, if it replaces one | more options, if it has any
 type Entry struct {
 	Key    string
 	Value  []byte
 	Delete bool
-	// Options travel whole, but for Expires: the two clocks may differ, so a client sends a TTL.
+	// All options are sent except Expires. The client sends a TTL instead, because its clock may differ from the
+	// node's.
 	coord.Options
 }
 
-// A Reply has the same form for all operations.
+// A Reply is a node's response to a Request. All operations share this type. The encoding is:
 //
 //	result | more 1 | number | body | count | results | session | reading
 type Reply struct {
@@ -73,13 +80,15 @@ type Reply struct {
 	Body    []byte
 	Results []Result
 	Session *session.Excerpt
-	// Reading is of the node's clock. Only the answer to a Watch and the refusal of a late write have one.
+	// ClockReading is the time on the node's uptime clock. It is set only in replies to AwaitLayout and in refusals
+	// of late writes.
 	Reading time.Duration
 
-	reader wording.Reader // of its errors; it is not sent
+	// reader selects the wording of the reply's errors. It is not sent.
+	reader wording.Reader
 }
 
-// A Result is what came of a call, or of one of its keys.
+// A Result is the outcome of a call, or of one key in a multi-key call. The encoding is:
 //
 //	error | item
 type Result struct {
@@ -87,7 +96,8 @@ type Result struct {
 	Item Item
 }
 
-// An Item is a kvstore.Item. Only those of a scan have their Key.
+// An Item is the wire form of a kvstore.Item. Key is omitted where the request already names the key. The encoding
+// is:
 //
 //	flags 1 | key | version | modified | expires | count | siblings | value
 type Item struct {
@@ -104,22 +114,22 @@ var (
 	resultSlices run.SlicePool[Result]
 )
 
-// NewEntries gives n entries that are zero. FreeEntries should follow.
+// NewEntries returns n zeroed entries from a pool. The caller should release them with FreeEntries.
 func NewEntries(n int) []Entry { return entrySlices.Get(n) }
 
-// FreeEntries lets the memory of entries be used again, but not that of their keys and values.
+// FreeEntries returns the slice to its pool. The keys and values that it referred to remain valid.
 func FreeEntries(entries []Entry) { entrySlices.Put(entries) }
 
-// NewResults gives n results that are zero. Reply.Free should follow.
+// NewResults returns n zeroed results from a pool. The caller should release them with Reply.Free.
 func NewResults(n int) []Result { return resultSlices.Get(n) }
 
-// Free takes the results out of p. Their memory is used again, but not that of their keys and values.
+// Free returns p.Results to its pool and sets it to nil. The keys and values that it referred to remain valid.
 func (p *Reply) Free() {
 	resultSlices.Put(p.Results)
 	p.Results = nil
 }
 
-// Keys are those that the request is about.
+// Keys returns q.Key, if it is set, followed by the keys of q.Entries.
 func (q *Request) Keys() []string {
 	keys := slices.Grow([]string(nil), len(q.Entries))
 	if q.Key != "" {
@@ -180,13 +190,14 @@ func (e *Entry) append(b []byte) []byte {
 	if e.Replaces {
 		b = appendVersion(b, &e.Seen)
 	}
-	if e.HasMore() { // 0.2.0 refuses the flag, so it cannot drop a condition
+	if e.HasMore() {
+		// Version 0.2.0 rejects the flag for these options, so it cannot silently ignore a write's condition.
 		b = appendBytes(b, e.AppendMore(nil))
 	}
 	return b
 }
 
-// readEntry fills in an entry that is zero.
+// readEntry decodes into e, which must be zero.
 func (r *decoder) readEntry(e *Entry) {
 	var more bool
 	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
@@ -232,20 +243,20 @@ func (s *Result) append(b []byte, to wording.Reader) []byte {
 	return s.Item.append(appendError(b, s.Err, to))
 }
 
-// readResult fills in a result that is zero.
+// readResult decodes into s, which must be zero.
 func (r *decoder) readResult(s *Result) {
 	s.Err = r.readError()
 	r.readItem(&s.Item, vclock.MaxSiblings)
 }
 
-// A Page is a reply that is being filled.
+// A Page accumulates the results of one Reply, up to PageBytes.
 type Page struct {
 	Reply
 	bytes int
 }
 
-// Add adds as many of the results as fit, and gives their number. The first of a page always fits. The page
-// may keep the slice, and makes the results zero that do not fit.
+// Add appends as many results as fit, and returns their number. The first result of a page always fits. Add may
+// retain the slice, and zeroes the results that do not fit.
 func (p *Page) Add(results []Result) (added int) {
 	for ; added < len(results); added++ {
 		p.bytes += results[added].Item.Size()
@@ -262,7 +273,7 @@ func (p *Page) Add(results []Result) (added int) {
 	return added
 }
 
-// Size is about the length of the item's encoding.
+// Size returns the approximate length of the item's encoding.
 func (it *Item) Size() int {
 	n := 64 + len(it.Key) + len(it.Value) + 16*len(it.Version.Past.V)
 	for i := range it.Siblings {
@@ -284,7 +295,7 @@ func (it *Item) append(b []byte) []byte {
 	return appendBytes(b, it.Value)
 }
 
-// readItem fills in an item that is zero.
+// readItem decodes into it, which must point to a zero Item.
 func (r *decoder) readItem(it *Item, maxSiblings int) {
 	var sameAsFirstSibling bool
 	r.readFlags(&it.Found, &sameAsFirstSibling, &it.Conflicted)
@@ -305,7 +316,7 @@ func (r *decoder) readItem(it *Item, maxSiblings int) {
 	}
 }
 
-// appendSession appends
+// appendSession appends a session excerpt, which may be nil. The encoding is:
 //
 //	present 1 | count | (key | history | count | dots)...
 func appendSession(b []byte, e *session.Excerpt) []byte {

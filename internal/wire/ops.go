@@ -7,10 +7,10 @@ import (
 	"example.com/kvstore/internal/base/access"
 )
 
-// An Op is what a client asks for.
+// An Op identifies the operation that a client requests.
 type Op uint8
 
-// The operations. Their numbers are append-only, and none is that of an operation between nodes.
+// The client operations. The list is append-only, and its numbers do not overlap with the operations between nodes.
 const (
 	AwaitLayout Op = 128 + iota
 	Next
@@ -39,11 +39,11 @@ const (
 	BackupIncremental
 )
 
-// OnlyPrune, before the number in the Value of BackupIncremental, asks for PruneBackups instead. An
-// older node finds no number there, and refuses.
+// OnlyPrune is a prefix for the number in the Value of a BackupIncremental request. It asks for PruneBackups
+// instead of a backup. An older node cannot parse the number and refuses the request.
 const OnlyPrune = "prune "
 
-// What an operation is like.
+// These bits classify an operation. See Op.IsRead, Op.IsWrite and Op.IsMultiStep.
 const (
 	traitReads = 1 << iota
 	traitWrites
@@ -56,7 +56,8 @@ var operations = [256]struct {
 	traits uint8
 }{
 	AwaitLayout: {"layout", access.Status, 0},
-	// The steps of a conversation and the watches of a subscription are judged by what they belong to.
+	// The next four operations need no permission themselves. The node authorizes the multi-step call or the watch
+	// that they refer to.
 	Next:      {"next", access.Open, 0},
 	Stop:      {"stop", access.Open, 0},
 	Subscribe: {"subscribe", access.Open, 0},
@@ -86,14 +87,14 @@ var operations = [256]struct {
 	Upgrade:           {"upgrade", access.Admin, traitConverses},
 }
 
-// String is the name in the audit log. It is empty for a number that is no operation.
+// String returns the operation's name for the audit log, or "" if op is unknown.
 func (op Op) String() string { return operations[op].name }
 
-// Class is the right that op needs at least: see Entry.Class.
+// Class returns the minimum permission that op needs. See also Entry.Class.
 func (op Op) Class() access.Class { return operations[op].class }
 
-// Class is the right that op needs for this entry. A write that tells what its key holds needs more
-// than another.
+// Class returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
+// conditional write, also needs read permission.
 func (e *Entry) Class(op Op) access.Class {
 	if op.Writes() && (e.HasMore() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
 		return access.ReadWrite
@@ -101,41 +102,50 @@ func (e *Entry) Class(op Op) access.Class {
 	return op.Class()
 }
 
-// Reads reports whether op may be carried out any number of times.
+// IsRead reports whether op is read-only, and therefore safe to repeat.
 func (op Op) Reads() bool { return operations[op].traits&traitReads != 0 }
 
-// Writes reports whether op begins a write, and so has a Deadline.
+// IsWrite reports whether op starts a write. Such requests carry a Deadline.
 func (op Op) Writes() bool { return operations[op].traits&traitWrites != 0 }
 
-// Converses reports whether op begins a conversation, which Next continues and Stop ends.
+// IsMultiStep reports whether op starts a multi-step call, which Next continues and Stop ends.
 func (op Op) Converses() bool { return operations[op].traits&traitConverses != 0 }
 
 const (
-	// Heartbeat is how long a node leaves an AwaitLayout, a Listen, or a step of long work, unanswered.
+	// Heartbeat is the longest that a node waits before it answers an AwaitLayout, a Listen or a step of an admin
+	// operation.
 	Heartbeat = time.Second
-	// MaxCalls bounds the calls that a client has pending on one connection. If some nodes are far it may have four times as many.
+	// MaxCalls limits the calls that a client has pending on one connection. The limit is four times as high if
+	// some nodes are distant.
 	MaxCalls = 1024
-	// PageBytes bounds the items of one reply, unless it has only one.
+	// PageBytes limits the total size of the items in one reply. A reply with a single item may exceed it.
 	PageBytes = 4 << 20
 )
 
-// A Layout is what a node tells its clients of itself and its cluster.
+// A Layout describes a node and its cluster to clients.
 type Layout struct {
-	Cluster, ClusterID string // the id is empty before the node has joined
+	Cluster, ClusterID string // ClusterID is empty until the node has joined.
 	Node, DataCenter   string
 	Ready, Degraded    bool
-	Watches            bool // it knows Subscribe, which 0.2.0 does not
-	Bundles            bool // its default levels are a strict Quorum, the last write wins, and the client has all keys
-	Epoch              uint64
-	Clock              uint64        // names the clock whose readings it gives; never 0
-	MaxRequest         time.Duration // the longest that it works on a call
-	Addrs              []string      // of the members
-	Ring               []byte        `json:",omitempty"` // unless the client knows the epoch
+	// Watches is true if the node supports Subscribe. Version 0.2.0 does not.
+	Watches bool
+	// Bundles is true if the client may combine separate calls into one request. That requires strict Quorum
+	// default levels, last-write-wins conflict resolution, and a client with access to all keys.
+	Bundles bool
+	Epoch   uint64
+	// Clock identifies the node's uptime clock, on which write deadlines are expressed. It is never 0.
+	Clock uint64
+	// MaxRequest is the longest time that the node spends on a call.
+	MaxRequest time.Duration
+	// Addrs lists the addresses of the cluster's members.
+	Addrs []string
+	// Ring is the encoded ring. It is omitted if the client already knows this epoch.
+	Ring []byte `json:",omitempty"`
 }
 
-// Known is what a client knows when it asks for a Layout.
+// A LayoutRequest is the body of an AwaitLayout request. It carries the latest epoch that the client knows.
 type Known struct{ Epoch uint64 }
 
-// AndGet before the mutation of a Mutate asks for the item that it makes. It is no part of the
-// options, so that a node which would not send the item refuses the mutation.
+// AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. It is a
+// prefix rather than an option so that a node that does not support it refuses the mutation.
 const AndGet = "\x00"

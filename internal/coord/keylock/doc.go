@@ -1,4 +1,4 @@
-// Package keylock orders the calls of one key within a node. Locks make them take turns, and a
-// Precedence keeps the Updates of one node from starving those of another. Neither matters for
-// what other nodes may do, and the zero value of both is ready.
+// Package keylock orders the calls for one key within a node. Locks serializes the calls, and Precedence keeps one
+// node's Updates from starving another node's. Neither type restricts what other nodes may do. The zero value of
+// each is ready to use.
 package keylock

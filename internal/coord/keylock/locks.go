@@ -12,43 +12,46 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// MaxWaiters bounds the calls that wait for one key.
+// MaxWaiters is the maximum number of calls that may wait for one key.
 const MaxWaiters = 4096
 
-// reserveDivisor is the part of a waiter's time that it is taken to need after the lock, as for sending its write.
+// reserveDivisor sets the fraction of a waiter's remaining time (1/reserveDivisor) that is reserved for its work
+// after the lock, such as sending its write.
 const reserveDivisor = 8
 
-// maxSpareLocks bounds the locks that are kept for use with other keys.
+// maxSpareLocks is the maximum number of unused locks that are kept for reuse.
 const maxSpareLocks = 256
 
-// Locks are locks by key. They are held across a sync.
+// Locks is a set of per-key locks. Callers hold a lock across a disk sync.
 //
-// A lock is granted in the order of arrival, but waiters are passed over who have too little time left: twice what the
-// last holder took, and a reserve for their work after the lock. With more calls than the key can serve, each would
-// otherwise get its turn too late to finish.
+// A lock is granted in arrival order, but waiters with too little time left are skipped. A waiter needs twice as
+// long as the previous holder took, plus a reserve for its work after the lock. Without this rule, every call on an
+// overloaded key would get the lock too late to finish.
 type Locks struct {
 	mu struct {
 		sync.Mutex
 		locks map[string]*keyLock
-		spare []*keyLock // free ones, for other keys
+		spare []*keyLock // unused locks, kept for reuse
 	}
 }
 
-// A keyLock exists as long as somebody holds it. Locks.mu guards it.
+// A keyLock is the lock of one key. It is in the map only while it is held, and is guarded by Locks.mu.
 type keyLock struct {
 	key        string
-	acquiredAt time.Time     // when its holder got it
+	acquiredAt time.Time
 	waiting    []*lockWaiter // in the order of arrival
 	unlock     func()
 }
 
-// A lockWaiter is the place of a call that waits for a lock.
+// A lockWaiter is a call that is waiting for a lock.
 type lockWaiter struct {
 	granted run.Signal
-	due     time.Time // its deadline less its reserve, or zero
+	// due is the call's deadline minus the time reserved for its work after the lock. It is zero if the call has no
+	// deadline.
+	due time.Time
 }
 
-// Lock waits for the key. unlock never blocks and must be called once.
+// Lock acquires the lock for key. The returned unlock function never blocks, and must be called exactly once.
 func (l *Locks) Lock(ctx context.Context, key string, deadline time.Time) (unlock func(), err error) {
 	if !defences.Expiry {
 		deadline = run.Forever
@@ -67,7 +70,8 @@ func (l *Locks) Lock(ctx context.Context, key string, deadline time.Time) (unloc
 	return k.unlock, nil
 }
 
-// acquireOrEnqueue takes the lock of a key if that is free, and otherwise gives the caller's place among those that wait.
+// acquireOrEnqueue acquires the lock for key if it is free, and returns a nil waiter. Otherwise it queues the
+// caller and returns the new waiter.
 func (l *Locks) acquireOrEnqueue(key string, deadline time.Time) (*keyLock, *lockWaiter, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +96,7 @@ func (l *Locks) acquireOrEnqueue(key string, deadline time.Time) (*keyLock, *loc
 	return k, t, nil
 }
 
-// allocateLocked gives a lock that belongs to no key.
+// allocateLocked returns an unused lock, reusing a spare lock if possible.
 func (l *Locks) allocateLocked() *keyLock {
 	if last := len(l.mu.spare) - 1; last >= 0 {
 		k := l.mu.spare[last]
@@ -108,7 +112,8 @@ func (l *Locks) allocateLocked() *keyLock {
 	return k
 }
 
-// cancelWait takes a waiter out that has given up. It may have been granted the lock just then.
+// cancelWait removes a waiter that has given up. If the waiter was granted the lock in the meantime, the lock is
+// passed on.
 func (l *Locks) cancelWait(k *keyLock, t *lockWaiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,7 +124,7 @@ func (l *Locks) cancelWait(k *keyLock, t *lockWaiter) {
 	}
 }
 
-// grantNextLocked grants a lock that its holder has given up, or frees it.
+// grantNextLocked passes a released lock to the next waiter, or frees the lock if nobody is waiting.
 func (l *Locks) grantNextLocked(k *keyLock) {
 	if len(k.waiting) == 0 {
 		delete(l.mu.locks, k.key)
@@ -133,7 +138,8 @@ func (l *Locks) grantNextLocked(k *keyLock) {
 	now := run.Now()
 	needed := now.Add(2 * now.Sub(k.acquiredAt))
 	next := slices.IndexFunc(k.waiting, func(t *lockWaiter) bool { return t.due.IsZero() || t.due.After(needed) })
-	if next < 0 { // The newest is likely to have most.
+	if next < 0 {
+		// No waiter has enough time. Pick the newest, which probably has the most.
 		next = len(k.waiting) - 1
 	}
 	k.acquiredAt = now

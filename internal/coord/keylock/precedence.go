@@ -9,15 +9,14 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// precedenceTime is how long an Update that was refused precedes those of other
-// nodes: enough for its function and a round trip, and hardly felt by the others
-// when it does not come back.
+// precedenceTime is how long a refused Update has priority over other nodes' Updates. It is long enough for the
+// Update's function and a round trip, yet barely delays the other nodes if the retry never comes.
 const precedenceTime = 100 * time.Millisecond
 
-// A Precedence keeps Updates from starving at a key's first owner. A node whose Update lost
-// against a faster one gets in the queue, and the others wait for its next attempt, for at most
-// precedenceTime. Otherwise distant nodes and slow functions would lose for ever. There is no
-// queue until somebody loses, and only Updates and mutations wait: it is not a lock.
+// A Precedence prevents starvation of Updates at a key's first owner. When a node's Update loses to a faster
+// Update, the node joins a queue, and other nodes wait up to precedenceTime for its retry. Otherwise distant nodes
+// and slow functions would always lose. A Precedence is not a lock: no queue exists until an Update loses, and only
+// Updates and mutations wait.
 type Precedence struct {
 	mu struct {
 		sync.Mutex
@@ -25,22 +24,22 @@ type Precedence struct {
 	}
 }
 
-// A nodeQueue has one place for each node that updates a key: there are no more than
-// members. It is never empty.
+// A nodeQueue lists the nodes that are waiting to update one key. Each node appears at most once, so the cluster
+// size limits the length. A nodeQueue is never empty.
 type nodeQueue struct {
 	nodes []*queuedNode
-	// timeout takes the first place away from a node that does not come.
+	// timeout removes the first node from the queue if its retry does not arrive in time.
 	timeout *time.Timer
 }
 
-// A queuedNode is the place of a node, which is known by its address; this node is "".
+// A queuedNode is an entry in a nodeQueue. It identifies a node by address, or by "" for the local node.
 type queuedNode struct {
 	node     string
-	admitted chan struct{} // closed by admit, which may be called again
+	admitted chan struct{} // closed by admit, which is idempotent
 	admit    func()
 }
 
-// Await waits until node is the first in the queue at key, or there is none.
+// AwaitTurn waits until node is first in the queue for key. It returns immediately if the key has no queue.
 func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.Time) error {
 	p.mu.Lock()
 	l := p.mu.queues[key]
@@ -57,8 +56,8 @@ func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.
 	return err
 }
 
-// Stay gives node, which was refused, the first place at key, or the last one if
-// somebody else has that.
+// ReserveTurn queues a node whose Update of key was refused, unless it is already queued. If the node is first in
+// the queue, its turn starts now.
 func (p *Precedence) Stay(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,7 +74,7 @@ func (p *Precedence) Stay(key, node string) {
 	}
 }
 
-// Leave ends node's place at key, if it has one.
+// Leave removes node from the queue for key, if it is queued.
 func (p *Precedence) Leave(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,7 +86,8 @@ func (p *Precedence) Leave(key, node string) {
 }
 
 func (p *Precedence) removeLocked(key string, l *nodeQueue, i int) {
-	l.nodes[i].admit() // other Updates of that node may wait in the same place
+	// Wake any other Updates from the same node, which share this entry.
+	l.nodes[i].admit()
 	l.nodes = slices.Delete(l.nodes, i, i+1)
 	switch {
 	case i > 0:
@@ -99,7 +99,7 @@ func (p *Precedence) removeLocked(key string, l *nodeQueue, i int) {
 	}
 }
 
-// admitFirstLocked gives the first in the queue its turn, which lasts precedenceTime.
+// admitFirstLocked starts the turn of the first node in the queue. The turn lasts for precedenceTime.
 func (p *Precedence) admitFirstLocked(key string, l *nodeQueue) {
 	first := l.nodes[0]
 	first.admit()
@@ -115,7 +115,7 @@ func (p *Precedence) admitFirstLocked(key string, l *nodeQueue) {
 	})
 }
 
-// findOrAppend gives the index of node's place, the last one if it had none.
+// findOrAppend returns the index of node in the queue, appending the node if necessary.
 func (l *nodeQueue) findOrAppend(node string) int {
 	if i := l.indexOf(node); i >= 0 {
 		return i
@@ -125,7 +125,7 @@ func (l *nodeQueue) findOrAppend(node string) int {
 	return len(l.nodes) - 1
 }
 
-// indexOf gives the index of node's place, or -1.
+// indexOf returns the index of node in the queue, or -1.
 func (l *nodeQueue) indexOf(node string) int {
 	return slices.IndexFunc(l.nodes, func(x *queuedNode) bool { return x.node == node })
 }

@@ -8,12 +8,13 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A causal record does not supersede a ballot with a lower dot, whose seal may bring back what the record has
-// replaced. So dots cannot tell whether it is safe here, and an owner looks at its copy once the record is stored
-// (rule: missed-ballot).
+// A causal record does not supersede a Paxos ballot with a lower dot, and that ballot's no-op proposal may restore
+// a value that the record replaced. Comparing dots therefore cannot show that a causal write is safe. Instead, the
+// owner inspects its local record after storing the write (rule: missed-ballot).
 
-// answerCausal tells what this node holds after a causal write, unless that is just what
-// was sent. If it cannot tell, the answer is Uncertain: the write is stored.
+// answerCausal replies to a stored causal write with the key's resulting local record. The record is omitted if it
+// equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already
+// stored.
 func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
 	started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
@@ -32,8 +33,9 @@ func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
 	}
 }
 
-// isCausalReadRepair reports whether the answer of a read may rest on w, and that has a causal record. A read that
-// finds the value of a ballot rests on firm answers instead.
+// isCausalReadRepair reports whether w is a read repair of a causal record, on which the result of a read may
+// depend. Records with a value proposed by Paxos do not count, because a read that finds such a value relies on
+// uncontested answers instead.
 func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false
@@ -42,10 +44,11 @@ func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	return r.Causal && !paxos.Proposed(r) && defences.MissedBallots
 }
 
-// rejectIfBallotMissed changes w.Done for one use, so that a causal write-back is answered with an objection if it has
-// missed a ballot. The reader then takes a ballot of its own.
+// rejectIfBallotMissed wraps w.Done for one call, so that a causal read repair is rejected if it does not reflect a
+// Paxos ballot that this node knows of. The reader then resolves the key with a ballot of its own.
 func (o *Owner) rejectIfBallotMissed(w *store.Write) {
-	w.Detach() // the record is needed after the log has answered
+	// The record is still needed after the WAL write has completed.
+	w.Detach()
 	done := w.Done
 	w.Done = func(err error) {
 		w.Done = done
@@ -55,9 +58,11 @@ func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 			done(err)
 			return
 		}
-		w.InGroup = false // The copy may be read on another goroutine.
+		// The callback below may run on a worker instead of the WAL goroutine.
+		w.InGroup = false
 		started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, readErr error) {
-			written, _ := sent.Set() // the store has checked both
+			// The store has already validated both records.
+			written, _ := sent.Set()
 			held, _ := c.Set()
 			switch {
 			case readErr != nil:
@@ -76,8 +81,8 @@ func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 	}
 }
 
-// withLocalRecord calls use with the copy of a key, at once if memory has it and else from a worker. It never blocks,
-// and reports false if no worker is free.
+// withLocalRecord calls visit with the local record of key: immediately if the record is in memory, and otherwise
+// on a worker. It never blocks, and returns false if no worker is free.
 func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) bool {
 	inMemory := o.store.Peek(key, func(c store.LocalRecord) { visit(c, nil) })
 	if inMemory {

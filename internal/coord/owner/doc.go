@@ -1,12 +1,13 @@
-// Package owner does what an owner of a key does: it stores, reads and refuses, for the
-// local coordinator and for those on other nodes.
+// Package owner is the replica side of a call. It serves reads, writes, scans and Paxos prepares from the local
+// store, for the local coordinator and for coordinators on other nodes.
 //
 // Rules:
-//   - Local and remote writes take the same way, Write.
-//   - A write is acknowledged when it is synced (rule: synced-ack).
-//   - Nothing is read while the fence is up or, for a quorum, before the directory is trusted.
-//   - A record older than the closed timestamp is taken only if an owner's copy vouches for it
-//     (rule: refuse-closed, reread.go).
+//   - Local and remote writes both go through Owner.Write.
+//   - A write is acknowledged only after it is synced (rule: synced-ack).
+//   - No read is served while store.JoinFence is raised. No quorum read is served until the data directory is known
+//     not to be stale.
+//   - A record older than the closed timestamp is accepted only if an owner's current record confirms it (rule:
+//     refuse-closed, see reread.go).
 //
-// It calls cluster and store. Package coord calls it.
+// This package calls cluster and store, and is called by coord.
 package owner

@@ -16,8 +16,9 @@ import (
 // OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). It is encoded
 // like replica.OpWriteMany. Each record has only a paxos.Fingerprint as its dot, and the deadline of its last value.
 //
-// The answer for a key is OK, Behind if the owner holds another record, or Superseded if a ballot may renew the value.
-// In all three cases the owner's watermark covers the deadline. Versions up to 0.6.0 have no handler for it.
+// The answer for a key is OK, Behind if the owner holds a different record, or Superseded if a Paxos ballot may
+// still renew the value. In all three cases the owner has raised its expiry watermark to at least the deadline.
+// Versions up to 0.6.0 have no handler for this operation.
 const OpConfirmExpiry replica.Op = 29
 
 func (o *Owner) serveConfirmExpiry(r cluster.Request) {
@@ -39,7 +40,8 @@ func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replic
 }
 
 func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
-	// The watermark rises first, so that it reaches every ballot and every new owner that the checks below miss.
+	// Raise the expiry watermark first. Any ballot or new owner that arrives too late for the checks below then
+	// sees the watermark, and also treats the value as expired.
 	raised := o.cluster.RaiseWatermark(expired.Deadline)
 	if !raised {
 		return replica.ClockSkew
@@ -72,8 +74,9 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	return status
 }
 
-// raiseWatermarkIfExpired raises the watermark over a record whose values have all expired, and reports whether it has. The
-// proposer that is shown the record then finds it expired too, so reads need not wait for its ballot.
+// raiseWatermarkIfExpired raises the expiry watermark to r's last deadline if all of r's values have expired, and
+// reports whether it did. A Paxos proposer that receives r then also treats r as expired, so reads need not wait
+// for that proposer.
 func (o *Owner) raiseWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.FinalDeadline(r)
 	if deadline == 0 || o.cluster.ClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {

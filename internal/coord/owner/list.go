@@ -10,19 +10,22 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// OpList is a replica.ScanRequest, answered by a Listed. Older nodes have no handler for it.
+// OpList requests a scan page for a watch. The request is a replica.ScanRequest and the reply is a ListReply. Older
+// nodes have no handler for this operation.
 const OpList replica.Op = 31
 
-// A Listed is a page of a scan that also tells whether its records may count as answers to a read.
+// A ListReply is a scan page with a flag that says whether its records can be used as answers to a read. The
+// encoding is:
 //
 //	page | firm 1
 type Listed struct {
 	replica.ScanReply
-	// Firm says that all records are firm: see store.LocalRecord.MayBeContested.
+	// Uncontested is true if no Paxos ballot in progress can undo any of the records. See
+	// store.LocalRecord.MayBeContested.
 	Firm bool
 }
 
-// List is Page, and judges the records as a read would.
+// List is like ScanPage, but also checks whether a Paxos ballot contests any of the records, as a read would.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
 	return o.listInto(new(Memory), q, deadline)
 }
@@ -35,12 +38,15 @@ func (o *Owner) listInto(m *Memory, q *replica.ScanRequest, deadline time.Time) 
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.Doubts(forgetCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgotten(&c.Record)
-		return c.MayBeContested() || c.Swept // a page takes long enough for a ballot to end and be forgotten
+		// Check Swept too: reading a page takes long enough for a ballot to finish and for its promise to be
+		// dropped.
+		return c.MayBeContested() || c.Swept
 	}
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
 }
 
-// encodeScanReply puts the reply to a scan or to OpList into m.Message. A scan is spared the judging.
+// encodeScanReply reads a page and appends the encoded reply to m.Message. Only OpList pays for checking whether
+// the records are contested.
 func (o *Owner) encodeScanReply(m *Memory, op replica.Op, q *replica.ScanRequest, opts Form, deadline time.Time) error {
 	if op == OpList {
 		p, err := o.listInto(m, q, deadline)
@@ -61,7 +67,7 @@ func (p *Listed) Append(b []byte) []byte {
 	return append(b, 0)
 }
 
-// DecodeListed reads a reply to OpList whose status is OK.
+// DecodeListReply decodes a reply to OpList whose status is OK.
 func DecodeListed(b []byte) (Listed, error) {
 	last := len(b) - 1
 	if last < 0 || b[last] > 1 {

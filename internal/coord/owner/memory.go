@@ -12,23 +12,26 @@ const (
 	// maxPooledArenaBytes is the largest Memory that is used again. It holds a full page of small values, and its message.
 	// maxPooledSmallArenaBytes is the same for those of NewSmallMemory.
 	maxPooledArenaBytes, maxPooledSmallArenaBytes = 4 * PageBytes, 256 << 10
-	// entryBytes is about the size of one of the Records or Answers.
+	// entryBytes is the approximate size of one element of Arena.Records or Arena.Answers.
 	entryBytes = 96
 	// Keys and values up to maxChunkedBytes share chunks, of which the first has firstChunkBytes.
 	maxChunkedBytes, firstChunkBytes = 512, 4 << 10
 )
 
-// A Memory holds a request or reply with many records, at the owner or at the coordinator. It is used again, since the
-// garbage of such messages would cost as much as reading them. The zero Memory is ready, for what is to be kept.
+// An Arena holds the buffers for a request or reply with many records, at the owner or at the coordinator. Arenas
+// are pooled, because garbage-collecting such messages would cost as much as reading them. The zero Arena is ready
+// to use, and suits results that the caller keeps.
 type Memory struct {
-	// Message is for an encoding, Records for those of a page or a request, and Answers for those to a request
-	// for many keys. All are empty at first.
+	// Message is a buffer for an encoded message. Like Records and Answers, it is initially empty.
 	Message []byte
+	// Records holds the records of a scan page or a request.
 	Records []replica.KeyRecord
+	// Answers holds the answers to a multi-key request.
 	Answers []replica.ManyAnswer
 
 	chunk []byte
-	small bool // it is one of smallArenaPool
+	// small is set if the Arena belongs to smallArenaPool.
+	small bool
 }
 
 var (
@@ -36,16 +39,18 @@ var (
 	smallArenaPool = sync.Pool{New: func() any { return &Memory{small: true} }}
 )
 
-// NewMemory gives an empty Memory. It is left to the collector unless Free follows.
+// NewArena returns an empty Arena from the pool. Calling Free is optional: an Arena that is not freed is garbage
+// collected.
 func NewMemory() *Memory { return arenaPool.Get().(*Memory) }
 
-// NewSmallMemory is NewMemory for a caller who may hold it for long, as while an owner hangs. It never gives the
-// megabytes that a page has left.
+// NewSmallArena is like NewArena, for callers that may hold the Arena for a long time, for example while an owner
+// hangs. It uses a separate pool, so it never returns the megabytes of buffers that a scan page leaves behind.
 func NewSmallMemory() *Memory { return smallArenaPool.Get().(*Memory) }
 
-// Free ends the use of m, and of all keys and values that lie in it.
+// Free returns m to its pool. Neither m nor the keys and values stored in m may be used afterwards.
 func (m *Memory) Free() {
-	if invariants.Enabled { // so that a later use shows
+	if invariants.Enabled {
+		// Zero the buffers so that tests notice a use after Free.
 		clear(m.Message)
 		clear(m.chunk)
 	}
@@ -64,10 +69,10 @@ func (m *Memory) Free() {
 	}
 }
 
-// Shares reports whether Clone would put b into a Memory. Otherwise it gives b memory of its own.
+// FitsInArena reports whether Arena.Clone would copy b into the Arena instead of allocating separately.
 func Shares(b []byte) bool { return len(b) > 0 && len(b) <= maxChunkedBytes }
 
-// Clone is store.CloneValue that puts what is small into m.
+// Clone returns a copy of b. Small slices are copied into m, and others are allocated by store.CloneValue.
 func (m *Memory) Clone(b []byte) []byte {
 	if !Shares(b) {
 		return store.CloneValue(b)

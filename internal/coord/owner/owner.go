@@ -12,13 +12,13 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// maxPendingReplyBytes bounds the values that are read for answers and wait to be sent. Each is copied once
-// more, into its message.
+// maxPendingReplyBytes limits the total size of the values that have been read for replies but not yet sent. Each
+// value is copied once more, into its message.
 const maxPendingReplyBytes = 32 << 20
 
-// An Owner serves this node's copy.
+// An Owner serves reads and writes from this node's local store.
 type Owner struct {
-	// Counts are for kvstore.Metrics.
+	// Counts holds counters for kvstore.Metrics.
 	Counts struct{ Reads, Writes, Batches, Digests, Rereads atomic.Uint64 }
 
 	life    *run.Lifecycle
@@ -31,8 +31,9 @@ type Owner struct {
 	released                  recentReleases
 }
 
-// New registers the handlers of an owner. replies belongs to the log's goroutine, which
-// flushes it after each group: one write to each connection for all answers.
+// New creates an Owner and registers its request handlers with cl. The replies flusher belongs to the WAL
+// goroutine, which flushes it after each group commit, so that all acknowledgements for a connection share one
+// network write.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
 	o := &Owner{life: life, store: st, cluster: cl, replies: replies, replyBudget: room.NewBudget(maxPendingReplyBytes)}
 	o.promiseMade, o.leaseAwaited = run.NewSignal(), run.NewSignal()

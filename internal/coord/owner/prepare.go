@@ -15,21 +15,24 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// The odd nanoseconds keep these timers apart from others: a simulation cannot order two of one instant.
+// The extra nanoseconds keep these timers from firing at the same instant as other timers, which a simulation could
+// not order deterministically.
 const (
-	// leaseCheckInterval is how late a lease may end.
+	// leaseCheckInterval is how often expired leases are ended, and thus how late a lease may end.
 	leaseCheckInterval = 20*time.Millisecond + 23*time.Nanosecond
-	// maxLeaseWait is how long a write waits for a ballot that holds its key.
+	// maxLeaseWait is how long a write waits for a Paxos ballot that holds the lease on its key.
 	maxLeaseWait = 100*time.Millisecond + 31*time.Nanosecond
-	// promiseSweepInterval is how long obsolete promises are kept.
+	// promiseSweepInterval is how often obsolete Paxos promises are dropped.
 	promiseSweepInterval = 500*time.Millisecond + 29*time.Nanosecond
 )
 
-// An Answer takes the outcome of a prepare: the copy with OK, and the promise that stands against it
-// with Superseded. The copy's value is valid until it returns. It must not block.
+// A PrepareCallback receives the result of a Paxos prepare. If status is OK, c is the local record, whose value is
+// valid only until the callback returns. If status is Superseded, higher is the ballot or timestamp that preempted
+// the prepare. The callback must not block.
 type Answer func(status replica.Status, c store.LocalRecord, higher uint64)
 
-// Start begins the upkeep of promises, which costs nothing while there are none.
+// Start starts the background loops that end leases and drop obsolete Paxos promises. The loops sleep while there
+// are no promises.
 func (o *Owner) Start() {
 	ballots := &o.store.Ballots
 	o.life.Go(func() {
@@ -40,7 +43,8 @@ func (o *Owner) Start() {
 	})
 }
 
-// repeatWhileNeeded does work at intervals, from each signal on for as long as it is needed.
+// repeatWhileNeeded waits for signal, and then calls work once per interval until needed returns false. It repeats
+// this until the node stops.
 func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, needed func() bool, work func()) {
 	for !o.life.Stopped() {
 		_, _ = run.Wait(o.life.Context(), run.Forever, signal)
@@ -62,7 +66,7 @@ func (o *Owner) servePrepare(r cluster.Request) {
 	remote.begin()
 }
 
-// replyToPrepare is the Answer for the prepare of another node.
+// replyToPrepare sends the result of a prepare to a remote proposer. See PrepareCallback for the arguments.
 func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.LocalRecord, higher uint64) {
 	var head [128]byte
 	if status != replica.OK {
@@ -77,13 +81,15 @@ func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store
 	}
 }
 
-// A pendingPrepare is a prepare on its way through this owner. It is used again once it has been answered.
+// A pendingPrepare is a Paxos prepare request that this owner is processing. It returns to a pool once it has been
+// answered.
 type pendingPrepare struct {
 	paxos.Prepare
 	owner    *Owner
-	epoch    uint64 // the proposer's
+	epoch    uint64 // the proposer's epoch
 	deadline time.Time
-	// The outcome goes to local if this node is the proposer, and otherwise is the reply to request.
+	// local receives the result if this node is the proposer. If local is nil, the result is sent as the reply to
+	// request.
 	local   Answer
 	request cluster.Request
 }
@@ -103,7 +109,7 @@ func (o *Owner) newPendingPrepare(epoch uint64, prepare paxos.Prepare, deadline 
 	return p
 }
 
-// answer tells the outcome, as to an Answer. Afterwards p must not be used.
+// answer delivers the result to the proposer and returns p to the pool. See PrepareCallback for the arguments.
 func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, higher uint64) {
 	if p.local != nil {
 		p.local(status, c, higher)
@@ -114,14 +120,16 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 	pendingPreparePool.Put(p)
 }
 
-// Prepare promises a ballot when it has its turn, and then reads the key. It never blocks.
+// Prepare handles a Paxos prepare from the local coordinator. When the ballot's turn comes, it promises the ballot,
+// reads the key and calls answer. Prepare never blocks.
 func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
 	p.begin()
 }
 
-// begin refuses the prepare, or asks the acceptor as soon as a later start would take the ballot for promised.
+// begin refuses the prepare or submits it to the acceptor. Before submitting, it makes sure that the durable upper
+// bound on ballots covers this ballot, so that the node still honours the promise after a restart.
 func (p *pendingPrepare) begin() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
@@ -147,10 +155,11 @@ func (p *pendingPrepare) begin() {
 	}
 }
 
-// submitToAcceptor hands the prepare to the acceptor, which calls decided.
+// submitToAcceptor passes the prepare to the Paxos acceptor, which calls handleDecision.
 func (p *pendingPrepare) submitToAcceptor() {
 	o := p.owner
-	asked := p.Prepare // p may have been answered when the acceptor returns.
+	// Copy the request, because p may be answered and reused before the acceptor returns.
+	asked := p.Prepare
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
 	if o.released.has(&asked) {
 		o.store.Ballots.Release(run.Now(), &asked)
@@ -161,17 +170,19 @@ func (p *pendingPrepare) submitToAcceptor() {
 	}
 }
 
-// handleDecision reads the key if the ballot is promised.
+// handleDecision receives the acceptor's decision. If the ballot was promised, it reads the key and answers the
+// proposer.
 func (p *pendingPrepare) handleDecision(status replica.Status, higher uint64) {
 	s := p.owner.store
-	if status == replica.OK { // a move that begins from now on finds the promise
+	if status == replica.OK {
+		// Check again in case a partition move has begun. A move that begins after this check will see the promise.
 		status, higher = s.Ballots.Admit(p.epoch, p.Token, p.Ballot)
 	}
 	if status != replica.OK {
 		p.refuse(status, higher)
 		return
 	}
-	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // reads do not change it
+	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // Reads do not modify the key.
 	if s.Peek(key, p.answerWithRecord) {
 		return
 	}
@@ -188,7 +199,8 @@ func (p *pendingPrepare) handleDecision(status replica.Status, higher uint64) {
 	}
 }
 
-// answerWithRecord answers a prepare that is promised. Its ballot is of no use unless it is above the record.
+// answerWithRecord answers a promised prepare with the local record c. It refuses a ballot that is not above the
+// record's timestamp, because such a ballot could not replace the record.
 func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 	if c.Dot.Stamp >= p.Ballot {
 		p.refuse(replica.Superseded, c.Dot.Stamp)
@@ -198,7 +210,9 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		takesWatermark := p.local != nil || p.request.TakesWatermarks
 		p.FindsExpired = takesWatermark && p.owner.raiseWatermarkIfExpired(&c.Record)
 	}
-	if c.MayHaveExpired && !p.FindsExpired { // The proposer asks the other owners, or tries again.
+	if c.MayHaveExpired && !p.FindsExpired {
+		// This node cannot tell whether a read has already seen the value expire. After the refusal, the proposer asks
+		// the other owners or retries.
 		p.refuse(replica.Behind, 0)
 		return
 	}
@@ -212,17 +226,19 @@ func (p *pendingPrepare) refuse(status replica.Status, higher uint64) {
 	p.answer(status, store.LocalRecord{}, higher)
 }
 
-// AwaitFree waits briefly while a ballot holds a key, which a write would otherwise overtake.
+// AwaitLeaseBriefly waits up to maxLeaseWait while a Paxos ballot holds the lease on key. A write that did not wait
+// would preempt the ballot.
 func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
 	o.awaitLeaseEnd(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
 }
 
-// AwaitLease is AwaitFree for as long as the lease lasts.
+// AwaitLease is like AwaitLeaseBriefly, but waits for the full length of the lease.
 func (o *Owner) AwaitLease(ctx context.Context, key []byte, deadline time.Time) {
 	o.awaitLeaseEnd(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
 }
 
-// awaitLeaseEnd waits until free is closed, unless that is nil. The write goes on whether or not the lease has ended.
+// awaitLeaseEnd waits until leaseEnded is closed, or returns immediately if leaseEnded is nil. It reports no
+// timeout, because the caller's write proceeds whether or not the lease has ended.
 func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, maxWait time.Duration, deadline time.Time) {
 	if leaseEnded == nil {
 		return
@@ -231,7 +247,8 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteAfterReread is the vote for a record under a ballot that has gone into the log by a reread.
+// voteAfterReread decides this node's Paxos vote for a proposed record that reread has handled. It returns
+// errs.Superseded unless that record is now the local record and is uncontested.
 func (o *Owner) voteAfterReread(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

@@ -13,17 +13,18 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// digestThresholdBytes is the size of a value that is worth a digest.
+// digestThresholdBytes is the value size above which a digest read returns a digest instead of the value.
 const digestThresholdBytes = 512
 
-// replyRetryInterval is how often an answer is offered to a full queue.
+// replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 const replyRetryInterval = time.Millisecond
 
-// admitRead reports whether an admitted read may be served now. If not it has dealt with it.
+// admitRead reports whether the read request r may be served now. If not, it has refused r or scheduled a retry.
 func (o *Owner) admitRead(r cluster.Request) bool {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {
-	case r.Op == paxos.OpPrepare && !o.cluster.Trusted(): // An older copy does not know its promises.
+	case r.Op == paxos.OpPrepare && !o.cluster.Trusted():
+		// The data directory may be stale, in which case this node has forgotten some of its Paxos promises.
 		r.Answer(replica.NotReady)
 	case !r.SenderMayRead() && !(acceptsStranded && o.cluster.IsStrandedWithoutMajority()):
 		r.Answer(replica.NotReady)
@@ -35,7 +36,8 @@ func (o *Owner) admitRead(r cluster.Request) bool {
 	return false
 }
 
-// serveRead answers at once if memory knows the key and the connection has room, else from a worker.
+// serveRead replies immediately if the key is in memory and the connection's send queue has space. Otherwise it
+// passes the request to a worker.
 func (o *Owner) serveRead(r cluster.Request) {
 	q, err := replica.DecodeRead(r.Body)
 	if r.AdmitKey(err, &q) == nil || !o.admitRead(r) {
@@ -54,7 +56,7 @@ func (o *Owner) serveRead(r cluster.Request) {
 }
 
 func (o *Owner) serveReadFromDisk(r cluster.Request) {
-	q, _ := replica.DecodeRead(r.Body) // serveRead has checked it
+	q, _ := replica.DecodeRead(r.Body) // serveRead has validated the body.
 	if o.cluster.Expired(r.Deadline) {
 		r.Answer(replica.Overloaded)
 		return
@@ -66,7 +68,8 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 		var p replica.Reply
 		err := o.store.VisitForCall(q.Key, r.Deadline, func(c store.LocalRecord) {
 			p = o.newReadReply(r, c, &q)
-			p.Record.Value = store.CloneValue(p.Record.Value) // Of a digest that is next to nothing.
+			// Clone after building the reply, so that a digest read copies only the digest.
+			p.Record.Value = store.CloneValue(p.Record.Value)
 		})
 		if err != nil {
 			r.Answer(errs.Status(err))
@@ -85,7 +88,8 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	}
 }
 
-// replyWithRetry replies when the connection has room. A plain reply would close one whose queue is full.
+// replyWithRetry sends a reply, and retries until r's deadline while the connection's send queue is full. Calling
+// r.Reply on a full queue would close the connection.
 func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 	for !r.TryReply(head, body) {
 		if run.Now().After(r.Deadline) || !o.life.Pause(replyRetryInterval) {
@@ -95,9 +99,11 @@ func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 	}
 }
 
-// newReadReply has the record or, if there is none, the horizon behind which
-// that is as good as a delete (rule: covered). A causal record comes with the horizon too, for sessions.
-// During a move every record does: new owners need no write-back of what lies behind it.
+// newReadReply builds the reply to a read from the local record c. The reply includes the tombstone GC horizon in
+// three cases:
+//   - There is no record. The absence then counts as a delete of any write older than the horizon (rule: covered).
+//   - The record is causal, in which case sessions need the horizon.
+//   - A partition move is in progress. New owners need no read repair for records older than the horizon.
 func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
 	p := o.store.HeadAt(r.Arrived, replica.OK)
 	p.Record = c.Record
@@ -113,7 +119,7 @@ func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.
 	return p
 }
 
-// digestFor gives the cheapest digest that the sender of a read can compare.
+// digestFor returns the cheapest digest of rec that the sender of r can compare.
 func digestFor(r cluster.Request, rec replica.Record) replica.Record {
 	if r.TakesSkeletons {
 		return rec.AsSkeletonDigest()

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An answer for many keys ends when it has maxLargeValueBytes in values above room.FreeBytes. Those are
-// read as well one by one, and its coordinator may have no room for more.
+// maxLargeValueBytes limits the total size of the large values (above room.FreeBytes) in one multi-key reply. Large
+// values are read just as efficiently one at a time, and the coordinator may lack the memory for more.
 const maxLargeValueBytes = 1 << 20
 
 func (o *Owner) serveReadMany(r cluster.Request) {
@@ -36,8 +36,8 @@ func (o *Owner) serveReadMany(r cluster.Request) {
 	o.replyWithRetry(r, p.AppendHead(head[:0]), m.Message)
 }
 
-// ReadMany reads several keys, as far as they fit into one message and there is room for them.
-// It may wait for the disk. The answers lie in m, and so do the values that it Shares.
+// ReadMany reads as many keys of q as fit into one message and into the memory budget. It may block on the disk.
+// The answers and small values (see FitsInArena) are stored in m.
 func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	claim := o.replyBudget.Claim(o.life.Context())
 	defer claim.Release()
@@ -49,7 +49,8 @@ func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) 
 	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: m.Answers}
 }
 
-// readMany calls answer for each key in turn. That must not block, and must not keep the value: see store.Peek.
+// readMany calls answer for each key of q, in order. The callback must not block or retain the value. See
+// store.Peek.
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
 	place := o.store.Place()
 	limits := batchReplyLimits{claim: claim}
@@ -83,24 +84,27 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 	}
 }
 
-// batchReplyLimits counts the values of one answer for many keys.
+// batchReplyLimits tracks the size of one multi-key reply against its limits.
 type batchReplyLimits struct {
 	claim                  *room.Claim
 	totalBytes, largeBytes int
-	full                   bool // the claim has refused a value
+	// full is set once a value did not fit into the memory budget.
+	full bool
 }
 
 func (l *batchReplyLimits) isReached() bool {
 	return l.full || l.largeBytes >= maxLargeValueBytes || l.totalBytes > replica.ManyBytes
 }
 
-// admitRecord gives the answer for a copy, and counts its value.
+// admitRecord returns the answer for the local record c, and counts its value towards the limits.
 func (l *batchReplyLimits) admitRecord(c *store.LocalRecord) replica.ManyAnswer {
 	l.full = !l.claim.Take(len(c.Value))
 	if l.full {
 		return replica.ManyAnswer{Status: replica.Overloaded}
 	}
-	if c.MayBeContested() { // this reply cannot tell that, so the key is read alone
+	if c.MayBeContested() {
+		// A multi-key reply cannot mark a record as contested. This status makes the coordinator read the key
+		// separately.
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	l.totalBytes += len(c.Value)

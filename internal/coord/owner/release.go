@@ -9,13 +9,14 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// recentReleases are the prepares that were released last. A release can overtake its prepare:
+// recentReleases remembers the most recently released Paxos prepares, because a release can overtake its prepare:
 //
-//  1. Owner B keeps a prepare of proposer A back, until it knows A's epoch or has synced the ceiling of its ballots.
+//  1. Owner B delays a prepare from proposer A until B learns A's epoch or has synced its upper bound on ballots.
 //  2. Another owner refuses the prepare, and A releases it. B finds nothing to release.
-//  3. B promises the ballot. It holds the key although no record will come, and each such ballot adds to the wait of the next.
+//  3. B promises the ballot. The ballot holds the key's lease although no proposal will follow, and delays later ballots.
 //
-// TestSimReleaseBeforePrepare stages this. Only progress rests on these slots, so a later release may take one over.
+// TestSimReleaseBeforePrepare reproduces this. The slots matter only for progress, not for safety, so a later
+// release may overwrite a slot.
 type recentReleases [256]atomic.Uint64
 
 func (r *recentReleases) slot(p *paxos.Prepare) *atomic.Uint64 { return &r[p.ID%uint64(len(r))] }
@@ -24,7 +25,8 @@ func (r *recentReleases) add(p *paxos.Prepare) { r.slot(p).Store(p.ID ^ p.Ballot
 
 func (r *recentReleases) has(p *paxos.Prepare) bool { return r.slot(p).Load() == p.ID^p.Ballot }
 
-// Release takes back a prepare whose proposer will never send a record under its ballot, also if the prepare has yet to come.
+// Release withdraws a prepare whose proposer will never propose a record with that ballot. It works even if the
+// prepare has not arrived yet.
 func (o *Owner) Release(p *paxos.Prepare) {
 	o.released.add(p)
 	o.store.Ballots.Release(run.Now(), p)

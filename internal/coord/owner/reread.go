@@ -12,9 +12,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// reread deals with a record that holds something at or below this node's closed timestamp, which
-// may have been deleted and purged since. What another owner holds now decides. It succeeds
-// if this node then holds all that the record does.
+// reread handles a record that contains a write at or below this node's closed timestamp. That write may since have
+// been deleted and its tombstone purged, so storing it unchecked could resurrect it. Instead, reread consults the
+// other owners' current records. It succeeds if the local record then reflects every write in the incoming record.
 func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
@@ -24,7 +24,8 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	if err != nil {
 		return err
 	}
-	// A reader has just seen its write-back at some owner. The first one to answer may lack it, as this node does.
+	// For a read repair, keep asking until an owner confirms the record. The reader has just seen it on some owner,
+	// but the first owner to answer may lack it, as this node does.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
 		return w.Source != replica.WrittenBack || err != nil || confirmsClosedWrites(known, late.Record, before.Promised)
@@ -39,7 +40,8 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	}
 	toStore := remote
 	if late.Causal {
-		// What supersedes an old sibling may be purged here, so the record is not stored alone.
+		// This node may have purged the delete of an old sibling. Merge with the known records, so that the sibling
+		// does not come back.
 		toStore, err = replica.Join(known, late.Record)
 		if err != nil {
 			return errs.Damaged
@@ -53,13 +55,14 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 	})
 }
 
-// readFromOtherOwners joins the answers of the key's other live owners until that suffices, or none is left. It asks the next one
-// after each answer, and after HedgeAfter without one. It is ok if an owner has answered well, or if there is none to ask.
+// readFromOtherOwners reads key from its other live owners, and merges their records until suffices returns true or
+// no owner is left. It asks the next owner after each answer, or after cluster.HedgeAfter without an answer. ok is
+// true if an owner returned a valid answer, or if there was no owner to ask.
 func (o *Owner) readFromOtherOwners(v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
 	for asked, answered := 0, 0; answered < len(others) && !o.life.Stopped(); {
-		until := run.Forever // the transport ends each call at the deadline
+		until := run.Forever // The transport ends each call at the deadline.
 		if asked < len(others) {
 			to := others[asked].Node
 			q := replica.Request{To: to.UID, Epoch: v.Number, Stamp: o.store.Clock.Now(), Key: key}
@@ -87,7 +90,7 @@ func (o *Owner) readFromOtherOwners(v *cluster.View, key []byte, suffices func(r
 	return rec, ok || len(others) == 0
 }
 
-// mergeAnswer joins rec with the record in another owner's answer to a read.
+// mergeAnswer merges rec with the record in another owner's read reply.
 func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Record, error) {
 	p, err := cluster.Decode(a, replica.DecodeReadReply)
 	if err != nil {
@@ -102,8 +105,8 @@ func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Recor
 	return replica.Join(rec, p.Record)
 }
 
-// confirmsClosedWrites reports whether known accounts for all that rec holds at or below a closed timestamp:
-// each such value is alive in known, or superseded by it.
+// confirmsClosedWrites reports whether the record known contains or supersedes every sibling of rec that is at or
+// below the closed timestamp.
 func confirmsClosedWrites(known, rec replica.Record, closed uint64) bool {
 	have, err1 := known.Set()
 	set, err2 := rec.Set()

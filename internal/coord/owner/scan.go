@@ -13,22 +13,27 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// What one page of a scan holds, and looks at, at most.
+// Limits on one page of a scan.
 const (
-	PageRecords        = 1024
-	PageBytes          = 1 << 20 // and one more record
+	// PageRecords is the maximum number of records in a page.
+	PageRecords = 1024
+	// PageBytes limits the total size of the keys and values in a page. The last record may exceed it.
+	PageBytes = 1 << 20
+	// maxExaminedRecords limits the records examined for a page, including those that are filtered out.
 	maxExaminedRecords = 1 << 14
-	// shortPageValues is enough for a list of 100 items, and for the one more that shows whether the list goes on.
+	// shortPageValues is the number of live values in a short page: 100 items, plus one that shows whether more
+	// follow.
 	shortPageValues = 101
-	// maxUnabridgedBytes bounds the values of a page before they are abridged, which a repair may have to read and write.
+	// maxUnabridgedBytes limits the total size of a page's values before Abridge truncates them, because read
+	// repair may have to read and write the full values.
 	maxUnabridgedBytes = 16 * PageBytes
 	// A page reads the clock after each clockCheckBytes of records, which is less than a block of the disk. A small record may
 	// hide a large older one that was read as well, so it also does after clockCheckRecords, and at each tombstone.
 	clockCheckBytes, clockCheckRecords = 2 << 10, 8
 )
 
-// pageTimeBudget is how long a page goes on after its first record, unless that was slow to come. Scans and watches take an
-// owner for silent if a page needs much longer.
+// pageTimeBudget is how long ScanPage keeps reading after its first record. The time is extended if the first
+// record was slow to arrive. Scans and watches consider an owner unresponsive if a page takes much longer.
 const pageTimeBudget = 250 * time.Millisecond
 
 func (o *Owner) serveScan(r cluster.Request) {
@@ -50,16 +55,17 @@ func (o *Owner) serveScan(r cluster.Request) {
 		r.Answer(errs.Status(err))
 		return
 	}
-	claim.Keep(2 * len(m.Message)) // The records stay beside their encoding.
+	claim.Keep(2 * len(m.Message)) // The records and their encoding are both in memory.
 	o.replyWithRetry(r, nil, m.Message)
 }
 
-// Page reads one page of a scan into m. The page ends before damaged data; if nothing precedes
-// that, it fails. It waits for the disk.
+// ScanPage reads one page of a scan into m, and may block on the disk. The page ends before corrupt data. ScanPage
+// fails if the corruption is at the very start.
 //
-// The page leaves out what the engine may purge at any moment: deletes and expired values behind the
-// horizon. It tells the lowest horizon of its range, by which the coordinator knows that an owner which
-// still has such a record agrees (rule: covered), and that one which has a value does not.
+// The page omits records that the engine may purge at any time: tombstones and expired values older than the
+// tombstone GC horizon. The reply carries the lowest horizon in the range. The coordinator uses it to tell that
+// another owner that still has such a record agrees with this node, while an owner that has a live value does not
+// (rule: covered).
 func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.BeginScan(q.Lo, q.Hi)
 	place := o.store.Place()
@@ -73,13 +79,16 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time
 		}
 	}
 	var examined, live, size, wholeSize, sinceClockCheck int
-	var skippedKey []byte // memory for a key that the page leaves out
+	// skippedKey is a buffer for the last key that was filtered out.
+	var skippedKey []byte
 	maxSize := opts.Bytes()
 	maxWholeSize := opts.scaleLimit(maxUnabridgedBytes)
 	pastStartKey := len(q.After) == 0
 	began := run.Now()
-	until := began.Add(deadline.Sub(began) / 2) // so that a short page arrives in time
-	now := vclock.NewStamp(o.cluster.Time())    // a horizon may be ahead of the time, by which values expire
+	// Stop halfway to the deadline, so that at least a partial page arrives in time.
+	until := began.Add(deadline.Sub(began) / 2)
+	// Values expire by the current time, even if the tombstone GC horizon is ahead of it.
+	now := vclock.NewStamp(o.cluster.Time())
 	for rec, err := range o.store.Engine().Scan(q.Lo, min(q.Hi, store.LastToken)) {
 		if err != nil && (examined == 0 || errs.Status(err) != replica.Damaged) {
 			return p, errs.FromEngine(err)
@@ -99,7 +108,9 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time
 			p.More = true
 			break
 		}
-		if examined == 0 { // Where a scan is slow to begin, most of the time is still to go into records.
+		if examined == 0 {
+			// If finding the first record was slow, continue for twice as long, so that most of the time is spent on
+			// returning records.
 			until = run.Earlier(until, run.Now().Add(max(pageTimeBudget, 2*run.Since(began))))
 		}
 		examined++
@@ -121,7 +132,8 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time
 	return p, end()
 }
 
-// isPurgeable reports whether a record is deleted or expired behind the horizon, and before the stamp now.
+// isPurgeable reports whether rec was deleted or expired before both the tombstone GC horizon and the timestamp
+// now.
 func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) bool {
 	if rec.Kind == lsm.Value && rec.Deadline == 0 {
 		return false
@@ -130,7 +142,7 @@ func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) boo
 	return store.Record(*rec).Gone(min(horizon.Stamp, now))
 }
 
-// appendRecord copies a record of the engine to the end of m.Records.
+// appendRecord appends a copy of an engine record to m.Records, and returns the copy.
 func (m *Memory) appendRecord(rec *lsm.Record, detail Detail) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]

@@ -8,32 +8,34 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// OpScanKeys is a scan whose records are abridged, or whose page is short. Versions up to 0.5.0 have no handler for it.
+// OpScanKeys is a scan with PageOptions, which truncate the values or shorten the page. Versions up to 0.5.0 have
+// no handler for it. The request is encoded as:
 //
 //	detail 1 | step 1 | replica.ScanRequest
 const OpScanKeys replica.Op = 37
 
-// A Form says what a page of a scan is to be like. The zero Form is a full page of whole values.
+// PageOptions control the size and contents of a scan page. The zero value requests a full page of complete values.
 type Form struct {
 	Detail Detail
-	// Step shortens the page, after longer ones have not come in time.
+	// Step reduces the page size after larger pages have timed out.
 	Step pace.Step
 	// Short ends the page after shortPageValues live values. Versions up to 0.6.0 refuse it.
 	Short bool
 }
 
-// shortFlag encodes Form.Short in the byte of the detail.
+// shortFlag is the bit that encodes PageOptions.Short in the detail byte of an OpScanKeys request.
 const shortFlag = 1 << 7
 
-// Bytes is how many bytes of keys and values the page may have before its last record.
+// MaxBytes returns the limit on the total size of the page's keys and values. The last record may exceed it.
 func (f Form) Bytes() int { return f.scaleLimit(PageBytes) }
 
+// scaleLimit reduces a byte limit for a full page according to f.Step.
 func (f Form) scaleLimit(fullPageLimit int) int {
 	_, size := f.Step.Shape(1, fullPageLimit, 1)
 	return size
 }
 
-// Append encodes the beginning of an OpScanKeys.
+// Append appends the two option bytes with which an OpScanKeys request begins.
 func (f Form) Append(dst []byte) []byte {
 	detail := byte(f.Detail)
 	if f.Short {
@@ -42,23 +44,24 @@ func (f Form) Append(dst []byte) []byte {
 	return append(dst, detail, byte(f.Step))
 }
 
-// A Detail says how much of the values a scan needs. The numbers are those of OpScanKeys.
+// A ValueDetail specifies how much of each value a scan needs. Its numeric values are sent in OpScanKeys requests.
 type Detail uint8
 
 const (
-	// Values are needed whole.
+	// Values requests complete values.
 	Values Detail = iota
-	// States are needed, which are the values of counters, sets and maps, but no other values.
+	// States requests complete values only for counters, sets and maps.
 	States
-	// Keys are needed, with their versions and expiries.
+	// Keys requests only the keys, with their versions and expiry times.
 	Keys
 )
 
-// Abridge gives a record that shows the same key, version, expiry and number of siblings as r, but has only the first
-// byte of each value that is not needed. That byte tells it from an empty value, which merges with a state.
+// Abridge returns a record with the same version, expiry and number of siblings as r, in which each value that d
+// does not need is truncated to one byte. That byte distinguishes the value from an empty value, which would merge
+// with a counter, set or map.
 //
-// Owners that agree have the same abridged record, and to abridge it again changes nothing. It must never be
-// stored, since it has the dot of the whole one. It may share memory with r.
+// Abridge is deterministic and idempotent, so owners with the same record return the same result. The result must
+// never be stored, because it has the same dot as the complete record. It may share memory with r.
 func (d Detail) Abridge(r replica.Record) replica.Record {
 	if d == Values {
 		return r
@@ -69,9 +72,10 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 	}
 	set, err := r.Set()
 	if err != nil {
-		return r // Its reader reports the damage.
+		return r // The code that later decodes r reports the corruption.
 	}
-	// A state beside other siblings tells which of them it has taken in, and whether they merge.
+	// If there are several siblings, keep counters, sets and maps complete. They are needed to tell which siblings
+	// they already include, and whether the siblings can be merged.
 	keepStates := d == States || len(set.Siblings) > 1
 	for i, s := range set.Siblings {
 		set.Siblings[i].Value = abridgedValue(s, keepStates)
@@ -80,7 +84,8 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 	return r
 }
 
-// abridgedValue keeps the header of a strong write, which has the version.
+// abridgedValue truncates the value of s to one byte. It keeps the header of a strong write, which contains the
+// version.
 func abridgedValue(s vclock.Sibling, keepStates bool) []byte {
 	shown := paxos.Shown(s).Value
 	if len(shown) == 0 || (keepStates && crdt.Encoded(shown)) {

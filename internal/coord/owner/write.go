@@ -26,11 +26,12 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	o.write(w, deadline)
 }
 
-// confirmOrWrite is Write for a write-back at a node that takes no values. The reader has not asked all
-// owners, so this one may have the record already, and its word may make the majority.
+// confirmOrWrite handles a read repair while the engine refuses new values. The reader has not asked every owner,
+// so this node may already have the record. In that case it acknowledges without writing, which may complete the
+// majority.
 func (o *Owner) confirmOrWrite(w *store.Write, deadline time.Time) {
 	w.Detach()
-	w.Began = time.Time{} // The wait is not the log's.
+	w.Began = time.Time{} // Do not count the wait as WAL latency.
 	started := o.store.Go(func() {
 		confirmed := o.store.ConfirmFromDisk(w)
 		if !confirmed {
@@ -45,7 +46,7 @@ func (o *Owner) confirmOrWrite(w *store.Write, deadline time.Time) {
 func (o *Owner) write(w *store.Write, deadline time.Time) {
 	if verdict := o.store.Take(w); verdict != store.Handled {
 		size := w.Detach()
-		w.Began = time.Time{} // the wait is not the log's
+		w.Began = time.Time{} // Do not count the wait as WAL latency.
 		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
 		if verdict != store.Reread {
@@ -59,9 +60,11 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 	}
 }
 
+// writeSlowPath finishes a write that must wait for an epoch change, a lease or other owners. It runs on a worker.
 func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadline time.Time) {
 	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.Take(w) {
-		if verdict == store.KeyLeased { // only once, or a stream of ballots would starve the write
+		if verdict == store.KeyLeased {
+			// Wait for a lease only once. Otherwise a steady stream of Paxos ballots would starve the write.
 			w.CanWait = false
 			o.awaitLeaseEnd(o.life.Context(), w.Free, maxLeaseWait, deadline)
 		}
@@ -79,12 +82,12 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 	}
 }
 
-// A remoteWrite is one write of another coordinator on its way through the log.
+// A remoteWrite is a write from another node's coordinator that is waiting for the WAL.
 type remoteWrite struct {
 	store.Write
 	owner   *Owner
 	request cluster.Request
-	head    []byte // memory for the reply
+	head    []byte // buffer for the reply
 }
 
 var remoteWritePool sync.Pool
@@ -97,11 +100,14 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	if r.AdmitKey(err, &q) == nil {
 		return
 	}
-	if o.store.Clock.ObserveRecord(&q.Record) != nil { // before an empty node counts as having data
+	if o.store.Clock.ObserveRecord(&q.Record) != nil {
+		// Check for clock skew first, so that a refused write does not make an empty node count as having data.
 		r.Answer(replica.ClockSkew)
 		return
 	}
-	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.Trusted() { // an older copy does not know its promises
+	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.Trusted() {
+		// The data directory may be stale, in which case this node has forgotten some of its Paxos promises and must
+		// not vote.
 		r.Answer(replica.NotReady)
 		return
 	}
@@ -117,7 +123,8 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	w.Epoch = q.Epoch
 	w.Source = replica.Fresh
 	w.Began = r.Arrived
-	if r.Waited() { // The wait is not the log's.
+	if r.Waited() {
+		// Do not count the time that the request has already waited as WAL latency.
 		w.Began = time.Time{}
 	}
 	w.Records = append(w.Records[:0], replica.KeyRecord{Key: q.Key, Record: q.Record})
@@ -125,7 +132,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		w.Source = replica.WrittenBack
 	}
 	if r.Op == replica.OpCausal {
-		w.Detach() // the answer needs the record
+		w.Detach() // answerCausal needs the record later.
 	}
 	o.Write(&w.Write, r.Deadline)
 }
@@ -176,11 +183,11 @@ func replyMany(r cluster.Request, p *replica.ManyReply) {
 
 var batchWritePool = sync.Pool{New: func() any { return new(store.Write) }}
 
-// WriteMany is Write for the plain records of a batch, which are not needed once it has returned. done must not
-// block, and must not keep the answers.
+// WriteMany is like Write for a batch of plain records. The caller may reuse the records once WriteMany returns.
+// The done callback must not block or retain the answers.
 func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline time.Time, done func(replica.ManyReply)) {
 	w := batchWritePool.Get().(*store.Write)
-	// The records are copied since a write that has to wait goes on using them, after the caller has freed its own.
+	// Copy the slice, because a write that has to wait still uses it after the caller has freed q.Records.
 	w.Records = append(w.Records[:0], q.Records...)
 	w.Epoch = q.Epoch
 	w.Origin = from

@@ -1,3 +1,4 @@
-// Package session remembers what the calls of one context have seen of each key, so that later ones
-// do not go back. Package coord asks it; an Excerpt takes it from a client to its node and back.
+// Package session records which versions of each key the calls of one context have seen, so that later calls never
+// see an older version. Package coord consults the session. An Excerpt carries part of a session from a client to a
+// node and back.
 package session

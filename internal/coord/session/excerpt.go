@@ -7,21 +7,22 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Excerpt is what a session knows of the keys of one call. It has no room for a key that
-// is missing.
+// An Excerpt is the part of a session that concerns the keys of one call. A key is omitted if the session is too
+// full to track it.
 type Excerpt struct{ Keys []Seen }
 
-// Seen is what a session has seen of one key.
+// A KeyHistory lists the writes of one key that a session has seen.
 type Seen struct {
 	Key  string
 	Past vclock.History
 	Own  []vclock.Dot
 }
 
-// In reports whether ctx carries a session.
+// InContext reports whether ctx carries a session.
 func In(ctx context.Context) bool { return Of(ctx) != nil }
 
-// ExcerptOf takes room for the keys in the session that ctx must have, and copies what it knows.
+// ExcerptOf returns a copy of the session's state for keys. It first adds any new keys to the session, as far as
+// they fit. The context must carry a session.
 func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
 	s := Of(ctx)
 	e := &Excerpt{}
@@ -35,7 +36,7 @@ func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
 	return e
 }
 
-// Context gives a context whose session knows e and has no further room.
+// Context returns a context whose session contains the keys of e and cannot track any other key.
 func (e *Excerpt) Context(ctx context.Context) context.Context {
 	s := &Session{}
 	s.mu.seen = map[string]*seenKey{}
@@ -45,7 +46,7 @@ func (e *Excerpt) Context(ctx context.Context) context.Context {
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
-// AddTo has the session of ctx remember e.
+// AddTo merges e into the session that ctx carries.
 func (e *Excerpt) AddTo(ctx context.Context) {
 	s := Of(ctx)
 	for _, k := range e.Keys {

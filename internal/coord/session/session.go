@@ -10,41 +10,43 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxSessionKeys is how many keys a session knows the versions of.
+// maxSessionKeys is the maximum number of keys whose versions a session tracks.
 const maxSessionKeys = 1000
 
 type contextKey struct{}
 
-// A Session remembers, for each key, what its calls have seen and a read must cover.
+// A Session records the writes of each key that its calls have seen. Later reads in the session must reflect those
+// writes.
 type Session struct {
-	maxKeys int // of keys
+	maxKeys int
 	mu      struct {
 		sync.Mutex
 		seen map[string]*seenKey
 	}
 }
 
-// A seenKey is what a session has seen of one key: a history, and the dots of
-// writes whose authors could not claim all earlier ones of their actor.
+// A seenKey holds the writes of one key that a session has seen.
 type seenKey struct {
 	past vclock.History
-	own  []vclock.Dot
+	// own holds the dots of individual writes that cannot be added to past, because the writer had not seen all
+	// earlier writes by the same actor.
+	own []vclock.Dot
 }
 
-// With gives a context that carries a new session.
+// NewContext returns a context that carries a new session.
 func With(ctx context.Context) context.Context {
 	s := &Session{maxKeys: maxSessionKeys}
 	s.mu.seen = map[string]*seenKey{}
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
-// Of gives the context's session, or nil.
+// FromContext returns the session that ctx carries, or nil.
 func Of(ctx context.Context) *Session {
 	s, _ := ctx.Value(contextKey{}).(*Session)
 	return s
 }
 
-// Covered reports whether v has seen all that the session has of the key.
+// IsCoveredBy reports whether v includes every write of key that the session has seen.
 func (s *Session) Covered(key string, v vclock.Version) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,7 +57,7 @@ func (s *Session) Covered(key string, v vclock.Version) bool {
 	return v.Past.Covers(k.past) && !slices.ContainsFunc(k.own, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
 
-// Max is the greatest dot that the session has seen of the key.
+// MaxDot returns the highest dot that the session has seen for key.
 func (s *Session) Max(key string) vclock.Dot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,7 +80,8 @@ func HasSeen(ctx context.Context, key string) bool {
 	return s != nil && !s.Max(key).IsZero()
 }
 
-// Note remembers that the session has seen v of the key, if there is room. s may be nil.
+// NoteVersion records that the session has seen version v of key. It does nothing if s is nil or too full to track
+// the key.
 func (s *Session) Note(key string, v vclock.Version) {
 	if s == nil {
 		return
@@ -96,15 +99,16 @@ func (s *Session) Note(key string, v vclock.Version) {
 	k.own = slices.DeleteFunc(k.own, k.past.Contains)
 }
 
-// NoteRecord has the session of ctx, if there is one, remember a record of the key.
+// NoteRecord records that the session in ctx, if any, has seen the record r of key.
 func NoteRecord(ctx context.Context, key string, r replica.Record) {
 	if s := Of(ctx); s != nil && r.Found() {
-		set, _ := r.Set() // it has been decoded before
+		set, _ := r.Set() // The caller has already decoded r.
 		s.Note(key, vclock.Version{Past: set.History})
 	}
 }
 
-// findOrAddLocked gives the key's entry, a new one if need be, or nil if there is no room.
+// findOrAddLocked returns the entry for key, creating it if necessary. It returns nil if the key is new and the
+// session is full.
 func (s *Session) findOrAddLocked(key string) *seenKey {
 	k := s.mu.seen[key]
 	if k == nil && len(s.mu.seen) < s.maxKeys {
@@ -114,7 +118,7 @@ func (s *Session) findOrAddLocked(key string) *seenKey {
 	return k
 }
 
-// HasRoom reports whether the session remembers the key, or could. s may be nil.
+// CanTrack reports whether the session already tracks key or has capacity for it. It returns true if s is nil.
 func (s *Session) HasRoom(key string) bool {
 	if s == nil {
 		return true

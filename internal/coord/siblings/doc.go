@@ -1,3 +1,4 @@
-// Package siblings works on the values that one key holds side by side: which are alive, what they
-// merge to, and how many there may be. It is pure; coord, strong and the root call it.
+// Package siblings contains pure functions on the concurrent values (siblings) of one key. They determine which
+// siblings are live, merge them, and enforce limits on their number and size. The callers are coord, strong and the
+// root package.
 package siblings

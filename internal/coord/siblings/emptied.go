@@ -8,9 +8,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// The change that empties a set or a map deletes its key. A concurrent change at a low level still contains the removed
-// elements, and a tombstone could not tell which they are. So the delete keeps the empty state (paxos.DeleteKeeping),
-// which counts as a value only while there is another one to merge it with.
+// A change that empties a set or map deletes its key. A concurrent change at a low consistency level still contains
+// the removed elements, and a bare tombstone would not record which elements were removed. The tombstone therefore
+// keeps the empty CRDT state (see paxos.DeleteKeeping). That state counts as a value only while there is a live
+// value to merge it with.
 
 // IsEmptyCollection reports whether s is a set without elements or a map without fields.
 func IsEmptyCollection(s crdt.State) bool {
@@ -33,8 +34,8 @@ func emptiedKind(s vclock.Sibling) crdt.Kind {
 	return state.Kind()
 }
 
-// appendEmptiedStates appends to the live values of a set the empty states that merge with them. These expire with the last
-// of those values.
+// appendEmptiedStates appends to alive the empty CRDT states that tombstones in set have kept, if they are of the
+// same kind as the live values. The appended states expire together with the last live value.
 func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedState) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsEmptied) {
 		return alive

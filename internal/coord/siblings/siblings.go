@@ -16,11 +16,11 @@ import (
 // The limits of the siblings of one key, which the root package documents.
 const MaxSiblings, MaxSiblingBytes = 100, 1 << 20
 
-// Replace adds value to a set in the place of what seen covers.
+// Replace adds value to set and removes the siblings that the version seen covers.
 //
-// It leaves out siblings that have expired even by the slowest clock. The history has seen
-// them, so a join drops them at the other owners too, and what they replaced never comes back.
-// Only if there would be too many does it leave out all that are not alive now.
+// It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
+// drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
+// the sibling limits, Replace also drops every sibling that is deleted or expired at the time now.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowest time.Time) (vclock.Set, vclock.Version, error) {
 	set = withoutExpired(set, slowest)
 	next, version := paxos.Replace(set, seen, value)
@@ -36,8 +36,9 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 	return next, version, checkSiblingLimits(next)
 }
 
-// withoutExpired gives a copy of a set without the siblings that have expired. The value of a ballot stays while siblings
-// that it has taken in stand beside it. Without it they would count again, and they must not go before it is chosen.
+// withoutExpired returns a copy of set without its expired siblings. An expired mergedState stays while the set has
+// unexpired siblings that were merged into it. Dropping it would make those siblings visible again, and they cannot
+// be dropped until Paxos has chosen the merged value.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := mergedStateOf(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
@@ -48,7 +49,8 @@ func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	return set
 }
 
-// checkSiblingLimits fails if a set is beyond the limits. A single value never is.
+// checkSiblingLimits returns an error if set exceeds MaxSiblings or MaxSiblingBytes. A single value is always
+// allowed.
 func checkSiblingLimits(set vclock.Set) error {
 	n := len(set.Siblings)
 	size := 0
@@ -63,7 +65,7 @@ func checkSiblingLimits(set vclock.Set) error {
 		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
 }
 
-// Alive gives the siblings that are neither deleted nor expired, as callers see them.
+// Alive returns the siblings that are neither deleted nor expired, in the form in which callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	set = paxos.WithoutLate(set)
 	merged := mergedStateOf(set)
@@ -78,23 +80,27 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	if len(alive) < 2 {
 		return alive
 	}
-	// A seal makes no value newer. It has the value beside it until it is chosen, and counts in its place.
+	// A Paxos no-op re-proposes a value without making it newer, and both copies are stored until the no-op is
+	// chosen. Sort by the original dots and drop the duplicate.
 	slices.SortStableFunc(alive, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
-// HidesSome reports whether the value of a ballot has siblings beside it that it has taken in.
+// HasMergedSiblings reports whether set still stores siblings that a strong write has already merged into its
+// counter, set or map.
 func HidesSome(set vclock.Set) bool {
 	set = paxos.WithoutLate(set)
 	return slices.ContainsFunc(set.Siblings, mergedStateOf(set).includes)
 }
 
-// A mergedState is the counter, set or map of a ballot. The siblings that it has taken in stand beside it until it is
-// chosen, and must not lend it their expiry meanwhile (rule: replace-when-chosen). The zero merger has taken in nothing.
+// A mergedState describes a counter, set or map that a Paxos ballot has proposed. The siblings that were merged
+// into it stay in the record until it is chosen, and must not affect its expiry in the meantime (rule:
+// replace-when-chosen). The zero mergedState includes no siblings.
 type mergedState struct {
 	dot     vclock.Dot
 	context vclock.History
-	// isNoOp says that the ballot has only sealed another write, whose context contains that write itself.
+	// isNoOp is set if the ballot only re-proposed an existing write. In that case context contains the re-proposed
+	// write itself.
 	isNoOp bool
 }
 
@@ -102,7 +108,8 @@ func mergedStateOf(set vclock.Set) mergedState {
 	if len(set.Siblings) < 2 {
 		return mergedState{}
 	}
-	// The value that a ballot has written need not come first, since a seal gives newer causal writes strong dots too.
+	// Prefer a value that a strong write produced. It is not always the first sibling with a strong dot, because a
+	// Paxos no-op also assigns strong dots to newer causal writes.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.Shown(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
@@ -111,17 +118,20 @@ func mergedStateOf(set vclock.Set) mergedState {
 		return mergedState{}
 	}
 	shown := paxos.Shown(set.Siblings[strong])
-	state, _ := crdt.Decode(shown.Value) // any other value has merged nothing
+	// Ignore the error: a value that is not a counter, set or map includes no other siblings.
+	state, _ := crdt.Decode(shown.Value)
 	return mergedState{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
-// includes reports whether a sibling is part of the merger. A seal may have given it the dot of a ballot since.
+// includes reports whether s has been merged into m, even if a Paxos no-op has since re-proposed s under a new dot.
 func (m mergedState) includes(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.Shown(s)
-	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value) // These merge, and none stands for the others.
+	// CRDT states that were only re-proposed still have to be merged with each other. None of them replaces the
+	// others.
+	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
 
@@ -130,7 +140,8 @@ func Expired(s vclock.Sibling, now time.Time) bool {
 	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
 }
 
-// ThinsOut reports whether a key has several values at one time, and has lost some to expiry at a later one.
+// LosesSiblingBetween reports whether set has several live values at the time from, and fewer at the later time to
+// because some have expired.
 func ThinsOut(set vclock.Set, from, to time.Time) bool {
 	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, from) && Expired(s, to) }
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
@@ -140,7 +151,8 @@ func ThinsOut(set vclock.Set, from, to time.Time) bool {
 	return before > 1 && len(Alive(set, to)) < before
 }
 
-// LastDeadline is that of the sibling that stays longest, and so of their merged value; 0 is never.
+// LastDeadline returns the latest deadline among values, which is also the deadline of their merged value. It
+// returns 0 if any value never expires.
 func LastDeadline(values []vclock.Sibling) (last int64) {
 	for _, s := range values {
 		if s.Deadline == 0 {
@@ -157,15 +169,15 @@ func FinalDeadline(r *replica.Record) int64 {
 	if !r.Causal {
 		return max(paxos.ShownRecord(*r).Deadline, 0)
 	}
-	set, _ := r.Set() // A damaged record has no values.
+	set, _ := r.Set() // A corrupt record has no values.
 	if len(set.Siblings) == 1 {
 		return paxos.Shown(set.Siblings[0]).Deadline
 	}
 	return LastDeadline(Alive(set, time.UnixMilli(1)))
 }
 
-// MergeStates merges values that are counters, sets or maps. An empty value counts as none: an
-// Update leaves one when it writes back what it found of an absent key.
+// MergeStates merges values that are counters, sets or maps. It ignores empty values, which an Update stores when
+// it writes back the empty value of an absent key.
 func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 	for i := range values {
 		if len(values[i].Value) == 0 {
@@ -183,7 +195,7 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 	return all, nil
 }
 
-// AllExpired reports whether a key has no value because its last one has expired.
+// AllExpired reports whether set has no live value and at least one expired value.
 func AllExpired(set vclock.Set, now time.Time) (expired bool) {
 	set = paxos.WithoutLate(set)
 	merged := mergedStateOf(set)
