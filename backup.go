@@ -53,23 +53,23 @@ func (db *DB) Backup(ctx context.Context, dir string) error {
 	return db.checkpoint(ctx, dir, false)
 }
 
-func (db *DB) checkpoint(ctx context.Context, dir string, link bool) error {
+func (db *DB) checkpoint(ctx context.Context, dir string, hardLink bool) error {
 	dir = vfs.Abs(db.opts.FS, dir)
-	return db.copyTo(ctx, dir, func(ctx context.Context, note store.BackupMetadata) error {
-		return db.store.Checkpoint(ctx, dir, link, note)
+	return db.runBackup(ctx, dir, func(ctx context.Context, note store.BackupMetadata) error {
+		return db.store.Checkpoint(ctx, dir, hardLink, note)
 	})
 }
 
-// copyTo does what all kinds of copies have in common, around write.
-func (db *DB) copyTo(ctx context.Context, dir string, write func(context.Context, store.BackupMetadata) error) error {
+// runBackup does what all kinds of copies have in common, around write.
+func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Context, store.BackupMetadata) error) error {
 	if dir == "" {
 		return errs.Invalidf("the directory of a checkpoint has no name")
 	}
-	return db.background(ctx, func(ctx context.Context) error {
-		if _, ok := db.opts.FS.(ownMemory); ok {
+	return db.runUntilClose(ctx, func(ctx context.Context) error {
+		if _, ok := db.opts.FS.(privateMemFS); ok {
 			return errs.Invalidf("this node keeps all in memory, and so would its copy; {give Open a directory, or Options.FS|start it with --dir}")
 		}
-		note := db.checkpointNote(ctx)
+		note := db.backupMetadata(ctx)
 		if err := write(ctx, note); err != nil {
 			return err
 		}
@@ -80,8 +80,8 @@ func (db *DB) copyTo(ctx context.Context, dir string, write func(context.Context
 	})
 }
 
-// checkpointNote has what this node is known to lack, also by the hints that others keep for it.
-func (db *DB) checkpointNote(ctx context.Context) store.BackupMetadata {
+// backupMetadata has what this node is known to lack, also by the hints that others keep for it.
+func (db *DB) backupMetadata(ctx context.Context) store.BackupMetadata {
 	s, _ := db.Status(ctx) // what makes it fail ends the checkpoint too
 	note := store.BackupMetadata{Ready: s.Ready}
 	for _, m := range s.Members {
@@ -122,12 +122,12 @@ func (b BackupInfo) String() string {
 // Errors: ErrInvalid for a dir that holds a node, a plain backup or the backups of another node or
 // cluster, ErrLocked while another backup is written there, ErrNotReady before the node has joined.
 func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (BackupInfo, error) {
-	if err := checkKeep(keep); err != nil {
+	if err := checkBackupsToKeep(keep); err != nil {
 		return BackupInfo{}, err
 	}
 	dir = vfs.Abs(db.opts.FS, dir)
 	var done store.IncrementalResult
-	err := db.copyTo(ctx, dir, func(ctx context.Context, note store.BackupMetadata) (err error) {
+	err := db.runBackup(ctx, dir, func(ctx context.Context, note store.BackupMetadata) (err error) {
 		if db.cluster.View() == nil { // its empty backups would push others out
 			return db.cluster.NotReady()
 		}
@@ -142,19 +142,19 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 // BackupIncremental a keep of math.MaxInt32, and call this only when all have succeeded. Otherwise
 // runs that fail at one member push the last good run out at the others.
 func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (BackupInfo, error) {
-	if err := checkKeep(keep); err != nil {
+	if err := checkBackupsToKeep(keep); err != nil {
 		return BackupInfo{}, err
 	}
 	backup = vfs.Abs(db.opts.FS, backup)
 	var done store.IncrementalResult
-	err := db.background(ctx, func(ctx context.Context) (err error) {
+	err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		done, err = db.store.PruneBackups(ctx, backup, keep)
 		return err
 	})
 	return db.reportBackup(done), err
 }
 
-func checkKeep(keep int) error {
+func checkBackupsToKeep(keep int) error {
 	if keep < 1 {
 		return errs.Invalidf("{keep|--keep} is %d; keep at least the 1 backup that is made", keep)
 	}
@@ -385,13 +385,13 @@ func (r *RestoreFrom) validate() error {
 	return err
 }
 
-// comesBack reports whether these are the options of a service without volumes that restores its own archive.
-func (o *Options) comesBack() bool {
+// restoresAutomatically reports whether these are the options of a service without volumes that restores its own archive.
+func (o *Options) restoresAutomatically() bool {
 	return o.Owners > 0 && !o.Persistent && o.Expect > 0 && o.Archive != nil && o.RestoreFrom != nil && o.RestoreFrom.IfArchived
 }
 
-// archiveBytes is the archive's part of MemoryBytes. The smallest budgets have nothing to spare.
-func (o *Options) archiveBytes() int64 {
+// archiveMemoryBytes is the archive's part of MemoryBytes. The smallest budgets have nothing to spare.
+func (o *Options) archiveMemoryBytes() int64 {
 	if o.Archive == nil || o.MemoryBytes < 8<<20 {
 		return 0
 	}
@@ -405,7 +405,7 @@ func (db *DB) openArchive() {
 		keys, _ := archive.NewKeys(secrets)
 		return archive.NewRemote(b, keys)
 	}
-	config := archiver.Config{LocalState: archiver.OpenLocalState(db.store), DiskIsShort: db.diskIsShort, BufferBytes: int(max(o.archiveBytes()*3/16, 1<<20))}
+	config := archiver.Config{LocalState: archiver.OpenLocalState(db.store), DiskIsShort: db.isLowOnDiskSpace, BufferBytes: int(max(o.archiveMemoryBytes()*3/16, 1<<20))}
 	if r := o.RestoreFrom; r != nil {
 		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived, AllowPartial: r.AllowPartial}
 		if r.Bucket != nil {
@@ -422,14 +422,14 @@ func (db *DB) openArchive() {
 	}
 	db.restorer.Cluster = db.cluster
 	db.restorer.Archiver = db.archiver
-	db.archiveDoubt = db.doubtArchive(config.LocalState)
-	if db.archiveDoubt != nil {
-		o.Logger.Warn("kvstore: " + db.archiveDoubt.Error())
+	db.archiveWarning = db.checkArchiveSetup(config.LocalState)
+	if db.archiveWarning != nil {
+		o.Logger.Warn("kvstore: " + db.archiveWarning.Error())
 	}
 }
 
-// doubtArchive tells, once in a start, why the node is less safe than its operator may think.
-func (db *DB) doubtArchive(local *archiver.LocalState) error {
+// checkArchiveSetup tells, once in a start, why the node is less safe than its operator may think.
+func (db *DB) checkArchiveSetup(local *archiver.LocalState) error {
 	if db.archiver == nil {
 		if local.NoteStartWithoutArchive() {
 			return wording.Errorf("this node has kept an archive until this start, and now keeps none; set {Options.Archive|--archive} again, " +
@@ -445,23 +445,23 @@ func (db *DB) doubtArchive(local *archiver.LocalState) error {
 	return nil
 }
 
-func (db *DB) diskIsShort() bool {
+func (db *DB) isLowOnDiskSpace() bool {
 	return db.store.Engine().Refuses() || slices.ContainsFunc(db.limits.Readings(), func(r limits.Reading) bool {
 		return r.Near && (r.Resource == "disk" || r.Resource == "cold disk")
 	})
 }
 
-// lastUploadTime is how long Close waits for the bucket, and the most that Shutdown reserves for it.
-const lastUploadTime = 5 * time.Second
+// lastUploadTimeout is how long Close waits for the bucket, and the most that Shutdown reserves for it.
+const lastUploadTimeout = 5 * time.Second
 
 // closeArchive makes the last upload. It has the time atLeast, unless ctx has a later deadline.
-func (db *DB) closeArchive(ctx context.Context, atLeast time.Duration) error {
+func (db *DB) closeArchive(ctx context.Context, minTimeout time.Duration) error {
 	if db.archiver == nil {
 		return nil
 	}
-	if deadline, _ := ctx.Deadline(); ctx.Err() != nil || deadline.Before(run.Now().Add(atLeast)) {
+	if deadline, _ := ctx.Deadline(); ctx.Err() != nil || deadline.Before(run.Now().Add(minTimeout)) {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(context.Background(), atLeast)
+		ctx, cancel = context.WithTimeout(context.Background(), minTimeout)
 		defer cancel()
 	}
 	err := db.archiver.Close(ctx)

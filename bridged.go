@@ -24,12 +24,12 @@ func init() {
 	bridge.RecordToItem = copyRecordToItem
 	bridge.MutatorField = mutatorField
 	bridge.StatesOnlyOption = statesOnly
-	cluster.ViewOf = func(db any) *cluster.View { return bridged{db.(*DB)}.View() }
+	cluster.ViewOf = func(db any) *cluster.View { return bridgedDB{db.(*DB)}.View() }
 }
 
 // unwrapDB returns the internals of a *DB or of a type that embeds one, and nil for any other store.
 func unwrapDB(store any) bridge.DB {
-	if db, ok := store.(interface{ bridged() bridged }); ok {
+	if db, ok := store.(interface{ bridged() bridgedDB }); ok {
 		return db.bridged()
 	}
 	return nil
@@ -39,18 +39,18 @@ func unwrapDB(store any) bridge.DB {
 func copyRecordToItem(r *replica.KeyRecord, at time.Time) (item any, err error) {
 	rec := r.Record
 	rec.Value = bytes.Clone(rec.Value)
-	return LastWriterWins.item(string(r.Key), rec, func() time.Time { return at })
+	return LastWriterWins.itemFromRecord(string(r.Key), rec, func() time.Time { return at })
 }
 
 // mutatorField returns a pointer to the Mutator inside a *Counter, *Set or *Map.
 func mutatorField(handle any) (mutator any) {
 	switch v := handle.(type) {
 	case *Counter:
-		return &v.at.by
+		return &v.at.mutator
 	case *Set:
-		return &v.at.by
+		return &v.at.mutator
 	case *Map:
-		return &v.at.by
+		return &v.at.mutator
 	}
 	return nil
 }
@@ -63,44 +63,44 @@ func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.doubts = d }
 
 func (b bridgedOptions) UpToFormat(format int) { b.o.upToFormat = format }
 
-// bridged adapts a DB to the interfaces bridge.DB and bridge.Node.
-type bridged struct{ db *DB }
+// bridgedDB adapts a DB to the interfaces bridge.DB and bridge.Node.
+type bridgedDB struct{ db *DB }
 
-var _ bridge.Node[Item, Consistency] = bridged{}
+var _ bridge.Node[Item, Consistency] = bridgedDB{}
 
-func (db *DB) bridged() bridged { return bridged{db} }
+func (db *DB) bridged() bridgedDB { return bridgedDB{db} }
 
-func (b bridged) Member() bridge.Member { return b.db }
+func (b bridgedDB) Member() bridge.Member { return b.db }
 
-func (b bridged) Judge() *access.Judge { return b.db.access }
+func (b bridgedDB) Judge() *access.Judge { return b.db.access }
 
-func (b bridged) View() *cluster.View { return b.db.cluster.View() }
+func (b bridgedDB) View() *cluster.View { return b.db.cluster.View() }
 
-func (b bridged) Hold() { b.db.cluster.Hold() }
+func (b bridgedDB) Hold() { b.db.cluster.Hold() }
 
-func (b bridged) Release() { b.db.cluster.Release() }
+func (b bridgedDB) Release() { b.db.cluster.Release() }
 
-func (b bridged) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
+func (b bridgedDB) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
 	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
 	return err
 }
 
-func (b bridged) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
+func (b bridgedDB) ReadBase(ctx context.Context, key string, level Consistency) (Item, error) {
 	db := b.db
 	if err := db.checkKey(key); err != nil {
 		return Item{Key: key}, err
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return Item{Key: key}, err
 	}
 	defer db.life.Calls.Leave()
 	base, err := db.coord.ReadBase(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
 	if err != nil {
-		return Item{Key: key}, db.outward(err)
+		return Item{Key: key}, db.toPublicError(err)
 	}
-	return db.item(key, base)
+	return db.itemFromRecord(key, base)
 }
 
-func (b bridged) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
+func (b bridgedDB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
 	return b.db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: true}, level)
 }

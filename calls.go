@@ -57,14 +57,14 @@ func AtLeast(n int) Consistency {
 // String gives the level's name.
 func (c Consistency) String() string { return coord.Level(c).String() }
 
-// levelIn is the last level among the options of a call, or else level.
-func levelIn[Option any](opts []Option, level Consistency) Consistency {
+// levelFromOptions is the last level among the options of a call, or else level.
+func levelFromOptions[Option any](opts []Option, fallback Consistency) Consistency {
 	for _, o := range opts {
 		if c, ok := any(o).(Consistency); ok && c != Default {
-			level = c
+			fallback = c
 		}
 	}
-	return level
+	return fallback
 }
 
 // A GetOption is an option of Get. The set is closed.
@@ -185,7 +185,7 @@ func Replaces(v Version) WriteOption { return replacesOption{v} }
 
 // applyOptions sets the options of a put or a delete in w.
 func applyOptions[Option any](w *coord.Write, opts []Option) error {
-	w.Level = coord.Level(levelIn(opts, Consistency(w.Level)))
+	w.Level = coord.Level(levelFromOptions(opts, Consistency(w.Level)))
 	for _, o := range opts {
 		switch o := any(o).(type) {
 		case ttlOption:
@@ -204,7 +204,7 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 			w.Seen = o.version.seen
 		case keepTTLOption:
 			w.KeepTTL = true
-		case allOptions:
+		case clientOptions:
 			w.Options, w.Causal = *o.Options, o.Replaces
 			if w.Op == coord.OpDelete {
 				w.TTL = 0
@@ -221,14 +221,14 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 			w.Seen = o.version.seen
 		}
 	}
-	return checkStrong(w)
+	return checkStrongOptions(w)
 }
 
-// allOptions are those of a client's call, as they have come.
-type allOptions struct{ *coord.Options }
+// clientOptions are those of a client's call, as they have come.
+type clientOptions struct{ *coord.Options }
 
-func (allOptions) putOption()    {}
-func (allOptions) deleteOption() {}
+func (clientOptions) putOption()    {}
+func (clientOptions) deleteOption() {}
 
 // WithSession gives a context whose calls, on any nodes of one cluster, see what
 // calls with it have written and read before, at whatever level: a Get at One that
@@ -270,11 +270,11 @@ func (absentOption) counterOption()    {}
 func (absentOption) changeOption()     {}
 func (unchangedOption) counterOption() {}
 func (unchangedOption) changeOption()  {}
-func (allOptions) counterOption()      {}
-func (allOptions) changeOption()       {}
+func (clientOptions) counterOption()   {}
+func (clientOptions) changeOption()    {}
 
-// mutationAt completes m with its place and with the options of its call, and gives their level.
-func mutationAt[Option any](p place, m crdt.Mutation, opts []Option) (crdt.Mutation, Consistency, error) {
+// buildMutation completes m with its place and with the options of its call, and gives their level.
+func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (crdt.Mutation, Consistency, error) {
 	m.Kind = p.kind
 	m.Field = p.field
 	expires := false
@@ -308,25 +308,25 @@ func mutationAt[Option any](p place, m crdt.Mutation, opts []Option) (crdt.Mutat
 		return m, Default, errs.Invalidf("TTL is %v; use at least 1ms", m.TTL)
 	}
 	m.IfNone = m.IfNone || (keep && m.TTL != 0)
-	return m, levelIn(opts, Default), nil
+	return m, levelFromOptions(opts, Default), nil
 }
 
 // ParseConsistency reads a level from a flag or a setting: its name, as String gives it, or a number of
 // owners. Case, blanks, hyphens and underscores do not matter. Anything else is ErrInvalid.
 func ParseConsistency(s string) (Consistency, error) {
 	for level := range Strong + 1 {
-		if spells(s, level.String()) {
+		if matchesLevelName(s, level.String()) {
 			return level, nil
 		}
 	}
 	if n, err := strconv.Atoi(s); err == nil && n > 0 {
 		return AtLeast(n), nil
 	}
-	return Default, unknownLevel{}
+	return Default, unknownLevelError{}
 }
 
-// spells reports whether s is the name, but for case and what stands between words.
-func spells(s, name string) bool {
+// matchesLevelName reports whether s is the name, but for case and what stands between words.
+func matchesLevelName(s, name string) bool {
 	first, second, _ := strings.Cut(name, " ")
 	if len(s) < len(first) || !strings.EqualFold(s[:len(first)], first) {
 		return false
@@ -335,22 +335,22 @@ func spells(s, name string) bool {
 }
 
 // levelNames gives the names from One to Strong, with between in the place of blanks.
-func levelNames(between string) (names []string) {
+func levelNames(separator string) (names []string) {
 	for level := One; level <= Strong; level++ {
-		names = append(names, strings.ReplaceAll(level.String(), " ", between))
+		names = append(names, strings.ReplaceAll(level.String(), " ", separator))
 	}
 	return names
 }
 
-// An unknownLevel has only advice as its text, since its reader names the flag or the parameter.
-type unknownLevel struct{}
+// An unknownLevelError has only advice as its text, since its reader names the flag or the parameter.
+type unknownLevelError struct{}
 
-func (unknownLevel) Unwrap() error { return ErrInvalid }
+func (unknownLevelError) Unwrap() error { return ErrInvalid }
 
-func (unknownLevel) Error() string {
-	between := "_"
+func (unknownLevelError) Error() string {
+	separator := "_"
 	if wording.Own() == wording.Kvctl {
-		between = "-"
+		separator = "-"
 	}
-	return "use " + strings.Join(levelNames(between), ", ") + " or a number of replicas"
+	return "use " + strings.Join(levelNames(separator), ", ") + " or a number of replicas"
 }

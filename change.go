@@ -50,7 +50,7 @@ func (c *Change) checkNames() error {
 	for _, n := range c.Add {
 		names = append(names, n.ID, n.Zone, n.DataCenter)
 	}
-	if i := slices.IndexFunc(names, func(s string) bool { return !isName(s) }); i >= 0 {
+	if i := slices.IndexFunc(names, func(s string) bool { return !isValidName(s) }); i >= 0 {
 		return errs.Invalidf("the change has the name %.64q; use printable characters, without blanks at either end", names[i])
 	}
 	return nil
@@ -72,34 +72,34 @@ func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
 		defer change.Close()
 		for done := false; !done; {
 			var p move.Progress
-			err := db.background(ctx, func(ctx context.Context) (err error) {
+			err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 				if err = c.checkNames(); err == nil {
 					p, done, err = change.Step(ctx)
 				}
 				return err
 			})
-			if !yield(progressOf(p), err) || err != nil {
+			if !yield(toPublicProgress(p), err) || err != nil {
 				return
 			}
 		}
 	}
 }
 
-func progressOf(p move.Progress) Progress {
+func toPublicProgress(p move.Progress) Progress {
 	return Progress{Partitions: p.Partitions, Total: p.Total, Received: p.Received, Bytes: p.Bytes, Rate: p.Rate, Left: p.Left, Waiting: p.Waiting}
 }
 
 // AbortChange gives up all changes whose data has not moved yet, whoever asked for them. The
 // data stays where it was, with all writes. Nodes that were joining are dismissed, and need
 // Options.Rejoin or an empty directory to join again.
-func (db *DB) AbortChange(ctx context.Context) error { return db.background(ctx, db.move.Abort) }
+func (db *DB) AbortChange(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Abort) }
 
 // Leave hands this node's data over to the other members and takes it out of the cluster for good.
 // The node serves until the data has moved; then its calls fail with ErrNotReady, which is Retryable,
 // at another node, for MaxRequest. After Leave, Close it and delete its directory. It is a Change,
 // so it goes on if ctx ends, and may be called again. It may leave fewer replicas than wanted; to
 // have that refused, Remove this node in a Change with KeepReplicas.
-func (db *DB) Leave(ctx context.Context) error { return db.background(ctx, db.move.Leave) }
+func (db *DB) Leave(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Leave) }
 
 // Remove takes a dead member out of the cluster for good, and returns when the others have made
 // up for its replicas. What only it had, such as writes at One, is lost. Its directory is refused
@@ -108,7 +108,7 @@ func (db *DB) Leave(ctx context.Context) error { return db.background(ctx, db.mo
 func (db *DB) Remove(ctx context.Context, nodeID string) error {
 	change := db.move.NewChange(move.Request{Remove: []string{nodeID}})
 	change.Insist = true
-	return db.background(ctx, change.Finish)
+	return db.runUntilClose(ctx, change.Finish)
 }
 
 // A Recovery tells what was lost with the members that ForceRecoverWithDataLoss did without.
@@ -144,7 +144,7 @@ func (r Recovery) String() string {
 // dead machine from one behind a broken network, where the others may go on acknowledging writes:
 // make sure.
 func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r Recovery, err error) {
-	err = db.background(ctx, func(ctx context.Context) error {
+	err = db.runUntilClose(ctx, func(ctx context.Context) error {
 		loss, err := db.move.Recover(ctx, gone)
 		if loss.Ring != nil {
 			r = Recovery{loss.Unsure.List(), loss.Gone.List(), loss.Ring.Partitions()}
@@ -163,7 +163,7 @@ func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r R
 //
 // Most members, and most of those with data, must be up. All must be known to run a version later than 0.2.0, or else the error is ErrNotReady
 // and names the others. No data is rewritten, and calls go on meanwhile.
-func (db *DB) Upgrade(ctx context.Context) error { return db.background(ctx, db.move.Upgrade) }
+func (db *DB) Upgrade(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Upgrade) }
 
 // A Plan tells what a Change would do.
 type Plan struct {
@@ -200,7 +200,7 @@ type PlannedMember struct {
 // Plan tells what a change of the members would move, together with those that have not
 // ended yet, and changes nothing. A change that makes no sense is ErrInvalid.
 func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return Plan{}, err
 	}
 	defer db.life.Calls.Leave()
@@ -216,14 +216,14 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		return Plan{}, err
 	}
 	after := next.Target()
-	p := Plan{Epoch: v.Number, Moves: report.Moves, Members: planned(v, after), AtRisk: append(report.Unmet, inspect.Risks(wording.For(ctx), v, after, change.Remove)...)}
+	p := Plan{Epoch: v.Number, Moves: report.Moves, Members: plannedMembers(v, after), AtRisk: append(report.Unmet, inspect.Risks(wording.For(ctx), v, after, change.Remove)...)}
 	for _, n := range change.Add {
 		if after.Nodes()[after.Index(n.ID)].Weight == 0 {
 			p.AtRisk = append(p.AtRisk, fmt.Sprintf(wording.For(ctx).Of("%s has no {Weight|weight} here and is planned as a proxy; {Change|the change} goes by its own {options|settings} then"), n.ID))
 		}
 	}
 	p.Replicas, p.WantedReplicas = move.CountReplicas(after)
-	p.Bytes, p.Duration = db.estimate(ctx, v, p.Moves)
+	p.Bytes, p.Duration = db.estimateMoves(ctx, v, p.Moves)
 	if compared, bytes := move.EstimateComparisons(next); compared > 0 {
 		p.Compared, p.Bytes, p.Duration = compared, p.Bytes+bytes, max(p.Duration, db.move.EstimateDuration(bytes))
 	}
@@ -233,25 +233,25 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	return p, nil
 }
 
-// estimate gives what the moves send, and how long the member takes that gets most.
-func (db *DB) estimate(ctx context.Context, v *cluster.View, moves []ring.Move) (bytes int64, takes time.Duration) {
+// estimateMoves gives what the moves send, and how long the member takes that gets most.
+func (db *DB) estimateMoves(ctx context.Context, v *cluster.View, moves []ring.Move) (bytes int64, duration time.Duration) {
 	moves = slices.DeleteFunc(slices.Clone(moves), func(m ring.Move) bool { return m.To == "" })
 	moving := v.Ring.NewSet()
 	for _, m := range moves {
 		moving.Add(int(m.Partition))
 	}
 	sizes := db.move.EstimateSizes(ctx, v, moving)
-	gets := map[string]int64{}
+	bytesByReceiver := map[string]int64{}
 	for _, m := range moves {
 		bytes += sizes[int(m.Partition)]
-		gets[m.To] += sizes[int(m.Partition)]
-		takes = max(takes, db.move.EstimateDuration(gets[m.To]))
+		bytesByReceiver[m.To] += sizes[int(m.Partition)]
+		duration = max(duration, db.move.EstimateDuration(bytesByReceiver[m.To]))
 	}
-	return bytes, takes
+	return bytes, duration
 }
 
-// planned counts what each member owns before and after. after has all of them.
-func planned(v *cluster.View, after *ring.Ring) []PlannedMember {
+// plannedMembers counts what each member owns before and after. after has all of them.
+func plannedMembers(v *cluster.View, after *ring.Ring) []PlannedMember {
 	members := make([]PlannedMember, len(after.Nodes()))
 	for i, n := range after.Nodes() {
 		j := v.Ring.Index(n.ID)
@@ -301,13 +301,13 @@ func (p Plan) String() string {
 // A RepairOption is an option of Repair. The set is closed.
 type RepairOption interface{ repairOption() }
 
-type repairWith string
+type repairWithOption string
 
-func (repairWith) repairOption() {}
+func (repairWithOption) repairOption() {}
 
 // RepairWith limits a repair to exchanges with these nodes; it may be given more
 // than once.
-func RepairWith(nodeID string) RepairOption { return repairWith(nodeID) }
+func RepairWith(nodeID string) RepairOption { return repairWithOption(nodeID) }
 
 // A Progress tells what one step of a Repair did: a part of what this node and
 // another one own together was compared whole.
@@ -357,7 +357,7 @@ func (p Progress) String() string {
 func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
 		v, err := db.cluster.ServingView()
-		if closed := db.background(ctx, func(context.Context) error { return nil }); closed != nil || err != nil {
+		if closed := db.runUntilClose(ctx, func(context.Context) error { return nil }); closed != nil || err != nil {
 			yield(Progress{}, cmp.Or(closed, err))
 			return
 		}
@@ -376,7 +376,7 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 	piece := repair.Chunk{Partitions: v.Shared(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
 		var r repair.Result
-		err := db.background(ctx, func(ctx context.Context) (err error) {
+		err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 			r, err = db.repair.ExchangeAcrossRounds(ctx, n.UID, piece)
 			return err
 		})
@@ -396,8 +396,8 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 	return true
 }
 
-// background runs a caller's long work, which Close interrupts.
-func (db *DB) background(ctx context.Context, work func(context.Context) error) error {
+// runUntilClose runs a caller's long work, which Close interrupts.
+func (db *DB) runUntilClose(ctx context.Context, work func(context.Context) error) error {
 	if ctx == nil {
 		return errNoContext
 	}

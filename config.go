@@ -74,11 +74,11 @@ func (o *Options) validate() error {
 	}
 	for _, n := range []struct{ option, name string }{{"{Options.NodeID|--node-id}", o.NodeID}, {"{Options.Cluster|--cluster}", o.Cluster},
 		{"{Options.Zone|--zone}", o.Zone}, {"{Options.DataCenter|--data-center}", o.DataCenter}} {
-		if !isName(n.name) {
+		if !isValidName(n.name) {
 			return errs.Invalidf("%s is %q; use printable characters, without blanks at either end", wording.Of(n.option), n.name)
 		}
 	}
-	if o.Conflicts.mergesByNothing() {
+	if o.Conflicts.isNilMergeFunc() {
 		return errs.Invalidf("Options.Conflicts is MergeFunc(nil); give it a function")
 	}
 	owners := o.N
@@ -86,17 +86,17 @@ func (o *Options) validate() error {
 		owners = replica.MaxOwners // there may be more data centres
 	}
 	if _, err := coord.Level(o.Read).Required(owners); err != nil {
-		return errs.Invalidf("{Options.Read|--read}: %v", bare(err))
+		return errs.Invalidf("{Options.Read|--read}: %v", trimInvalidPrefix(err))
 	}
 	if _, err := coord.Level(o.Write).Required(owners); err != nil {
-		return errs.Invalidf("{Options.Write|--write}: %v", bare(err))
+		return errs.Invalidf("{Options.Write|--write}: %v", trimInvalidPrefix(err))
 	}
 	config := o.clusterConfig(nil)
 	return cmp.Or(o.validateOwners(), o.Archive.validate(), o.RestoreFrom.validate(), config.Validate())
 }
 
 func (o *Options) validateOwners() error {
-	switch _, volatile := o.FS.(ownMemory); {
+	switch _, volatile := o.FS.(privateMemFS); {
 	case o.ReplaceAfter < time.Millisecond || o.StopWithin < time.Millisecond:
 		return errs.Invalidf("{Options.ReplaceAfter|--replace-after} is %v and {StopWithin|--stop-within} %v; use durations such as 5m and 30s", o.ReplaceAfter, o.StopWithin)
 	case o.Owners == 0:
@@ -114,7 +114,7 @@ func (o *Options) validateOwners() error {
 	return nil
 }
 
-func (o *Options) policy() topology.Policy {
+func (o *Options) ownerPolicy() topology.Policy {
 	if o.Owners == 0 {
 		return topology.Policy{}
 	}
@@ -126,18 +126,20 @@ const (
 	maxMemoryBytes = min(1<<40, math.MaxInt/2) // less on 32-bit systems
 )
 
-// isName reports whether s can stand in a table and a log: it is printable, with no
+// isValidName reports whether s can stand in a table and a log: it is printable, with no
 // blank at either end. It may be empty.
-func isName(s string) bool {
+func isValidName(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// bare is the text of an ErrInvalid that becomes part of another one.
-func bare(err error) string { return strings.TrimPrefix(err.Error(), ErrInvalid.Error()+": ") }
+// trimInvalidPrefix is the text of an ErrInvalid that becomes part of another one.
+func trimInvalidPrefix(err error) string {
+	return strings.TrimPrefix(err.Error(), ErrInvalid.Error()+": ")
+}
 
-// checkFormed refuses options that contradict how a member's cluster was formed. given are the
+// checkOptionsMatchCluster refuses options that contradict how a member's cluster was formed. given are the
 // options without defaults.
-func (db *DB) checkFormed(v *cluster.View, given *Options) error {
+func (db *DB) checkOptionsMatchCluster(v *cluster.View, given *Options) error {
 	if v == nil || v.Self < 0 {
 		return nil
 	}
@@ -153,20 +155,20 @@ func (db *DB) checkFormed(v *cluster.View, given *Options) error {
 }
 
 func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
-	_, volatile := o.FS.(ownMemory)
+	_, volatile := o.FS.(privateMemFS)
 	return store.Config{
-		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveBytes(), ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
+		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveMemoryBytes(), ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
 		NodeID: o.NodeID, Cluster: o.Cluster, Listen: o.Listen, N: o.N, Seed: o.Seed,
-		Rejoin: o.Rejoin, Abandoned: o.deserted, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
+		Rejoin: o.Rejoin, Abandoned: o.abandoned, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
 	}
 }
 
 func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config {
 	return cluster.Config{
-		LocalLevels: o.localLevels(),
+		LocalLevels: o.usesLocalLevels(),
 		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
-		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.policy(), RestoresAutomatically: o.comesBack(),
+		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.ownerPolicy(), RestoresAutomatically: o.restoresAutomatically(),
 		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,
@@ -195,10 +197,10 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 	return move.Config{
 		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
-		Policy:         o.policy(),
+		Policy:         o.ownerPolicy(),
 		StopWithin:     o.StopWithin,
 		FreeBytes:      func() (int64, error) { return o.FS.Free(dir) },
-		Moved:          func(p move.Progress) { emit(o.Events.Moved, progressOf(p)) },
+		Moved:          func(p move.Progress) { emit(o.Events.Moved, toPublicProgress(p)) },
 	}
 }
 
@@ -210,7 +212,7 @@ var sharedOptions = []struct {
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
 	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}", func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
 	// A merge function changes only what its own node's callers read, and kvctl cannot have one.
-	{"Conflicts", "{Options.Conflicts|--conflicts}", func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.causal())} }},
+	{"Conflicts", "{Options.Conflicts|--conflicts}", func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
 	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},
 	{"ArchiveKeys", "{Archive.Keys|the archive's key}", (*Options).archiveKeyDigests},
 }
@@ -230,7 +232,7 @@ func (o *Options) adminTokenDigests() []string {
 	if len(o.ClusterKey) == 0 && o.TLS == nil {
 		return nil
 	}
-	return o.digests([]byte(o.AdminToken), []byte(o.SecondAdminToken))
+	return o.secretDigests([]byte(o.AdminToken), []byte(o.SecondAdminToken))
 }
 
 // archiveKeyDigests need no such care, since the keys are long and random. A proxy never uploads.
@@ -238,11 +240,11 @@ func (o *Options) archiveKeyDigests() []string {
 	if o.Proxy {
 		return nil
 	}
-	return o.digests(cmp.Or(o.Archive, &Archive{}).Keys...)
+	return o.secretDigests(cmp.Or(o.Archive, &Archive{}).Keys...)
 }
 
-// digests stand for secrets among the members, and reach no client. If there is a cluster key, they tell nothing without it.
-func (o *Options) digests(secrets ...[]byte) (all []string) {
+// secretDigests stand for secrets among the members, and reach no client. If there is a cluster key, they tell nothing without it.
+func (o *Options) secretDigests(secrets ...[]byte) (all []string) {
 	for _, s := range secrets {
 		if len(s) > 0 {
 			mac := hmac.New(sha256.New, []byte(secret.Bare(string(o.ClusterKey))))
@@ -298,7 +300,7 @@ func (o *Options) overriddenVariables() (all []string) {
 	if settings.Overrides(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.List(s), nil }) {
 		all = append(all, fmt.Sprintf(sentence, "KVSTORE_SEEDS", "Seeds"))
 	}
-	for _, r := range o.table() {
+	for _, r := range o.optionRows() {
 		if r.overridden != nil && r.overridden() != "" {
 			all = append(all, fmt.Sprintf(sentence, r.overridden(), r.name))
 		}
@@ -311,7 +313,7 @@ func (o *Options) valuesFromEnv() error {
 		o.Seeds = settings.List(settings.Variable("SEEDS"))
 	}
 	var failed []error
-	for _, r := range o.table() {
+	for _, r := range o.optionRows() {
 		if r.fromEnv != nil {
 			failed = append(failed, r.fromEnv())
 		}
@@ -341,12 +343,12 @@ func (o *Options) archiveFromEnv() error {
 		if a.Bucket != nil && url == settings.Variable("ARCHIVE") {
 			return a.Bucket, nil
 		}
-		return bucketOf(url, "RestoreFrom")
+		return openBucketURL(url, "RestoreFrom")
 	}
 	err := errors.Join(
 		settings.FillSecret(&key, "ARCHIVE_KEY"),
 		settings.FillSecret(&second, "SECOND_ARCHIVE_KEY"),
-		settings.Fill(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return bucketOf(url, "Archive") }),
+		settings.Fill(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive") }),
 		settings.Fill(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.Bool),
 		settings.Fill(&a.Keep, "ARCHIVE_KEEP", settings.Duration),
 		settings.Fill(&a.Every, "ARCHIVE_EVERY", settings.Duration),
@@ -386,8 +388,8 @@ func (o *Options) ignoredVariables() []string {
 	return append(slices.Clip(o.unknownVariables), o.missingArchive)
 }
 
-// bucketOf opens the directory of a URL, which is meant for the named option.
-func bucketOf(url, option string) (Bucket, error) {
+// openBucketURL opens the directory of a URL, which is meant for the named option.
+func openBucketURL(url, option string) (Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
 		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3", option)
 	}
@@ -429,8 +431,8 @@ func (o *Options) tlsFromEnv() (err error) {
 	return nil
 }
 
-// withFullNames gives dir, and a copy of the options, with names that outlast a change of the working directory.
-func withFullNames(dir string, o *Options) (string, *Options) {
+// withAbsolutePaths gives dir, and a copy of the options, with names that outlast a change of the working directory.
+func withAbsolutePaths(dir string, o *Options) (string, *Options) {
 	full := *cmp.Or(o, &Options{})
 	defaults := full.withDefaults(dir)
 	fsys, log := defaults.FS, outlet.RecoverPanics(defaults.Logger)
@@ -446,14 +448,14 @@ func withFullNames(dir string, o *Options) (string, *Options) {
 	return settings.ResolveDir(log, fsys, dir), &full
 }
 
-// A renamedError is an error of Open that names the directory as its caller did, since its advice is
+// A relativePathError is an error of Open that names the directory as its caller did, since its advice is
 // to be typed in the same place.
-type renamedError struct {
+type relativePathError struct {
 	error
 	full, given string
 }
 
-func (e *renamedError) Error() string {
+func (e *relativePathError) Error() string {
 	whole, err := regexp.Compile(`(^|[\s'"])` + regexp.QuoteMeta(e.full) + `($|[\s'"/:;,])`)
 	if err != nil { // the name is not in UTF-8
 		return e.error.Error()
@@ -463,4 +465,4 @@ func (e *renamedError) Error() string {
 	})
 }
 
-func (e *renamedError) Unwrap() error { return e.error }
+func (e *relativePathError) Unwrap() error { return e.error }

@@ -188,7 +188,7 @@ func TestNodeOutlastsChdir(t *testing.T) {
 
 	t.Chdir(home)
 	from := &RestoreFrom{Backups: []string{"backups"}}
-	_, full := withFullNames("restored", &Options{RestoreFrom: from})
+	_, full := withAbsolutePaths("restored", &Options{RestoreFrom: from})
 	require.True(t, filepath.IsAbs(full.RestoreFrom.Backups[0]))
 	require.Equal(t, []string{"backups"}, from.Backups, "the caller's options are its own")
 	db, err = Open("data", &Options{ColdDir: "cold", MemoryBytes: 8 << 20})

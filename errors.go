@@ -163,9 +163,9 @@ type QuorumError struct {
 }
 
 // Error is one line that ends with the outcome.
-func (e *QuorumError) Error() string { return e.failure().Error() }
+func (e *QuorumError) Error() string { return e.toCoordFailure().Error() }
 
-func (e *QuorumError) failure() *coord.Failure {
+func (e *QuorumError) toCoordFailure() *coord.Failure {
 	f := &coord.Failure{Op: e.Op, Key: e.Key, Level: coord.Level(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
 		Kind: e.kind, Cause: e.cause, Unknown: e.outcome == Unknown}
 	for _, r := range e.Replicas {
@@ -248,8 +248,8 @@ func (e *BatchError) outcome() Outcome {
 	return failedOutcome(!e.read && (len(e.Failed) < e.Of || slices.ContainsFunc(e.Failed, stored)))
 }
 
-// outward translates an error of the coordinator into the types that callers know.
-func (db *DB) outward(err error) error {
+// toPublicError translates an error of the coordinator into the types that callers know.
+func (db *DB) toPublicError(err error) error {
 	switch e := err.(type) {
 	case *coord.Failure:
 		q := &QuorumError{Op: e.Op, Key: e.Key, Level: Consistency(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive,
@@ -263,7 +263,7 @@ func (db *DB) outward(err error) error {
 		if at.IsZero() {
 			at = db.cluster.Time()
 		}
-		it, err := db.opts.Conflicts.item(e.Key, e.Held, func() time.Time { return at })
+		it, err := db.opts.Conflicts.itemFromRecord(e.Key, e.Held, func() time.Time { return at })
 		if err != nil {
 			return err
 		}
@@ -275,7 +275,7 @@ func (db *DB) outward(err error) error {
 // batchError is the error of a call for many keys, given that of each; nil if none failed.
 func (db *DB) batchError(keys []string, failed []error, read bool) error {
 	for i, err := range failed {
-		failed[i] = db.outward(err)
+		failed[i] = db.toPublicError(err)
 	}
 	return NewBatchError(keys, failed, read)
 }

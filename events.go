@@ -72,13 +72,13 @@ func (i DamageInfo) String() string {
 // Deprecated: This serves the console, and keeps working. Use Options.Logger instead.
 func (db *DB) RecentLog() []slog.Record { return db.journal.Recent() }
 
-// through gives a listener that calls l through an outlet, and logs its panics.
-func (l *EventListener) through(o *outlet.Outlet, log *slog.Logger) *EventListener {
-	return &EventListener{MemberChanged: via(o, log, l.MemberChanged), EpochLearned: via(o, log, l.EpochLearned),
-		Damaged: via(o, log, l.Damaged), Healed: via(o, log, l.Healed), Moved: via(o, log, l.Moved)}
+// withAsyncDelivery gives a listener that calls l through an outlet, and logs its panics.
+func (l *EventListener) withAsyncDelivery(o *outlet.Outlet, log *slog.Logger) *EventListener {
+	return &EventListener{MemberChanged: asyncListener(o, log, l.MemberChanged), EpochLearned: asyncListener(o, log, l.EpochLearned),
+		Damaged: asyncListener(o, log, l.Damaged), Healed: asyncListener(o, log, l.Healed), Moved: asyncListener(o, log, l.Moved)}
 }
 
-func via[Info any](o *outlet.Outlet, log *slog.Logger, listener func(Info)) func(Info) {
+func asyncListener[Info any](o *outlet.Outlet, log *slog.Logger, listener func(Info)) func(Info) {
 	if listener == nil {
 		return nil
 	}

@@ -12,23 +12,23 @@ import (
 
 // This file has what a read does about values that expire around the time of its answers.
 
-// itemAt is item for what a call at a level has found. A strong one has judged expiry already, and has
+// itemAtLevel is item for what a call at a level has found. A strong one has judged expiry already, and has
 // had an expired value deleted. One that has expired since must not be missed by this caller, and then
 // be found by another whose node has a slower clock (rule: seal).
-func (db *DB) itemAt(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
+func (db *DB) itemAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
-		return db.opts.Conflicts.item(key, rec, clock)
+		return db.opts.Conflicts.itemFromRecord(key, rec, clock)
 	}
 	now := clock()
 	if set, err := rec.Set(); err == nil && siblings.AllExpired(set, now) {
 		now = time.UnixMilli(siblings.LastDeadline(siblings.Alive(set, time.UnixMilli(1))) - 1)
 	}
-	return db.opts.Conflicts.item(key, rec, func() time.Time { return now })
+	return db.opts.Conflicts.itemFromRecord(key, rec, func() time.Time { return now })
 }
 
-// mustSettleExpiry reports whether a value of rec has expired too recently for a read to answer with its item.
-func (db *DB) mustSettleExpiry(level Consistency, it *Item, rec *replica.Record) bool {
+// needsExpiryCheck reports whether a value of rec has expired too recently for a read to answer with its item.
+func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record) bool {
 	if it.found {
 		return db.coord.HasJustThinnedOut(it.Key, coord.Level(level), rec)
 	}
@@ -51,23 +51,23 @@ type expiringReads struct {
 	failed []error
 }
 
-// settleExpiry is settleExpiries for a read of one key.
-func (db *DB) settleExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
+// resolveExpiry is resolveExpiries for a read of one key.
+func (db *DB) resolveExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
 	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
-	db.settleExpiries(ctx, &r, []int{0}, db.coord.DeadlineAfter(&got))
+	db.resolveExpiries(ctx, &r, []int{0}, db.coord.DeadlineAfter(&got))
 	return r.items[0], r.failed[0]
 }
 
-// settleExpiries corrects the results at the indexes in open, for which mustSettleExpiry holds. Usually the owners
+// resolveExpiries corrects the results at the indexes in open, for which needsExpiryCheck holds. Usually the owners
 // confirm all expiries at once. A key that they do not confirm may have been written meanwhile, and is read again.
-func (db *DB) settleExpiries(ctx context.Context, r *expiringReads, open []int, deadline time.Time) {
+func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for attempt := 0; attempt < maxConfirmations && db.coord.CanConfirmExpiries(); attempt++ {
-		var expired, thinned []int
-		for _, i := range open {
+		var expired, partlyExpired []int
+		for _, i := range unresolved {
 			if r.items[i].found {
-				thinned = append(thinned, i)
+				partlyExpired = append(partlyExpired, i)
 			} else {
 				expired = append(expired, i)
 			}
@@ -76,15 +76,15 @@ func (db *DB) settleExpiries(ctx context.Context, r *expiringReads, open []int, 
 			break
 		}
 		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.got, expired, attempt)
-		open = append(thinned, db.reread(ctx, r, unconfirmed)...)
+		unresolved = append(partlyExpired, db.reread(ctx, r, unconfirmed)...)
 	}
-	run.ForEachParallel(coord.OneByOne, open, func(i int) {
+	run.ForEachParallel(coord.OneByOne, unresolved, func(i int) {
 		r.items[i], r.failed[i] = db.deleteOrReread(ctx, r.level, r.items[i], r.got[i])
 	})
 }
 
-// reread replaces the results at some indexes by a new read. It returns those for which mustSettleExpiry still holds.
-func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (open []int) {
+// reread replaces the results at some indexes by a new read. It returns those for which needsExpiryCheck still holds.
+func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (unresolved []int) {
 	for _, i := range indexes {
 		r.got[i] = coord.Found{}
 		r.items[i] = Item{Key: r.keys[i]}
@@ -92,15 +92,15 @@ func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (open
 	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Apart, indexes, r.got, r.failed)
 	for _, i := range indexes {
 		if r.failed[i] != nil {
-			r.failed[i] = db.outward(r.failed[i])
+			r.failed[i] = db.toPublicError(r.failed[i])
 			continue
 		}
-		r.items[i], r.failed[i] = db.itemAt(r.level, r.keys[i], r.got[i].Record, db.cluster.Time)
-		if r.failed[i] == nil && db.mustSettleExpiry(r.level, &r.items[i], &r.got[i].Record) {
-			open = append(open, i)
+		r.items[i], r.failed[i] = db.itemAtLevel(r.level, r.keys[i], r.got[i].Record, db.cluster.Time)
+		if r.failed[i] == nil && db.needsExpiryCheck(r.level, &r.items[i], &r.got[i].Record) {
+			unresolved = append(unresolved, i)
 		}
 	}
-	return open
+	return unresolved
 }
 
 // deleteOrReread settles the expiry of one key without a confirmation. If the last value has expired, it has that
@@ -117,13 +117,13 @@ func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, go
 			readAt = Strong
 		}
 		if err != nil {
-			return Item{Key: key}, db.outward(err)
+			return Item{Key: key}, db.toPublicError(err)
 		}
-		it, err = db.itemAt(readAt, key, got.Record, func() time.Time { return began })
+		it, err = db.itemAtLevel(readAt, key, got.Record, func() time.Time { return began })
 		if err != nil {
 			return it, err
 		}
-		set, _ := got.Set() // itemAt has decoded it.
+		set, _ := got.Set() // itemAtLevel has decoded it.
 		mustRead := it.found && attempt < maxRereads && siblings.ThinsOut(set, began, db.cluster.Time())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)
 		if !mustRead && !mustDelete {

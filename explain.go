@@ -65,7 +65,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	if err := db.checkKey(key); err != nil {
 		return Explanation{}, err
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return Explanation{}, err
 	}
 	defer db.life.Calls.Leave()
@@ -97,7 +97,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 			continue
 		}
 		for n, i := range owners {
-			e.Replicas[n].addKept(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
+			e.Replicas[n].addHints(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
 			if t.Owner && int(i) == from {
 				e.Replicas[n].Promised, e.Replicas[n].Horizon = stampTime(t.Promised), stampTime(t.Recorded)
 				highest = replica.Horizon{Promised: max(highest.Promised, t.Promised), Recorded: max(highest.Recorded, t.Recorded)}
@@ -110,7 +110,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 
 // replicaState describes an owner's answer.
 func (db *DB) replicaState(node, key string, rec replica.Record, err error) ReplicaState {
-	it, undecodable := KeepSiblings.item(key, rec, db.cluster.Time)
+	it, undecodable := KeepSiblings.itemFromRecord(key, rec, db.cluster.Time)
 	s := ReplicaState{Node: node, Version: it.Version, Item: it, Err: cmp.Or(err, undecodable)}
 	switch {
 	case undecodable != nil, errors.Is(err, errs.Damaged):
@@ -131,8 +131,8 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 	return s
 }
 
-// addKept notes what a member keeps for this replica, whose UID is given.
-func (s *ReplicaState) addKept(uid uint64, keeper string, kept []replica.Missed) {
+// addHints notes what a member keeps for this replica, whose UID is given.
+func (s *ReplicaState) addHints(uid uint64, keeper string, kept []replica.Missed) {
 	for _, m := range kept {
 		if m.Owner == uid && m.Hint {
 			s.Hints = append(s.Hints, keeper)

@@ -47,9 +47,9 @@ func accessGrants(grants []Grant) []access.Grant {
 	return all
 }
 
-// openAccess makes the judge. Without Options.Audit it writes to log, which must not lead to RecentLog:
+// initAccessControl makes the judge. Without Options.Audit it writes to log, which must not lead to RecentLog:
 // refusals name keys, and the console shows that to callers who may see none.
-func (db *DB) openAccess(log *slog.Logger) error {
+func (db *DB) initAccessControl(log *slog.Logger) error {
 	o := &db.opts
 	if o.Audit != nil {
 		log = o.Audit

@@ -23,16 +23,16 @@ import (
 )
 
 const (
-	// proofWait is how long the log may take to sync. Probes usually give up after a second.
-	proofWait = 800 * time.Millisecond
-	// proofAskWait is how long other members may take to say what they keep for this one.
-	proofAskWait = 250 * time.Millisecond
-	// paceAskWait is how long they may take, after proofWait, to say that they are slow too.
-	paceAskWait = 100 * time.Millisecond
-	// proofLasts bounds the work that callers of Health can cause.
-	proofLasts = 100 * time.Millisecond
-	// proofKey is a key of the node's own state. It is only ever deleted.
-	proofKey = "node/probe"
+	// probeSyncTimeout is how long the log may take to sync. Probes usually give up after a second.
+	probeSyncTimeout = 800 * time.Millisecond
+	// probePeersTimeout is how long other members may take to say what they keep for this one.
+	probePeersTimeout = 250 * time.Millisecond
+	// slowPeersTimeout is how long they may take, after probeSyncTimeout, to say that they are slow too.
+	slowPeersTimeout = 100 * time.Millisecond
+	// probeCacheTime bounds the work that callers of Health can cause.
+	probeCacheTime = 100 * time.Millisecond
+	// probeKey is a key of the node's own state. It is only ever deleted.
+	probeKey = "node/probe"
 )
 
 // Health returns nil if this node should be sent calls now, and else the reason. It is what
@@ -57,7 +57,7 @@ const (
 //
 // Calls within 100 ms share one sync, and one question to the other members.
 func (db *DB) Health(ctx context.Context) error {
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return err
 	}
 	defer db.life.Calls.Leave()
@@ -68,32 +68,32 @@ func (db *DB) Health(ctx context.Context) error {
 	if err == nil {
 		db.wasHealthy.Store(true)
 	}
-	db.move.SetHeldBack(errors.Is(err, errHeldBack))
+	db.move.SetHeldBack(errors.Is(err, errWaitingForOwner))
 	return err
 }
 
 func (db *DB) checkHealth(ctx context.Context) error {
-	if err := db.checkStanding(); err != nil {
+	if err := db.checkServingState(); err != nil {
 		return err
 	}
-	p := db.prove()
-	if _, err := run.Wait(ctx, p.began.Add(proofWait), p.done); err != nil {
+	p := db.currentHealthProbe()
+	if _, err := run.Wait(ctx, p.began.Add(probeSyncTimeout), p.done); err != nil {
 		if ended := run.ContextErr(ctx); ended != nil {
 			return ended // what follows would wait for the other members
 		}
-		return cmp.Or(db.checkPace(p, run.Since(p.began), 0), p.missed(), db.checkStanding())
+		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), p.checkMissedWrites(), db.checkServingState())
 	}
 	// Once more, since marks may have come here from another member before that was asked.
-	return cmp.Or(p.err, db.checkStanding())
+	return cmp.Or(p.err, db.checkServingState())
 }
 
 func notReadyf(format string, a ...any) error {
 	return fmt.Errorf("%w: %w", ErrNotReady, fmt.Errorf(format, a...))
 }
 
-// checkStanding is the part of Health that does not wait for the disk. Replicas run full together, and turning
+// checkServingState is the part of Health that does not wait for the disk. Replicas run full together, and turning
 // callers away from all of them would also stop reads, and the deletes that make room.
-func (db *DB) checkStanding() error {
+func (db *DB) checkServingState() error {
 	v, err := db.cluster.ServingView()
 	refuses := db.store.Engine().Refuses()
 	switch {
@@ -105,14 +105,14 @@ func (db *DB) checkStanding() error {
 		return notReadyf("this node is leaving the cluster")
 	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:
 		return notReadyf("this node is joining, and has not got its data yet")
-	case db.cluster.Confined() && !db.opts.localLevels():
+	case db.cluster.Confined() && !db.opts.usesLocalLevels():
 		return db.cluster.NotReady()
-	case refuses && !db.prove().othersRefuse():
+	case refuses && !db.currentHealthProbe().othersRefuseWrites():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
 	standby := v.Standing(int(v.Self)).Standby
 	if standby && !db.wasHealthy.Load() {
-		if err := db.checkOwners(v); err != nil {
+		if err := db.checkCanSpareOwner(v); err != nil {
 			return err
 		}
 	}
@@ -123,29 +123,29 @@ func (db *DB) checkStanding() error {
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
 		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
 	}
-	return cmp.Or(checkReach(v, db.opts.Read), checkReach(v, db.opts.Write))
+	return cmp.Or(checkOwnersReachable(v, db.opts.Read), checkOwnersReachable(v, db.opts.Write))
 }
 
-var errHeldBack = errors.New("this node is new, and waits for an owner that is missing")
+var errWaitingForOwner = errors.New("this node is new, and waits for an owner that is missing")
 
-// checkOwners fails while a data centre cannot spare another owner. A platform stops an old instance as soon as a new
+// checkCanSpareOwner fails while a data centre cannot spare another owner. A platform stops an old instance as soon as a new
 // one is healthy. A standby that has served is not judged by this, since all may be standbys at once.
-func (db *DB) checkOwners(v *cluster.View) error {
-	if err := db.checkCentre(v); err != nil {
+func (db *DB) checkCanSpareOwner(v *cluster.View) error {
+	if err := db.checkCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
 	}
 	if owner := fleet.StoppingOwner(v.Epoch, func(i int) bool { return v.Nodes[i].Near }); owner != "" {
 		return notReadyf("this node is new, and waits until %s has handed its data over", owner)
 	}
 	if owner := db.move.MissingOwner(v); owner != "" && !db.opts.Proxy {
-		return notReadyf("%w, until %s is back or replaced", errHeldBack, owner)
+		return notReadyf("%w, until %s is back or replaced", errWaitingForOwner, owner)
 	}
 	return nil
 }
 
-// checkCentre fails if this node is a new standby in a data centre without owners, and has no volume. It can take no
+// checkCentreHasOwners fails if this node is a new standby in a data centre without owners, and has no volume. It can take no
 // owner's place there, so a deploy that has changed the centre's name must not stop the old instances. v may be nil.
-func (db *DB) checkCentre(v *cluster.View) error {
+func (db *DB) checkCentreHasOwners(v *cluster.View) error {
 	isNewStandby := v != nil && v.Self >= 0 && v.Standing(int(v.Self)).Standby && !db.wasHealthy.Load()
 	if !isNewStandby || db.opts.Proxy || v.Policy.Owners == 0 || v.Policy.Persistent {
 		return nil
@@ -159,14 +159,14 @@ func (db *DB) checkCentre(v *cluster.View) error {
 		db.opts.DataCenter, max(v.Policy.Owners, v.Ring.N()))
 }
 
-// localLevels reports whether calls at the default levels can do without other data centres.
-func (o *Options) localLevels() bool {
+// usesLocalLevels reports whether calls at the default levels can do without other data centres.
+func (o *Options) usesLocalLevels() bool {
 	local := func(l Consistency) bool { return l == LocalOne || l == LocalQuorum || l == One }
 	return local(o.Read) && local(o.Write)
 }
 
-// checkReach fails if this node is cut off from most of the members that matter at a level.
-func checkReach(v *cluster.View, level Consistency) error {
+// checkOwnersReachable fails if this node is cut off from most of the members that matter at a level.
+func checkOwnersReachable(v *cluster.View, level Consistency) error {
 	up, all := 0, 0
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; v.Members[i].Weight > 0 && (n.Near || (level != LocalOne && level != LocalQuorum)) {
@@ -182,12 +182,12 @@ func checkReach(v *cluster.View, level Consistency) error {
 	return nil
 }
 
-// A proof is one trial of the log, and one question to the other members.
-type proof struct {
-	began  time.Time
-	syncs  uint64        // of the log until then
-	before time.Duration // what the proof before took
-	hearsay
+// A healthProbe is one trial of the log, and one question to the other members.
+type healthProbe struct {
+	began        time.Time
+	syncsAtStart uint64        // of the log until then
+	previousTook time.Duration // what the proof before took
+	peerReports
 
 	done  chan struct{} // closed when the fields below are set
 	took  time.Duration // by the log
@@ -195,59 +195,59 @@ type proof struct {
 	err   error
 }
 
-func (p *proof) outdated() bool {
+func (p *healthProbe) isOutdated() bool {
 	select {
 	case <-p.done:
-		return run.Since(p.ended) >= proofLasts
+		return run.Since(p.ended) >= probeCacheTime
 	default:
 		return false
 	}
 }
 
-// proofs run one at a time, so a disk that hangs holds one goroutine.
-type proofs struct {
+// healthProbes run one at a time, so a disk that hangs holds one goroutine.
+type healthProbes struct {
 	sync.Mutex
-	latest *proof
+	latest *healthProbe
 }
 
-// prove gives the proof that is running or has just ended, or starts one.
-func (db *DB) prove() *proof {
-	db.proofs.Lock()
-	defer db.proofs.Unlock()
-	if p := db.proofs.latest; p != nil && !p.outdated() {
+// currentHealthProbe gives the proof that is running or has just ended, or starts one.
+func (db *DB) currentHealthProbe() *healthProbe {
+	db.probes.Lock()
+	defer db.probes.Unlock()
+	if p := db.probes.latest; p != nil && !p.isOutdated() {
 		return p
 	}
-	p := &proof{began: run.Now(), syncs: db.store.Engine().Metrics().Syncs, done: make(chan struct{})}
-	if last := db.proofs.latest; last != nil {
-		p.before = last.took
+	p := &healthProbe{began: run.Now(), syncsAtStart: db.store.Engine().Metrics().Syncs, done: make(chan struct{})}
+	if last := db.probes.latest; last != nil {
+		p.previousTook = last.took
 	}
-	p.hearsay = db.askOthers(p.began.Add(proofAskWait))
-	db.proofs.latest = p
+	p.peerReports = db.requestPeerReports(p.began.Add(probePeersTimeout))
+	db.probes.latest = p
 	db.life.Go(func() {
 		defer close(p.done)
-		err := db.store.Keys.Remove(proofKey)
+		err := db.store.Keys.Remove(probeKey)
 		p.took = run.Since(p.began)
 		if err != nil {
 			p.err = notReadyf("the log takes no writes: %w", errs.FromEngine(err))
 		} else {
-			p.err = db.checkPace(p, p.took, 1)
+			p.err = db.checkSyncLatency(p, p.took, 1)
 		}
-		p.err, p.ended = cmp.Or(p.err, p.missed()), run.Now()
+		p.err, p.ended = cmp.Or(p.err, p.checkMissedWrites()), run.Now()
 	})
 	return p
 }
 
 // Hearsay is what the other members say. Its functions wait for their answers.
-type hearsay struct {
-	missed       func() error // fails if they keep writes for this node that it could take
-	othersRefuse func() bool  // reports whether half of them take no writes
+type peerReports struct {
+	checkMissedWrites  func() error // fails if they keep writes for this node that it could take
+	othersRefuseWrites func() bool  // reports whether half of them take no writes
 }
 
-// askOthers asks the other members for their condition. Standbys may be many, and need not ask.
-func (db *DB) askOthers(deadline time.Time) hearsay {
+// requestPeerReports asks the other members for their condition. Standbys may be many, and need not ask.
+func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 	v := db.cluster.View()
 	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
-		return hearsay{missed: func() error { return nil }, othersRefuse: func() bool { return false }}
+		return peerReports{checkMissedWrites: func() error { return nil }, othersRefuseWrites: func() bool { return false }}
 	}
 	wait := db.cluster.AskAll(v, replica.OpCondition, []byte{'*'}, nil, deadline)
 	var all []cluster.Answer
@@ -267,16 +267,16 @@ func (db *DB) askOthers(deadline time.Time) hearsay {
 		}
 		return notReadyf("this node has missed writes, which %s has yet to hand over", keeper)
 	}
-	return hearsay{missed: missed, othersRefuse: func() bool { return db.inspect.OthersRefuseWrites(v, answers()) }}
+	return peerReports{checkMissedWrites: missed, othersRefuseWrites: func() bool { return db.inspect.OthersRefuseWrites(v, answers()) }}
 }
 
-// checkPace judges a log that has had the proof's record for so long, and has made ownSyncs for
+// checkSyncLatency judges a log that has had the proof's record for so long, and has made ownSyncs for
 // it. A record waits for the sync that is under way before it gets its own, so a log that has ended
 // another one has twice the time. And where most members are slow, turning callers away would leave
 // them none.
-func (db *DB) checkPace(p *proof, took time.Duration, ownSyncs uint64) error {
-	moves := db.store.Engine().Metrics().Syncs > p.syncs+ownSyncs && p.before <= 2*proofWait
-	if took < proofWait || (moves && took <= 2*proofWait) || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(paceAskWait)) {
+func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint64) error {
+	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousTook <= 2*probeSyncTimeout
+	if took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout) || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
 		return nil
 	}
 	return notReadyf("the log takes %v or more to sync; check the disk", took.Round(time.Millisecond))
@@ -310,10 +310,10 @@ func (l Limit) String() string {
 	return fmt.Sprintf("%s, %.1f of %.1f MB: %s", l.Resource, float64(l.Used)/1e6, float64(l.Most)/1e6, l.Advice)
 }
 
-func (db *DB) watchLimits() {
+func (db *DB) startLimitMonitor() {
 	g := limits.Gauges{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
-		HandoverBytes: db.opts.handoverBytes()}
+		HandoverBytes: db.opts.maxHandoverBytes()}
 	if db.opts.Seed == 0 { // a repeatable run does not depend on its process
 		g.System = vfs.OS
 		g.MaxFiles = vfs.MaxFiles
@@ -335,18 +335,18 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 // Status.Advice is the one list of what a node knows to be wrong. The console's verdict and the metric behind the
 // alert KvstoreNeedsHelp are made from it. The log is for events, and nobody may be reading it.
 
-// also stands between two findings.
-const also = ". Also, "
+// adviceSeparator stands between two findings.
+const adviceSeparator = ". Also, "
 
-// advise gives the Advice of s, whose other fields are set. The present troubles come first, and may be nil.
-func (db *DB) advise(ctx context.Context, s *Status, troubles ...error) string {
+// buildAdvice gives the Advice of s, whose other fields are set. The present troubles come first, and may be nil.
+func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
-	for _, fault := range slices.Concat(troubles, []error{db.checkCentre(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveDoubt}, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems()) {
+	for _, fault := range slices.Concat(problems, []error{db.checkCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems()) {
 		if fault != nil {
-			all = append(all, adviceFor(ctx, fault))
+			all = append(all, formatAdvice(ctx, fault))
 		}
 	}
-	return strings.Join(slices.Concat(all, db.opts.ignoredVariables(), db.opts.doubts.All(), s.findingsInFields()), also)
+	return strings.Join(slices.Concat(all, db.opts.ignoredVariables(), db.opts.doubts.All(), s.adviceFromFields()), adviceSeparator)
 }
 
 // compareSettings has an error for each setting in which other members differ from this node.
@@ -361,17 +361,17 @@ func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []er
 	return faults
 }
 
-func adviceFor(ctx context.Context, err error) string {
+func formatAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
-// findingsInFields are those that have a field of their own. The indexes are left out: a large node is at that
+// adviceFromFields are those that have a field of their own. The indexes are left out: a large node is at that
 // limit for good, and only reads more.
-func (s Status) findingsInFields() []string {
+func (s Status) adviceFromFields() []string {
 	all := s.warnings()
 	for _, l := range s.Limits {
 		if l.Resource != "indexes" {
-			all = append(all, s.nearLimit(l))
+			all = append(all, s.formatNearLimit(l))
 		}
 	}
 	if s.Archive.Fault != "" {
@@ -380,12 +380,14 @@ func (s Status) findingsInFields() []string {
 	return all
 }
 
-// adviceBeyondFields is the Advice without findingsInFields, for those who show the fields in a way of their own.
+// adviceBeyondFields is the Advice without adviceFromFields, for those who show the fields in a way of their own.
 func (s Status) adviceBeyondFields() string {
-	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.findingsInFields(), also)), also)
+	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.adviceFromFields(), adviceSeparator)), adviceSeparator)
 }
 
-func (s Status) nearLimit(l Limit) string { return fmt.Sprintf("%s is near a limit: %v", s.NodeID, l) }
+func (s Status) formatNearLimit(l Limit) string {
+	return fmt.Sprintf("%s is near a limit: %v", s.NodeID, l)
+}
 
 // warnings are the findings about grants, links and disks.
 func (s Status) warnings() (all []string) {
@@ -395,7 +397,7 @@ func (s Status) warnings() (all []string) {
 	if len(s.OtherGrants) > 0 {
 		all = append(all, fmt.Sprintf("the grants of %s differ from those of %s; give all members the same", strings.Join(s.OtherGrants, ", "), s.NodeID))
 	}
-	if trouble := s.linkTrouble(); trouble != "" {
+	if trouble := s.formatBrokenLinks(); trouble != "" {
 		all = append(all, trouble+"; if that lasts, check the routes and firewalls between them")
 	}
 	for _, m := range s.Members {

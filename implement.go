@@ -75,7 +75,7 @@ func CallOf[Option any](opts []Option) (Call, error) {
 			c.WatchCursor = o
 		case heartbeatOption:
 			c.Heartbeat = true
-		case repairWith:
+		case repairWithOption:
 			c.RepairWith = append(c.RepairWith, string(o))
 		}
 	}

@@ -131,13 +131,13 @@ func MergeFunc(merge func(a, b []byte) []byte) Resolver {
 
 // KeepsSiblings reports whether Options.Conflicts is KeepSiblings or a MergeFunc, so that a Put
 // needs Replaces to supersede anything.
-func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.causal() }
+func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.keepsSiblings() }
 
-// causal reports whether every write is a causal one.
-func (r Resolver) causal() bool { return r.name != "" }
+// keepsSiblings reports whether every write is a causal one.
+func (r Resolver) keepsSiblings() bool { return r.name != "" }
 
-// mergesByNothing reports whether this is MergeFunc(nil).
-func (r Resolver) mergesByNothing() bool { return r.name == mergeName && r.merge == nil }
+// isNilMergeFunc reports whether this is MergeFunc(nil).
+func (r Resolver) isNilMergeFunc() bool { return r.name == mergeName && r.merge == nil }
 
 // String names the resolver.
 func (r Resolver) String() string {
@@ -147,12 +147,12 @@ func (r Resolver) String() string {
 	return r.name
 }
 
-// item makes the caller's item of a record, and takes over the record's value.
-func (db *DB) item(key string, rec replica.Record) (Item, error) {
-	return db.opts.Conflicts.item(key, rec, db.cluster.Time)
+// itemFromRecord makes the caller's item of a record, and takes over the record's value.
+func (db *DB) itemFromRecord(key string, rec replica.Record) (Item, error) {
+	return db.opts.Conflicts.itemFromRecord(key, rec, db.cluster.Time)
 }
 
-func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (Item, error) {
+func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time.Time) (Item, error) {
 	if rec.Dot.Strong() {
 		rec = paxos.ShownRecord(rec)
 	}
@@ -161,7 +161,7 @@ func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (It
 		return Item{Key: key}, nil
 	case rec.Causal:
 		set, err := rec.Set()
-		return r.resolve(key, set, now(), true), err
+		return r.resolveSiblings(key, set, now(), true), err
 	}
 	it := Item{Key: key, Version: Version{coord.PlainVersion(rec.Dot)}, Modified: vclock.StampTime(rec.Dot.Stamp), Expires: deadlineTime(rec.Deadline)}
 	if expired := rec.Deadline != 0 && rec.Expired(now().UnixMilli()) && defences.TTL; !expired && !rec.Tombstone {
@@ -174,10 +174,10 @@ func (r Resolver) item(key string, rec replica.Record, now func() time.Time) (It
 	return it, nil
 }
 
-// resolve makes an item of the siblings that are alive, with a version that covers all of
+// resolveSiblings makes an item of the siblings that are alive, with a version that covers all of
 // them. Counters, sets and maps merge by themselves. Values are copied, but with takeOver not that of a set's
 // only sibling.
-func (r Resolver) resolve(key string, set vclock.Set, now time.Time, takeOver bool) Item {
+func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, mayAlias bool) Item {
 	version := paxos.VersionOf(set)
 	alive := siblings.Alive(set, now)
 	switch {
@@ -189,8 +189,8 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time, takeOver bo
 			return Item{Key: key, Version: Version{version}}
 		}
 		return Item{Key: key, Version: Version{version}, Modified: vclock.StampTime(newest.Dot.Stamp), Expires: deadlineTime(newest.Deadline)}
-	case takeOver && len(set.Siblings) == 1 && len(alive[0].Value) > 0:
-		return itemWith(key, alive[0], version)
+	case mayAlias && len(set.Siblings) == 1 && len(alive[0].Value) > 0:
+		return siblingItemNoCopy(key, alive[0], version)
 	case len(alive) == 1:
 		return siblingItem(key, alive[0], version)
 	}
@@ -210,18 +210,18 @@ func (r Resolver) resolve(key string, set vclock.Set, now time.Time, takeOver bo
 		merged.Deadline = siblings.LastDeadline(alive)
 	}
 	it := siblingItem(key, merged, version)
-	it.siblings, it.conflicted = items, !isState && r.causal() && r.merge == nil
+	it.siblings, it.conflicted = items, !isState && r.keepsSiblings() && r.merge == nil
 	return it
 }
 
 // siblingItem is the item of one value, which it copies.
 func siblingItem(key string, s vclock.Sibling, version vclock.Version) Item {
 	s.Value = append(make([]byte, 0, len(s.Value)), s.Value...)
-	return itemWith(key, s, version)
+	return siblingItemNoCopy(key, s, version)
 }
 
-// itemWith is the item of one value, which it takes over.
-func itemWith(key string, s vclock.Sibling, version vclock.Version) Item {
+// siblingItemNoCopy is the item of one value, which it takes over.
+func siblingItemNoCopy(key string, s vclock.Sibling, version vclock.Version) Item {
 	return Item{Key: key, Value: s.Value, found: true,
 		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineTime(s.Deadline)}
 }

@@ -38,25 +38,25 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	if err := db.checkKey(key); err != nil {
 		return Item{Key: key}, err
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return Item{Key: key}, err
 	}
 	defer db.life.Calls.Leave()
-	level := levelIn(opts, db.opts.Read)
+	level := levelFromOptions(opts, db.opts.Read)
 	if level == Strong {
-		if err := db.allowStrong(ctx); err != nil {
+		if err := db.enableStrongCalls(ctx); err != nil {
 			return Item{Key: key}, err
 		}
 	}
-	watch := db.timed(callGet, level)
+	watch := db.startStopwatch(callGet, level)
 	got, err := db.coord.Get(ctx, key, coord.Level(level))
 	if err != nil {
 		watch.stop()
-		return Item{Key: key}, db.outward(err)
+		return Item{Key: key}, db.toPublicError(err)
 	}
-	it, err := db.itemAt(level, key, got.Record, db.cluster.Time)
-	if err == nil && db.mustSettleExpiry(level, &it, &got.Record) {
-		it, err = db.settleExpiry(ctx, level, it, got)
+	it, err := db.itemAtLevel(level, key, got.Record, db.cluster.Time)
+	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
+		it, err = db.resolveExpiry(ctx, level, it, got)
 	}
 	watch.stop()
 	if err == nil && !it.found {
@@ -101,33 +101,33 @@ func (db *DB) Delete(ctx context.Context, key string, opts ...DeleteOption) erro
 }
 
 func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version, error) {
-	if err := db.prepare(w, db.opts.Write); err != nil {
+	if err := db.prepareWrite(w, db.opts.Write); err != nil {
 		return Version{}, err
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return Version{}, err
 	}
 	defer db.life.Calls.Leave()
 	if w.Level == coord.Strong {
-		if err := db.allowStrong(ctx); err != nil {
+		if err := db.enableStrongCalls(ctx); err != nil {
 			return Version{}, err
 		}
 	}
-	defer db.timed(call, Consistency(w.Level)).stop()
+	defer db.startStopwatch(call, Consistency(w.Level)).stop()
 	version, err := db.coord.Put(ctx, w)
-	err = db.outward(err)
+	err = db.toPublicError(err)
 	if e, ok := err.(*ConflictError); ok {
 		e.Refused = w.Conditional()
 	}
 	return Version{version}, err
 }
 
-// prepare checks a write and fills in what the node's options say. level is its default.
-func (db *DB) prepare(w *coord.Write, level Consistency) error {
+// prepareWrite checks a write and fills in what the node's options say. level is its default.
+func (db *DB) prepareWrite(w *coord.Write, level Consistency) error {
 	if level == Strong && (w.Sloppy || w.Replaces) {
 		level = Quorum
 	}
-	w.Level, w.Causal = cmp.Or(w.Level, coord.Level(level)), w.Causal || db.opts.Conflicts.causal()
+	w.Level, w.Causal = cmp.Or(w.Level, coord.Level(level)), w.Causal || db.opts.Conflicts.keepsSiblings()
 	if n := len(w.Value); n > db.opts.MaxValueBytes {
 		return wording.Errorf("%w: %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
@@ -195,7 +195,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	key := w.Key
 	w.Op = coord.OpUpdate
 	w.Value = nil
-	switch err := db.prepare(&w, db.opts.Write); {
+	switch err := db.prepareWrite(&w, db.opts.Write); {
 	case err != nil:
 		return Item{Key: key}, err
 	case ctx == nil:
@@ -207,17 +207,17 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	case w.Conditional():
 		return Item{Key: key}, errs.Invalidf("Update takes no condition; let its function look at the item")
 	case w.Level == coord.Strong:
-		if err := db.allowStrong(ctx); err != nil {
+		if err := db.enableStrongCalls(ctx); err != nil {
 			return Item{Key: key}, err
 		}
 	}
-	defer db.timed(callUpdate, Consistency(w.Level)).stop()
+	defer db.startStopwatch(callUpdate, Consistency(w.Level)).stop()
 	var shown Item
 	wrote, err := db.coord.Update(ctx, &w, func(siblings vclock.Set, now time.Time) (coord.Write, error) {
-		shown = db.opts.Conflicts.resolve(key, siblings, now, false)
-		next, err := db.changed(w, shown, fn)
+		shown = db.opts.Conflicts.resolveSiblings(key, siblings, now, false)
+		next, err := db.runUpdateFunc(w, shown, fn)
 		if w.Step != nil && next.Op == coord.OpUpdate {
-			next.Expires = sentTime(w.Step.Expires)
+			next.Expires = unixMillisOrZero(w.Step.Expires)
 		}
 		return next, err
 	})
@@ -225,17 +225,17 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	case aborted:
 		return shown, err
 	case err != nil:
-		return Item{Key: key}, db.outward(err)
+		return Item{Key: key}, db.toPublicError(err)
 	case wrote.Tombstone:
 		return Item{Key: key, Version: Version{wrote.Version}}, nil
 	}
 	return siblingItem(key, wrote.Sibling, wrote.Version), nil
 }
 
-// changed runs the function of an update, and gives its write.
-func (db *DB) changed(w coord.Write, it Item, fn func(Item) ([]byte, error)) (coord.Write, error) {
+// runUpdateFunc runs the function of an update, and gives its write.
+func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error)) (coord.Write, error) {
 	if w.KeepTTL && it.found {
-		w.TTL, w.Expires = 0, sentTime(it.Expires)
+		w.TTL, w.Expires = 0, unixMillisOrZero(it.Expires)
 	}
 	value, err := fn(it)
 	switch {
@@ -248,7 +248,7 @@ func (db *DB) changed(w coord.Write, it Item, fn func(Item) ([]byte, error)) (co
 		return w, err
 	}
 	w.Value = value
-	return w, db.prepare(&w, db.opts.Write)
+	return w, db.prepareWrite(&w, db.opts.Write)
 }
 
 // The calls and options below depend on what a key holds.
@@ -300,8 +300,8 @@ func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	return err
 }
 
-// checkStrong raises the level of a write with a condition, and refuses what does not go with that.
-func checkStrong(w *coord.Write) error {
+// checkStrongOptions raises the level of a write with a condition, and refuses what does not go with that.
+func checkStrongOptions(w *coord.Write) error {
 	if w.Conditional() {
 		w.Level = coord.Strong
 	}
@@ -317,8 +317,8 @@ func checkStrong(w *coord.Write) error {
 	return nil
 }
 
-// belowStrong gives the level of a call that cannot be Strong: the one that it names, else its default.
-func belowStrong(call string, named, fallback Consistency) (Consistency, error) {
+// nonStrongLevel gives the level of a call that cannot be Strong: the one that it names, else its default.
+func nonStrongLevel(call string, named, fallback Consistency) (Consistency, error) {
 	switch {
 	case named == Strong:
 		return named, errs.Invalidf("the level strong is for single keys and their values, not for %s; use quorum", call)
@@ -330,8 +330,8 @@ func belowStrong(call string, named, fallback Consistency) (Consistency, error) 
 	return fallback, nil
 }
 
-// allowStrong must precede a call at the level Strong. The first one begins the format with ballots.
-func (db *DB) allowStrong(ctx context.Context) error {
+// enableStrongCalls must precede a call at the level Strong. The first one begins the format with ballots.
+func (db *DB) enableStrongCalls(ctx context.Context) error {
 	if db.store.Place().Strong() {
 		return nil
 	}

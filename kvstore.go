@@ -46,21 +46,21 @@ type DB struct {
 	access  *access.Judge
 	limits  limits.Monitor
 	closed  chan error // capacity 1; holds the result of Close from its end on
-	// unarchived is the error of the last upload. Whoever closes sets it before sending to closed.
-	unarchived error
+	// lastUploadErr is the error of the last upload. Whoever closes sets it before sending to closed.
+	lastUploadErr error
 
 	archiver *archiver.Archiver // nil without Options.Archive
 	restorer *archiver.Restorer
-	// archiveDoubt is what Open has found amiss with the archive, or nil.
-	archiveDoubt error
+	// archiveWarning is what Open has found amiss with the archive, or nil.
+	archiveWarning error
 
 	log, audit *outlet.Outlet // the same, unless Options.Audit is set
 	journal    outlet.Journal
 	events     outlet.Outlet
 
-	proofs     proofs
+	probes     healthProbes
 	wasHealthy atomic.Bool
-	latencies  latencySwitch
+	latencies  latencyRecorderPointer
 }
 
 // Open opens the node whose data is in dir, creating it if there is none; dir ""
@@ -73,17 +73,17 @@ type DB struct {
 // a newer format or of another cluster or node, ErrCorrupt for a damaged file, ErrListen
 // for an address that cannot be used.
 func Open(dir string, o *Options) (*DB, error) {
-	full, o := withFullNames(dir, o)
-	db, err := openAt(full, o)
+	full, o := withAbsolutePaths(dir, o)
+	db, err := openAbsolute(full, o)
 	if err != nil && full != dir {
-		return nil, &renamedError{err, full, filepath.Clean(dir)}
+		return nil, &relativePathError{err, full, filepath.Clean(dir)}
 	}
 	return db, err
 }
 
-// openAt is Open for full names.
-func openAt(dir string, o *Options) (*DB, error) {
-	db, err := start(dir, o)
+// openAbsolute is Open for full names.
+func openAbsolute(dir string, o *Options) (*DB, error) {
+	db, err := startNode(dir, o)
 	if err != nil {
 		return nil, err
 	}
@@ -95,12 +95,12 @@ func openAt(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	again := *o
-	again.deserted = errors.Is(reopen, cluster.ErrAbandoned)
-	return start(dir, &again) // as an empty node
+	again.abandoned = errors.Is(reopen, cluster.ErrAbandoned)
+	return startNode(dir, &again) // as an empty node
 }
 
-// start opens a node and has it run.
-func start(dir string, o *Options) (*DB, error) {
+// startNode opens a node and has it run.
+func startNode(dir string, o *Options) (*DB, error) {
 	given := *o
 	db := &DB{opts: given.withDefaults(dir), closed: make(chan error, 1)}
 	advertise, err := cluster.AdvertisedAddr(given.Advertise, given.Listen)
@@ -112,18 +112,18 @@ func start(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	db.opts.Logger, db.log = outlet.Logger(db.opts.Logger)
-	if err := db.openAccess(db.opts.Logger); err != nil {
+	if err := db.initAccessControl(db.opts.Logger); err != nil {
 		return nil, err
 	}
 	db.opts.Logger = db.journal.Tap(db.opts.Logger)
 	for _, variable := range given.ignoredVariables() {
 		db.opts.Logger.Warn("kvstore: " + variable)
 	}
-	db.opts.Events = db.opts.Events.through(&db.events, db.opts.Logger)
+	db.opts.Events = db.opts.Events.withAsyncDelivery(&db.events, db.opts.Logger)
 	db.life = run.NewLifecycle(run.Settings{Clock: db.opts.Clock, SystemClock: given.Clock == nil, Logger: db.opts.Logger,
 		MaxRequest: db.opts.MaxRequest, MaxClockOffset: db.opts.MaxClockOffset})
-	if err := db.open(cmp.Or(dir, "/kvstore"), &given); err != nil {
-		return nil, errors.Join(errs.ToPublic(err), db.release(func() {}))
+	if err := db.openComponents(cmp.Or(dir, "/kvstore"), &given); err != nil {
+		return nil, errors.Join(errs.ToPublic(err), db.closeComponents(func() {}))
 	}
 	db.store.Start()
 	db.clients.Start()
@@ -134,7 +134,7 @@ func start(dir string, o *Options) (*DB, error) {
 	db.repair.Start()
 	db.move.Start()
 	db.watches.Start()
-	db.watchLimits()
+	db.startLimitMonitor()
 	db.restorer.Start()
 	if db.archiver != nil {
 		db.archiver.Start()
@@ -145,8 +145,8 @@ func start(dir string, o *Options) (*DB, error) {
 	return db, nil
 }
 
-// open builds the node from the bottom up.
-func (db *DB) open(dir string, given *Options) (err error) {
+// openComponents builds the node from the bottom up.
+func (db *DB) openComponents(dir string, given *Options) (err error) {
 	o := &db.opts
 	life := db.life
 	replies := new(transport.Flusher)
@@ -154,7 +154,7 @@ func (db *DB) open(dir string, given *Options) (err error) {
 		return err
 	}
 	db.restorer = archiver.NewRestorer(life, db.store, db.opts.MemoryBytes)
-	config := o.clusterConfig(func(v *cluster.View) error { return db.checkFormed(v, given) })
+	config := o.clusterConfig(func(v *cluster.View) error { return db.checkOptionsMatchCluster(v, given) })
 	config.Origin = db.restorer
 	config.Archives = o.Archive != nil
 	db.cluster = cluster.New(life, db.store, config)
@@ -170,9 +170,9 @@ func (db *DB) open(dir string, given *Options) (err error) {
 	if db.cluster.ReadsFormat(3) {
 		db.watches.Serve()
 	}
-	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.gauges(), db.access.Sum)
+	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.loadGauges(), db.access.Sum)
 	db.inspect.AnnounceSettings(o.sharedSettings())
-	db.clients = serve.New(life, db.cluster, served{db}, db.access)
+	db.clients = serve.New(life, db.cluster, clientHandler{db}, db.access)
 	return db.cluster.Listen()
 }
 
@@ -224,29 +224,29 @@ func (db *DB) Close() error {
 	if db.archiver != nil {
 		db.archiver.StopRetrying() // a Shutdown may be at its last upload
 	}
-	return db.closeAfter(0, func() { db.unarchived = db.closeArchive(context.Background(), lastUploadTime) })
+	return db.drainAndClose(0, func() { db.lastUploadErr = db.closeArchive(context.Background(), lastUploadTimeout) })
 }
 
-// closeAfter first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.
-func (db *DB) closeAfter(patience time.Duration, lastUpload func()) error {
-	db.await("calls of clients", db.clients.Drain)
+// drainAndClose first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.
+func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
+	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
-		if patience > 0 {
-			_, _ = run.Wait(db.life.Context(), run.Now().Add(patience), db.life.Calls.Drained)
+		if drainTimeout > 0 {
+			_, _ = run.Wait(db.life.Context(), run.Now().Add(drainTimeout), db.life.Calls.Drained)
 		}
 		db.cluster.AnnounceClose()
 		db.life.Closing.Store(true)
-		db.await("calls that are running", func() { <-db.life.Calls.Drained })
-		db.closed <- db.release(lastUpload)
+		db.waitAndLogIfSlow("calls that are running", func() { <-db.life.Calls.Drained })
+		db.closed <- db.closeComponents(lastUpload)
 	}
 	err := <-db.closed
 	db.closed <- err
 	return err
 }
 
-// release ends those parts of the node that were opened, from the top down. It calls lastUpload when nothing
+// closeComponents ends those parts of the node that were opened, from the top down. It calls lastUpload when nothing
 // writes any more.
-func (db *DB) release(lastUpload func()) error {
+func (db *DB) closeComponents(lastUpload func()) error {
 	defer db.log.Flush()
 	if db.audit != db.log {
 		defer db.audit.Flush()
@@ -255,7 +255,7 @@ func (db *DB) release(lastUpload func()) error {
 	if db.store == nil {
 		return nil
 	}
-	db.await(wording.Of("{a Checkpoint, a Backup|a checkpoint, a backup} or other background work"), db.life.Stop)
+	db.waitAndLogIfSlow(wording.Of("{a Checkpoint, a Backup|a checkpoint, a backup} or other background work"), db.life.Stop)
 	err := db.cluster.Close()
 	if db.coord != nil {
 		db.clients.Close()
@@ -267,15 +267,15 @@ func (db *DB) release(lastUpload func()) error {
 	return errors.Join(errs.ToPublic(err), errs.ToPublic(db.store.Close()))
 }
 
-// await calls wait, and logs what it waits for if that takes long.
-func (db *DB) await(what string, wait func()) {
+// waitAndLogIfSlow calls wait, and logs what it waits for if that takes long.
+func (db *DB) waitAndLogIfSlow(what string, wait func()) {
 	run.WaitWithReports(wait, func() {
 		db.opts.Logger.Warn(wording.Of("kvstore: {Close|stopping} waits"), "directory", db.store.Dir(), "for", what)
 	})
 }
 
-// enter begins a caller's call. db.life.Calls.Leave must follow, unless it fails.
-func (db *DB) enter(ctx context.Context) error {
+// beginCall begins a caller's call. db.life.Calls.Leave must follow, unless it fails.
+func (db *DB) beginCall(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
 	}
@@ -318,7 +318,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 		deadline, _ := grace.Deadline()
 		db.opts.Logger.Info("kvstore: waiting until the cluster can do without this node; the last upload follows in any case", "deadline", deadline.Round(time.Second))
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTime, deadline.Sub(run.Now())/2)))
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTimeout, deadline.Sub(run.Now())/2)))
 		defer cancel()
 	}
 	var unsafe error
@@ -326,16 +326,16 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
 		var v *cluster.View
 		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
-		if unsafe == nil && db.takesDataAlong(v) {
+		if unsafe == nil && db.holdsEphemeralData(v) {
 			unsafe = wording.Errorf("it has not handed its data over, which needs other members, all with the same {Options.Owners and Persistent|--owners and --persistent}")
 		}
-		fullStop = db.takesDataAlong(v) && allAreStopping(v)
+		fullStop = db.holdsEphemeralData(v) && allOwnersAreStopping(v)
 		return nil
 	})
-	closed := db.closeAfter(time.Second, func() { db.unarchived = db.closeArchive(grace, lastUploadTime/10) })
+	closed := db.drainAndClose(time.Second, func() { db.lastUploadErr = db.closeArchive(grace, lastUploadTimeout/10) })
 	switch {
-	case db.unarchived != nil:
-		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", db.unarchived))
+	case db.lastUploadErr != nil:
+		unsafe = errors.Join(unsafe, fmt.Errorf("its last writes may not be in the archive: %v", db.lastUploadErr))
 	case fullStop && db.archiver != nil && db.archiver.IsCaughtUp():
 		unsafe = nil
 	}
@@ -345,8 +345,8 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	return errors.Join(unsafe, closed)
 }
 
-// allAreStopping reports whether all other owners have said that they stop.
-func allAreStopping(v *cluster.View) bool {
+// allOwnersAreStopping reports whether all other owners have said that they stop.
+func allOwnersAreStopping(v *cluster.View) bool {
 	for i := range v.Nodes {
 		if !v.Nodes[i].Local() && v.Standing(i).Stop == 0 && v.HoldsData(i) {
 			return false
@@ -355,8 +355,8 @@ func allAreStopping(v *cluster.View) bool {
 	return true
 }
 
-// takesDataAlong reports whether this node holds data of a cluster on a disk that goes with its instance.
-func (db *DB) takesDataAlong(v *cluster.View) bool {
+// holdsEphemeralData reports whether this node holds data of a cluster on a disk that goes with its instance.
+func (db *DB) holdsEphemeralData(v *cluster.View) bool {
 	return db.opts.Owners > 0 && !db.opts.Persistent && len(db.opts.Seeds) > 0 && v != nil && v.Self >= 0 && v.HoldsData(int(v.Self))
 }
 
@@ -371,9 +371,9 @@ func (db *DB) checkSafeToStop(ctx context.Context) error {
 // handoverRate is the bytes a second that a handover is expected to reach.
 const handoverRate = 64 << 20
 
-// handoverBytes is the most that an owner can hand over within the grace period, or 0 if it need not. A third
+// maxHandoverBytes is the most that an owner can hand over within the grace period, or 0 if it need not. A third
 // of the period is left for draining, agreeing and closing. The time that Shutdown reserves for an archive comes on top.
-func (o *Options) handoverBytes() int64 {
+func (o *Options) maxHandoverBytes() int64 {
 	if o.Owners == 0 || o.Persistent {
 		return 0
 	}
@@ -383,7 +383,7 @@ func (o *Options) handoverBytes() int64 {
 	}
 	within := o.StopWithin * 2 / 3
 	if o.Archive != nil {
-		within -= min(lastUploadTime, within/2)
+		within -= min(lastUploadTimeout, within/2)
 	}
 	return max(int64(float64(rate)*within.Seconds()), 1)
 }

@@ -26,7 +26,7 @@ const (
 // Keys that could not be read are named by a *BatchError; the items of the others
 // are good all the same.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
-	return db.getMany(ctx, keys, levelIn(opts, Default), coord.Apart, newItems)
+	return db.getMany(ctx, keys, levelFromOptions(opts, Default), coord.Apart, newItems)
 }
 
 var (
@@ -40,17 +40,17 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return nil, err
 	}
 	defer db.life.Calls.Leave()
 	level = cmp.Or(level, db.opts.Read)
 	if level == Strong {
-		if err := db.allowStrong(ctx); err != nil {
+		if err := db.enableStrongCalls(ctx); err != nil {
 			return nil, err
 		}
 	}
-	defer db.timed(callGetMany, level).stop()
+	defer db.startStopwatch(callGetMany, level).stop()
 	items := alloc(len(keys))
 	failed := make([]error, len(keys))
 	for i, key := range keys {
@@ -63,14 +63,14 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 	var expired []int
 	for i, key := range keys {
 		if failed[i] == nil {
-			items[i], failed[i] = db.itemAt(level, key, got[i].Record, db.cluster.Time)
+			items[i], failed[i] = db.itemAtLevel(level, key, got[i].Record, db.cluster.Time)
 		}
-		if failed[i] == nil && db.mustSettleExpiry(level, &items[i], &got[i].Record) {
+		if failed[i] == nil && db.needsExpiryCheck(level, &items[i], &got[i].Record) {
 			expired = append(expired, i)
 		}
 	}
 	if len(expired) > 0 {
-		db.settleExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
+		db.resolveExpiries(ctx, &expiringReads{level, keys, got, items, failed}, expired, began.Add(db.life.MaxRequest))
 	}
 	return items, db.batchError(keys, failed, true)
 }
@@ -142,15 +142,15 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	if len(b.ops) > MaxBatch || b.bytes > MaxBatchBytes {
 		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", len(b.ops), b.bytes, MaxBatch, MaxBatchBytes)
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return err
 	}
 	defer db.life.Calls.Leave()
-	level, err := belowStrong("batches", levelIn(opts, Default), db.opts.Write)
+	level, err := nonStrongLevel("batches", levelFromOptions(opts, Default), db.opts.Write)
 	if err != nil {
 		return err
 	}
-	defer db.timed(callApply, level).stop()
+	defer db.startStopwatch(callApply, level).stop()
 	keys := make([]string, b.Len())
 	writes := writeSlices.Get(b.Len())
 	failed := make([]error, b.Len())
@@ -159,7 +159,7 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 		o := &b.ops[i]
 		w := &writes[i]
 		keys[i], w.Op, w.Key, w.Value = o.key, o.op, o.key, o.value
-		failed[i] = cmp.Or(db.checkKey(o.key), applyOptions(w, o.put), applyOptions(w, o.delete), db.prepare(w, level))
+		failed[i] = cmp.Or(db.checkKey(o.key), applyOptions(w, o.put), applyOptions(w, o.delete), db.prepareWrite(w, level))
 		if failed[i] == nil && (w.Level == coord.Strong || w.KeepTTL) {
 			failed[i] = errs.Invalidf("a batch takes no conditions, no KeepTTL and no level strong; make such a write by itself")
 		}

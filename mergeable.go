@@ -40,20 +40,20 @@ type MutateGetter interface {
 }
 
 // MergeableBy gives handles whose calls go to m.
-func MergeableBy(m Mutator) Mergeable { return mergeableBy{m} }
+func MergeableBy(m Mutator) Mergeable { return mutatorHandles{m} }
 
-type mergeableBy struct{ Mutator }
+type mutatorHandles struct{ Mutator }
 
-func (m mergeableBy) Counter(key string) Counter {
-	return Counter{place{by: m.Mutator, key: key, kind: crdt.CounterKind}}
+func (m mutatorHandles) Counter(key string) Counter {
+	return Counter{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.CounterKind}}
 }
 
-func (m mergeableBy) Set(key string) Set {
-	return Set{place{by: m.Mutator, key: key, kind: crdt.SetKind}}
+func (m mutatorHandles) Set(key string) Set {
+	return Set{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.SetKind}}
 }
 
-func (m mergeableBy) Map(key string) Map {
-	return Map{place{by: m.Mutator, key: key, kind: crdt.MapKind}}
+func (m mutatorHandles) Map(key string) Map {
+	return Map{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.MapKind}}
 }
 
 var (
@@ -87,7 +87,7 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 		return Item{Key: w.Key}, err
 	}
 	// The value counts even if it has expired since. Only the deletes of ballots have expired at this time.
-	it, err := db.opts.Conflicts.item(w.Key, made, func() time.Time { return time.UnixMilli(1) })
+	it, err := db.opts.Conflicts.itemFromRecord(w.Key, made, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err
 	}
@@ -106,22 +106,22 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 	if err := m.Check(); err != nil {
 		return made, errs.Invalidf("%v", err)
 	}
-	var room [128]byte
-	if n := len(m.Append(room[:0])); n > db.opts.MaxValueBytes {
+	var buf [128]byte
+	if n := len(m.Append(buf[:0])); n > db.opts.MaxValueBytes {
 		return made, wording.Errorf("%w: a change of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
-	if level, err = belowStrong("counters, sets and maps", level, db.opts.Write); err != nil {
+	if level, err = nonStrongLevel("counters, sets and maps", level, db.opts.Write); err != nil {
 		return made, err
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return made, err
 	}
 	defer db.life.Calls.Leave()
-	defer db.timed(callMutate, level).stop()
+	defer db.startStopwatch(callMutate, level).stop()
 	w.Op = coord.OpUpdate
 	w.Level = coord.Level(level)
 	made, err = db.coord.Mutate(ctx, w)
-	return made, db.outward(err)
+	return made, db.toPublicError(err)
 }
 
 // A Counter is a number that all nodes count up and down, also while they do not
@@ -129,10 +129,10 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 // meet. The zero value of a key is 0; DB.Delete sets it back.
 //
 // A Counter is a handle, cheap to make and not to be kept up to date.
-type Counter struct{ at place }
+type Counter struct{ at crdtLocation }
 
 // Counter gives the counter at key.
-func (db *DB) Counter(key string) Counter { return mergeableBy{db}.Counter(key) }
+func (db *DB) Counter(key string) Counter { return mutatorHandles{db}.Counter(key) }
 
 // A RequestID names one Add, so that it can be sent again when its outcome is not
 // known: a counter counts the same id once, whichever node it is sent to, whatever the
@@ -167,7 +167,7 @@ func (RequestID) counterOption() {}
 // it started anew takes as much again, until all owners have agreed on a horizon, which takes
 // them half a minute when all are up, and the next Add.
 func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
-	return changeAt(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
+	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
 }
 
 // AddAndGet is Add, and gives the count as this call left it. At a level of a majority, and at
@@ -176,11 +176,11 @@ func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) er
 //
 // If the counter's Mutator is no MutateGetter it is ErrInvalid, and counts nothing.
 func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOption) (int64, error) {
-	by, ok := c.at.by.(MutateGetter)
+	by, ok := c.at.mutator.(MutateGetter)
 	if !ok {
-		return 0, errs.Invalidf("%T cannot tell the count after a change{: it has no method MutateAndGet; use Add and Value|}", c.at.by)
+		return 0, errs.Invalidf("%T cannot tell the count after a change{: it has no method MutateAndGet; use Add and Value|}", c.at.mutator)
 	}
-	m, level, err := mutationAt(c.at, crdt.Mutation{Delta: delta}, opts)
+	m, level, err := buildMutation(c.at, crdt.Mutation{Delta: delta}, opts)
 	if err != nil {
 		return 0, err
 	}
@@ -188,7 +188,7 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 	if err != nil {
 		return 0, err
 	}
-	n, err := c.count(c.at.in(it))
+	n, err := c.countFromState(c.at.stateFromItem(it))
 	if err != nil { // not wrapped: ErrOverflow would say that nothing was counted
 		return 0, fmt.Errorf("kvstore: the change was made, but the count cannot be told: %v", err)
 	}
@@ -202,10 +202,10 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 // Errors beside those of Get: ErrWrongType; ErrOverflow, where what was counted apart is
 // together beyond an int64, until enough is counted back.
 func (c Counter) Value(ctx context.Context, opts ...GetOption) (int64, error) {
-	return c.count(c.at.read(ctx, opts))
+	return c.countFromState(c.at.readState(ctx, opts))
 }
 
-func (c Counter) count(s crdt.State, err error) (int64, error) {
+func (c Counter) countFromState(s crdt.State, err error) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
@@ -222,10 +222,10 @@ func (c Counter) count(s crdt.State, err error) (int64, error) {
 // stays. DB.Delete empties it, and removing its last element deletes its key.
 //
 // A Set is a handle, cheap to make and not to be kept up to date.
-type Set struct{ at place }
+type Set struct{ at crdtLocation }
 
 // Set gives the set at key.
-func (db *DB) Set(key string) Set { return mergeableBy{db}.Set(key) }
+func (db *DB) Set(key string) Set { return mutatorHandles{db}.Set(key) }
 
 // Add adds an element of at most crdt.MaxNameBytes (4 KiB): see Update.
 func (s Set) Add(ctx context.Context, element string, opts ...ChangeOption) error {
@@ -251,20 +251,20 @@ func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) e
 // over several keys. What was removed takes no room; each node that coordinated an Update
 // lately takes some 16 bytes.
 func (s Set) Update(ctx context.Context, add, remove []string, opts ...ChangeOption) error {
-	return changeAt(ctx, s.at, crdt.Mutation{Add: add, Drop: remove}, opts)
+	return applyMutation(ctx, s.at, crdt.Mutation{Add: add, Drop: remove}, opts)
 }
 
 // Elements gives what is in the set, in ascending order, at the level in opts, else
 // Options.Read; none for a set that was never changed. Errors: those of Get, but
 // ErrNotFound, and ErrWrongType.
 func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) {
-	state, err := s.at.read(ctx, opts)
+	state, err := s.at.readState(ctx, opts)
 	return state.Elements(), err
 }
 
 // Contains reports whether an element is in the set. It fetches the whole set.
 func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (bool, error) {
-	it, err := s.at.get(ctx, opts)
+	it, err := s.at.getItem(ctx, opts)
 	if err != nil {
 		return false, err
 	}
@@ -273,7 +273,7 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 			return set.Contains(element), nil
 		}
 	}
-	state, err := s.at.in(it)
+	state, err := s.at.stateFromItem(it)
 	return state.Contains(element), err
 }
 
@@ -285,19 +285,19 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 //
 // A Map is a handle, cheap to make and not to be kept up to date. Each change of a
 // field reads and rewrites the whole map, as Set.Update says.
-type Map struct{ at place }
+type Map struct{ at crdtLocation }
 
 // Map gives the map at key.
-func (db *DB) Map(key string) Map { return mergeableBy{db}.Map(key) }
+func (db *DB) Map(key string) Map { return mutatorHandles{db}.Map(key) }
 
 // Counter gives a field of the map; a name has at most crdt.MaxNameBytes (4 KiB).
-func (m Map) Counter(name string) Counter { return Counter{m.at.fieldOf(name, crdt.CounterKind)} }
+func (m Map) Counter(name string) Counter { return Counter{m.at.withField(name, crdt.CounterKind)} }
 
 // Set gives a field of the map.
-func (m Map) Set(name string) Set { return Set{m.at.fieldOf(name, crdt.SetKind)} }
+func (m Map) Set(name string) Set { return Set{m.at.withField(name, crdt.SetKind)} }
 
 // Register gives a field of the map.
-func (m Map) Register(name string) Register { return Register{m.at.fieldOf(name, crdt.RegisterKind)} }
+func (m Map) Register(name string) Register { return Register{m.at.withField(name, crdt.RegisterKind)} }
 
 // Remove removes a field, as far as its author could see it: what was added to its set, or
 // assigned, concurrently stays. A counter to which a node added concurrently keeps
@@ -305,24 +305,24 @@ func (m Map) Register(name string) Register { return Register{m.at.fieldOf(name,
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {
 	p := m.at
 	p.field = f
-	return changeAt(ctx, p, crdt.Mutation{Remove: true}, opts)
+	return applyMutation(ctx, p, crdt.Mutation{Remove: true}, opts)
 }
 
 // State reads the whole map at once, at the level in opts, else Options.Read: its Fields,
 // and of each Field the Count, the Elements or the Values. Errors: those of Get, but
 // ErrNotFound, and ErrWrongType.
 func (m Map) State(ctx context.Context, opts ...GetOption) (crdt.State, error) {
-	return m.at.read(ctx, opts)
+	return m.at.readState(ctx, opts)
 }
 
 // A Register is a field of a Map that holds a value. Of values that were put concurrently it
 // keeps all, until the next Put.
-type Register struct{ at place }
+type Register struct{ at crdtLocation }
 
 // Put puts a value, in place of those that its author could see, at the level in opts,
 // else Options.Write. Errors are those of Set.Update. It is safe to retry.
 func (r Register) Put(ctx context.Context, value []byte, opts ...ChangeOption) error {
-	return changeAt(ctx, r.at, crdt.Mutation{Value: value}, opts)
+	return applyMutation(ctx, r.at, crdt.Mutation{Value: value}, opts)
 }
 
 // Value gives the value with the highest stamp, at the level in opts, else
@@ -341,54 +341,54 @@ func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) 
 // Values gives all values that were put concurrently, the one with the highest stamp
 // first, and none where there is none. They are the caller's own.
 func (r Register) Values(ctx context.Context, opts ...GetOption) ([][]byte, error) {
-	state, err := r.at.read(ctx, opts)
+	state, err := r.at.readState(ctx, opts)
 	return state.Values(), err
 }
 
-// A place is where such a value is: a key, or a field of the map at a key.
-type place struct {
-	by    Mutator
-	key   string
-	kind  crdt.Kind
-	field crdt.Field
+// A crdtLocation is where such a value is: a key, or a field of the map at a key.
+type crdtLocation struct {
+	mutator Mutator
+	key     string
+	kind    crdt.Kind
+	field   crdt.Field
 }
 
-// fieldOf gives the place of a map's field.
-func (p place) fieldOf(name string, k crdt.Kind) place {
+// withField gives the place of a map's field.
+func (p crdtLocation) withField(name string, k crdt.Kind) crdtLocation {
 	p.field = crdt.Field{Name: name, Kind: k}
 	return p
 }
 
-// changeAt applies m, which has no place yet.
-func changeAt[Option any](ctx context.Context, p place, m crdt.Mutation, opts []Option) error {
-	m, level, err := mutationAt(p, m, opts)
+// applyMutation applies m, which has no place yet.
+func applyMutation[Option any](ctx context.Context, p crdtLocation, m crdt.Mutation, opts []Option) error {
+	m, level, err := buildMutation(p, m, opts)
 	if err != nil {
 		return err
 	}
-	return p.by.Mutate(ctx, p.key, m, level)
+	return p.mutator.Mutate(ctx, p.key, m, level)
 }
 
-// read gives the state at a place, which is empty if there is no value.
-func (p place) read(ctx context.Context, opts []GetOption) (crdt.State, error) {
-	it, err := p.get(ctx, opts)
+// readState gives the state at a place, which is empty if there is no value.
+func (p crdtLocation) readState(ctx context.Context, opts []GetOption) (crdt.State, error) {
+	it, err := p.getItem(ctx, opts)
 	if err != nil {
 		return crdt.State{}, err
 	}
-	return p.in(it)
+	return p.stateFromItem(it)
 }
 
-// get reads the key, which need not have a value.
-func (p place) get(ctx context.Context, opts []GetOption) (Item, error) {
-	it, err := p.by.Get(ctx, p.key, opts...)
+// getItem reads the key, which need not have a value.
+func (p crdtLocation) getItem(ctx context.Context, opts []GetOption) (Item, error) {
+	it, err := p.mutator.Get(ctx, p.key, opts...)
 	if errors.Is(err, ErrNotFound) {
 		return it, nil
 	}
 	return it, err
 }
 
-// in gives the state that the item of the key has at the place.
-func (p place) in(it Item) (crdt.State, error) {
-	s, err := it.state()
+// stateFromItem gives the state that the item of the key has at the place.
+func (p crdtLocation) stateFromItem(it Item) (crdt.State, error) {
+	s, err := it.mergedState()
 	if err == nil && s.Kind() != 0 && s.Kind() != p.kind {
 		err = fmt.Errorf("%w: a %v, not a %v", crdt.ErrKind, s.Kind(), p.kind)
 	}
@@ -401,8 +401,8 @@ func (p place) in(it Item) (crdt.State, error) {
 	return s, nil
 }
 
-// state merges the states in an item.
-func (it *Item) state() (crdt.State, error) {
+// mergedState merges the states in an item.
+func (it *Item) mergedState() (crdt.State, error) {
 	if it.found && it.siblings == nil {
 		return siblings.MergeStates([]vclock.Sibling{{Value: it.Value}})
 	}
@@ -416,17 +416,17 @@ func (it *Item) state() (crdt.State, error) {
 // Counters reads all counters of the map at once, by their names. Errors are those of State, and
 // ErrOverflow.
 func (m Map) Counters(ctx context.Context, opts ...GetOption) (map[string]int64, error) {
-	return fieldsOf(ctx, m, crdt.CounterKind, opts, crdt.State.Count)
+	return readFieldsOfKind(ctx, m, crdt.CounterKind, opts, crdt.State.Count)
 }
 
 // Sets reads the elements of all sets of the map at once, by their names.
 func (m Map) Sets(ctx context.Context, opts ...GetOption) (map[string][]string, error) {
-	return fieldsOf(ctx, m, crdt.SetKind, opts, func(s crdt.State) ([]string, error) { return s.Elements(), nil })
+	return readFieldsOfKind(ctx, m, crdt.SetKind, opts, func(s crdt.State) ([]string, error) { return s.Elements(), nil })
 }
 
 // Registers reads the Value of all registers of the map at once, by their names.
 func (m Map) Registers(ctx context.Context, opts ...GetOption) (map[string][]byte, error) {
-	return fieldsOf(ctx, m, crdt.RegisterKind, opts, func(s crdt.State) ([]byte, error) { return s.Values()[0], nil })
+	return readFieldsOfKind(ctx, m, crdt.RegisterKind, opts, func(s crdt.State) ([]byte, error) { return s.Values()[0], nil })
 }
 
 // RemoveCounter removes the counter with a name: see Remove.
@@ -444,7 +444,7 @@ func (m Map) RemoveRegister(ctx context.Context, name string, opts ...ChangeOpti
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.RegisterKind}, opts...)
 }
 
-func fieldsOf[T any](ctx context.Context, m Map, kind crdt.Kind, opts []GetOption, content func(crdt.State) (T, error)) (map[string]T, error) {
+func readFieldsOfKind[T any](ctx context.Context, m Map, kind crdt.Kind, opts []GetOption, content func(crdt.State) (T, error)) (map[string]T, error) {
 	state, err := m.State(ctx, opts...)
 	if err != nil {
 		return nil, err

@@ -226,35 +226,35 @@ var (
 // A latencyStripe has a part of the counts of every histogram.
 type latencyStripe [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]struct{ calls, nanos atomic.Uint64 }
 
-// latencies has a stripe for each processor, so that calls share no cache line.
-type latencies struct {
-	began   time.Time // the time since takes one reading of the clock, the time of day two
-	stripes []latencyStripe
-	nearest sync.Pool // of pointers into stripes; a Pool keeps one with each processor
+// latencyRecorder has a stripe for each processor, so that calls share no cache line.
+type latencyRecorder struct {
+	began       time.Time // the time since takes one reading of the clock, the time of day two
+	stripes     []latencyStripe
+	localStripe sync.Pool // of pointers into stripes; a Pool keeps one with each processor
 }
 
-// A latencySwitch is nil until MeasureLatencies.
-type latencySwitch = atomic.Pointer[latencies]
+// A latencyRecorderPointer is nil until MeasureLatencies.
+type latencyRecorderPointer = atomic.Pointer[latencyRecorder]
 
 // MeasureLatencies makes the node time its calls from now on, for Metrics.Latencies. That costs
 // each call two readings of the clock. admin.Handler calls it; calling it again changes nothing.
 func (db *DB) MeasureLatencies() {
-	l := &latencies{began: run.Now(), stripes: make([]latencyStripe, runtime.GOMAXPROCS(0))}
+	l := &latencyRecorder{began: run.Now(), stripes: make([]latencyStripe, runtime.GOMAXPROCS(0))}
 	var turn atomic.Uint32
-	l.nearest.New = func() any { return &l.stripes[turn.Add(1)%uint32(len(l.stripes))] }
+	l.localStripe.New = func() any { return &l.stripes[turn.Add(1)%uint32(len(l.stripes))] }
 	db.latencies.CompareAndSwap(nil, l)
 }
 
 // A stopwatch times one call. The zero stopwatch does nothing.
 type stopwatch struct {
-	into  *latencies
-	start time.Duration
-	call  callKind
-	level int
+	recorder *latencyRecorder
+	start    time.Duration
+	call     callKind
+	level    int
 }
 
-// timed starts to time a call, if latencies are measured. level may be Default.
-func (db *DB) timed(call callKind, level Consistency) stopwatch {
+// startStopwatch starts to time a call, if latencies are measured. level may be Default.
+func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
 	l := db.latencies.Load()
 	if l == nil {
 		return stopwatch{}
@@ -263,22 +263,22 @@ func (db *DB) timed(call callKind, level Consistency) stopwatch {
 }
 
 func (s stopwatch) stop() {
-	if s.into != nil {
+	if s.recorder != nil {
 		s.record()
 	}
 }
 
 func (s stopwatch) record() {
-	took := run.Since(s.into.began) - s.start
+	took := run.Since(s.recorder.began) - s.start
 	i := 0
 	for i < len(latencyBounds) && took > latencyBounds[i] {
 		i++
 	}
-	stripe := s.into.nearest.Get().(*latencyStripe)
+	stripe := s.recorder.localStripe.Get().(*latencyStripe)
 	bucket := &stripe[s.call][s.level][i]
 	bucket.calls.Add(1)
 	bucket.nanos.Add(uint64(took))
-	s.into.nearest.Put(stripe)
+	s.recorder.localStripe.Put(stripe)
 }
 
 // levelIndex is the place of a call's level in levelLabels.
@@ -308,7 +308,7 @@ func (db *DB) histograms() (all []Latency) {
 	return all
 }
 
-func (l *latencies) histogram(call callKind, level int) Latency {
+func (l *latencyRecorder) histogram(call callKind, level int) Latency {
 	h := Latency{Call: callLabels[call], Level: levelLabels[level], Bounds: slices.Clone(latencyBounds[:]), Within: make([]uint64, len(latencyBounds))}
 	for i := range len(latencyBounds) + 1 {
 		for s := range l.stripes {

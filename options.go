@@ -293,7 +293,7 @@ type Options struct {
 	Seed uint64
 
 	upToFormat       int      // for this module's tests: see package older
-	deserted         bool     // the start before this one has ended with cluster.ErrAbandoned
+	abandoned        bool     // the start before this one has ended with cluster.ErrAbandoned
 	unknownVariables []string // a sentence for each variable that FromEnv did not know, or could not apply
 	missingArchive   string   // a sentence, if FromEnv has found signs of an archive but no URL
 
@@ -331,7 +331,7 @@ func (o *Options) withDefaults(dir string) Options {
 	setDefault(&e.Events, &EventListener{})
 	if e.FS == nil {
 		if dir == "" {
-			e.FS = ownMemory{vfs.NewMem(1)}
+			e.FS = privateMemFS{vfs.NewMem(1)}
 		} else {
 			e.FS = vfs.OS
 		}
@@ -358,14 +358,14 @@ func setDefault[T comparable](v *T, d T) {
 func (o Options) String() string {
 	e := o.withDefaults("-")
 	var b strings.Builder
-	for _, r := range e.table() {
+	for _, r := range e.optionRows() {
 		fmt.Fprintf(&b, "%-15s %v\n", r.name, r.value)
 	}
 	return b.String()
 }
 
-// A row is an option, as String and FromEnv know it.
-type row struct {
+// A optionRow is an option, as String and FromEnv know it.
+type optionRow struct {
 	name  string
 	value any // of a secret, only whether it is set
 	// fromEnv fills the option from its variable. It is nil if there is none, or FromEnv has more to do for it.
@@ -374,59 +374,59 @@ type row struct {
 	overridden func() string
 }
 
-// plainRow is that of an option which is printed as it is, and parsed from one variable.
-func plainRow[T any](name string, field *T, variable string, parse func(string) (T, error)) row {
+// newOptionRow is that of an option which is printed as it is, and parsed from one variable.
+func newOptionRow[T any](name string, field *T, variable string, parse func(string) (T, error)) optionRow {
 	overridden := func() string {
 		if settings.Overrides(*field, variable, parse) {
 			return settings.VariablePrefix + variable
 		}
 		return ""
 	}
-	return row{name, *field, func() error { return settings.Fill(field, variable, parse) }, overridden}
+	return optionRow{name, *field, func() error { return settings.Fill(field, variable, parse) }, overridden}
 }
 
-// table lists the options in the order of String.
-func (o *Options) table() []row {
-	return []row{
-		plainRow("NodeID", &o.NodeID, "NODE_ID", settings.Text),
-		plainRow("Cluster", &o.Cluster, "CLUSTER", settings.Text),
-		plainRow("Listen", &o.Listen, "LISTEN", settings.Text),
-		plainRow("Advertise", &o.Advertise, "ADVERTISE", settings.Text),
-		plainRow("Zone", &o.Zone, "ZONE", settings.Text),
-		plainRow("DataCenter", &o.DataCenter, "DATA_CENTER", settings.Text),
+// optionRows lists the options in the order of String.
+func (o *Options) optionRows() []optionRow {
+	return []optionRow{
+		newOptionRow("NodeID", &o.NodeID, "NODE_ID", settings.Text),
+		newOptionRow("Cluster", &o.Cluster, "CLUSTER", settings.Text),
+		newOptionRow("Listen", &o.Listen, "LISTEN", settings.Text),
+		newOptionRow("Advertise", &o.Advertise, "ADVERTISE", settings.Text),
+		newOptionRow("Zone", &o.Zone, "ZONE", settings.Text),
+		newOptionRow("DataCenter", &o.DataCenter, "DATA_CENTER", settings.Text),
 		{name: "Seeds", value: o.Seeds},
-		plainRow("Expect", &o.Expect, "EXPECT", settings.Int),
-		plainRow("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.Bool),
-		plainRow("Rejoin", &o.Rejoin, "REJOIN", settings.Bool),
-		plainRow("Owners", &o.Owners, "OWNERS", settings.Int),
-		plainRow("Persistent", &o.Persistent, "PERSISTENT", settings.Bool),
-		plainRow("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.Duration),
-		plainRow("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.Duration),
+		newOptionRow("Expect", &o.Expect, "EXPECT", settings.Int),
+		newOptionRow("Bootstrap", &o.Bootstrap, "BOOTSTRAP", settings.Bool),
+		newOptionRow("Rejoin", &o.Rejoin, "REJOIN", settings.Bool),
+		newOptionRow("Owners", &o.Owners, "OWNERS", settings.Int),
+		newOptionRow("Persistent", &o.Persistent, "PERSISTENT", settings.Bool),
+		newOptionRow("ReplaceAfter", &o.ReplaceAfter, "REPLACE_AFTER", settings.Duration),
+		newOptionRow("StopWithin", &o.StopWithin, "STOP_WITHIN", settings.Duration),
 		{name: "Archive", value: o.Archive != nil},
 		{name: "RestoreFrom", value: o.RestoreFrom != nil},
-		plainRow("N", &o.N, "REPLICAS", settings.Int),
-		plainRow("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.Bool),
-		plainRow("Read", &o.Read, "READ", ParseConsistency),
-		plainRow("Write", &o.Write, "WRITE", ParseConsistency),
-		plainRow("Conflicts", &o.Conflicts, "CONFLICTS", settings.OneOf(LastWriterWins, KeepSiblings)),
-		plainRow("Partitions", &o.Partitions, "PARTITIONS", settings.Int),
-		plainRow("Weight", &o.Weight, "WEIGHT", settings.Float),
-		plainRow("Proxy", &o.Proxy, "PROXY", settings.Bool),
-		plainRow("Sync", &o.Sync, "SYNC", settings.Sync),
-		plainRow("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.Size),
-		plainRow("HintBytes", &o.HintBytes, "HINT_BYTES", settings.Size),
-		plainRow("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.Size),
-		plainRow("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.Size),
-		plainRow("ColdDir", &o.ColdDir, "COLD_DIR", settings.Text),
-		plainRow("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.Duration),
-		plainRow("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.Bool),
-		plainRow("Zstd", &o.Zstd, "ZSTD", settings.Bool),
-		plainRow("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.Size),
-		plainRow("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.Size),
-		plainRow("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.Duration),
-		plainRow("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.Duration),
-		plainRow("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.Duration),
-		plainRow("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.Duration),
+		newOptionRow("N", &o.N, "REPLICAS", settings.Int),
+		newOptionRow("SloppyQuorum", &o.SloppyQuorum, "SLOPPY_QUORUM", settings.Bool),
+		newOptionRow("Read", &o.Read, "READ", ParseConsistency),
+		newOptionRow("Write", &o.Write, "WRITE", ParseConsistency),
+		newOptionRow("Conflicts", &o.Conflicts, "CONFLICTS", settings.OneOf(LastWriterWins, KeepSiblings)),
+		newOptionRow("Partitions", &o.Partitions, "PARTITIONS", settings.Int),
+		newOptionRow("Weight", &o.Weight, "WEIGHT", settings.Float),
+		newOptionRow("Proxy", &o.Proxy, "PROXY", settings.Bool),
+		newOptionRow("Sync", &o.Sync, "SYNC", settings.Sync),
+		newOptionRow("MemoryBytes", &o.MemoryBytes, "MEMORY_BYTES", settings.Size),
+		newOptionRow("HintBytes", &o.HintBytes, "HINT_BYTES", settings.Size),
+		newOptionRow("WatchBytes", &o.WatchBytes, "WATCH_BYTES", settings.Size),
+		newOptionRow("MoveBytesPerSecond", &o.MoveBytesPerSecond, "MOVE_BYTES_PER_SECOND", settings.Size),
+		newOptionRow("ColdDir", &o.ColdDir, "COLD_DIR", settings.Text),
+		newOptionRow("ColdAfter", &o.ColdAfter, "COLD_AFTER", settings.Duration),
+		newOptionRow("ColdBottom", &o.ColdBottom, "COLD_BOTTOM", settings.Bool),
+		newOptionRow("Zstd", &o.Zstd, "ZSTD", settings.Bool),
+		newOptionRow("MaxKeyBytes", &o.MaxKeyBytes, "MAX_KEY_BYTES", settings.Size),
+		newOptionRow("MaxValueBytes", &o.MaxValueBytes, "MAX_VALUE_BYTES", settings.Size),
+		newOptionRow("MaxClockOffset", &o.MaxClockOffset, "MAX_CLOCK_OFFSET", settings.Duration),
+		newOptionRow("MaxRequest", &o.MaxRequest, "MAX_REQUEST", settings.Duration),
+		newOptionRow("GossipInterval", &o.GossipInterval, "GOSSIP_INTERVAL", settings.Duration),
+		newOptionRow("SuspectAfter", &o.SuspectAfter, "SUSPECT_AFTER", settings.Duration),
 		{name: "ClusterKey", value: len(o.ClusterKey) > 0},
 		{name: "TLS", value: o.TLS != nil},
 		{name: "ClientToken", value: o.ClientToken != ""},
@@ -439,8 +439,8 @@ func (o *Options) table() []row {
 	}
 }
 
-// ownMemory is the file system of a node without a directory. Nobody else can reach it.
-type ownMemory struct{ vfs.FS }
+// privateMemFS is the file system of a node without a directory. Nobody else can reach it.
+type privateMemFS struct{ vfs.FS }
 
 // Settings are those of a node's Options that a server in front of it has to know, with their
 // defaults filled in.

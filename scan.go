@@ -33,8 +33,8 @@ type detailOption owner.Detail
 
 func (detailOption) scanOption() {}
 
-// queryOf gives what the options of a scan ask for. call is their CallOf.
-func queryOf(call *Call, opts []ScanOption) coord.Query {
+// buildScanQuery gives what the options of a scan ask for. call is their CallOf.
+func buildScanQuery(call *Call, opts []ScanOption) coord.Query {
 	q := coord.Query{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
 	for _, o := range opts {
 		if detail, ok := o.(detailOption); ok {
@@ -57,16 +57,16 @@ func queryOf(call *Call, opts []ScanOption) coord.Query {
 // read, or the rest of them. A caller that goes on gets those behind them.
 func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, error] {
 	call, bad := CallOf(opts)
-	query := queryOf(&call, opts)
+	query := buildScanQuery(&call, opts)
 	query.ShortStart = true
 	return func(yield func(Item, error) bool) {
-		level, err := belowStrong("scans", call.Level, db.opts.Read)
+		level, err := nonStrongLevel("scans", call.Level, db.opts.Read)
 		if err = cmp.Or(bad, err); err != nil {
 			yield(Item{}, err)
 			return
 		}
 		for scan := db.coord.NewScan(coord.Level(level), query); ; {
-			watch := db.timed(callScan, level)
+			watch := db.startStopwatch(callScan, level)
 			items, more, err := nextPage(ctx, db, scan, itemSlices.Get, setItem)
 			watch.stop()
 			for i := range items {
@@ -85,7 +85,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 // nextPage gives what set makes of the items of a scan's next page, in a slice from alloc. It is the call that Close
 // waits for, not the caller's loop.
 func nextPage[T any](ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item)) (page []T, more bool, err error) {
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return nil, false, err
 	}
 	defer db.life.Calls.Leave()
@@ -106,7 +106,7 @@ func nextPage[T any](ctx context.Context, db *DB, scan *coord.Scan, alloc func(n
 			set(&page[len(page)-1], &it)
 		}
 	}
-	return page, more, db.outward(err)
+	return page, more, db.toPublicError(err)
 }
 
 func setItem(dst, it *Item) { *dst = *it }
@@ -119,7 +119,7 @@ func (db *DB) scannedItem(r *coord.Scanned, detail owner.Detail) (it Item, err e
 	if detail != owner.Values && resolver.merge != nil {
 		resolver.merge = func(newest, _ []byte) []byte { return newest } // The user's function needs whole values.
 	}
-	it, err = resolver.item(r.Key, r.Record, db.cluster.Time)
+	it, err = resolver.itemFromRecord(r.Key, r.Record, db.cluster.Time)
 	if detail == owner.Keys {
 		it.Value = nil
 		for i := range it.siblings {
@@ -146,7 +146,7 @@ type Page struct {
 // that comes with an error has no items.
 func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.Seq2[Page, error] {
 	call, bad := CallOf(opts)
-	query := queryOf(&call, opts)
+	query := buildScanQuery(&call, opts)
 	return func(yield func(Page, error) bool) {
 		if bad != nil {
 			yield(Page{Last: true}, bad)
@@ -156,7 +156,7 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		scan.Resume(from)
 		for {
 			before, _ := scan.Position()
-			watch := db.timed(callScan, call.Level)
+			watch := db.startStopwatch(callScan, call.Level)
 			items, more, err := nextPage(ctx, db, scan, newItems, setItem)
 			watch.stop()
 			after, next := scan.Position()
@@ -207,7 +207,7 @@ func QuoteKey(key string) string { return group.Quote(key) }
 func (g Group) DeleteAll(ctx context.Context, kv KV, opts ...BatchOption) error {
 	const keysAtOnce = 100 // which fit into a Batch however long they are
 	var b Batch
-	for it, err := range kv.Scan(ctx, g, levelIn(opts, Default)) {
+	for it, err := range kv.Scan(ctx, g, levelFromOptions(opts, Default)) {
 		if err != nil {
 			return err
 		}

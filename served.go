@@ -25,30 +25,30 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// served is a DB as the serve.Node of its clients: it makes calls of their requests.
-type served struct{ db *DB }
+// clientHandler is a DB as the serve.Node of its clients: it makes calls of their requests.
+type clientHandler struct{ db *DB }
 
-func (s served) Peek(key string, level coord.Level) (wire.Item, bool) {
+func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
 	db := s.db
 	if db.checkKey(key) != nil || !db.life.Calls.Enter() {
 		return wire.Item{}, false
 	}
 	defer db.life.Calls.Leave()
 	level = cmp.Or(level, coord.Level(db.opts.Read))
-	watch := db.timed(callGet, Consistency(level))
+	watch := db.startStopwatch(callGet, Consistency(level))
 	got, ok := db.coord.Peek(key, level)
 	if !ok {
 		return wire.Item{}, false
 	}
-	it, err := db.item(key, got.Record)
-	if err != nil || db.mustSettleExpiry(Consistency(level), &it, &got.Record) {
+	it, err := db.itemFromRecord(key, got.Record)
+	if err != nil || db.needsExpiryCheck(Consistency(level), &it, &got.Record) {
 		return wire.Item{}, false
 	}
 	watch.stop()
-	return it.sent(), true
+	return it.toWire(), true
 }
 
-func (s served) Answer(ctx context.Context, q *wire.Request) wire.Reply {
+func (s clientHandler) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 	var it Item
 	var err error
 	switch level := Consistency(q.Level); q.Op {
@@ -60,9 +60,9 @@ func (s served) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 		if q.Touch {
 			err = s.db.Touch(ctx, q.Key, q.TTL)
 		} else if q.Delete {
-			err = s.db.Delete(ctx, q.Key, allOptions{&q.Options})
+			err = s.db.Delete(ctx, q.Key, clientOptions{&q.Options})
 		} else {
-			it.Version, err = s.db.Put(ctx, q.Key, q.Value, allOptions{&q.Options})
+			it.Version, err = s.db.Put(ctx, q.Key, q.Value, clientOptions{&q.Options})
 		}
 	case wire.Mutate:
 		change, andGet := bytes.CutPrefix(q.Value, []byte(wire.AndGet))
@@ -80,34 +80,34 @@ func (s served) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 	case wire.Scan:
 		return s.scan(ctx, q)
 	default:
-		return s.inspect(ctx, q)
+		return s.answerInspection(ctx, q)
 	}
-	return replyOf(it, err)
+	return newReply(it, err)
 }
 
-func (s served) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply {
+func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply {
 	runs := 0
 	it, err := s.db.Update(ctx, q.Key, func(it Item) ([]byte, error) {
 		runs++
-		return fn(it.sent())
-	}, allOptions{&q.Options})
+		return fn(it.toWire())
+	}, clientOptions{&q.Options})
 	it.siblings = nil
 	if runs == 1 || err != nil {
 		it.Value = nil // the client has it
-		return replyOf(it, err)
+		return newReply(it, err)
 	}
-	p := replyOf(it, nil)
+	p := newReply(it, nil)
 	p.Body = []byte{1} // the item has the value, since the client cannot tell which run's has taken effect
 	return p
 }
 
-func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
+func (s clientHandler) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	items, err := s.db.getMany(ctx, q.Keys(), Consistency(q.Level), coord.Packed, itemSlices.Get)
 	defer itemSlices.Put(items)
-	results := resultsOf(len(q.Entries), err)
+	results := resultsFromError(len(q.Entries), err)
 	for i := range results {
 		if results[i].Err == nil {
-			items[i].sendAs(&results[i].Item)
+			items[i].fillWireItem(&results[i].Item)
 		}
 	}
 	return wire.Reply{Results: results}
@@ -115,27 +115,27 @@ func (s served) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 
 var batchOpSlices run.SlicePool[batchOp]
 
-func (s served) apply(ctx context.Context, q *wire.Request) wire.Reply {
+func (s clientHandler) apply(ctx context.Context, q *wire.Request) wire.Reply {
 	b := Batch{ops: batchOpSlices.Get(len(q.Entries))[:0]}
 	options := make([]PutOption, len(q.Entries))
 	defer func() { batchOpSlices.Put(b.ops) }()
 	for i := range q.Entries {
 		e := &q.Entries[i]
 		if e.Delete {
-			b.Delete(e.Key, allOptions{&e.Options})
+			b.Delete(e.Key, clientOptions{&e.Options})
 			continue
 		}
-		options[i] = allOptions{&e.Options}
+		options[i] = clientOptions{&e.Options}
 		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]}) // The value is a copy already.
 	}
-	return wire.Reply{Results: resultsOf(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
+	return wire.Reply{Results: resultsFromError(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
 }
 
 // scan gives one page and where the next begins, so that any node can go on.
-func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
-	level, err := belowStrong("scans", Consistency(q.Level), s.db.opts.Read)
+func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
+	level, err := nonStrongLevel("scans", Consistency(q.Level), s.db.opts.Read)
 	if err != nil {
-		return replyOf(Item{}, err)
+		return newReply(Item{}, err)
 	}
 	query := coord.Query{Prefix: q.Caller.Narrow(string(q.Value)), NamePrefix: q.NamePrefix, After: q.Key, Packing: coord.Packed}
 	if q.KeysOnly {
@@ -145,12 +145,12 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 		query.ShortStart = true
 		err := cursor.CheckGroup(q.Key, string(q.Value)) // Clients up to version 0.6.0 do not check it.
 		if err != nil {
-			return replyOf(Item{}, err)
+			return newReply(Item{}, err)
 		}
 	}
 	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
-	watch := s.db.timed(callScan, level)
+	watch := s.db.startStopwatch(callScan, level)
 	results, from, more, err := s.visiblePage(ctx, scan, q.Caller)
 	watch.stop()
 	var page wire.Page
@@ -169,7 +169,7 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 			after = results[len(results)-1].Item.Key
 		}
 	}
-	page.Err = q.Caller.Conceal(sentError(err))
+	page.Err = q.Caller.Conceal(toWireError(err))
 	page.More = more
 	page.Body = []byte(after)
 	page.Number = token
@@ -179,10 +179,10 @@ func (s served) scan(ctx context.Context, q *wire.Request) wire.Reply {
 // visiblePage gives the items of the next page that the caller may see, and the token at which that page
 // began. It passes over a first page that has only other keys, since a blurred cursor may lead to the page
 // on which the last call has ended.
-func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (results []wire.Result, from uint64, more bool, err error) {
+func (s clientHandler) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
-		results, more, err = nextPage(ctx, s.db, scan, wire.NewResults, setScanned)
+		results, more, err = nextPage(ctx, s.db, scan, wire.NewResults, setScanResult)
 		results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
 		after, token := scan.Position()
 		if len(results) > 0 || !more || err != nil || caller.Sees(after) || (!first && token > from) {
@@ -191,61 +191,61 @@ func (s served) visiblePage(ctx context.Context, scan *coord.Scan, caller *acces
 	}
 }
 
-// setScanned makes r the result for an item of a scan, which goes to the client with its key.
-func setScanned(r *wire.Result, it *Item) {
-	it.sendAs(&r.Item)
+// setScanResult makes r the result for an item of a scan, which goes to the client with its key.
+func setScanResult(r *wire.Result, it *Item) {
+	it.fillWireItem(&r.Item)
 	r.Item.Key = it.Key
 }
 
-func replyOf(it Item, err error) wire.Reply {
-	return wire.Reply{Result: wire.Result{Err: sentError(err), Item: it.sent()}}
+func newReply(it Item, err error) wire.Reply {
+	return wire.Reply{Result: wire.Result{Err: toWireError(err), Item: it.toWire()}}
 }
 
-// resultsOf spreads the error of a call over its n keys.
-func resultsOf(n int, err error) []wire.Result {
+// resultsFromError spreads the error of a call over its n keys.
+func resultsFromError(n int, err error) []wire.Result {
 	results := wire.NewResults(n)
 	if e, ok := errors.AsType[*BatchError](err); ok {
 		for _, f := range e.Failed {
-			results[f.Index].Err = sentError(f.Err)
+			results[f.Index].Err = toWireError(f.Err)
 		}
 		return results
 	}
 	for i := 0; i < n && err != nil; i++ {
-		results[i].Err = sentError(err)
+		results[i].Err = toWireError(err)
 	}
 	return results
 }
 
-// sent is the item on its way to a client, who knows the key.
-func (it *Item) sent() (w wire.Item) {
-	it.sendAs(&w)
+// toWire is the item on its way to a client, who knows the key.
+func (it *Item) toWire() (w wire.Item) {
+	it.fillWireItem(&w)
 	return w
 }
 
-// sendAs is sent that fills in an item which is zero.
-func (it *Item) sendAs(w *wire.Item) {
+// fillWireItem is sent that fills in an item which is zero.
+func (it *Item) fillWireItem(w *wire.Item) {
 	w.Value = it.Value
 	w.Found = it.found
 	w.Conflicted = it.conflicted
-	w.Version, w.Modified, w.Expires = it.Version.seen, sentTime(it.Modified), sentTime(it.Expires)
+	w.Version, w.Modified, w.Expires = it.Version.seen, unixMillisOrZero(it.Modified), unixMillisOrZero(it.Expires)
 	for i := range it.siblings {
-		w.Siblings = append(w.Siblings, it.siblings[i].sent())
+		w.Siblings = append(w.Siblings, it.siblings[i].toWire())
 	}
 }
 
-func sentTime(t time.Time) int64 {
+func unixMillisOrZero(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}
 	return t.UnixMilli()
 }
 
-func sentError(err error) error {
+func toWireError(err error) error {
 	switch e := err.(type) {
 	case *QuorumError:
-		return e.failure()
+		return e.toCoordFailure()
 	case *ConflictError:
-		return &wire.Conflict{Item: e.Item.sent(), Unknown: e.outcome == Unknown}
+		return &wire.Conflict{Item: e.Item.toWire(), Unknown: e.outcome == Unknown}
 	}
 	return err
 }
@@ -255,7 +255,7 @@ func sentError(err error) error {
 // maxChangeBytes bounds the JSON of a Change.
 const maxChangeBytes = 256 << 10
 
-func (s served) Layout(v *cluster.View) wire.Layout {
+func (s clientHandler) Layout(v *cluster.View) wire.Layout {
 	db := s.db
 	l := wire.Layout{Cluster: db.opts.Cluster, Node: db.store.Self.ID, DataCenter: db.opts.DataCenter, MaxRequest: db.life.MaxRequest}
 	l.Bundles = db.opts.Read == Quorum && db.opts.Write == Quorum && !db.KeepsSiblings() && !db.opts.SloppyQuorum
@@ -271,7 +271,7 @@ func (s served) Layout(v *cluster.View) wire.Layout {
 	return l
 }
 
-func (s served) inspect(ctx context.Context, q *wire.Request) wire.Reply {
+func (s clientHandler) answerInspection(ctx context.Context, q *wire.Request) wire.Reply {
 	ctx = q.Reader.Context(ctx)
 	switch q.Op {
 	case wire.Status:
@@ -281,7 +281,7 @@ func (s served) inspect(ctx context.Context, q *wire.Request) wire.Reply {
 		}
 		return jsonReply(status, err)
 	case wire.Plan:
-		change, err := changeIn(q)
+		change, err := decodeChange(q)
 		if err != nil {
 			return jsonReply(nil, err)
 		}
@@ -304,7 +304,7 @@ func (s served) inspect(ctx context.Context, q *wire.Request) wire.Reply {
 	return jsonReply(nil, errs.Invalidf("this node does not carry out the operation %q", q.Op))
 }
 
-func (s served) Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply {
+func (s clientHandler) Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply {
 	ctx = q.Reader.Context(ctx)
 	tell := func(steps iter.Seq2[Progress, error]) {
 		steps(func(p Progress, err error) bool { return step(jsonReply(p, err)) })
@@ -313,7 +313,7 @@ func (s served) Administer(ctx context.Context, q *wire.Request, step func(wire.
 	switch q.Op {
 	case wire.Change:
 		var change Change
-		if change, err = changeIn(q); err == nil {
+		if change, err = decodeChange(q); err == nil {
 			tell(s.db.Change(ctx, change))
 		}
 	case wire.Repair:
@@ -347,7 +347,7 @@ func (s served) Administer(ctx context.Context, q *wire.Request, step func(wire.
 	return jsonReply(nil, err)
 }
 
-func changeIn(q *wire.Request) (c Change, err error) {
+func decodeChange(q *wire.Request) (c Change, err error) {
 	if len(q.Value) > maxChangeBytes {
 		return c, errs.Invalidf("a change of %d bytes; make several of at most %d", len(q.Value), maxChangeBytes)
 	}
@@ -360,7 +360,7 @@ func changeIn(q *wire.Request) (c Change, err error) {
 func jsonReply(value any, err error) (p wire.Reply) {
 	p.Body, p.Err = json.Marshal(value)
 	if err != nil {
-		p.Err = sentError(err)
+		p.Err = toWireError(err)
 	}
 	return p
 }

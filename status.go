@@ -133,11 +133,11 @@ type HintStatus struct {
 	Partitions int
 }
 
-// unknown is the state of a member of which there is no news yet.
-const unknown = "unknown"
+// stateUnknown is the state of a member of which there is no news yet.
+const stateUnknown = "unknown"
 
-// farBehind is the age of background work from which the table of a Status tells it.
-const farBehind = 30 * time.Minute
+// minReportedBacklogAge is the age of background work from which the table of a Status tells it.
+const minReportedBacklogAge = 30 * time.Minute
 
 // Status gives the cluster as this node sees it. It asks all members what they lack, and
 // waits half a second at most for one that does not answer, which is then Silent. Where the
@@ -161,7 +161,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	}
 	v := db.cluster.View()
 	if v == nil {
-		s.Advice = db.advise(ctx, &s, trouble)
+		s.Advice = db.buildAdvice(ctx, &s, trouble)
 		return s, nil
 	}
 	held, wanted := move.CountReplicas(v.Ring)
@@ -174,7 +174,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	now := run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
-		asking.Go(func() { s.Change = new(progressOf(db.move.Progress(ctx, v))) })
+		asking.Go(func() { s.Change = new(toPublicProgress(db.move.Progress(ctx, v))) })
 	}
 	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
 	var otherSettings []error
@@ -186,7 +186,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	for i, n := range v.Members {
 		c := &conditions[i]
 		seen[i] = move.MemberHealth{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
-		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: unknown,
+		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: stateUnknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.RefusesWrites(),
 			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
@@ -216,7 +216,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
 		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen, archiveInDoubt)), trouble)
 	}
-	s.Advice = db.advise(ctx, &s, append([]error{trouble}, otherSettings...)...)
+	s.Advice = db.buildAdvice(ctx, &s, append([]error{trouble}, otherSettings...)...)
 	return s, nil
 }
 
@@ -239,7 +239,7 @@ func (s Status) String() string {
 		advice = "advice: " + untold + "\n"
 	}
 	for _, l := range s.Limits {
-		advice += s.nearLimit(l) + "\n"
+		advice += s.formatNearLimit(l) + "\n"
 	}
 	for _, warning := range s.warnings() {
 		advice += "warning: " + warning + "\n"
@@ -248,7 +248,7 @@ func (s Status) String() string {
 		return fmt.Sprintf("%s has not joined cluster %s\n%s", s.NodeID, s.Cluster, advice)
 	}
 	var b strings.Builder
-	replicas := s.replicas()
+	replicas := s.totalReplicas()
 	wanted := ""
 	each := ""
 	where := ""
@@ -261,7 +261,7 @@ func (s Status) String() string {
 	}
 	fmt.Fprintf(&b, "cluster %s, epoch %d, %d replicas%s%s, seen by %s\n", s.Cluster, s.Epoch, s.N, wanted, each, s.NodeID)
 	if each != "" {
-		b.WriteString(s.centres())
+		b.WriteString(s.formatDataCentres())
 	}
 	if s.NoQuorum > 0 {
 		fmt.Fprintf(&b, "%d partitions have no quorum%s\n", s.NoQuorum, where)
@@ -280,7 +280,7 @@ func (s Status) String() string {
 	if s.EstimatedKeys > 0 {
 		fmt.Fprintf(&b, "an estimated %d keys\n", s.EstimatedKeys)
 	}
-	b.WriteString(s.behind())
+	b.WriteString(s.formatBacklog())
 	b.WriteString(s.Archive.String())
 	if s.Change != nil {
 		fmt.Fprintf(&b, "changing: %v\n", s.Change)
@@ -293,7 +293,7 @@ func (s Status) String() string {
 	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n", "node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
 	for _, m := range s.Members {
 		age := m.HeartbeatAge.Round(time.Millisecond).String()
-		if m.State == unknown {
+		if m.State == stateUnknown {
 			age = "never"
 		}
 		state := m.State
@@ -324,28 +324,28 @@ func (s Status) String() string {
 	return b.String()
 }
 
-// behind has a line for each kind of background work that is farBehind.
-func (s Status) behind() (lines string) {
-	if s.HorizonAge > farBehind {
+// formatBacklog has a line for each kind of background work that is minReportedBacklogAge.
+func (s Status) formatBacklog() (lines string) {
+	if s.HorizonAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
 	}
-	if s.HintAge > farBehind {
+	if s.HintAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("%s has kept hints for %v\n", s.NodeID, s.HintAge.Round(time.Minute))
 	}
-	if s.CatchUpAge > farBehind {
+	if s.CatchUpAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("%s has been catching up for %v\n", s.NodeID, s.CatchUpAge.Round(time.Minute))
 	}
-	if s.MoveAge > farBehind {
+	if s.MoveAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("%s has been copying partitions for %v\n", s.NodeID, s.MoveAge.Round(time.Minute))
 	}
-	if s.CompactionAge > farBehind {
+	if s.CompactionAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("compactions of %s have waited for %v\n", s.NodeID, s.CompactionAge.Round(time.Minute))
 	}
 	return lines
 }
 
-// replicas is how many each key has in all data centres together, those of joiners aside.
-func (s Status) replicas() (total int) {
+// totalReplicas is how many each key has in all data centres together, those of joiners aside.
+func (s Status) totalReplicas() (total int) {
 	in := map[string]int{}
 	for _, m := range s.Members {
 		if m.Partitions > 0 && !m.Joining && in[m.DataCenter] < s.N {
@@ -369,7 +369,7 @@ func (db *DB) Ring() *ring.Ring {
 // disk: see [Status.CheckSafeToStop]. If ctx ends first, the error says what it was waiting for.
 // It reserves nothing, so stop one node at a time, or use Shutdown.
 func (db *DB) AwaitSafeToStop(ctx context.Context) error {
-	return db.background(ctx, func(ctx context.Context) error {
+	return db.runUntilClose(ctx, func(ctx context.Context) error {
 		return run.Poll(ctx, func() (waiting, failed error) {
 			s, err := db.Status(ctx)
 			return s.CheckSafeToStop(s.NodeID), err
@@ -400,7 +400,7 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 			return notYet("%s lacks data of %d partitions", m.ID, m.Lacking)
 		}
 	}
-	if trouble := s.linkTrouble(); !s.Members[i].SafeToStop && trouble != "" {
+	if trouble := s.formatBrokenLinks(); !s.Members[i].SafeToStop && trouble != "" {
 		return notYet("some members would reach no quorum without it: %s", trouble)
 	}
 	if !s.Members[i].SafeToStop {
@@ -424,7 +424,7 @@ func (db *DB) Services(ctx context.Context, service string) (map[string]string, 
 	if service == "" || len(service) > maxNameBytes {
 		return nil, errs.Invalidf("the name of a service has %d bytes; use 1 to %d", len(service), maxNameBytes)
 	}
-	if err := db.enter(ctx); err != nil {
+	if err := db.beginCall(ctx); err != nil {
 		return nil, err
 	}
 	defer db.life.Calls.Leave()
@@ -449,22 +449,22 @@ func (s Status) BrokenLinks() []Link {
 	})
 }
 
-// linkTrouble names the first few broken links, or is empty.
-func (s Status) linkTrouble() string {
-	const most = 3
-	var told []string
+// formatBrokenLinks names the first few broken links, or is empty.
+func (s Status) formatBrokenLinks() string {
+	const maxListed = 3
+	var listed []string
 	for i, l := range s.BrokenLinks() {
-		if i == most {
-			told = append(told, "and more")
+		if i == maxListed {
+			listed = append(listed, "and more")
 			break
 		}
-		told = append(told, fmt.Sprintf("%s does not reach %s", l.From, l.To))
+		listed = append(listed, fmt.Sprintf("%s does not reach %s", l.From, l.To))
 	}
-	return strings.Join(told, ", ")
+	return strings.Join(listed, ", ")
 }
 
-// centres has a line for each data centre, with the answering node's own links to it.
-func (s Status) centres() (lines string) {
+// formatDataCentres has a line for each data centre, with the answering node's own links to it.
+func (s Status) formatDataCentres() (lines string) {
 	members := map[string][]string{}
 	for _, m := range s.Members {
 		members[m.DataCenter] = append(members[m.DataCenter], m.ID)
@@ -517,7 +517,7 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 	if over < 100*time.Millisecond {
 		return nil, errs.Invalidf("Loads is to measure over %v; use at least 100ms", over)
 	}
-	err = db.background(ctx, func(ctx context.Context) error {
+	err = db.runUntilClose(ctx, func(ctx context.Context) error {
 		measured, err := db.inspect.Loads(ctx, over)
 		for _, l := range measured {
 			loads = append(loads, Load(l))
@@ -527,7 +527,7 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 	return loads, err
 }
 
-func (db *DB) gauges() inspect.Gauges {
+func (db *DB) loadGauges() inspect.Gauges {
 	c, o := &db.coord.Counts, &db.coord.Owner().Counts
 	return inspect.Gauges{
 		Calls: func() uint64 {
@@ -543,7 +543,7 @@ func (db *DB) gauges() inspect.Gauges {
 //
 // Deprecated: This serves package autoscale, and keeps working. Get a key at the level Strong instead.
 func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err error) {
-	err = db.background(ctx, func(context.Context) (err error) {
+	err = db.runUntilClose(ctx, func(context.Context) (err error) {
 		intent, epoch, err = db.move.Intent()
 		return err
 	})
@@ -560,7 +560,7 @@ func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err erro
 //
 // Deprecated: This serves package autoscale, and keeps working. Put a key with IfUnchanged instead.
 func (db *DB) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
-	err = db.background(ctx, func(ctx context.Context) (err error) {
+	err = db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		swapped, err = db.move.SwapIntent(ctx, epoch, intent)
 		return err
 	})

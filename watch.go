@@ -130,14 +130,14 @@ func (db *DB) Watch(ctx context.Context, opts ...WatchOption) iter.Seq2[Event, e
 	return func(yield func(Event, error) bool) {
 		if err != nil {
 			yield(Event{}, err)
-		} else if err := db.follow(ctx, &call, yield); err != nil {
-			yield(Event{}, db.outward(err))
+		} else if err := db.runWatch(ctx, &call, yield); err != nil {
+			yield(Event{}, db.toPublicError(err))
 		}
 	}
 }
 
-// follow tells events until yield returns false, or else an error ends the watch.
-func (db *DB) follow(ctx context.Context, call *Call, yield func(Event, error) bool) error {
+// runWatch tells events until yield returns false, or else an error ends the watch.
+func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error) bool) error {
 	if ctx == nil {
 		return errNoContext
 	}
@@ -150,7 +150,7 @@ func (db *DB) follow(ctx context.Context, call *Call, yield func(Event, error) b
 		return err
 	}
 	woken := run.NewSignal()
-	w, err := db.watcher(filter, call.Level, call.Heartbeat, woken.Set)
+	w, err := db.startWatcher(filter, call.Level, call.Heartbeat, woken.Set)
 	if err != nil {
 		return err
 	}
@@ -158,10 +158,10 @@ func (db *DB) follow(ctx context.Context, call *Call, yield func(Event, error) b
 	tell := func(e watch.Event[watch.Read]) bool {
 		event := Event{Kind: EventKind(e.Kind), AsOf: e.AsOf, Position: WatchCursor(e.Cursor)}
 		if e.Cause != nil {
-			event.Cause = db.outward(e.Cause)
+			event.Cause = db.toPublicError(e.Cause)
 		}
 		if e.State != nil {
-			event.Item = db.watched(e.State.Key, e.State.Value)
+			event.Item = db.watchedItem(e.State.Key, e.State.Value)
 		}
 		return yield(event, nil)
 	}
@@ -173,8 +173,8 @@ func (db *DB) follow(ctx context.Context, call *Call, yield func(Event, error) b
 	}
 }
 
-// watcher begins a watch of this process or of a client.
-func (db *DB) watcher(filter wire.Filter, level Consistency, heartbeat bool, wake func()) (*watch.Watcher, error) {
+// startWatcher begins a watch of this process or of a client.
+func (db *DB) startWatcher(filter wire.Filter, level Consistency, heartbeat bool, wake func()) (*watch.Watcher, error) {
 	if !filter.Prefix {
 		if err := db.checkKey(filter.Key); err != nil {
 			return nil, err
@@ -190,20 +190,20 @@ func (db *DB) watcher(filter wire.Filter, level Consistency, heartbeat bool, wak
 	return db.watches.Watch(filter, reads, heartbeat, wake), nil
 }
 
-// watched makes the item of what a watch has read, with a value of its own.
-func (db *DB) watched(key string, r watch.Read) Item {
+// watchedItem makes the item of what a watch has read, with a value of its own.
+func (db *DB) watchedItem(key string, r watch.Read) Item {
 	r.Record.Value = append([]byte{}, r.Record.Value...)
-	it, _ := db.opts.Conflicts.item(key, r.Record, func() time.Time { return r.At }) // the read has decoded it
+	it, _ := db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At }) // the read has decoded it
 	return it
 }
 
-func (s served) Watch(begin wire.Step, wake func()) (*watch.Watcher, error) {
-	return s.db.watcher(begin.Filter, Consistency(begin.Level), begin.Heartbeat, wake)
+func (s clientHandler) Watch(begin wire.Step, wake func()) (*watch.Watcher, error) {
+	return s.db.startWatcher(begin.Filter, Consistency(begin.Level), begin.Heartbeat, wake)
 }
 
-func (s served) Watched(state *watch.State[watch.Read]) wire.Item {
-	it := s.db.watched(state.Key, state.Value)
-	sent := it.sent()
+func (s clientHandler) Watched(state *watch.State[watch.Read]) wire.Item {
+	it := s.db.watchedItem(state.Key, state.Value)
+	sent := it.toWire()
 	sent.Key = state.Key
 	return sent
 }

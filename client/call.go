@@ -19,11 +19,11 @@ import (
 const (
 	// maxCalls bounds the requests that a client waits for at a time.
 	maxCalls = 1 << 16
-	// keepBytes is the largest buffer that a pooled call keeps.
-	keepBytes = 4 << 10
-	// sweepEvery is the resolution of hedging. The odd rest keeps it apart from other timers in a
+	// maxPooledBufferBytes is the largest buffer that a pooled call keeps.
+	maxPooledBufferBytes = 4 << 10
+	// sweepInterval is the resolution of hedging. The odd rest keeps it apart from other timers in a
 	// simulation.
-	sweepEvery = 5*time.Millisecond + 23*time.Nanosecond
+	sweepInterval = 5*time.Millisecond + 23*time.Nanosecond
 	// silentAfter is how much longer than usual a node may say nothing while a request waits.
 	silentAfter = 200 * time.Millisecond
 )
@@ -33,13 +33,13 @@ var errTooManyCalls = fmt.Errorf("%w: the client has %d calls in flight", errs.O
 // An answer is a reply, or why none came.
 type answer struct {
 	wire.Reply
-	lost error
+	transportErr error
 }
 
-func answerOf(reply []byte, err error) (a answer) {
-	a.lost = err
+func decodeAnswer(reply []byte, err error) (a answer) {
+	a.transportErr = err
 	if err == nil {
-		a.Reply, a.lost = wire.DecodeReply(reply)
+		a.Reply, a.transportErr = wire.DecodeReply(reply)
 	}
 	return a
 }
@@ -47,18 +47,18 @@ func answerOf(reply []byte, err error) (a answer) {
 // A call waits for the answer to a request, which a hedge sends to a second node. Calls are pooled.
 type call struct {
 	wake    run.Signal
-	late    atomic.Int64 // from this instant on the sweeper sets wake; 0 is never
+	wakeAt  atomic.Int64 // from this instant on the sweeper sets wake; 0 is never
 	message []byte
 	to      [2]*route
 	sent    [2]instant
 
 	mu struct {
 		sync.Mutex
-		use     uint64 // tells the answers to earlier requests apart; only the owner writes it
-		pending int
-		done    bool
-		by      uint64 // index in to
-		answer  answer
+		generation uint64 // tells the answers to earlier requests apart; only the owner writes it
+		pending    int
+		isDone     bool
+		answeredBy uint64 // index in to
+		answer     answer
 	}
 }
 
@@ -66,58 +66,58 @@ func newCall() *call { return &call{wake: run.NewSignal()} }
 
 // Complete keeps the first good answer, or else the last.
 func (k *call) Complete(tag uint64, reply []byte, err error) {
-	a := answerOf(reply, err)
+	a := decodeAnswer(reply, err)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if tag>>1 != k.mu.use || k.mu.done {
+	if tag>>1 != k.mu.generation || k.mu.isDone {
 		return
 	}
 	k.mu.pending--
 	k.mu.answer = a
-	k.mu.by = tag & 1
-	k.mu.done = k.mu.pending == 0 || (a.lost == nil && a.Err == nil)
-	if k.mu.done {
-		k.to[k.mu.by].mux.Hold() // the caller is likely to send again
+	k.mu.answeredBy = tag & 1
+	k.mu.isDone = k.mu.pending == 0 || (a.transportErr == nil && a.Err == nil)
+	if k.mu.isDone {
+		k.to[k.mu.answeredBy].mux.Hold() // the caller is likely to send again
 		k.wake.Set()
 	}
 }
 
 // send sends the message for the i-th time. After an error nothing was sent, and Complete is owed.
 func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
-	k.to[i], k.sent[i] = r, clock()
-	r.health.tried.Store(int64(k.sent[i]))
-	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.use<<1|i)
+	k.to[i], k.sent[i] = r, monotonicNow()
+	r.health.lastSentAt.Store(int64(k.sent[i]))
+	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|i)
 }
 
-// expect counts an answer that is to come.
-func (k *call) expect() {
+// addPending counts an answer that is to come.
+func (k *call) addPending() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.mu.pending++
 }
 
-func (k *call) done() bool {
+func (k *call) isDone() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.mu.done
+	return k.mu.isDone
 }
 
-// recycle makes a call fit for another request.
-func (c *Client) recycle(k *call) {
-	k.late.Store(0)
+// recycleCall makes a call fit for another request.
+func (c *Client) recycleCall(k *call) {
+	k.wakeAt.Store(0)
 	k.mu.Lock()
 	var held *transport.Mux
-	if k.mu.done {
-		held = k.to[k.mu.by].mux
+	if k.mu.isDone {
+		held = k.to[k.mu.answeredBy].mux
 	}
-	k.mu.use++
+	k.mu.generation++
 	k.mu.pending = 0
-	k.mu.done = false
+	k.mu.isDone = false
 	k.mu.answer = answer{}
 	k.mu.Unlock()
 	held.Release()
 	k.to = [2]*route{}
-	if cap(k.message) > keepBytes {
+	if cap(k.message) > maxPooledBufferBytes {
 		k.message = nil
 	}
 	c.calls.Put(k)
@@ -129,21 +129,21 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) { // it would take the request for malformed
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older", errs.NotReady, r.Node)
 	}
-	t.client.bundling.note(q)
+	t.client.bundling.noteRequest(q)
 	if !q.Op.Writes() {
 		return t.roundTrip(r, q, p)
 	}
 	// A write that is refused as late while the client still waits had its deadline from a poor
 	// reading. The refusal brings a fresh one.
 	for again := false; ; again = true {
-		q.Deadline = r.clock.deadline(t.deadline)
+		q.Deadline = r.clock.toNodeDeadline(t.deadline)
 		err := t.roundTrip(r, q, p)
 		if err == nil || p.Reading == 0 {
 			return err
 		}
-		r.clock.note(p.Reading, clock())
+		r.clock.addReading(p.Reading, monotonicNow())
 		if again {
-			return t.failure(r, errs.Timeout, false)
+			return t.noReplyError(r, errs.Timeout, false)
 		}
 	}
 }
@@ -158,36 +158,36 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	if k == nil {
 		return errTooManyCalls
 	}
-	defer t.client.recycle(k)
+	defer t.client.recycleCall(k)
 	k.message = q.Append(k.message[:0])
 	if err := t.send(k, r, q.Op); err != nil {
-		return t.failure(r, err, false)
+		return t.noReplyError(r, err, false)
 	}
-	changes := !q.Op.Reads() && q.Op != wire.Update && q.Op != wire.Stop // an Update only reads until its Next
-	if err := t.wait(k, q.Op, changes); err != nil {
-		return t.failure(r, err, changes)
+	mutates := !q.Op.Reads() && q.Op != wire.Update && q.Op != wire.Stop // an Update only reads until its Next
+	if err := t.awaitReply(k, q.Op, mutates); err != nil {
+		return t.noReplyError(r, err, mutates)
 	}
-	a, by, now := &k.mu.answer, k.mu.by, clock() // they stay as they are once it is done
-	if a.lost != nil {
-		return t.failure(k.to[by], a.lost, changes && errs.MayHaveActed(a.lost))
+	a, by, now := &k.mu.answer, k.mu.answeredBy, monotonicNow() // they stay as they are once it is done
+	if a.transportErr != nil {
+		return t.noReplyError(k.to[by], a.transportErr, mutates && errs.MayHaveActed(a.transportErr))
 	}
-	k.to[by].health.hear(now)
+	k.to[by].health.noteReply(now)
 	for i := uint64(0); q.Op == wire.Get && a.Err == nil && i <= by; i++ {
-		k.to[i].health.measure(now, now-k.sent[i])
+		k.to[i].health.noteLatency(now, now-k.sent[i])
 	}
 	*p = a.Reply
 	if p.Session != nil && session.In(t.ctx) {
 		p.Session.AddTo(t.ctx)
 	}
-	return errorOf(t.key, p.Err)
+	return errorFromWire(t.key, p.Err)
 }
 
 // send waits for room on the connection, while the node is heard from.
 func (t *task) send(k *call, r *route, op wire.Op) error {
-	k.expect()
-	for pause := time.Millisecond; ; pause = min(2*pause, firstRedial) {
+	k.addPending()
+	for pause := time.Millisecond; ; pause = min(2*pause, minRedialBackoff) {
 		err := k.send(0, r, op, t.deadline)
-		if !errors.Is(err, transport.ErrBusy) || clock()-instant(r.health.heard.Load()) > answerWithin {
+		if !errors.Is(err, transport.ErrBusy) || monotonicNow()-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout {
 			return err
 		}
 		if err := run.Pause(t.ctx, t.client.jitter(pause)); err != nil {
@@ -196,12 +196,12 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 	}
 }
 
-// wait returns when the call is done, which the transport sees to by the deadline. A request that
+// awaitReply returns when the call is done, which the transport sees to by the deadline. A request that
 // changes nothing is given up as soon as its node is.
-func (t *task) wait(k *call, op wire.Op, changes bool) error {
+func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	r := k.to[0]
-	slow := k.sent[0] + slowAfter(max(r.health.mean(), r.peer.RoundTrip()))
-	k.late.Store(int64(slow))
+	slow := k.sent[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
+	k.wakeAt.Store(int64(slow))
 	for t.client.sweeper.wake(); ; {
 		if ended := t.ctx.Done(); ended == nil {
 			<-k.wake
@@ -211,23 +211,23 @@ func (t *task) wait(k *call, op wire.Op, changes bool) error {
 			case <-ended:
 			}
 		}
-		if k.done() {
+		if k.isDone() {
 			return nil
 		} else if err := run.ContextErr(t.ctx); err != nil {
 			return err
 		}
-		now := clock()
+		now := monotonicNow()
 		if now < slow {
 			continue
 		}
-		k.late.Store(int64(now + min(now-slow, silentAfter/4)))
-		if t.keyed && op != wire.Update && now-max(slow, instant(r.health.heard.Load())) > silentAfter {
+		k.wakeAt.Store(int64(now + min(now-slow, silentAfter/4)))
+		if t.keyed && op != wire.Update && now-max(slow, instant(r.health.lastReplyAt.Load())) > silentAfter {
 			r.health.silent.Store(true)
 		}
-		if changes || k.to[1] != nil {
+		if mutates || k.to[1] != nil {
 			continue
 		}
-		if table := t.client.members.table.Load(); table.ready && now-instant(r.health.heard.Load()) > answerWithin && table.to(r.Node) == nil {
+		if table := t.client.members.table.Load(); table.ready && now-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
 			return errSilent
 		} else if op == wire.Get || (op == wire.GetMany && r.health.silent.Load()) {
 			t.hedge(k, op, table, now)
@@ -237,23 +237,23 @@ func (t *task) wait(k *call, op wire.Op, changes bool) error {
 
 // hedge sends a slow read to a second node, if there is a good one and the budget allows it. At a
 // node that has fallen silent the read has as good as failed, so a retry may pay for it.
-func (t *task) hedge(k *call, op wire.Op, table *table, now instant) {
-	w := t.wish
+func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
+	w := t.routeCriteria
 	w.avoid = append(slices.Clip(w.avoid), k.to[0].Node)
-	r, cost := table.choose(&w, now)
+	r, cost := table.chooseRoute(&w, now)
 	switch {
-	case cost >= costOpen:
+	case cost >= costBreakerOpen:
 		return
-	case t.client.hedges.spend():
+	case t.client.hedges.trySpend():
 		t.client.count.hedges.Add(1)
-	case k.to[0].health.silent.Load() && t.client.retries.spend():
+	case k.to[0].health.silent.Load() && t.client.retries.trySpend():
 		t.client.count.retries.Add(1)
 	default:
 		return
 	}
-	k.expect()
+	k.addPending()
 	if err := k.send(1, r, op, t.deadline); err != nil {
-		k.Complete(k.mu.use<<1|1, nil, err)
+		k.Complete(k.mu.generation<<1|1, nil, err)
 	}
 }
 
@@ -269,11 +269,11 @@ func (s *sweeper) wake() {
 	}
 }
 
-func (c *Client) sweep() {
-	for c.life.Pause(sweepEvery) {
-		now := int64(clock())
+func (c *Client) sweepSlowCalls() {
+	for c.life.Pause(sweepInterval) {
+		now := int64(monotonicNow())
 		for _, k := range c.calls.All() {
-			if late := k.late.Load(); late != 0 && late <= now {
+			if late := k.wakeAt.Load(); late != 0 && late <= now {
 				k.wake.Set()
 			}
 		}

@@ -31,25 +31,25 @@ var ErrDenied = access.ErrDenied
 
 var errNoContext = errs.Invalidf("nil context")
 
-// meetOthers is how long Dial waits for the other members after the first has answered.
-const meetOthers = 250 * time.Millisecond
+// otherMembersTimeout is how long Dial waits for the other members after the first has answered.
+const otherMembersTimeout = 250 * time.Millisecond
 
 // A Client is a cluster seen from outside. All methods may be called concurrently; one client is
 // enough for a process.
 type Client struct {
-	opts    Options
-	life    *run.Lifecycle
-	members *members
-	calls   *run.Pool[call]
-	sweeper sweeper
-	opening *openingLimit
-	close   func() error
+	opts          Options
+	life          *run.Lifecycle
+	members       *memberTracker
+	calls         *run.Pool[call]
+	sweeper       sweeper
+	updateLimiter *updateLimiter
+	close         func() error
 
 	subscriptions subscriptions
-	recording     recording // nil but in a test
+	recording     recordingTransport // nil but in a test
 
-	retries, hedges budget
-	bundling        bundling
+	retries, hedges retryBudget
+	bundling        bundlingState
 	conversations   atomic.Uint64 // so far
 	random          atomic.Uint64
 	count           struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }
@@ -72,13 +72,13 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	if err := o.validate(seeds); err != nil {
 		return nil, err
 	}
-	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), opening: newOpeningLimit()}
-	c.life, c.close = run.NewLifecycle(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.release)
-	c.members, c.sweeper.alarm = newMembers(c.life, &c.opts, seeds, c.jitter), run.NewSignal()
-	c.recording, _ = c.opts.Transport.(recording)
+	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), updateLimiter: newUpdateLimiter()}
+	c.life, c.close = run.NewLifecycle(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.shutDown)
+	c.members, c.sweeper.alarm = newMemberTracker(c.life, &c.opts, seeds, c.jitter), run.NewSignal()
+	c.recording, _ = c.opts.Transport.(recordingTransport)
 	c.random.Store(run.Rand(o.Seed, "client", 0).Uint64())
-	c.retries.init(retryEvery, firstRetries)
-	c.hedges.init(hedgeEvery, 0)
+	c.retries.init(callsPerRetry, initialRetries)
+	c.hedges.init(callsPerHedge, 0)
 	if err := c.connect(ctx); err != nil {
 		_ = c.Close() // err says more
 		return nil, err
@@ -86,9 +86,9 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	return c, nil
 }
 
-// mayPass is false for the error of a connection on which one side refused the other's certificate,
+// mayBeTemporary is false for the error of a connection on which one side refused the other's certificate,
 // unless that is only out of date: a renewal or the right time of day ends that without a change here.
-func mayPass(err error) bool {
+func mayBeTemporary(err error) bool {
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return !strings.Contains(alert.Error(), "certificate") || strings.Contains(alert.Error(), "expired")
 	}
@@ -111,26 +111,26 @@ func (c *Client) connect(ctx context.Context) error {
 	for range c.opts.Connections {
 		mux, err := transport.NewMux(c.opts.Transport, transport.MuxConfig{
 			Identity: func() transport.Identity { return transport.Identity{Features: wire.Features()} },
-			AsClient: true, Pings: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.nameOf, Seed: c.draw(),
-			Limits: transport.Limits{FrameBytes: cluster.FrameBytes, Calls: wire.MaxCalls, StallTimeout: max(c.opts.Timeout, answerWithin)},
+			AsClient: true, Pings: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.dnsNameOf, Seed: c.nextRandom(),
+			Limits: transport.Limits{FrameBytes: cluster.FrameBytes, Calls: wire.MaxCalls, StallTimeout: max(c.opts.Timeout, heartbeatTimeout)},
 		})
 		if err != nil {
 			return err
 		}
 		m.lanes = append(m.lanes, mux)
 	}
-	c.life.Go(c.sweep)
+	c.life.Go(c.sweepSlowCalls)
 	m.start()
-	t, err := m.await(ctx, deadline, func(t *table) bool { return len(t.routes) > 0 || t.settled })
+	t, err := m.awaitTable(ctx, deadline, func(t *routingTable) bool { return len(t.routes) > 0 || t.allProbed })
 	if len(t.routes) == 0 {
-		err = t.unreachable("no seed answers", err)
-		if len(t.trouble) > 0 && !slices.ContainsFunc(t.trouble, mayPass) {
+		err = t.newUnreachableError("no seed answers", err)
+		if len(t.addrErrors) > 0 && !slices.ContainsFunc(t.addrErrors, mayBeTemporary) {
 			return fmt.Errorf("%w: %w", ErrDenied, err)
 		}
 		return err
 	}
-	t, _ = m.await(ctx, run.Now().Add(meetOthers), func(t *table) bool { return t.settled })
-	m.update(m.chooseHomeLocked)
+	t, _ = m.awaitTable(ctx, run.Now().Add(otherMembersTimeout), func(t *routingTable) bool { return t.allProbed })
+	m.update(m.chooseDefaultNodeLocked)
 	if centre := c.opts.DataCenter; centre != "" && t.ring != nil && !slices.ContainsFunc(t.ring.Nodes(), func(n ring.Node) bool { return n.DataCenter == centre }) {
 		return errs.Invalidf("Options.DataCenter is %q, where the cluster has no member; use that of the nearest nodes, or leave it out", centre)
 	}
@@ -143,11 +143,11 @@ func (c *Client) Ready(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
 	}
-	t, err := c.members.await(ctx, run.Forever, func(t *table) bool { return t.ready })
+	t, err := c.members.awaitTable(ctx, run.Forever, func(t *routingTable) bool { return t.ready })
 	if err == nil || err == errs.Closed {
 		return err
 	}
-	return fmt.Errorf("%w: none of the nodes that answer is%s: %w", errs.NotReady, t.reasons(), err)
+	return fmt.Errorf("%w: none of the nodes that answer is%s: %w", errs.NotReady, t.formatAddrErrors(), err)
 }
 
 // Close waits for the requests that nodes are working on, and closes the connections. Later
@@ -155,7 +155,7 @@ func (c *Client) Ready(ctx context.Context) error {
 // in a loop over Scan or Watch.
 func (c *Client) Close() error { return c.close() }
 
-func (c *Client) release() (err error) {
+func (c *Client) shutDown() (err error) {
 	c.life.Calls.Shut()
 	<-c.life.Calls.Drained
 	c.life.Stop()
@@ -193,7 +193,7 @@ func (c *Client) Metrics() Metrics {
 			continue
 		}
 		m.Connected = append(m.Connected, r.Node)
-		if r.health.open() || r.health.silent.Load() {
+		if r.health.isBreakerOpen() || r.health.silent.Load() {
 			m.Avoided = append(m.Avoided, r.Node)
 		}
 	}
@@ -202,9 +202,9 @@ func (c *Client) Metrics() Metrics {
 	return m
 }
 
-func (c *Client) draw() uint64 { return run.Mix(c.random.Add(1)) }
+func (c *Client) nextRandom() uint64 { return run.Mix(c.random.Add(1)) }
 
 // jitter takes up to a half off d.
 func (c *Client) jitter(d time.Duration) time.Duration {
-	return d - time.Duration(c.draw()%uint64(d/2))
+	return d - time.Duration(c.nextRandom()%uint64(d/2))
 }

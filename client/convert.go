@@ -14,9 +14,9 @@ import (
 
 // This file translates between the types of callers and those of messages.
 
-// entryOf makes an entry whose level is the given one unless the call has its own. It refuses
+// newEntry makes an entry whose level is the given one unless the call has its own. It refuses
 // what no node would take; the nodes' own limits are theirs to check.
-func entryOf(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.Entry, error) {
+func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.Entry, error) {
 	e := wire.Entry{Key: key, Value: value, Options: coord.Options{TTL: call.TTL, Sloppy: call.Sloppy, IfAbsent: call.IfAbsent, KeepTTL: call.KeepTTL}}
 	if call.Replaces != nil {
 		e.Replaces, e.Seen = true, call.Replaces.Clock()
@@ -25,7 +25,7 @@ func entryOf(key string, value []byte, call *kvstore.Call, level kvstore.Consist
 		e.IfUnchanged, e.Seen = true, call.IfUnchanged.Clock()
 	}
 	if e.Sloppy || e.Replaces {
-		level = belowStrong(level)
+		level = nonStrongLevel(level)
 	}
 	e.Level = coord.Level(cmp.Or(call.Level, level))
 	switch {
@@ -37,8 +37,8 @@ func entryOf(key string, value []byte, call *kvstore.Call, level kvstore.Consist
 	return e, checkValue(value)
 }
 
-// belowStrong is the default level of calls that cannot be Strong.
-func belowStrong(level kvstore.Consistency) kvstore.Consistency {
+// nonStrongLevel is the default level of calls that cannot be Strong.
+func nonStrongLevel(level kvstore.Consistency) kvstore.Consistency {
 	if level == kvstore.Strong {
 		return kvstore.Quorum
 	}
@@ -52,21 +52,21 @@ func checkValue(value []byte) error {
 	return nil
 }
 
-// requestOf makes the request of a call about one key.
-func requestOf[Option any](op wire.Op, key string, value []byte, opts []Option, level kvstore.Consistency) (q wire.Request, err error) {
+// newRequest makes the request of a call about one key.
+func newRequest[Option any](op wire.Op, key string, value []byte, opts []Option, level kvstore.Consistency) (q wire.Request, err error) {
 	call, err := kvstore.CallOf(opts)
 	q.Op = op
 	if err == nil {
-		q.Entry, err = entryOf(key, value, &call, level)
+		q.Entry, err = newEntry(key, value, &call, level)
 	}
 	return q, err
 }
 
-func itemOf(key string, w *wire.Item) (it kvstore.Item) {
+func itemFromWire(key string, w *wire.Item) (it kvstore.Item) {
 	if w.Found {
 		var siblings []kvstore.Item
 		for i := range w.Siblings {
-			siblings = append(siblings, itemOf(key, &w.Siblings[i]))
+			siblings = append(siblings, itemFromWire(key, &w.Siblings[i]))
 		}
 		it = kvstore.NewItem(key, w.Value, siblings...)
 	}
@@ -74,7 +74,7 @@ func itemOf(key string, w *wire.Item) (it kvstore.Item) {
 		it = it.Resolved()
 	}
 	it.Key = key
-	it.Version, it.Modified, it.Expires = kvstore.VersionOf(w.Version), timeOf(w.Modified), timeOf(w.Expires)
+	it.Version, it.Modified, it.Expires = kvstore.VersionOf(w.Version), timeFromMillis(w.Modified), timeFromMillis(w.Expires)
 	return it
 }
 
@@ -87,29 +87,29 @@ func withoutValues(it kvstore.Item) kvstore.Item {
 	return it
 }
 
-func timeOf(millis int64) time.Time {
+func timeFromMillis(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}
 	}
 	return time.UnixMilli(millis)
 }
 
-func errorOf(key string, err error) error {
+func errorFromWire(key string, err error) error {
 	switch e := err.(type) {
 	case *coord.Failure:
 		q := kvstore.QuorumError{Op: e.Op, Key: e.Key, Level: kvstore.Consistency(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive}
 		for _, r := range e.Replicas {
 			q.Replicas = append(q.Replicas, kvstore.ReplicaError(r))
 		}
-		return kvstore.NewQuorumError(q, e.Kind, e.Cause, outcome(e.Unknown))
+		return kvstore.NewQuorumError(q, e.Kind, e.Cause, failedOutcome(e.Unknown))
 	case *wire.Conflict:
-		return kvstore.NewConflictError(itemOf(key, &e.Item), outcome(e.Unknown))
+		return kvstore.NewConflictError(itemFromWire(key, &e.Item), failedOutcome(e.Unknown))
 	}
 	return err
 }
 
-// outcome is that of a call that failed.
-func outcome(unknown bool) kvstore.Outcome {
+// failedOutcome is that of a call that failed.
+func failedOutcome(unknown bool) kvstore.Outcome {
 	if unknown {
 		return kvstore.Unknown
 	}

@@ -21,14 +21,14 @@ func (c *Client) Get(ctx context.Context, key string, opts ...kvstore.GetOption)
 		return r.Get(ctx, key, slices.Clone(opts)...)
 	}
 	var p wire.Reply
-	q, err := requestOf(wire.Get, key, nil, opts, c.opts.Read)
+	q, err := newRequest(wire.Get, key, nil, opts, c.opts.Read)
 	if err == nil {
 		err = c.do(ctx, coord.OpGet, &q, &p)
 	}
 	if err == nil && !p.Item.Found {
 		err = kvstore.ErrNotFound
 	}
-	return itemOf(key, &p.Item), err
+	return itemFromWire(key, &p.Item), err
 }
 
 // Put stores value under key: see [kvstore.DB.Put].
@@ -37,7 +37,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...kvst
 		return r.Put(ctx, key, value, slices.Clone(opts)...)
 	}
 	var p wire.Reply
-	q, err := requestOf(wire.Write, key, value, opts, c.opts.Write)
+	q, err := newRequest(wire.Write, key, value, opts, c.opts.Write)
 	if err == nil {
 		err = c.write(ctx, coord.OpPut, &q, &p)
 	}
@@ -49,7 +49,7 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...kvstore.DeleteO
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Delete(ctx, key, slices.Clone(opts)...)
 	}
-	q, err := requestOf(wire.Write, key, nil, opts, c.opts.Write)
+	q, err := newRequest(wire.Write, key, nil, opts, c.opts.Write)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.(kvstore.Toucher).Touch(ctx, key, ttl)
 	}
-	q, err := requestOf(wire.Write, key, nil, []kvstore.PutOption{kvstore.TTL(ttl)}, kvstore.Strong)
+	q, err := newRequest(wire.Write, key, nil, []kvstore.PutOption{kvstore.TTL(ttl)}, kvstore.Strong)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 	}
 	var p wire.Reply
 	err := c.mutate(ctx, key, wire.AndGet, &m, level, &p)
-	return itemOf(key, &p.Item), err
+	return itemFromWire(key, &p.Item), err
 }
 
 // mutate sends m behind head. During an upgrade it passes over the nodes that cannot read the two.
@@ -106,17 +106,17 @@ func (c *Client) mutate(ctx context.Context, key, head string, m *crdt.Mutation,
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
 	}
-	e, err := entryOf(key, m.Append([]byte(head)), &kvstore.Call{Level: level}, belowStrong(c.opts.Write))
+	e, err := newEntry(key, m.Append([]byte(head)), &kvstore.Call{Level: level}, nonStrongLevel(c.opts.Write))
 	if err != nil {
 		return err
 	}
-	t, err := c.begin(ctx, coord.OpUpdate, key, e.Level)
+	t, err := c.beginTask(ctx, coord.OpUpdate, key, e.Level)
 	if err != nil {
 		return err
 	}
 	q := wire.Request{Op: wire.Mutate, Entry: e}
 	t.addSession(&q)
-	return t.try(func(r *route) error {
+	return t.runWithRetries(func(r *route) error {
 		err := t.exchange(r, &q, p)
 		if errors.Is(err, errs.Invalid) && strings.Contains(err.Error(), "unknown format") {
 			return fmt.Errorf("%w: the version of node %s cannot let a counter, set or map expire, or tell what a change has made; upgrade it", errs.NotReady, r.Node)
@@ -134,9 +134,9 @@ func (c *Client) Set(key string) kvstore.Set { return kvstore.MergeableBy(c).Set
 // Map gives the map at key.
 func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map(key) }
 
-// A recording is a Transport that wants to see the client's calls of keys, as that of kvtest does.
+// A recordingTransport is a Transport that wants to see the client's calls of keys, as that of kvtest does.
 // It gives what makes a call in the client's place, or nil to let the client make it.
-type recording interface {
+type recordingTransport interface {
 	Recorders(ctx context.Context, c *Client) (kvstore.KV, kvstore.Mutator)
 }
 

@@ -16,8 +16,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// sharesAtOnce bounds the nodes that one batch waits for at a time.
-const sharesAtOnce = 32
+// maxParallelSubBatches bounds the nodes that one batch waits for at a time.
+const maxParallelSubBatches = 32
 
 // GetMany reads several keys, with at most one request to each of their owners: see [kvstore.DB.GetMany].
 func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
@@ -33,7 +33,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 	b.items = make([]kvstore.Item, len(keys))
 	for i, key := range keys {
 		b.items[i].Key = key
-		b.add(entryOf(key, nil, &call, c.opts.Read))
+		b.add(newEntry(key, nil, &call, c.opts.Read))
 	}
 	if err := b.run(ctx, c, coord.OpGet, cmp.Or(call.Level, c.opts.Read)); err != nil {
 		return nil, err
@@ -59,11 +59,11 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 	}
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
 	b := newBatch(wire.Apply, writes.Len())
-	level := cmp.Or(call.Level, belowStrong(c.opts.Write))
+	level := cmp.Or(call.Level, nonStrongLevel(c.opts.Write))
 	defer b.free()
 	keys := make([]string, 0, writes.Len())
 	for w, bad := range writes.Writes() {
-		e, err := entryOf(w.Key, w.Value, &w.Call, level)
+		e, err := newEntry(w.Key, w.Value, &w.Call, level)
 		e.Delete = w.Value == nil
 		keys = append(keys, w.Key)
 		b.add(e, cmp.Or(err, bad))
@@ -96,79 +96,79 @@ func (b *batch) add(e wire.Entry, err error) {
 
 // run fails only with what is no error of single keys.
 func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.Consistency) error {
-	whole, ended := c.begin(ctx, name, "", coord.Level(level))
+	whole, ended := c.beginTask(ctx, name, "", coord.Level(level))
 	if ctx == nil {
 		return ended
 	} else if c.life.Stopped() {
 		return errs.Closed
 	}
 	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocal(e.Level) })
-	run.ForEachParallel(sharesAtOnce, b.split(c.members.table.Load(), whole.local, c.mayBundle(ctx, b.entries)), func(share []int) {
+	run.ForEachParallel(maxParallelSubBatches, b.splitByNode(c.members.table.Load(), whole.local, c.canBundleBatch(ctx, b.entries)), func(subBatch []int) {
 		t, err := whole, ended
-		t.key = b.entries[share[0]].Key
+		t.key = b.entries[subBatch[0]].Key
 		t.token = ring.Token(t.key)
 		t.keyed = true
 		var last error // of the last attempt, which has given the keys their errors
 		if err == nil {
-			err = t.try(func(r *route) error {
-				share, last = b.attempt(&t, r, share)
+			err = t.runWithRetries(func(r *route) error {
+				subBatch, last = b.sendSubBatch(&t, r, subBatch)
 				return last
 			})
 		}
 		if err != last {
-			b.fail(share, err)
+			b.fail(subBatch, err)
 		}
 	})
 	return nil
 }
 
-// split makes a share for each node. All entries of one key are in the same. If the batch is bundled, a key joins the
+// splitByNode makes a share for each node. All entries of one key are in the same. If the batch is bundled, a key joins the
 // first share whose node is one of its owners.
-func (b *batch) split(t *table, local, bundled bool) (shares [][]int) {
-	var bundles []bundledShare
+func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches [][]int) {
+	var bundles []bundledSubBatch
 	byKey := map[string]int{}
 	byNode := map[string]int{}
-	now := clock()
+	now := monotonicNow()
 	for i := range b.entries {
 		if b.failed[i] != nil {
 			continue
 		}
 		key := b.entries[i].Key
-		w := wish{token: ring.Token(key), local: local}
+		w := routeCriteria{token: ring.Token(key), local: local}
 		n, known := byKey[key]
 		if !known {
-			n, known = t.shareAtOwner(bundles, w.token)
+			n, known = t.findSubBatchAtOwner(bundles, w.token)
 		}
 		if !known {
-			r, cost := t.choose(&w, now)
+			r, cost := t.chooseRoute(&w, now)
 			node := ""
 			if r != nil {
 				node = r.Node
 			}
 			n, known = byNode[node]
 			if !known {
-				n = len(shares)
-				shares = append(shares, nil)
+				n = len(subBatches)
+				subBatches = append(subBatches, nil)
 			}
 			if !known && bundled && cost == 0 && r.Bundles {
-				bundles = append(bundles, bundledShare{share: n, member: int32(t.ring.Index(node))})
+				bundles = append(bundles, bundledSubBatch{index: n, member: int32(t.ring.Index(node))})
 			}
 			byKey[key], byNode[node] = n, n
 		}
-		shares[n] = append(shares[n], i)
+		subBatches[n] = append(subBatches[n], i)
 	}
-	return shares
+	return subBatches
 }
 
-// attempt sends a share to a node. It gives what of it may be sent again, and one error of that.
-func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error) {
-	for rest, most := share, len(share); len(rest) > 0; {
+// sendSubBatch sends a share to a node. It gives what of it may be sent again, and one error of that.
+func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, err error) {
+	for rest, maxEntries := subBatch, len(subBatch); len(rest) > 0; {
 		q := wire.Request{Op: b.op, Entry: wire.Entry{Options: coord.Options{Level: t.level}}}
-		q.Entries = b.entriesOf(rest[:min(most, len(rest))])
+		q.Entries = b.entriesForRequest(rest[:min(maxEntries, len(rest))])
 		t.addSession(&q)
 		var p wire.Reply
 		if err = t.exchange(r, &q, &p); err == nil && (len(p.Results) == 0 || len(p.Results) > len(q.Entries)) {
-			err = t.failure(r, wire.ErrMalformed, b.op == wire.Apply)
+			err = t.noReplyError(r, wire.ErrMalformed, b.op == wire.Apply)
 		}
 		if err != nil {
 			b.fail(rest, err)
@@ -176,53 +176,53 @@ func (b *batch) attempt(t *task, r *route, share []int) (again []int, err error)
 		}
 		for n, i := range rest[:len(p.Results)] {
 			key := b.entries[i].Key
-			b.failed[i] = errorOf(key, p.Results[n].Err)
+			b.failed[i] = errorFromWire(key, p.Results[n].Err)
 			if b.op == wire.GetMany {
-				b.items[i] = itemOf(key, &p.Results[n].Item)
+				b.items[i] = itemFromWire(key, &p.Results[n].Item)
 			}
 		}
 		rest = rest[len(p.Results):]
-		most = 2 * len(p.Results) // large values fill a reply early
+		maxEntries = 2 * len(p.Results) // large values fill a reply early
 		p.Free()
 	}
-	if !slices.ContainsFunc(share, func(i int) bool { return b.failed[i] != nil }) {
+	if !slices.ContainsFunc(subBatch, func(i int) bool { return b.failed[i] != nil }) {
 		return nil, err
 	}
 	settled := map[string]bool{} // a write must not come after a later one of its key
-	for _, i := range slices.Backward(share) {
-		if key := b.entries[i].Key; repeatable(b.failed[i]) && !settled[key] {
-			again = append(again, i)
+	for _, i := range slices.Backward(subBatch) {
+		if key := b.entries[i].Key; isSafeToRetry(b.failed[i]) && !settled[key] {
+			retry = append(retry, i)
 			err = b.failed[i]
 		} else if b.op == wire.Apply {
 			settled[key] = true
 		}
 	}
-	slices.Reverse(again)
-	return again, err
+	slices.Reverse(retry)
+	return retry, err
 }
 
-// entriesOf gives the first entries of a share, as far as their keys fit into one request.
-func (b *batch) entriesOf(share []int) []wire.Entry {
+// entriesForRequest gives the first entries of a share, as far as their keys fit into one request.
+func (b *batch) entriesForRequest(subBatch []int) []wire.Entry {
 	n, size := 0, 0
-	for ; n < len(share); n++ {
-		size += len(b.entries[share[n]].Key)
+	for ; n < len(subBatch); n++ {
+		size += len(b.entries[subBatch[n]].Key)
 		if size > wire.PageBytes {
 			break
 		}
 	}
-	if first, last := share[0], share[n-1]; last-first == n-1 {
+	if first, last := subBatch[0], subBatch[n-1]; last-first == n-1 {
 		return b.entries[first : last+1]
 	}
 	entries := make([]wire.Entry, n)
-	for at, i := range share[:n] {
+	for at, i := range subBatch[:n] {
 		entries[at] = b.entries[i]
 	}
 	return entries
 }
 
 // fail gives all of a share one error, each under its own key.
-func (b *batch) fail(share []int, err error) {
-	for _, i := range share {
+func (b *batch) fail(subBatch []int, err error) {
+	for _, i := range subBatch {
 		b.failed[i] = err
 		if e, ok := err.(*kvstore.QuorumError); ok {
 			own := *e
@@ -236,7 +236,7 @@ func (b *batch) fail(share []int, err error) {
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
 	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix) // Nodes know a group by its bare prefix.
-	start := wire.Entry{Key: string(call.Cursor), Value: []byte(prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, belowStrong(c.opts.Read)))}}
+	start := wire.Entry{Key: string(call.Cursor), Value: []byte(prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))}}
 	wishes := wire.Wishes{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {
 		if bad != nil {
@@ -251,7 +251,7 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 				if !group.NameHasPrefix(sent.Key, call.NamePrefix) {
 					continue // An older node sends the whole group.
 				}
-				it := itemOf(sent.Key, sent)
+				it := itemFromWire(sent.Key, sent)
 				if call.KeysOnly {
 					it = withoutValues(it)
 				}

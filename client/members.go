@@ -20,29 +20,29 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// The name of a seed is looked up every lookupEvery, and every lookupSoon while some address does
+// The name of a seed is looked up every lookupInterval, and every lookupRetryInterval while some address does
 // not answer.
-const lookupEvery, lookupSoon = 30 * time.Second, time.Second
+const lookupInterval, lookupRetryInterval = 30 * time.Second, time.Second
 
-// members keeps links to the seeds and to all addresses that nodes tell of, and publishes what
+// memberTracker keeps links to the seeds and to all addresses that nodes tell of, and publishes what
 // they find as a table.
-type members struct {
+type memberTracker struct {
 	life   *run.Lifecycle
 	opts   *Options
 	jitter func(time.Duration) time.Duration
 	lanes  []*transport.Mux // one for each slice of the token space
-	table  atomic.Pointer[table]
+	table  atomic.Pointer[routingTable]
 
 	mu struct {
 		sync.Mutex
-		seeds     []seed
-		told      []string // the members' addresses, by the nodes that answered last
-		links     []*link
-		first     *wire.Layout // of the seed that answered first
-		home      string       // the seed that Dial has settled on
-		clusterID string
-		epoch     uint64
-		ring      *ring.Ring
+		seeds       []seed
+		memberAddrs []string // the members' addresses, by the nodes that answered last
+		links       []*link
+		first       *wire.Layout // of the seed that answered first
+		defaultNode string       // the seed that Dial has settled on
+		clusterID   string
+		epoch       uint64
+		ring        *ring.Ring
 	}
 }
 
@@ -53,20 +53,20 @@ type seed struct {
 	err   error // of the last look-up
 }
 
-func newMembers(life *run.Lifecycle, o *Options, seeds []string, jitter func(time.Duration) time.Duration) *members {
-	m := &members{life: life, opts: o, jitter: jitter}
+func newMemberTracker(life *run.Lifecycle, o *Options, seeds []string, jitter func(time.Duration) time.Duration) *memberTracker {
+	m := &memberTracker{life: life, opts: o, jitter: jitter}
 	for _, name := range seeds {
 		m.mu.seeds = append(m.mu.seeds, seed{name: name})
 	}
-	m.table.Store(&table{replaced: make(chan struct{}), since: run.Now()})
+	m.table.Store(&routingTable{replaced: make(chan struct{}), readyChangedAt: run.Now()})
 	return m
 }
 
-func (m *members) start() {
+func (m *memberTracker) start() {
 	m.update(func() {
 		for i, s := range m.mu.seeds {
-			if isName(s.name) {
-				m.life.Go(func() { m.lookUp(i, s.name) })
+			if isDNSSeed(s.name) {
+				m.life.Go(func() { m.resolveSeedLoop(i, s.name) })
 			} else {
 				m.mu.seeds[i].addrs = []string{s.name}
 			}
@@ -75,17 +75,17 @@ func (m *members) start() {
 }
 
 // stop wakes those who wait for a table. The links must have ended.
-func (m *members) stop() {
+func (m *memberTracker) stop() {
 	last := *m.table.Load()
 	last.replaced = nil
 	close(m.table.Swap(&last).replaced)
 }
 
-// lookUp keeps the addresses of the i-th seed up to date.
-func (m *members) lookUp(i int, name string) {
+// resolveSeedLoop keeps the addresses of the i-th seed up to date.
+func (m *memberTracker) resolveSeedLoop(i int, name string) {
 	var last time.Time
-	for pause := time.Duration(0); m.life.Pause(pause); pause = lookupSoon {
-		if t := m.table.Load(); t.ready && len(t.trouble) == 0 && run.Since(last) < lookupEvery {
+	for pause := time.Duration(0); m.life.Pause(pause); pause = lookupRetryInterval {
+		if t := m.table.Load(); t.ready && len(t.addrErrors) == 0 && run.Since(last) < lookupInterval {
 			continue
 		}
 		addrs, err := cluster.LookupSeed(m.life.Context(), name)
@@ -101,8 +101,8 @@ func (m *members) lookUp(i int, name string) {
 	}
 }
 
-// nameOf gives the name behind which the DNS has addr, or "". A certificate may be for either.
-func (m *members) nameOf(addr string) string {
+// dnsNameOf gives the name behind which the DNS has addr, or "". A certificate may be for either.
+func (m *memberTracker) dnsNameOf(addr string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.mu.seeds {
@@ -115,7 +115,7 @@ func (m *members) nameOf(addr string) string {
 }
 
 // update makes a change under the lock, starts links to new addresses, and publishes the result.
-func (m *members) update(change func()) {
+func (m *memberTracker) update(change func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	change()
@@ -127,27 +127,27 @@ func (m *members) update(change func()) {
 	for _, l := range m.mu.links {
 		linked[end{l.addr, l.lane}] = true
 	}
-	for _, addr := range m.wantedLocked() {
+	for _, addr := range m.wantedAddrsLocked() {
 		for lane := range m.lanes {
 			if !linked[end{addr, lane}] {
-				l := &link{members: m, addr: addr, lane: lane}
+				l := &link{memberTracker: m, addr: addr, lane: lane}
 				linked[end{addr, lane}], m.mu.links = true, append(m.mu.links, l)
-				m.life.Go(l.keep)
+				m.life.Go(l.reconnectLoop)
 			}
 		}
 	}
-	close(m.table.Swap(m.tableLocked()).replaced)
+	close(m.table.Swap(m.buildTableLocked()).replaced)
 }
 
-func (m *members) wantedLocked() (addrs []string) {
+func (m *memberTracker) wantedAddrsLocked() (addrs []string) {
 	for _, s := range m.mu.seeds {
 		addrs = append(addrs, s.addrs...)
 	}
-	return append(addrs, m.mu.told...)
+	return append(addrs, m.mu.memberAddrs...)
 }
 
-// learnLocked takes in what the node at the end of a link has told, unless it is a stranger.
-func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout, reading time.Duration) error {
+// applyLayoutLocked takes in what the node at the end of a link has told, unless it is a stranger.
+func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.Layout, reading time.Duration) error {
 	switch {
 	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:
 		return fmt.Errorf("%w: its name is %q, and Options.Cluster is %q", transport.ErrWrongCluster, layout.Cluster, m.opts.Cluster)
@@ -168,12 +168,12 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout,
 	if m.mu.first == nil {
 		m.mu.first = &layout
 	}
-	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &health{rank: rankOf(layout.Node, m.opts.Seed)}}
+	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &nodeHealth{rank: nodeRank(layout.Node, m.opts.Seed)}}
 	r.clock = &nodeClock{id: layout.Clock}
 	if l.route != nil && l.route.Clock == layout.Clock {
 		r.clock = l.route.clock
 	}
-	r.clock.note(reading, clock())
+	r.clock.addReading(reading, monotonicNow())
 	r.near = layout.DataCenter == m.mu.first.DataCenter
 	if m.opts.DataCenter != "" {
 		r.near = layout.DataCenter == m.opts.DataCenter
@@ -186,35 +186,35 @@ func (m *members) learnLocked(l *link, peer *transport.Peer, layout wire.Layout,
 	l.route = r
 	l.err = nil
 	if !m.opts.SeedsOnly {
-		m.gatherLocked()
+		m.collectAddrsLocked()
 	}
 	return nil
 }
 
-// gatherLocked collects the addresses that the nodes tell of: they differ while the news of a new
+// collectAddrsLocked collects the addresses that the nodes tell of: they differ while the news of a new
 // one spreads. Old ones are kept as long as no node that answers is up to date.
-func (m *members) gatherLocked() {
-	var told, last []string
+func (m *memberTracker) collectAddrsLocked() {
+	var addrs, last []string
 	current := false
 	for _, l := range m.mu.links {
 		if r := l.route; r != nil {
 			current = current || (r.Ready && r.Epoch == m.mu.epoch)
 			if !slices.Equal(r.Addrs, last) {
-				told = append(told, r.Addrs...)
+				addrs = append(addrs, r.Addrs...)
 				last = r.Addrs
 			}
 		}
 	}
 	if !current {
-		told = append(told, m.mu.told...)
+		addrs = append(addrs, m.mu.memberAddrs...)
 	}
-	slices.Sort(told)
-	m.mu.told = slices.DeleteFunc(slices.Compact(told), func(addr string) bool { return addr == "" })
+	slices.Sort(addrs)
+	m.mu.memberAddrs = slices.DeleteFunc(slices.Compact(addrs), func(addr string) bool { return addr == "" })
 }
 
-// chooseHomeLocked picks the seed that is asked about the cluster: one that is ready, else a member,
+// chooseDefaultNodeLocked picks the seed that is asked about the cluster: one that is ready, else a member,
 // else any. Among equals it is the one that answered first.
-func (m *members) chooseHomeLocked() {
+func (m *memberTracker) chooseDefaultNodeLocked() {
 	rank := func(r *route) (n int) {
 		if r.Ready {
 			n += 4
@@ -231,18 +231,18 @@ func (m *members) chooseHomeLocked() {
 	for _, l := range m.mu.links {
 		isSeed := slices.ContainsFunc(m.mu.seeds, func(s seed) bool { return slices.Contains(s.addrs, l.addr) })
 		if isSeed && l.route != nil && rank(l.route) > best {
-			m.mu.home, best = l.route.Node, rank(l.route)
+			m.mu.defaultNode, best = l.route.Node, rank(l.route)
 		}
 	}
 }
 
-// await waits for a table that is good. With an error it gives the last one.
-func (m *members) await(ctx context.Context, deadline time.Time, good func(*table) bool) (*table, error) {
+// awaitTable waits for a table that is good. With an error it gives the last one.
+func (m *memberTracker) awaitTable(ctx context.Context, deadline time.Time, accept func(*routingTable) bool) (*routingTable, error) {
 	for {
 		t := m.table.Load()
 		if m.life.Stopped() {
 			return t, errs.Closed
-		} else if good(t) {
+		} else if accept(t) {
 			return t, nil
 		}
 		if _, err := run.Wait(ctx, deadline, t.replaced); err != nil {

@@ -27,7 +27,7 @@ type Node struct {
 
 // Node gives the node with this id; "" is the seed that answered Dial first, unless another was
 // ready, or a member, and that one was not.
-func (c *Client) Node(id string) Node { return Node{c, cmp.Or(id, c.members.table.Load().home)} }
+func (c *Client) Node(id string) Node { return Node{c, cmp.Or(id, c.members.table.Load().defaultNode)} }
 
 // ID is the node's id.
 func (n Node) ID() string { return n.id }
@@ -35,47 +35,49 @@ func (n Node) ID() string { return n.id }
 // Status gives the cluster as this node sees it: see [kvstore.DB.Status].
 func (n Node) Status(ctx context.Context) (kvstore.Status, error) {
 	var p wire.Reply
-	t, r, err := n.begin(ctx)
+	t, r, err := n.beginTask(ctx)
 	if err == nil {
 		err = t.exchange(r, &wire.Request{Op: wire.Status}, &p)
 	}
-	return decode[kvstore.Status](&p, err)
+	return decodeJSONReply[kvstore.Status](&p, err)
 }
 
 // Leave has the node hand its data over and go for good: see [kvstore.DB.Leave].
-func (n Node) Leave(ctx context.Context) error { return n.finish(ctx, wire.Leave, "") }
+func (n Node) Leave(ctx context.Context) error { return n.runToCompletion(ctx, wire.Leave, "") }
 
 // Checkpoint copies the node's data to a directory on its machine: see [kvstore.DB.Checkpoint].
 func (n Node) Checkpoint(ctx context.Context, dir string) error {
-	return n.finish(ctx, wire.Checkpoint, dir)
+	return n.runToCompletion(ctx, wire.Checkpoint, dir)
 }
 
 // Backup is a Checkpoint that shares no file with the node: see [kvstore.DB.Backup].
-func (n Node) Backup(ctx context.Context, dir string) error { return n.finish(ctx, wire.Backup, dir) }
+func (n Node) Backup(ctx context.Context, dir string) error {
+	return n.runToCompletion(ctx, wire.Backup, dir)
+}
 
 // BackupIncremental adds a backup to a directory on the node's machine, and keeps so many: see
 // [kvstore.DB.BackupIncremental].
 func (n Node) BackupIncremental(ctx context.Context, dir string, keep int) (kvstore.BackupInfo, error) {
-	return n.incremental(ctx, dir, strconv.Itoa(keep))
+	return n.requestIncrementalBackup(ctx, dir, strconv.Itoa(keep))
 }
 
 // PruneBackups removes the backups before a given one, but for so many: see [kvstore.DB.PruneBackups].
 // A node of a version that lacks this call answers with ErrInvalid.
 func (n Node) PruneBackups(ctx context.Context, backup string, keep int) (kvstore.BackupInfo, error) {
-	return n.incremental(ctx, backup, wire.OnlyPrune+strconv.Itoa(keep))
+	return n.requestIncrementalBackup(ctx, backup, wire.OnlyPrune+strconv.Itoa(keep))
 }
 
-func (n Node) incremental(ctx context.Context, dir, keep string) (kvstore.BackupInfo, error) {
+func (n Node) requestIncrementalBackup(ctx context.Context, dir, keep string) (kvstore.BackupInfo, error) {
 	var p wire.Reply
 	q := wire.Request{Op: wire.BackupIncremental, Entry: wire.Entry{Key: dir, Value: []byte(keep)}}
-	return decode[kvstore.BackupInfo](&p, n.converse(ctx, q, &p, nil))
+	return decodeJSONReply[kvstore.BackupInfo](&p, n.runLongOperation(ctx, q, &p, nil))
 }
 
 // Repair compares all that the node owns with the other owners: see [kvstore.DB.Repair].
 func (n Node) Repair(ctx context.Context, opts ...kvstore.RepairOption) iter.Seq2[kvstore.Progress, error] {
 	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
 	return func(yield func(kvstore.Progress, error) bool) {
-		n.follow(ctx, naming(wire.Repair, call.RepairWith), yield)
+		n.streamProgress(ctx, requestWithNodeIDs(wire.Repair, call.RepairWith), yield)
 	}
 }
 
@@ -83,10 +85,10 @@ func (n Node) Repair(ctx context.Context, opts ...kvstore.RepairOption) iter.Seq
 // LOST: see [kvstore.DB.ForceRecoverWithDataLoss].
 func (n Node) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (kvstore.Recovery, error) {
 	var p wire.Reply
-	return decode[kvstore.Recovery](&p, n.converse(ctx, naming(wire.Recover, gone), &p, nil))
+	return decodeJSONReply[kvstore.Recovery](&p, n.runLongOperation(ctx, requestWithNodeIDs(wire.Recover, gone), &p, nil))
 }
 
-func naming(op wire.Op, nodes []string) wire.Request {
+func requestWithNodeIDs(op wire.Op, nodes []string) wire.Request {
 	q := wire.Request{Op: op}
 	for _, id := range nodes {
 		q.Entries = append(q.Entries, wire.Entry{Key: id})
@@ -94,13 +96,13 @@ func naming(op wire.Op, nodes []string) wire.Request {
 	return q
 }
 
-// begin finds the node, and waits for the next attempt to connect if need be.
-func (n Node) begin(ctx context.Context) (t task, r *route, err error) {
-	if t, err = n.c.begin(ctx, "", "", coord.Default); err != nil {
+// beginTask finds the node, and waits for the next attempt to connect if need be.
+func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
+	if t, err = n.c.beginTask(ctx, "", "", coord.Default); err != nil {
 		return t, nil, err
 	}
-	last, err := n.c.members.await(ctx, run.Now().Add(2*lastRedial), func(t *table) bool {
-		r = t.to(n.id)
+	last, err := n.c.members.awaitTable(ctx, run.Now().Add(2*maxRedialBackoff), func(t *routingTable) bool {
+		r = t.routeTo(n.id)
 		return r != nil
 	})
 	switch {
@@ -109,36 +111,36 @@ func (n Node) begin(ctx context.Context) (t task, r *route, err error) {
 	case last.ready && last.ring != nil && last.ring.Index(n.id) < 0:
 		return t, nil, errs.Invalidf("%q is no member of the cluster; {Status|'kvctl status'} lists them", n.id)
 	}
-	return t, nil, last.unreachable(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s", n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
+	return t, nil, last.newUnreachableError(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s", n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
 }
 
-// finish waits for long work that tells of no steps.
-func (n Node) finish(ctx context.Context, op wire.Op, argument string) error {
-	return n.converse(ctx, wire.Request{Op: op, Entry: wire.Entry{Key: argument}}, &wire.Reply{}, nil)
+// runToCompletion waits for long work that tells of no steps.
+func (n Node) runToCompletion(ctx context.Context, op wire.Op, argument string) error {
+	return n.runLongOperation(ctx, wire.Request{Op: op, Entry: wire.Entry{Key: argument}}, &wire.Reply{}, nil)
 }
 
-// follow yields the steps of long work, and then its error if it has one.
-func (n Node) follow(ctx context.Context, q wire.Request, yield func(kvstore.Progress, error) bool) {
-	if err := n.converse(ctx, q, &wire.Reply{}, yield); err != nil {
+// streamProgress yields the steps of long work, and then its error if it has one.
+func (n Node) streamProgress(ctx context.Context, q wire.Request, yield func(kvstore.Progress, error) bool) {
+	if err := n.runLongOperation(ctx, q, &wire.Reply{}, yield); err != nil {
 		yield(kvstore.Progress{}, err)
 	}
 }
 
-// converse asks for step after step, and leaves the last reply in p. yield may be nil.
-func (n Node) converse(ctx context.Context, q wire.Request, p *wire.Reply, yield func(kvstore.Progress, error) bool) error {
-	t, r, err := n.begin(ctx)
+// runLongOperation asks for step after step, and leaves the last reply in p. yield may be nil.
+func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, yield func(kvstore.Progress, error) bool) error {
+	t, r, err := n.beginTask(ctx)
 	if err != nil {
 		return err
 	}
 	q.Number = n.c.conversations.Add(1)
-	defer stop(r, q.Number)
+	defer stopConversation(r, q.Number)
 	for ; ; q = (wire.Request{Op: wire.Next, Number: q.Number}) {
-		t.deadline = run.Now().Add(wire.Heartbeat + max(n.c.opts.Timeout, answerWithin))
+		t.deadline = run.Now().Add(wire.Heartbeat + max(n.c.opts.Timeout, heartbeatTimeout))
 		err = t.exchange(r, &q, p)
 		if !p.More {
 			return err
 		}
-		if p.Body != nil && yield != nil && !yield(decode[kvstore.Progress](p, err)) {
+		if p.Body != nil && yield != nil && !yield(decodeJSONReply[kvstore.Progress](p, err)) {
 			return nil
 		}
 	}

@@ -78,12 +78,12 @@ func (o *Options) validate(seeds []string) error {
 		}
 	}
 	for _, seed := range seeds {
-		if err := cluster.ValidateSeed(seed); err != nil && (o.Transport == nil || isName(seed)) {
+		if err := cluster.ValidateSeed(seed); err != nil && (o.Transport == nil || isDNSSeed(seed)) {
 			return errs.Invalidf("seed %v", err)
 		}
 	}
 	return nil
 }
 
-// isName reports whether the DNS has the addresses of a seed.
-func isName(seed string) bool { return strings.Contains(seed, "://") }
+// isDNSSeed reports whether the DNS has the addresses of a seed.
+func isDNSSeed(seed string) bool { return strings.Contains(seed, "://") }

@@ -18,19 +18,19 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A table says where calls can go. It is immutable.
-type table struct {
-	epoch    uint64
-	ring     *ring.Ring // may be nil
-	zone     string     // the client's, if it was told
-	routes   []*route
-	byMember [][]*route // by lane and index in the ring; nil where there is none
-	home     string     // the seed that is asked about the cluster
-	ready    bool       // some route is
-	since    time.Time  // when ready last changed
-	settled  bool       // every address has answered or refused
-	trouble  []error    // why addresses have no route
-	replaced chan struct{}
+// A routingTable says where calls can go. It is immutable.
+type routingTable struct {
+	epoch          uint64
+	ring           *ring.Ring // may be nil
+	zone           string     // the client's, if it was told
+	routes         []*route
+	byMember       [][]*route // by lane and index in the ring; nil where there is none
+	defaultNode    string     // the seed that is asked about the cluster
+	ready          bool       // some route is
+	readyChangedAt time.Time  // when ready last changed
+	allProbed      bool       // every address has answered or refused
+	addrErrors     []error    // why addresses have no route
+	replaced       chan struct{}
 }
 
 // A route is a connection to a node that answers, with what that has told.
@@ -41,19 +41,19 @@ type route struct {
 	lane   int
 	near   bool // it is in the client's data centre
 	clock  *nodeClock
-	health *health // the same for all routes to a node
+	health *nodeHealth // the same for all routes to a node
 }
 
-func (m *members) tableLocked() *table {
-	t := &table{epoch: m.mu.epoch, ring: m.mu.ring, zone: m.opts.Zone, settled: true, since: run.Now(), replaced: make(chan struct{})}
+func (m *memberTracker) buildTableLocked() *routingTable {
+	t := &routingTable{epoch: m.mu.epoch, ring: m.mu.ring, zone: m.opts.Zone, allProbed: true, readyChangedAt: run.Now(), replaced: make(chan struct{})}
 	if m.mu.first != nil {
-		t.home = cmp.Or(m.mu.home, m.mu.first.Node)
+		t.defaultNode = cmp.Or(m.mu.defaultNode, m.mu.first.Node)
 	}
 	for _, s := range m.mu.seeds {
 		if s.err != nil {
-			t.trouble = append(t.trouble, fmt.Errorf("%s: %w", s.name, s.err))
+			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: %w", s.name, s.err))
 		} else if s.addrs == nil {
-			t.settled, t.trouble = false, append(t.trouble, fmt.Errorf("%s: the DNS has given %w", s.name, errs.NoAnswer))
+			t.allProbed, t.addrErrors = false, append(t.addrErrors, fmt.Errorf("%s: the DNS has given %w", s.name, errs.NoAnswer))
 		}
 	}
 	for _, l := range m.mu.links {
@@ -64,15 +64,15 @@ func (m *members) tableLocked() *table {
 		}
 		err := l.err
 		if _, starting := errors.AsType[*transport.RemoteError](err); err == nil || starting || errors.Is(err, transport.ErrDeadline) {
-			t.settled = false
+			t.allProbed = false
 			err = errs.NoAnswer
 		}
 		if l.lane == 0 {
-			t.trouble = append(t.trouble, fmt.Errorf("%s: %w", l.addr, err))
+			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: %w", l.addr, err))
 		}
 	}
 	if old := m.table.Load(); old.ready == t.ready {
-		t.since = old.since
+		t.readyChangedAt = old.readyChangedAt
 	}
 	for lane := 0; t.ring != nil && lane < len(m.lanes); lane++ {
 		routes := make([]*route, len(t.ring.Nodes()))
@@ -86,14 +86,14 @@ func (m *members) tableLocked() *table {
 	return t
 }
 
-// A wish says what kind of node a request needs.
-type wish struct {
-	token   uint64
-	keyed   bool     // the token is that of a key
-	local   bool     // only the client's data centre will do
-	timed   bool     // it is a Get, whose time says how quick a node is
-	bundled bool     // it is one of many writes: see bundle.go
-	avoid   []string // nodes that have failed it, once for each time
+// A routeCriteria says what kind of node a request needs.
+type routeCriteria struct {
+	token           uint64
+	keyed           bool     // the token is that of a key
+	local           bool     // only the client's data centre will do
+	measuresLatency bool     // it is a Get, whose time says how quick a node is
+	bundled         bool     // it is one of many writes: see bundle.go
+	avoid           []string // nodes that have failed it, once for each time
 }
 
 // What speaks against a route. Each outweighs all before it.
@@ -101,25 +101,25 @@ const (
 	costDistant = 1 << iota
 	costSlow
 	costNoOwner
-	costFar
-	costOpen
+	costOtherCentre
+	costBreakerOpen
 	costTried
 	costSilent   = costTried << 5
 	costNotReady = costSilent << 1
-	costUseless  = costNotReady << 1
+	costUnusable = costNotReady << 1
 )
 
-// choose gives the best route, or nil: that to the first of the nearest owners, if nothing speaks against it.
-func (t *table) choose(w *wish, now instant) (best *route, least int) {
-	least = costUseless
+// chooseRoute gives the best route, or nil: that to the first of the nearest owners, if nothing speaks against it.
+func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, minCost int) {
+	minCost = costUnusable
 	consider := func(r *route, cost int) {
 		if r.ClusterID == "" && t.ring != nil {
 			return // it may join another cluster before the request arrives
 		}
 		cost += r.cost(w, now)
-		if cost < least {
+		if cost < minCost {
 			best = r
-			least = cost
+			minCost = cost
 		}
 	}
 	if t.ring != nil {
@@ -130,7 +130,7 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 		inZone := false
 		for _, i := range owners {
 			if r := routes[i]; r != nil && r.near && r.Ready {
-				quickest, shortest = min(quickest, max(r.health.mean(), r.peer.RoundTrip())), min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
+				quickest, shortest = min(quickest, max(r.health.meanLatency(), r.peer.RoundTrip())), min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
 				inZone = inZone || t.inZone(i)
 			}
 		}
@@ -141,46 +141,46 @@ func (t *table) choose(w *wish, now instant) (best *route, least int) {
 			return cluster.Distant(routes[i].peer.RoundTrip(), shortest)
 		}
 		if w.bundled {
-			fit := func(i int32) bool {
+			isEligible := func(i int32) bool {
 				r := routes[i]
-				return !r.Degraded && !r.health.slowerThan(quickest) && !distant(i) && r.cost(w, now) == 0
+				return !r.Degraded && !r.health.isMuchSlowerThan(quickest) && !distant(i) && r.cost(w, now) == 0
 			}
-			if r := bundle(routes, owners, fit); r != nil {
+			if r := chooseBundleRoute(routes, owners, isEligible); r != nil {
 				return r, 0
 			}
 		}
 		for _, i := range owners {
 			if r := routes[i]; r == nil {
 				continue
-			} else if r.Degraded || (r.health.slowerThan(quickest) && !(w.timed && r.health.trialDue(now))) {
+			} else if r.Degraded || (r.health.isMuchSlowerThan(quickest) && !(w.measuresLatency && r.health.isTrialDue(now))) {
 				consider(r, costSlow)
 			} else if distant(i) {
 				consider(r, costDistant)
-			} else if consider(r, 0); least == 0 {
+			} else if consider(r, 0); minCost == 0 {
 				break
 			}
 		}
 	}
-	for i := 0; least > costNoOwner && i < len(t.routes); i++ {
+	for i := 0; minCost > costNoOwner && i < len(t.routes); i++ {
 		consider(t.routes[(w.token+uint64(i))%uint64(len(t.routes))], costNoOwner)
 	}
-	return best, least
+	return best, minCost
 }
 
 // inZone reports whether a member is in the zone that the client was told as its own.
-func (t *table) inZone(member int32) bool {
+func (t *routingTable) inZone(member int32) bool {
 	return t.zone != "" && t.ring.Nodes()[member].Zone == t.zone
 }
 
-func (r *route) cost(w *wish, now instant) (cost int) {
+func (r *route) cost(w *routeCriteria, now instant) (cost int) {
 	if !r.peer.Up() || (w.local && !r.near) {
-		return costUseless
+		return costUnusable
 	}
 	if !r.near {
-		cost += costFar
+		cost += costOtherCentre
 	}
-	if r.health.open() && !r.health.trialDue(now) {
-		cost += costOpen
+	if r.health.isBreakerOpen() && !r.health.isTrialDue(now) {
+		cost += costBreakerOpen
 	}
 	for _, node := range w.avoid {
 		if node == r.Node {
@@ -196,20 +196,20 @@ func (r *route) cost(w *wish, now instant) (cost int) {
 	return cost
 }
 
-// to gives a route to a node, or nil.
-func (t *table) to(node string) *route {
+// routeTo gives a route to a node, or nil.
+func (t *routingTable) routeTo(node string) *route {
 	if i := slices.IndexFunc(t.routes, func(r *route) bool { return r.Node == node && r.peer.Up() }); i >= 0 {
 		return t.routes[i]
 	}
 	return nil
 }
 
-// unreachable is the error of a call that found no route. ended is why it stopped waiting, or nil.
-func (t *table) unreachable(what string, ended error) error {
+// newUnreachableError is the error of a call that found no route. ended is why it stopped waiting, or nil.
+func (t *routingTable) newUnreachableError(what string, ended error) error {
 	if ended == errs.Closed {
 		return ended
 	}
-	for _, err := range t.trouble {
+	for _, err := range t.addrErrors {
 		if len(t.routes) == 0 && errs.Is(err, transport.ErrBadToken, transport.ErrNoClients) {
 			return fmt.Errorf("%w: %w", ErrDenied, err)
 		}
@@ -217,15 +217,15 @@ func (t *table) unreachable(what string, ended error) error {
 			return err
 		}
 	}
-	replaced := len(t.routes) == 0 && slices.ContainsFunc(t.trouble, func(err error) bool { return errors.Is(err, transport.ErrWrongCluster) })
-	return &unreachableError{"client: " + what + t.reasons(), ended, replaced}
+	replaced := len(t.routes) == 0 && slices.ContainsFunc(t.addrErrors, func(err error) bool { return errors.Is(err, transport.ErrWrongCluster) })
+	return &unreachableError{"client: " + what + t.formatAddrErrors(), ended, replaced}
 }
 
-// reasons tells why the first few addresses have no route.
-func (t *table) reasons() string {
-	const most = 5
+// formatAddrErrors tells why the first few addresses have no route.
+func (t *routingTable) formatAddrErrors() string {
+	const maxListed = 5
 	var b strings.Builder
-	for _, err := range t.trouble[:min(len(t.trouble), most)] {
+	for _, err := range t.addrErrors[:min(len(t.addrErrors), maxListed)] {
 		b.WriteString("; " + strings.Replace(err.Error(), transport.ErrDown.Error()+": ", "", 1))
 	}
 	return b.String()

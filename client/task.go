@@ -21,9 +21,9 @@ const (
 	maxAttempts = 6
 	// The pause before a retry begins with firstBackoff, and grows by backoffFactor.
 	firstBackoff, backoffFactor = 4 * time.Millisecond, 3
-	// patience is for how long after the last ready node has gone calls wait for another.
+	// outageGracePeriod is for how long after the last ready node has gone calls wait for another.
 	// From then on they fail at once.
-	patience = 5 * time.Second
+	outageGracePeriod = 5 * time.Second
 )
 
 var errSilent = errors.New("it has stopped answering")
@@ -31,7 +31,7 @@ var errSilent = errors.New("it has stopped answering")
 // A task is a caller's call with all its attempts.
 type task struct {
 	client *Client
-	wish
+	routeCriteria
 	ctx      context.Context
 	deadline time.Time
 	name     string // as in QuorumError.Op; empty for a call about the cluster
@@ -41,8 +41,8 @@ type task struct {
 	redirect bool
 }
 
-// begin starts a task. Without a key any node is as good as another.
-func (c *Client) begin(ctx context.Context, name, key string, level coord.Level) (t task, err error) {
+// beginTask starts a task. Without a key any node is as good as another.
+func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Level) (t task, err error) {
 	if ctx == nil {
 		return t, errNoContext
 	}
@@ -52,10 +52,10 @@ func (c *Client) begin(ctx context.Context, name, key string, level coord.Level)
 	if t.keyed {
 		t.token = ring.Token(key)
 	} else {
-		t.token = c.draw()
+		t.token = c.nextRandom()
 	}
 	if t.deadline, err = c.life.Deadline(ctx); err != nil {
-		err = t.failure(nil, err, false)
+		err = t.noReplyError(nil, err, false)
 	}
 	return t, err
 }
@@ -64,18 +64,18 @@ func isLocal(l coord.Level) bool { return l == coord.LocalOne || l == coord.Loca
 
 // do carries out a call of one request.
 func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.Reply) error {
-	t, err := c.begin(ctx, name, q.Key, q.Level)
+	t, err := c.beginTask(ctx, name, q.Key, q.Level)
 	if err != nil {
 		return err
 	}
-	t.timed = q.Op == wire.Get
+	t.measuresLatency = q.Op == wire.Get
 	if t.keyed && name != "" {
 		t.addSession(q)
 	}
-	if q.Op == wire.Write && q.Session == nil && anyOwner(&q.Entry) {
+	if q.Op == wire.Write && q.Session == nil && canUseAnyOwner(&q.Entry) {
 		return t.doBundled(q, p)
 	}
-	return t.try(func(r *route) error { return t.exchange(r, q, p) })
+	return t.runWithRetries(func(r *route) error { return t.exchange(r, q, p) })
 }
 
 func (t *task) addSession(q *wire.Request) {
@@ -84,66 +84,66 @@ func (t *task) addSession(q *wire.Request) {
 	}
 }
 
-// try makes attempts at one node after the other, as long as they fail without an effect.
-func (t *task) try(attempt func(*route) error) error {
+// runWithRetries makes attempts at one node after the other, as long as they fail without an effect.
+func (t *task) runWithRetries(attempt func(*route) error) error {
 	t.client.count.calls.Add(1)
-	t.client.retries.earn()
+	t.client.retries.creditCall()
 	if t.name == coord.OpGet {
-		t.client.hedges.earn()
+		t.client.hedges.creditCall()
 	}
 	for n, pause := 1, firstBackoff; ; n, pause = n+1, pause*backoffFactor {
-		r, err := t.route()
+		r, err := t.awaitRoute()
 		if err != nil {
 			return err
 		}
 		t.redirect = false
 		err = attempt(r)
-		r.health.judge(err)
-		if !repeatable(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
+		r.health.noteResult(err)
+		if !isSafeToRetry(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
 			return err
 		}
 		if _, asked := err.(*kvstore.QuorumError); t.redirect || (!asked && errors.Is(err, errs.NotReady)) {
 			t.client.count.redirects.Add(1)
-		} else if t.client.retries.spend() {
+		} else if t.client.retries.trySpend() {
 			t.client.count.retries.Add(1)
 		} else {
 			return err
 		}
 		if err := run.Pause(t.ctx, t.client.jitter(pause)); err != nil {
-			return t.failure(nil, err, false)
+			return t.noReplyError(nil, err, false)
 		}
 		t.avoid = append(t.avoid, r.Node)
 	}
 }
 
-// passing reports whether another node, or a later moment, may do better than one that gave err.
-func passing(err error) bool {
+// isTransient reports whether another node, or a later moment, may do better than one that gave err.
+func isTransient(err error) bool {
 	return err != nil && errs.Is(err, errs.Unavailable, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Partial, errs.Timeout)
 }
 
-// repeatable reports whether a request that failed with err may be sent again.
-func repeatable(err error) bool {
-	return passing(err) && !errors.Is(err, errs.Timeout) && kvstore.OutcomeOf(err) == kvstore.NotApplied
+// isSafeToRetry reports whether a request that failed with err may be sent again.
+func isSafeToRetry(err error) bool {
+	return isTransient(err) && !errors.Is(err, errs.Timeout) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 }
 
-// route chooses a node, and waits for one if all have gone just now. One that is not ready is the
+// awaitRoute chooses a node, and waits for one if all have gone just now. One that is not ready is the
 // last resort: it tells why, and may serve reads at One.
-func (t *task) route() (*route, error) {
+func (t *task) awaitRoute() (*route, error) {
 	for {
 		last := t.client.members.table.Load()
-		r, cost := last.choose(&t.wish, clock())
+		r, cost := last.chooseRoute(&t.routeCriteria, monotonicNow())
 		if cost < costNotReady {
 			if t.keyed && cost&costNoOwner != 0 {
 				t.client.count.indirect.Add(1)
 			}
 			return r, nil
 		}
-		wait := patience - run.Since(last.since)
+		wait := outageGracePeriod - run.Since(last.readyChangedAt)
 		if last.ready {
 			wait = silentAfter // for the table to learn of a connection that is lost
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
-		_, err := t.client.members.await(t.ctx, until, func(next *table) bool {
+		_, err := t.client.members.awaitTable(t.ctx, until, func(next *routingTable) bool {
 			return next != last && (!last.ready || len(next.routes) != len(last.routes) || !next.ready)
 		})
 		switch {
@@ -153,16 +153,16 @@ func (t *task) route() (*route, error) {
 		case r != nil && t.ctx.Err() == nil:
 			return r, nil
 		case t.local:
-			return nil, last.unreachable("no node of the client's data centre answers", run.ContextErr(t.ctx))
+			return nil, last.newUnreachableError("no node of the client's data centre answers", run.ContextErr(t.ctx))
 		default:
-			return nil, last.unreachable("no node answers", run.ContextErr(t.ctx))
+			return nil, last.newUnreachableError("no node answers", run.ContextErr(t.ctx))
 		}
 	}
 }
 
-// failure is the error of a request that got no reply over r, which may be nil. unknown says that
+// noReplyError is the error of a request that got no reply over r, which may be nil. unknown says that
 // it may have had its effect.
-func (t *task) failure(r *route, cause error, unknown bool) error {
+func (t *task) noReplyError(r *route, cause error, unknown bool) error {
 	kind := errs.Unavailable
 	switch remote, refused := errors.AsType[*transport.RemoteError](cause); {
 	case errs.Is(cause, errs.Timeout, transport.ErrDeadline):
@@ -189,5 +189,5 @@ func (t *task) failure(r *route, cause error, unknown bool) error {
 	case r != nil:
 		e.Replicas = []kvstore.ReplicaError{{Node: r.Node, Err: cause}}
 	}
-	return kvstore.NewQuorumError(e, kind, nil, outcome(unknown))
+	return kvstore.NewQuorumError(e, kind, nil, failedOutcome(unknown))
 }

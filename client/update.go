@@ -21,25 +21,25 @@ func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) (
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
-	u := update{fn: fn, watch: coord.StartStopwatch()}
+	u := updateTask{fn: fn, watch: coord.StartStopwatch()}
 	var err error
-	if u.first, err = requestOf(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
+	if u.first, err = newRequest(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
 		err = errs.Invalidf("Update's function is nil")
 	}
 	if err == nil {
-		u.task, err = c.begin(ctx, coord.OpUpdate, key, u.first.Level)
+		u.task, err = c.beginTask(ctx, coord.OpUpdate, key, u.first.Level)
 	}
 	if err == nil {
 		u.addSession(&u.first)
-		err = u.try(u.attempt)
+		err = u.runWithRetries(u.attempt)
 	}
 	if err != nil {
-		return kvstore.Item{Key: key}, u.explain(err)
+		return kvstore.Item{Key: key}, u.blameSlowFunc(err)
 	}
 	return u.item, u.aborted
 }
 
-type update struct {
+type updateTask struct {
 	task
 	first   wire.Request
 	fn      func(kvstore.Item) ([]byte, error)
@@ -48,9 +48,9 @@ type update struct {
 	watch   coord.Stopwatch
 }
 
-// explain has a failure point at fn, if that has taken the time. The failure need not be a timeout, since
+// blameSlowFunc has a failure point at fn, if that has taken the time. The failure need not be a timeout, since
 // the node gives the call up a little before the deadline.
-func (u *update) explain(err error) error {
+func (u *updateTask) blameSlowFunc(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
 	slow := u.watch.Blame(u.deadline)
 	if !ok || slow == nil {
@@ -64,9 +64,9 @@ func (u *update) explain(err error) error {
 }
 
 // attempt has the conversation with one node.
-func (u *update) attempt(r *route) error {
-	if err := u.client.opening.acquire(u.ctx, u.key, u.deadline); err != nil {
-		return u.failure(nil, err, false)
+func (u *updateTask) attempt(r *route) error {
+	if err := u.client.updateLimiter.acquire(u.ctx, u.key, u.deadline); err != nil {
+		return u.noReplyError(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
 		u.deadline = end // no other node would wait longer for fn
@@ -76,15 +76,15 @@ func (u *update) attempt(r *route) error {
 	over := false
 	defer func() { // also when fn panics
 		if !over {
-			stop(r, next.Number)
+			stopConversation(r, next.Number)
 		}
 	}()
 	var p wire.Reply
 	err := u.exchange(r, &u.first, &p)
-	u.client.opening.release(u.key)
+	u.client.updateLimiter.release(u.key)
 	// Once the node has had a value, only its last reply can say that nothing was stored.
 	for hadValue := false; err == nil && p.More; {
-		u.item = itemOf(u.key, &p.Item)
+		u.item = itemFromWire(u.key, &p.Item)
 		began := run.Now()
 		value, declined := u.fn(u.item)
 		u.watch.Ran(began)
@@ -95,7 +95,7 @@ func (u *update) attempt(r *route) error {
 		}
 		declined = cmp.Or(declined, checkValue(value))
 		if declined != nil {
-			err = u.decline(r, declined, hadValue, &p)
+			err = u.reportFuncError(r, declined, hadValue, &p)
 			continue
 		}
 		// 0.2.0 would take a delete for an empty value, but refuses a message with KeepTTL.
@@ -103,10 +103,10 @@ func (u *update) attempt(r *route) error {
 		next.Delete = deletes
 		next.KeepTTL = deletes
 		if err := run.ContextErr(u.ctx); err != nil {
-			return u.failure(r, err, hadValue)
+			return u.noReplyError(r, err, hadValue)
 		}
 		if err = u.exchange(r, &next, &p); err != nil && hadValue && p.Number != next.Number {
-			return u.failure(r, err, true)
+			return u.noReplyError(r, err, true)
 		}
 		hadValue = true
 	}
@@ -115,22 +115,22 @@ func (u *update) attempt(r *route) error {
 		if len(p.Body) == 0 { // else it is that of an earlier run which has taken effect
 			p.Item.Value = bytes.Clone(next.Value)
 		}
-		u.item = itemOf(u.key, &p.Item)
+		u.item = itemFromWire(u.key, &p.Item)
 	}
 	return err
 }
 
-// decline tells the node that fn has given an error in the place of a value. That error is the call's only once
+// reportFuncError tells the node that fn has given an error in the place of a value. That error is the call's only once
 // the node has made sure of what fn saw, which may be a write that is yet to fail. Otherwise p asks for another run.
-func (u *update) decline(r *route, reason error, hadValue bool, p *wire.Reply) error {
+func (u *updateTask) reportFuncError(r *route, reason error, hadValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.first.Number}
 	q.IfUnchanged = r.Watches // 0.2.0 would take it for malformed
 	err := u.exchange(r, &q, p)
-	switch last, told := err.(coord.Abort); {
-	case told && !passing(last.Err): // else the node has given the call up for a reason of its own
+	switch last, isAbort := err.(coord.Abort); {
+	case isAbort && !isTransient(last.Err): // else the node has given the call up for a reason of its own
 		u.aborted = coord.Abort{Err: reason, Unknown: hadValue && last.Unknown}
 	case err != nil && hadValue && p.Number != q.Number:
-		return u.failure(r, err, true)
+		return u.noReplyError(r, err, true)
 	case errors.Is(err, context.Canceled) && p.Number == q.Number: // versions up to 0.3.0 cancel the call at any Stop
 		u.aborted = coord.Abort{Err: reason, Unknown: hadValue}
 	default:
@@ -139,7 +139,7 @@ func (u *update) decline(r *route, reason error, hadValue bool, p *wire.Reply) e
 	return nil
 }
 
-// stop ends a conversation without waiting. A node that does not hear of it gives up by itself.
-func stop(r *route, conversation uint64) {
-	_, _ = post(r.peer, &wire.Request{Op: wire.Stop, Number: conversation}, run.Now().Add(answerWithin))
+// stopConversation ends a conversation without waiting. A node that does not hear of it gives up by itself.
+func stopConversation(r *route, conversation uint64) {
+	_, _ = sendAsync(r.peer, &wire.Request{Op: wire.Stop, Number: conversation}, run.Now().Add(heartbeatTimeout))
 }

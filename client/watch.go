@@ -33,16 +33,16 @@ func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Se
 			err = w.prepare(&call)
 		}
 		if err == nil {
-			err = w.follow()
+			err = w.runWithFailover()
 		}
-		if err != errEnough {
+		if err != errCallerStopped {
 			yield(kvstore.Event{}, err)
 		}
 	}
 }
 
-// errEnough says that the caller has left the loop.
-var errEnough = errors.New("kvstore: the caller has ended the watch")
+// errCallerStopped says that the caller has left the loop.
+var errCallerStopped = errors.New("kvstore: the caller has ended the watch")
 
 // noItem stands for the item of a key that has left no trace.
 var noItem wire.Item
@@ -50,25 +50,25 @@ var noItem wire.Item
 // A watcher is one run of a caller's loop, at one node after the other.
 type watcher struct {
 	client *Client
-	wish
+	routeCriteria
 	ctx    context.Context
 	yield  func(kvstore.Event, error) bool
 	begin  wire.Step
 	teller *watch.Teller[*wire.Item]
 
-	asOf           time.Time
-	current, stale bool // the last that the caller was told of this is CaughtUp, or Stale
-	hopeless       bool // that Stale had a cause which does not pass by itself
-	// lost is since when no node has vouched for the watch, or zero. trouble says why.
-	lost    time.Time
-	trouble error
+	asOf               time.Time
+	current, stale     bool // the last that the caller was told of this is CaughtUp, or Stale
+	staleNeedsOperator bool // that Stale had a cause which does not pass by itself
+	// unconfirmedSince is since when no node has vouched for the watch, or zero. trouble says why.
+	unconfirmedSince time.Time
+	lastErr          error
 }
 
 func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	if w.ctx == nil {
 		return errNoContext
 	}
-	w.begin, w.lost = wire.Step{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}, run.Now()
+	w.begin, w.unconfirmedSince = wire.Step{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}, run.Now()
 	w.begin.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
 		return err
@@ -87,42 +87,42 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	return err
 }
 
-// follow goes from node to node until the watch has ended.
-func (w *watcher) follow() error {
-	for pause := firstBackoff; ; pause = min(backoffFactor*pause, lastRedial) {
-		if r := w.choose(); r != nil {
+// runWithFailover goes from node to node until the watch has ended.
+func (w *watcher) runWithFailover() error {
+	for pause := firstBackoff; ; pause = min(backoffFactor*pause, maxRedialBackoff) {
+		if r := w.chooseRoute(); r != nil {
 			began := run.Now()
-			if err := w.followAt(r); err != nil {
+			if err := w.watchAtNode(r); err != nil {
 				return err
 			}
-			if w.lost.After(began.Add(lastRedial)) {
+			if w.unconfirmedSince.After(began.Add(maxRedialBackoff)) {
 				pause = firstBackoff
 			}
 			w.avoid = append(w.avoid, r.Node)
 		}
-		if _, _, err := w.wait(nil, nil, time.After(w.client.jitter(pause))); err != nil {
+		if _, _, err := w.awaitUpdate(nil, nil, time.After(w.client.jitter(pause))); err != nil {
 			return err
 		}
 	}
 }
 
-// choose gives the best route that has not been tried since all were, or nil.
-func (w *watcher) choose() *route {
+// chooseRoute gives the best route that has not been tried since all were, or nil.
+func (w *watcher) chooseRoute() *route {
 	t := w.client.members.table.Load()
-	if !w.hasUntried(t) {
+	if !w.hasUntriedNode(t) {
 		w.avoid = nil
 	}
-	wish := w.wish
+	criteria := w.routeCriteria
 	for _, r := range t.routes {
-		if !r.Watches && !slices.Contains(wish.avoid, r.Node) {
-			wish.avoid = append(slices.Clip(wish.avoid), r.Node)
+		if !r.Watches && !slices.Contains(criteria.avoid, r.Node) {
+			criteria.avoid = append(slices.Clip(criteria.avoid), r.Node)
 		}
 	}
-	switch r, _ := t.choose(&wish, clock()); {
+	switch r, _ := t.chooseRoute(&criteria, monotonicNow()); {
 	case r == nil:
-		w.trouble = t.unreachable("no node answers", nil)
+		w.lastErr = t.newUnreachableError("no node answers", nil)
 	case !r.Watches:
-		w.trouble = errTooOldToWatch
+		w.lastErr = errTooOldToWatch
 	default:
 		return r
 	}
@@ -130,58 +130,58 @@ func (w *watcher) choose() *route {
 	return nil
 }
 
-func (w *watcher) hasUntried(t *table) bool {
+func (w *watcher) hasUntriedNode(t *routingTable) bool {
 	return slices.ContainsFunc(t.routes, func(r *route) bool {
 		return r.Watches && r.Ready && (r.near || !w.local) && !slices.Contains(w.avoid, r.Node)
 	})
 }
 
-// followAt tells the news of one node. It gives nil when another one is to be tried.
-func (w *watcher) followAt(r *route) error {
+// watchAtNode tells the news of one node. It gives nil when another one is to be tried.
+func (w *watcher) watchAtNode(r *route) error {
 	w.begin.Watch = w.client.conversations.Add(1)
 	began := run.Now()
-	inbox := make(chan news, 1)
+	inbox := make(chan watchUpdate, 1)
 	s, err := w.client.subscribe(r, w.begin, inbox)
 	if err != nil {
 		return err
 	}
-	defer s.step(wire.Step{Watch: w.begin.Watch, End: true})
-	w.trouble = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
+	defer s.queueStep(wire.Step{Watch: w.begin.Watch, End: true})
+	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
 	var states []*watch.State[*wire.Item]
 	inParts := w.teller.Blank() // then the first state is told as it arrives
 	for {
-		n, ok, err := w.wait(inbox, s.over, nil)
+		n, ok, err := w.awaitUpdate(inbox, s.done, nil)
 		switch {
 		case err != nil:
 			return err
 		case !ok:
-			w.lose(later(s.heard, began))
-			w.trouble = fmt.Errorf("%w: no answer from %s: %v", errs.Unavailable, r.Node, s.err)
+			w.markUnconfirmed(laterTime(s.lastReplyAt, began))
+			w.lastErr = fmt.Errorf("%w: no answer from %s: %v", errs.Unavailable, r.Node, s.err)
 			return nil
 		case n.Err != nil && !n.Stale:
-			return errorOf(w.begin.Key, n.Err)
+			return errorFromWire(w.begin.Key, n.Err)
 		}
 		if n.More { // the node prepares the next part while the caller takes this one
-			s.step(wire.Step{Watch: w.begin.Watch})
+			s.queueStep(wire.Step{Watch: w.begin.Watch})
 		}
 		states = appendStates(states, n.States)
 		n.Whole = n.Whole && !inParts
 		inParts = inParts && !n.CaughtUp
 		if !n.Whole || !n.More {
-			if err := w.tell(w.judge(&n, states, began)); err != nil {
+			if err := w.yieldEvents(w.applyUpdate(&n, states, began)); err != nil {
 				return err
 			}
 			states = nil
 		}
 		if w.asOf.IsZero() && !n.Stale { // the first state is on its way, however large it is
-			w.lost = run.Now()
+			w.unconfirmedSince = run.Now()
 		}
-		if n.Stale && w.leaves(r) {
-			w.lose(run.Now())
+		if n.Stale && w.hasOtherNode(r) {
+			w.markUnconfirmed(run.Now())
 			return nil
 		}
 		if !n.More {
-			s.step(wire.Step{Watch: w.begin.Watch})
+			s.queueStep(wire.Step{Watch: w.begin.Watch})
 		}
 	}
 }
@@ -198,69 +198,69 @@ func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watc
 	return all
 }
 
-// leaves reports whether there is another node to try.
-func (w *watcher) leaves(r *route) bool {
+// hasOtherNode reports whether there is another node to try.
+func (w *watcher) hasOtherNode(r *route) bool {
 	return slices.ContainsFunc(w.client.members.table.Load().routes, func(other *route) bool {
 		return other.Node != r.Node && other.Watches && other.Ready && (other.near || !w.local)
 	})
 }
 
-func (w *watcher) lose(since time.Time) {
-	if w.lost.IsZero() {
-		w.lost = since
+func (w *watcher) markUnconfirmed(since time.Time) {
+	if w.unconfirmedSince.IsZero() {
+		w.unconfirmedSince = since
 	}
 }
 
-// judge makes the caller's news of a node's. The first proof of a node that has taken over is none.
-func (w *watcher) judge(n *news, states []*watch.State[*wire.Item], began time.Time) watch.News[*wire.Item] {
+// applyUpdate makes the caller's news of a node's. The first proof of a node that has taken over is none.
+func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.News[*wire.Item] {
 	told := watch.News[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
 		// The node got the Listen after it was sent, and proves nothing before its watch began.
-		w.asOf = later(w.asOf, later(n.asked.Add(n.AsOf), began))
+		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
 		told.CaughtUp = !w.current || w.begin.Heartbeat
 		w.current = true
 		w.stale = false
-		w.lost = time.Time{}
+		w.unconfirmedSince = time.Time{}
 		w.avoid = nil
 	}
 	if n.Stale && !w.stale {
-		told.Stale = errorOf(w.begin.Key, n.Err)
+		told.Stale = errorFromWire(w.begin.Key, n.Err)
 		w.current = false
 		w.stale = true
-		w.hopeless = false
+		w.staleNeedsOperator = false
 	}
 	told.AsOf = w.asOf
 	return told
 }
 
-// needsHelp reports whether a watch that has this trouble will stay stale until somebody acts. It keeps trying
+// needsOperator reports whether a watch that has this trouble will stay stale until somebody acts. It keeps trying
 // all the same, since the act may be at the nodes.
-func needsHelp(trouble error) bool { return errs.Is(trouble, ErrDenied, errs.Replaced) }
+func needsOperator(err error) bool { return errs.Is(err, ErrDenied, errs.Replaced) }
 
-func later(a, b time.Time) time.Time {
+func laterTime(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}
 	return b
 }
 
-func (w *watcher) tell(n watch.News[*wire.Item]) error {
+func (w *watcher) yieldEvents(n watch.News[*wire.Item]) error {
 	more := w.teller.Tell(n, func(e watch.Event[*wire.Item]) bool {
 		event := kvstore.Event{Kind: kvstore.EventKind(e.Kind), AsOf: e.AsOf, Cause: e.Cause, Position: kvstore.WatchCursor(e.Cursor)}
 		if e.State != nil {
-			event.Item = itemOf(e.State.Key, cmp.Or(e.State.Value, &noItem))
+			event.Item = itemFromWire(e.State.Key, cmp.Or(e.State.Value, &noItem))
 		}
 		return w.yield(event, nil)
 	})
 	if !more {
-		return errEnough
+		return errCallerStopped
 	}
 	return nil
 }
 
-// wait is ok for news, and not if a subscription or a pause is over. Meanwhile it tells the caller
+// awaitUpdate is ok for news, and not if a subscription or a pause is over. Meanwhile it tells the caller
 // when no node has vouched for the watch for too long, and once more when it finds that waiting will not help.
-func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan time.Time) (n news, ok bool, err error) {
+func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, over <-chan struct{}, pause <-chan time.Time) (n watchUpdate, ok bool, err error) {
 	for err == nil {
 		if w.client.life.Stopped() {
 			return n, false, errs.Closed
@@ -269,8 +269,8 @@ func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan tim
 			return n, false, err
 		}
 		var overdue <-chan time.Time
-		if !w.lost.IsZero() && (!w.stale || (!w.hopeless && needsHelp(w.trouble))) {
-			overdue = time.After(watch.StaleAfter - run.Since(w.lost))
+		if !w.unconfirmedSince.IsZero() && (!w.stale || (!w.staleNeedsOperator && needsOperator(w.lastErr))) {
+			overdue = time.After(watch.StaleAfter - run.Since(w.unconfirmedSince))
 		}
 		select {
 		case n = <-inbox:
@@ -280,8 +280,8 @@ func (w *watcher) wait(inbox <-chan news, over <-chan struct{}, pause <-chan tim
 		case <-pause:
 			return n, false, nil
 		case <-overdue:
-			w.current, w.stale, w.hopeless = false, true, needsHelp(w.trouble)
-			err = w.tell(watch.News[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.trouble})
+			w.current, w.stale, w.staleNeedsOperator = false, true, needsOperator(w.lastErr)
+			err = w.yieldEvents(watch.News[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
 		case <-w.ctx.Done():
 		case <-w.client.life.Context().Done():
 		}
