@@ -11,13 +11,14 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// This file asks package access about the calls of clients.
+// This file authenticates clients and authorizes their calls, using package access.
 
-// revokedGrace is how long the connection of a revoked client stays open. All its calls are refused
-// meanwhile, and its watches are told why they end, so that they do not just try again.
+// revokedGrace is how long the connection of a revoked client stays open. During that time all its calls are
+// refused, and its watches receive the reason why they end, so that they do not simply reconnect.
 const revokedGrace = 500 * time.Millisecond
 
-// Keeper gives each client's connection its *access.Caller as a pass.
+// Keeper returns the transport's hook for authenticating clients. The hook stores an *access.Caller in each
+// connection's Identity.Pass.
 func (s *Server) Keeper() transport.Keeper { return clientAuthenticator{s.judge} }
 
 type clientAuthenticator struct{ *access.Judge }
@@ -44,7 +45,8 @@ func (k clientAuthenticator) Refused(addr string, err error) {
 
 func originOf(addr string) access.Origin { return access.Origin{Protocol: "client", Addr: addr} }
 
-// unauthenticatedCaller is the caller of a connection that has no pass, such as that of a member.
+// unauthenticatedCaller is used for connections without an Identity.Pass, such as connections from other cluster
+// members.
 var unauthenticatedCaller access.Caller
 
 func callerOf(id transport.Identity) *access.Caller {
@@ -52,7 +54,7 @@ func callerOf(id transport.Identity) *access.Caller {
 	return cmp.Or(caller, &unauthenticatedCaller)
 }
 
-// authorize refuses a request unless its caller has all rights that it needs.
+// authorize returns an error unless the caller has every permission that the request needs.
 func authorize(q *wire.Request) error {
 	caller, name := q.Caller, q.Op.String()
 	switch {
@@ -62,7 +64,8 @@ func authorize(q *wire.Request) error {
 		return caller.Check(name, q.Op.Class(), string(q.Value))
 	case q.Op != wire.GetMany && q.Op != wire.Apply:
 		return caller.Check(name, q.Entry.Class(q.Op), q.Key)
-	case q.Key != "": // Request.Keys would count it
+	case q.Key != "":
+		// Only the keys in q.Entries are checked below, but Request.Keys would also return q.Key.
 		return wire.ErrMalformed
 	}
 	for i := range q.Entries {
@@ -74,7 +77,7 @@ func authorize(q *wire.Request) error {
 	return caller.Check(name, access.Status, "")
 }
 
-// authorizeWatch is authorize for one watch of a subscription.
+// authorizeWatch returns an error unless caller may watch the keys that match filter.
 func authorizeWatch(caller *access.Caller, filter wire.Filter) error {
 	if filter.Prefix {
 		return caller.Check("watch", access.Follow, filter.Key)
@@ -82,14 +85,15 @@ func authorizeWatch(caller *access.Caller, filter wire.Filter) error {
 	return caller.Check("watch", access.Read, filter.Key)
 }
 
-// concealConflict takes the item out of the error of a write whose caller may not read the key.
+// concealConflict removes the current item from a conflict error if the caller may not read the key.
 func (c *call) concealConflict(err error) {
 	if conflict, ok := errors.AsType[*wire.Conflict](err); ok && !c.conn.caller.Sees(c.q.Key) {
 		conflict.Item = wire.Item{}
 	}
 }
 
-// disconnectRevokedClients closes the connections of the clients that a change of the grants has revoked.
+// disconnectRevokedClients closes the connections of revoked clients after each change of the grants. It runs until
+// the node stops.
 func (s *Server) disconnectRevokedClients(changed <-chan struct{}) {
 	var due <-chan time.Time
 	for {
@@ -115,7 +119,8 @@ func (s *Server) disconnectRevokedClients(changed <-chan struct{}) {
 	}
 }
 
-// auditArguments gives those of administration for the audit log: members, a directory, or a change.
+// auditArguments returns the arguments of an admin request for the audit log, such as member names, a directory or
+// a membership change.
 func auditArguments(q *wire.Request) []string {
 	const maxValueBytes = 4 << 10
 	if len(q.Value) == 0 {

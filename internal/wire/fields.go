@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// ErrMalformed is the error of bytes that are no message.
+// ErrMalformed is returned for bytes that are not a valid message.
 var ErrMalformed = errs.Invalidf("a malformed message between client and node")
 
 func appendNumber[N ~int | ~int64 | ~uint64](b []byte, n N) []byte {
@@ -42,7 +42,7 @@ func appendVersion(b []byte, v *vclock.Version) []byte {
 	return appendDot(appendHistory(b, v.Past), v.Own)
 }
 
-// A decoder takes fields from a message. After an error it gives zeros.
+// A decoder reads the fields of a message in order. After an error, all reads return zero values.
 type decoder struct {
 	b   []byte
 	err error
@@ -63,7 +63,8 @@ func (r *decoder) readByte() byte {
 	return first
 }
 
-// readFlags refuses bits that it does not know: they would change the meaning.
+// readFlags decodes one byte into flags, lowest bit first. Unknown bits are an error, because they could change the
+// meaning of the message.
 func (r *decoder) readFlags(flags ...*bool) {
 	all := r.readByte()
 	for i, f := range flags {
@@ -75,7 +76,8 @@ func (r *decoder) readFlags(flags ...*bool) {
 }
 
 func (r *decoder) readNumber() uint64 {
-	if len(r.b) > 0 && r.b[0] < 0x80 { // Most numbers are lengths and counts of one byte.
+	if len(r.b) > 0 && r.b[0] < 0x80 {
+		// Fast path: most numbers are lengths and counts that fit into one byte.
 		return uint64(r.readByte())
 	}
 	n, size := binary.Uvarint(r.b)
@@ -87,7 +89,8 @@ func (r *decoder) readNumber() uint64 {
 	return n
 }
 
-// readCount reads how many things follow, of which each has at least a byte.
+// readCount reads the length of a list. It fails if the length exceeds limit or the number of remaining bytes,
+// since each element takes at least one byte.
 func (r *decoder) readCount(limit int) int {
 	n := r.readNumber()
 	if n > uint64(min(limit, len(r.b))) {
@@ -97,7 +100,7 @@ func (r *decoder) readCount(limit int) int {
 	return int(n)
 }
 
-// readBytesNoCopy gives bytes that are part of the message.
+// readBytesNoCopy reads a length-prefixed byte string. The result shares memory with the message.
 func (r *decoder) readBytesNoCopy() []byte {
 	n := r.readCount(len(r.b))
 	b := r.b[:n]
@@ -105,13 +108,13 @@ func (r *decoder) readBytesNoCopy() []byte {
 	return b
 }
 
-// readBytes gives a copy, or nil if that would be empty.
+// readBytes reads a length-prefixed byte string and returns a copy, or nil if the string is empty.
 func (r *decoder) readBytes() []byte {
 	view := r.readBytesNoCopy()
 	if len(view) == 0 {
 		return nil
 	}
-	own := make([]byte, len(view)) // This costs less than to append to nil.
+	own := make([]byte, len(view)) // make and copy are faster than appending to nil.
 	copy(own, view)
 	return own
 }

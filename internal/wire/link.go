@@ -8,24 +8,26 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the messages of a link, which runs between two nodes: see internal/watch.
+// This file defines the messages of a link: the long poll by which a watching node learns of changes from an owner.
+// See internal/watch.
 
 // OpLink asks an owner which of the watched keys have changed.
 const OpLink replica.Op = 30
 
-// LinkEntries bounds the filters of one request and the reports of one reply.
+// MaxLinkEntries is the maximum number of filter changes in a LinkRequest, and of reports in a LinkReply.
 const LinkEntries = 4096
 
-// A Filter says which keys are watched: one, or all that begin with it.
+// A Filter selects the keys to watch: exactly Key, or all keys that start with Key if Prefix is set.
 type Filter struct {
 	Key    string
 	Prefix bool
 }
 
-// A LinkID names a link among all that an owner may ever see.
+// A LinkID identifies a link. It is unique across nodes and restarts.
 type LinkID struct{ Node, Serial uint64 }
 
-// A LinkRequest takes the place of the link's pending one.
+// A LinkRequest polls an owner for changed keys. It replaces any request that is still pending on the same link.
+// The encoding is:
 //
 //	to | epoch | node | serial | number | after | wait | count | (feed | flags 1 | key)*
 type LinkRequest struct {
@@ -38,14 +40,15 @@ type LinkRequest struct {
 	Changes       []FilterChange
 }
 
-// A FilterChange begins or ends the reports for one feed.
+// A FilterChange asks an owner to start or stop reporting changes of the keys that match a filter.
 type FilterChange struct {
 	Feed uint64
 	Filter
 	End bool
 }
 
-// A LinkReply follows the head of a reply whose status is OK.
+// A LinkReply lists the watched keys that have changed on an owner. It follows a reply header with status OK, and
+// is encoded as:
 //
 //	flags 1 | held | count | (feed | key | history)*
 type LinkReply struct {
@@ -57,7 +60,7 @@ type LinkReply struct {
 	Reports []Report
 }
 
-// A Report says that an owner has stored the writes of a history for a key.
+// A Report announces that an owner has stored the writes in History for Key.
 type Report struct {
 	Feed    uint64
 	Key     string
@@ -97,7 +100,7 @@ func (p *LinkReply) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeLinkReply reads a whole reply, with its head.
+// DecodeLinkReply decodes a complete reply, including its header.
 func DecodeLinkReply(b []byte) (p LinkReply, err error) {
 	_, rest, err := replica.CutReply(b)
 	r := decoder{b: rest, err: err}
