@@ -192,8 +192,10 @@ func (r *round) play(d dice) {
 // forgetUnheard takes the results from the ops that ended after their host had crashed.
 func (r *round) forgetUnheard() {
 	for _, o := range r.history.ops {
+		usesItsVersion := func(later *op) bool { return later.basis&o.mark != 0 }
 		switch {
 		case o.host == nil || o.end < o.host.crashed:
+		case o.outcome == answered && slices.ContainsFunc(r.history.ops, usesItsVersion): // Its caller has heard it.
 		case o.start > o.host.crashed:
 			o.outcome, o.answer = notApplied, "the node is down"
 		default:
