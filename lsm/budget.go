@@ -9,43 +9,48 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// What Options.MemoryBytes is for, and the only place that divides it:
+// This file is the only place that divides the memory budget, Options.MemoryBytes:
 //
 //	memtables  MaxMemtables x MemtableBytes     the active one, sealed ones, and memory kept for the next
 //	log        2 x LogBufferBytes               one half is filled while the other is written
 //	work       MemtableBytes/2 + M/16 <= 32 MiB sorting for a flush; tokens and buffers of flush and compaction; the Go heap
 //	tables     the rest                         indexes and filters of tables, and the record cache
 //
-// Fields that are zero follow from M = MemoryBytes: MemtableBytes = M/4/MaxMemtables
-// up to 64 MiB, LogBufferBytes = M/64 up to 8 MiB, both at least 64 KiB, CacheBytes =
-// tables. Without M the other fields have their defaults, tables = CacheBytes, and M
-// is the sum; but where the process has less memory than that asks for, the same shares are
-// taken of DefaultMemory.
+// Unset options are derived from M = MemoryBytes. MemtableBytes is M/4/MaxMemtables, up to 64 MiB. LogBufferBytes
+// is M/64, up to 8 MiB. Both are at least 64 KiB. CacheBytes is the "tables" share. If M is unset, the other
+// options have their defaults, the "tables" share is CacheBytes, and M is the sum. If the process has too little
+// memory for the defaults, DefaultMemory is divided instead.
 //
-// In tables, indexes and filters come first, since each saves reads for all records of
-// its table; up to 3/4, and the filters of upper runs, which save the most, up to 15/16. The
-// cache has what they leave, and gives way when they need more. Without a cache they have all.
+// Within the "tables" share, indexes and filters have priority, since each saves reads for all records of its
+// table. They may use 3/4 of the share, and the filters of upper runs, which save the most reads, up to 15/16. The
+// record cache gets the rest and shrinks when they need more. Without a cache, they may use the whole share.
 //
-// The process takes a few MiB more, for Go itself, and for what readers hold on
-// to: a memtable that was flushed, as long as a read or scan of before is in it,
-// and tables that are pinned (see metadata).
+// The process uses a few MiB beyond the budget: for the Go runtime, for flushed memtables that a reader still
+// holds, and for pinned tables (see metadataCache).
 const (
-	poolPieces      = 16 // of a memtable
-	minMemoryBytes  = 512 << 10
-	minLogBuffer    = 64 << 10
-	maxWorkBytes    = 32 << 20
-	memtableShare   = 4  // of M
-	logShare        = 64 // of M, for each half
-	workShare       = 16 // of M
-	metadataShare   = 4  // what is not for metadata, of tables
-	cacheShare      = 16 // what is not for the filters of upper runs, of tables
+	// poolPieces is the number of pooled allocations that make up a full memtable.
+	poolPieces     = 16
+	minMemoryBytes = 512 << 10
+	minLogBuffer   = 64 << 10
+	maxWorkBytes   = 32 << 20
+	// The memtables get 1/memtableShare of the memory budget.
+	memtableShare = 4
+	// Each half of the WAL buffer gets 1/logShare of the memory budget.
+	logShare = 64
+	// Working memory for flushes and compactions gets 1/workShare of the memory budget.
+	workShare = 16
+	// Indexes and filters normally leave 1/metadataShare of Options.tableMemory to the record cache.
+	metadataShare = 4
+	// The record cache keeps at least 1/cacheShare of Options.tableMemory, even if filters of upper runs need more.
+	cacheShare      = 16
 	metadataNoCache = 64 << 20
 
-	// defaultMemoryBytes is what the defaults come to.
+	// defaultMemoryBytes is the total memory used with default options.
 	defaultMemoryBytes = defaultMaxMemtables*defaultMemtableBytes + defaultMemtableBytes/2 + 2*defaultLogBuffer + maxWorkBytes + defaultCacheBytes
 )
 
-// divideMemoryBudget fills in the memory fields of o. room bounds their total if none is set.
+// divideMemoryBudget fills in the unset memory options. If MemoryBytes is unset, the defaults are scaled down to
+// fit into the available bytes.
 func (o *Options) divideMemoryBudget(available int64) error {
 	if o.MaxMemtables == 0 {
 		o.MaxMemtables = defaultMaxMemtables
@@ -106,17 +111,18 @@ func (o *Options) divideMemoryBudget(available int64) error {
 	return nil
 }
 
-// cacheSteps is how finely the cache follows what indexes and filters take.
+// The record cache is resized in steps of 1/cacheSteps of the memory that it shares with indexes and filters.
 const cacheSteps = 64
 
-// A cacheSizer gives the cache what the metadata leaves.
+// A cacheSizer tracks the capacity of the record cache, which gets the memory that indexes and filters do not use.
 type cacheSizer struct {
-	mu       sync.Mutex // also around SetCapacity, so that the last one set is right
+	// mu is also held across SetCapacity, so that concurrent resizes take effect in order.
+	mu       sync.Mutex
 	capacity int64
 }
 
-// resizeCache resizes the cache after parts of tables were loaded or freed. It takes
-// locks in this order: balance, metadata, cache.
+// resizeCache resizes the record cache after indexes or filters were loaded or freed. The lock order is cacheSizer,
+// metadata, cache.
 func (t *Tree) resizeCache() {
 	if t.cache == nil {
 		return
@@ -126,7 +132,7 @@ func (t *Tree) resizeCache() {
 	defer t.cacheSizer.mu.Unlock()
 	held, _, _ := t.metadata.usage()
 	want := min(t.o.CacheBytes, max(t.o.tableMemory-(held+step-1)/step*step, 0))
-	// It grows again a step late, so that it does not go back and forth.
+	// Grow one step late, so that the capacity does not oscillate.
 	if want < t.cacheSizer.capacity || want > t.cacheSizer.capacity+step || (want == t.o.CacheBytes && want > t.cacheSizer.capacity) {
 		t.cacheSizer.capacity = want
 		t.cache.SetCapacity(want)
@@ -134,10 +140,11 @@ func (t *Tree) resizeCache() {
 }
 
 const (
-	// maxDefaultMemory is on 32-bit systems an eighth of what an address can say.
+	// maxDefaultMemory is 1 GiB, or 256 MiB on 32-bit systems, where address space is scarce.
 	maxDefaultMemory = min(1<<30, math.MaxInt/8)
 	minDefaultMemory = 4 << 20
-	defaultShare     = 4 // of the process's memory
+	// The default budget is 1/defaultShare of the process's memory.
+	defaultShare = 4
 )
 
 // DefaultMemory is the default memory budget of a store: a quarter of the smallest of
@@ -145,9 +152,8 @@ const (
 // 32-bit systems).
 func DefaultMemory() int64 { return defaultMemoryFor(debug.SetMemoryLimit(-1), vfs.OS.Memory()) }
 
-// defaultMemoryFor is DefaultMemory for a limit of the Go heap and for the memory of the process, 0 if
-// nobody knows it. Most of what a tree takes is beside the Go heap: where the heap may grow
-// until little is left, that has to do.
+// defaultMemoryFor computes DefaultMemory from the Go heap limit and the process's total memory (0 if unknown). A
+// tree allocates mostly outside the Go heap, so the budget shrinks if the heap limit leaves little memory over.
 func defaultMemoryFor(heapLimit, totalMemory int64) int64 {
 	budget := min(heapLimit/defaultShare, maxDefaultMemory)
 	if totalMemory > 0 {

@@ -11,52 +11,51 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// The record cache stands between the memtables and the tables.
+// A read consults the record cache after the memtables and before the tables.
 //
-// Invariant: a cached copy is the join of all visible records of its key, except those
-// whose writer has inserted them into a memtable and not yet called writeThroughCache. Joining
-// a copy with the memtables of any version acquired earlier thus gives the full record
-// without reading a table, and reads are monotonic.
+// Invariant: a cache entry is the merge of all visible records of its key, except records that are in a memtable
+// but have not yet been passed to writeThroughCache. Merging an entry with the memtables of any version acquired
+// earlier thus yields the full record without reading a table, and reads are monotonic.
 //
-// Each step that changes the visible records preserves this:
+// Each step that changes the visible records preserves the invariant:
 //
-//   - A write is shown by its memtable first, and then written through, both
-//     before it is acknowledged and before the memtable can be flushed: the log's
-//     goroutine seals only between groups, and other writers have entered the
-//     memtable. It does not matter in which order two writes of a key, or records
-//     with older dots, come: a copy is joined with each of them, or dropped.
-//   - A flush moves records that were written through; a compaction that purges
-//     nothing joins records to the same join. Neither outdates a copy.
-//   - A compaction that purges, and whatever else puts tables in or out or keeps
-//     records from being seen, goes through editAndInvalidateCache.
-//   - A fill is what a full lookup found. Its ticket is older than the version it
-//     read, and so it is dropped if any of the above happened to the key since.
-//     cacheNearbyRecords and cacheFlushedRecords make the fills that no read asked for.
+//   - A write goes to its memtable first and then through to the cache. Both happen before it is acknowledged and
+//     before the memtable can be flushed: logLoop freezes a memtable only between commit groups, and other writers
+//     hold it with BeginWrite. The order of writes does not matter, since the entry is either merged with each
+//     write or dropped.
+//   - A flush, or a compaction that purges nothing, does not change the merged record of any key.
+//   - A compaction that purges, and any other operation that adds, removes or hides records in tables, goes through
+//     editAndInvalidateCache.
+//   - A cache fill stores the result of a full lookup. The lookup takes a fill ticket before it acquires its
+//     version, and the fill is dropped if the key was written or invalidated since. The same holds for
+//     cacheNearbyRecords and cacheFlushedRecords.
 //
-// Expiry is evaluated on read, for cached copies too. Absence is never cached.
+// Expiry is evaluated on read, also for cached records. Absence is never cached.
 
-// writeThroughCache writes a record through that its memtable shows by now. It is called
-// before the writer leaves the memtable.
+// writeThroughCache updates the cache with a record that is already visible in its memtable. It must be called
+// before the memtable can be flushed.
 func (t *Tree) writeThroughCache(r *Record) {
 	if defences.WriteThrough {
 		t.cache.Update(r)
 	}
 }
 
-// staleTokens says of which tokens a change of tables may outdate copies.
+// staleTokens is the set of tokens whose cache entries a change of tables invalidates. The set is the union of its
+// fields.
 type staleTokens struct {
-	lo, hi uint64     // all from lo to hi, both included; none if lo > hi
-	tokens []uint64   // and these
-	spans  base.Spans // and these
+	lo, hi uint64 // inclusive range, empty if lo > hi
+	tokens []uint64
+	spans  base.Spans
 }
 
-// nothingStale is for changes that leave every record as it is.
+// nothingStale returns an empty staleTokens set.
 func nothingStale() staleTokens { return staleTokens{lo: math.MaxUint64} }
 
-// maxStaleTokens bounds the list of a stale, which then becomes a range.
+// maxStaleTokens limits the length of staleTokens.tokens. A longer list is replaced by one range.
 const maxStaleTokens = 1 << 16
 
-// add adds a token of the slice from lo to hi.
+// add adds token to the set. If the list is full, the set becomes the range from lo to hi, which must contain all
+// added tokens.
 func (s *staleTokens) add(token, lo, hi uint64) {
 	switch {
 	case s.lo <= s.hi:
@@ -69,16 +68,15 @@ func (s *staleTokens) add(token, lo, hi uint64) {
 	}
 }
 
-// sliceBounds gives the first and the last token of a token's slice.
+// sliceBounds returns the first and last token of the slice that contains token.
 func (t *Tree) sliceBounds(token uint64) (lo, hi uint64) {
 	lo = token >> t.sliceShift << t.sliceShift
 	return lo, lo | (1<<t.sliceShift - 1)
 }
 
-// editAndInvalidateCache runs an edit that changes what a lookup finds below the memtables:
-// purging, ingest, dropping a range, setting a table aside. Copies of the stale
-// tokens are gone before the edit, and no read that overlaps with it fills the
-// cache, so that no reader goes back behind another.
+// editAndInvalidateCache runs an edit that changes what a lookup finds in tables: a purge, an ingest, a range drop
+// or a quarantine. It first evicts the tokens in s from the cache, and blocks cache fills until the edit is done.
+// Otherwise a reader could cache an old record after another reader has seen the new state.
 func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
 	if s.lo > s.hi && len(s.tokens)+len(s.spans) == 0 {
 		return edit()
@@ -99,28 +97,30 @@ func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
 	return edit()
 }
 
-// beginRead gives the ticket of a read. It comes before the read acquires its
-// version.
+// beginRead returns the ticket that lets a read fill the cache. Call it before the read acquires its version.
 func (t *Tree) beginRead(token uint64) cache.FillTicket { return t.cache.BeginRead(token) }
 
-// searchCache joins in the copy of the cache, with which the tables are not needed.
+// searchCache merges the key's cache entry into the result and reports whether there was one. After a hit, no table
+// needs to be read.
 func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool {
 	below, ok := v.maxDot(t.sliceIndex(token))
 	if !ok || l.supersedesUpTo(below) {
-		return false // nor is the cache
+		// No table can change the result, so the cache cannot either.
+		return false
 	}
 	r, ok := t.cache.GetWithKnownValue(token, key, l.copied[:0], l.r.Value)
 	if !ok {
 		return false
 	}
-	if !sameMemory(r.Value, l.r.Value) { // That memory is not the lookup's own.
+	if !sameMemory(r.Value, l.r.Value) {
+		// Reuse the buffer next time, but never a value that aliases a memtable or the caller's record.
 		l.copied = r.Value
 	}
 	l.mergeRecord(t, key, &r, false)
 	return true
 }
 
-// fillCache puts what a lookup found, some of it in tables, into the cache.
+// fillCache caches the result of the lookup if any of it came from a table.
 func (l *lookup) fillCache(t *Tree, ticket cache.FillTicket, token uint64, key []byte) {
 	if !l.foundInTable {
 		return
@@ -134,7 +134,7 @@ func (l *lookup) fillCache(t *Tree, ticket cache.FillTicket, token uint64, key [
 	t.cache.Fill(ticket, &r)
 }
 
-// maxDot gives the highest dot in the tables of a slice; false when there are none.
+// maxDot returns the highest dot in the tables of a slice, or false if the slice has no tables.
 func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 	if len(v.slices[slice]) == 0 {
 		return vclock.Dot{}, false
@@ -142,37 +142,37 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 	return v.slices[slice][0].maxDot, true
 }
 
-// Records come into the cache ahead of their readers in two ways, so that not every key
-// has to be read from a table once after an Open or a flush:
+// The cache is warmed in two ways, so that not every key has to be read from a table once after an Open or a flush:
 //
-//   - While all tables fit into the cache, some reads of a table that is in demand bring
-//     the records around their own along.
-//   - A flush hands over the records that were read in its memtable; all of them, if many
-//     were read and the tables fit.
+//   - While all tables fit into the cache, some reads of a frequently read table also cache the neighbouring
+//     records.
+//   - A flush caches the records that were read from its memtable. It caches all records if many were read and the
+//     tables fit.
 //
-// Both are fills like any other, and leave out a record unless memory shows that
-// it is all there is of its key.
+// Both skip a record unless in-memory filters and dots prove that no other table can add to it.
 
 const (
-	// A table is in demand when it was read minDemand times, and once for each demandShare
-	// of its records. Occasional reads take no more memory than they need.
+	// Cache warming starts once a table has had minDemand reads and one read per demandShare records. Occasional
+	// reads thus cache only their own records.
 	minDemand   = 8
 	demandShare = 256
-	// One of warmEvery reads of such a table brings its neighbours along, which costs about as much
-	// as the others together. If all did, the first readers would take every core for seconds.
-	// Records above smallRecord have fewer neighbours, which cost less: down to one of warmLargeEvery.
+	// One in warmEvery reads of a frequently read table also caches the neighbouring records, which costs about as
+	// much as the other reads together. If every read did so, the first readers would occupy all cores for seconds.
+	// Records larger than smallRecord bytes have fewer neighbours, so for them the interval falls as low as
+	// warmLargeEvery.
 	warmEvery, warmLargeEvery = 16, 4
 	smallRecord               = 128
 
-	// A flush hands over all records if one in readShare was read. Readers would soon ask
-	// for the others, and bring whole stretches in for each.
+	// A flush caches all records of a memtable if at least 1/readShare of them were read. Readers would otherwise
+	// soon load the rest from tables, at a higher cost.
 	readShare = 4
 
-	// bytesPerReadBit of a memtable have one mark. Every record is larger.
+	// A memtable's bitmap of read tokens has one bit per bytesPerReadBit bytes of capacity, which is more than one
+	// bit per record.
 	bytesPerReadBit = 32
 )
 
-// countReadForWarming counts a read of f, and reports whether it is to bring its neighbours along.
+// countReadForWarming counts a read of f and reports whether this read should also cache the neighbouring records.
 func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
 	if !t.cache.Fits(v.records, v.rawBytes) {
 		return false
@@ -182,7 +182,7 @@ func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
 	return reads > max(minDemand, f.Count/demandShare) && reads%every == 0
 }
 
-// cacheNearbyRecords fills the cache with the records around a token in a table of v.
+// cacheNearbyRecords fills the cache with the records near token in f, a table of version v.
 func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot int, token uint64) {
 	it := o.NearbyBlocksOnce(token)
 	if it == nil {
@@ -192,7 +192,8 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 	for it.Next() {
 		r := it.Record()
 		ticket := t.beginRead(r.Token)
-		if t.version.Load() != v { // else it is as if v were acquired now, after the ticket
+		if t.version.Load() != v {
+			// A fill is safe only if v was still current after the ticket was taken.
 			break
 		}
 		if v.isDropped(f, r.Token) {
@@ -209,11 +210,12 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 		}
 	}
 	if err := it.Close(); err != nil {
-		_ = f.noteReadError(err) // the read has its own record all the same
+		// The read that triggered the warming already has its record, so it need not fail.
+		_ = f.noteReadError(err)
 	}
 }
 
-// readBitIndex gives the place of a token among the marks of a memtable.
+// readBitIndex returns the position of a token in m.readBits.
 func (m *memTable) readBitIndex(token uint64) uint64 { return token >> 32 * m.numReadBits >> 32 }
 
 // noteRead notes that a reader has found a record of the token in the memtable.
@@ -225,8 +227,8 @@ func (m *memTable) noteRead(token uint64) {
 	m.readBits.Load().Add(m.readBitIndex(token))
 }
 
-// shouldCacheAll reports whether readers are likely to ask for all records of a view of m, and the
-// cache has room for them beside the tables.
+// shouldCacheAll reports whether a flush should cache every record in view. It should if many of them were read,
+// and the cache can hold both m and all tables.
 func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits) bool {
 	n := 0
 	for i := range view.Len() {
@@ -239,9 +241,9 @@ func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits)
 	return n*readShare >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
 }
 
-// cacheFlushedRecords fills the cache with those records of a view of m that readers want. m is being
-// flushed, and still in the tree. That is spread over half the time of the flush; cacheFlushedRecords
-// returns how long it has paused.
+// cacheFlushedRecords caches the records in view that are likely to be read again. Their memtable m is being
+// flushed and is still in the tree. The work is spread over half of the flush time, and the result is the time
+// spent pausing.
 func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused time.Duration) {
 	read := m.readBits.Load()
 	if read == nil || t.cache == nil {

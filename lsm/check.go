@@ -16,23 +16,23 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A Report is what Check found.
+// A Report is the result of Check.
 type Report struct {
-	Checkpoint   bool // the directory is a checkpoint that was not opened yet
-	Tables       int
-	TableBytes   uint64
-	TableRecords uint64 // a key may be in several tables
+	Checkpoint bool // the directory is a checkpoint that was not opened yet
+	Tables     int
+	TableBytes uint64
+	// TableRecords counts a key once for each table that contains it.
+	TableRecords uint64
 	LogGroups    uint64
 	LogBytes     uint64
 	LogRecords   uint64
 	// Orphans are files that nothing refers to: leftovers of a crash, which the
 	// next Open removes.
 	Orphans []string
-	// Damaged are the ranges that were lost before and are not healed. They are no
-	// problem of the files that are there.
+	// Damaged lists the token ranges that lost data earlier and have not been recovered. They do not indicate
+	// corruption in the existing files.
 	Damaged []Range
-	// Problems say what is damaged, each a *CorruptError unless it could not be
-	// read at all.
+	// Problems lists the corruption found. Each error is a *CorruptError, unless the file could not be read at all.
 	Problems []error
 }
 
@@ -48,14 +48,13 @@ func (r Report) String() string {
 	return s
 }
 
-// Check verifies every byte of the directory of a closed tree and changes nothing,
-// but that it makes the lock file where there is none. What is damaged is in the report; the error says why the check could
-// not be done: ErrLocked while the tree is open, ErrIncompatible, no manifest.
+// Check verifies every byte in the directory of a closed tree. It changes nothing, except that it creates a missing
+// lock file. Corruption is listed in the report. An error means that the check could not run, for example because
+// the tree is open (ErrLocked), its format is too new (ErrIncompatible) or it has no manifest.
 func Check(dir string) (Report, error) { return CheckFS(vfs.OS, dir) }
 
-// CheckFS is Check on another file system, and of a tree with a cold directory,
-// which is Options.ColdDir. Without the one that the tree needs it fails with
-// ErrInvalid.
+// CheckFS is like Check, but takes a file system and, optionally, the tree's Options.ColdDir. It returns ErrInvalid
+// if the tree has cold tables and no cold directory is given.
 func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	if fsys == vfs.OS {
 		dir = filename.Portable(dir)
@@ -74,9 +73,10 @@ func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 }
 
 type checker struct {
-	fsys     vfs.FS
-	dir      string
-	coldRoot string // the cold directory, of which cold is the part of this tree
+	fsys vfs.FS
+	dir  string
+	// coldRoot is Options.ColdDir. The field cold is this tree's subdirectory in it.
+	coldRoot string
 	cold     string
 	report   Report
 }
@@ -127,7 +127,8 @@ func (c *checker) run() error {
 	for _, m := range state.Tables {
 		err := c.checkTable(m)
 		if errors.Is(err, ErrExhausted) {
-			return err // it says nothing of the table
+			// Running out of descriptors or memory does not mean that the table is corrupt.
+			return err
 		}
 		if err != nil {
 			c.addProblem(err)

@@ -20,7 +20,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// copyBytes is what a copy reads at once.
+// copyBytes is the buffer size for copying a table.
 const copyBytes = 1 << 20
 
 // Checkpoint copies the tree into dir, which is created if needed and must be empty
@@ -42,18 +42,17 @@ func (t *Tree) Checkpoint(dir string) error {
 	return t.CheckpointContext(context.Background(), dir)
 }
 
-// CheckpointContext is Checkpoint that ends with ctx, too.
+// CheckpointContext is like Checkpoint, but stops when ctx is done.
 func (t *Tree) CheckpointContext(ctx context.Context, dir string) error {
 	return t.checkpoint(ctx, dir, t.linkTable)
 }
 
-// Backup is a Checkpoint that shares no file with the tree, also on the same volume: it
-// copies all tables, and verifies the copies.
+// Backup is like Checkpoint, but never uses hard links. It copies all tables and verifies the copies.
 func (t *Tree) Backup(ctx context.Context, dir string) error {
 	return t.checkpoint(ctx, dir, t.copyTable)
 }
 
-// A placeTableFunc makes a table appear under another name, durable but for the name.
+// A placeTableFunc links or copies table f to the given path. It syncs the file's contents, but not its directory.
 type placeTableFunc func(ctx context.Context, f *tableFile, name string) error
 
 func (t *Tree) checkpoint(ctx context.Context, dir string, placeTable placeTableFunc) error {
@@ -72,7 +71,8 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, placeTable placeTable
 	state, files := t.pinCurrentTables()
 	brought := 0
 	err = t.writeCheckpoint(ctx, dir, state, files, func(ctx context.Context, f *tableFile, name string) error {
-		defer t.unpin(f) // the rest may take hours, in which a table that was merged would take room
+		// Unpin each table early. The backup may take hours, and a pin keeps a compacted table on disk.
+		defer t.unpin(f)
 		brought++
 		return placeTable(ctx, f, name)
 	})
@@ -82,7 +82,7 @@ func (t *Tree) checkpoint(ctx context.Context, dir string, placeTable placeTable
 	return errors.Join(err, lock.Close())
 }
 
-// lockEmptyDir makes the directory of a checkpoint and locks it.
+// lockEmptyDir creates and locks the directory of a checkpoint. It fails if the directory is not empty.
 func (t *Tree) lockEmptyDir(dir string) (lock io.Closer, err error) {
 	if err := vfs.MakeDir(t.o.FS, dir); err != nil {
 		return nil, fmt.Errorf("lsm: creating a checkpoint's directory: %w", err)
@@ -101,8 +101,8 @@ func (t *Tree) lockEmptyDir(dir string) (lock io.Closer, err error) {
 	return lock, nil
 }
 
-// isIgnorableEntry reports whether volumes and tools leave files of that name in directories that
-// people take for empty.
+// isIgnorableEntry reports whether name is an entry, such as lost+found, that systems create in otherwise empty
+// directories.
 func isIgnorableEntry(name string) bool {
 	switch name {
 	case "lost+found", "aquota.user", "aquota.group", "System Volume Information", "$RECYCLE.BIN":
@@ -111,8 +111,7 @@ func isIgnorableEntry(name string) bool {
 	return strings.HasPrefix(name, ".")
 }
 
-// pinCurrentTables gives the state of the manifest and its tables, pinned, which the caller
-// unpins.
+// pinCurrentTables returns the state of the manifest and its tables. The caller must unpin the tables.
 func (t *Tree) pinCurrentTables() (*manifest.State, []*tableFile) {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -123,8 +122,8 @@ func (t *Tree) pinCurrentTables() (*manifest.State, []*tableFile) {
 	return t.manifest.State(), files
 }
 
-// writeCheckpoint fills the directory. The name of the unfinished checkpoint file is durable
-// before anything else is there, and the finished one comes last.
+// writeCheckpoint writes a checkpoint into dir. It durably creates a temporary checkpoint file first and renames
+// that file last, so that Open can recognize an interrupted checkpoint.
 func (t *Tree) writeCheckpoint(ctx context.Context, dir string, state *manifest.State, files []*tableFile, placeTable placeTableFunc) error {
 	fsys, tmp := t.o.FS, path.Join(dir, base.CheckpointTmpName)
 	made := []string{tmp}
@@ -154,7 +153,8 @@ func (t *Tree) writeCheckpoint(ctx context.Context, dir string, state *manifest.
 		err = fsys.SyncDir(dir)
 	}
 	if err != nil {
-		slices.Reverse(made) // what says that it is finished goes first
+		// Remove the checkpoint file first, so that a partial checkpoint never looks complete.
+		slices.Reverse(made)
 		for _, name := range made {
 			fsys.Remove(name)
 		}
@@ -176,7 +176,7 @@ func finishCheckpoint(f vfs.File, state *manifest.State) error {
 	return f.Sync()
 }
 
-// linkTable makes a hard link, or else a copy.
+// linkTable hard-links table f to name, or copies it if linking fails.
 func (t *Tree) linkTable(ctx context.Context, f *tableFile, name string) error {
 	if err := t.checkInterrupted(ctx); err != nil {
 		return err
@@ -185,11 +185,13 @@ func (t *Tree) linkTable(ctx context.Context, f *tableFile, name string) error {
 	if linked || err != nil {
 		return err
 	}
-	return t.copyTable(ctx, f, name) // another volume, or one without hard links
+	// The target is on another volume, or the volume has no hard links.
+	return t.copyTable(ctx, f, name)
 }
 
-// tryHardLink makes a hard link, or else sees to it that name is free for a copy. A network volume may
-// report an error for a link that it has made, and writing to that would destroy the original.
+// tryHardLink creates a hard link. If that fails, it removes name so that a copy can be written there. A network
+// volume may report an error for a link that it did create, and writing through that link would destroy the
+// original.
 func (t *Tree) tryHardLink(original, name string) (linked bool, err error) {
 	err = t.o.FS.Link(original, name)
 	if err == nil || errors.Is(err, ErrNoSpace) {
@@ -231,7 +233,7 @@ func (t *Tree) copyTable(ctx context.Context, f *tableFile, name string) error {
 	}
 	err = verifyTable(to, f.Meta)
 	if errors.Is(err, ErrCorrupt) {
-		// It may have come from the table, or be the doing of the other volume.
+		// Find out whether the source table is corrupt or only the copy.
 		if source := verifyTable(from, f.Meta); source != nil {
 			return f.noteReadError(source)
 		}
@@ -240,7 +242,7 @@ func (t *Tree) copyTable(ctx context.Context, f *tableFile, name string) error {
 	return err
 }
 
-// checkInterrupted says why long work should end, if so.
+// checkInterrupted returns an error if the tree is closing or ctx is done.
 func (t *Tree) checkInterrupted(ctx context.Context) error {
 	if t.closing.Load() {
 		return ErrClosed
@@ -248,7 +250,7 @@ func (t *Tree) checkInterrupted(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// verifyTable reads all of a table, and leaves the file open.
+// verifyTable reads a whole table and checks its hash. It leaves the file open.
 func verifyTable(f vfs.File, m table.Meta) error {
 	r, err := table.Open(nopCloseFile{f}, m)
 	if err != nil {
@@ -257,14 +259,13 @@ func verifyTable(f vfs.File, m table.Meta) error {
 	return errors.Join(r.VerifyHash(nil), r.Close())
 }
 
-// nopCloseFile is a file whose Close is somebody else's.
+// nopCloseFile wraps a file so that Close does nothing.
 type nopCloseFile struct{ vfs.File }
 
 func (nopCloseFile) Close() error { return nil }
 
-// restoreCheckpoint makes a manifest out of the checkpoint file, if there is one, after it
-// has verified all that belongs to it. The directory gets an identity of its own: it
-// is no longer the one that it is a copy of.
+// restoreCheckpoint verifies the tables of a checkpoint and creates a manifest from the checkpoint file. The
+// directory gets a new identity, to distinguish it from the tree that it was copied from.
 func (r *recovery) restoreCheckpoint(identity [16]byte) error {
 	t := r.t
 	state, err := manifest.ReadCheckpoint(t.o.FS, t.dir)
@@ -294,8 +295,8 @@ func (r *recovery) restoreCheckpoint(identity [16]byte) error {
 	return err
 }
 
-// verifyAndSyncTable checks a table of a checkpoint and syncs it, since the tool that copied it may
-// not have. The file may belong to another user, so it is only read.
+// verifyAndSyncTable verifies a table of a checkpoint and syncs it, since the tool that copied it may not have. The
+// file may belong to another user, so it is opened read-only where possible.
 func (r *recovery) verifyAndSyncTable(m table.Meta) error {
 	name := path.Join(r.t.dir, base.TableName(m.ID))
 	f, err := r.t.o.FS.Open(name)
@@ -311,26 +312,26 @@ func (r *recovery) verifyAndSyncTable(m table.Meta) error {
 	if err = errors.Join(err, f.Close()); !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	// Windows syncs what is open for writing alone.
+	// Windows can sync only files that are open for writing.
 	if f, err = r.t.o.FS.OpenReadWrite(name); err != nil {
 		return err
 	}
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// Sharing tells where the tables of a backup came from.
+// Sharing reports how much of a backup is shared with an earlier backup.
 type Sharing struct {
-	// Copied bytes were written, and Shared ones are hard links to the earlier backup.
+	// Copied is the number of bytes written. Shared is the number of bytes hard-linked to the earlier backup.
 	Copied, Shared int64
-	// Unlinked says that the volume made no hard link to some table, which was therefore copied.
+	// Unlinked is set if a table had to be copied because a hard link could not be created.
 	Unlinked bool
-	// Damage is the first thing that was found wrong with the earlier backup. The new one is without it.
+	// Damage is the first error found in the earlier backup. It does not affect the new backup.
 	Damage error
 }
 
-// BackupBeside is Backup that copies only the tables which the backup in the directory earlier
-// lacks. The others become hard links to its files, which are read and verified for that. Each of
-// the two can be opened, copied and removed by itself. earlier is not changed, and may be "".
+// BackupBeside is an incremental Backup. Tables that already exist in the backup directory named by earlier are
+// verified and hard-linked, and only the other tables are copied. Each backup can still be opened, copied and
+// removed independently. The earlier backup is not changed. If earlier is "", all tables are copied.
 func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
 	dir = vfs.Abs(t.unauditedFS(), dir)
 	earlier = vfs.Abs(t.unauditedFS(), earlier)
@@ -349,13 +350,13 @@ func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, 
 	return b.Sharing, err
 }
 
-// incrementalBackup brings tables from an earlier backup where it can.
+// An incrementalBackup hard-links tables from an earlier backup where possible, and copies the rest.
 type incrementalBackup struct {
 	Sharing
 	t   *Tree
 	dir string
-	// tables goes by all properties, the hash among them: a tree that was restored from a copy uses
-	// numbers again.
+	// tables is the set of tables in the earlier backup. The key includes the content hash, because a tree that was
+	// restored from a copy reuses file numbers.
 	tables map[table.Meta]bool
 }
 
@@ -377,14 +378,15 @@ func (b *incrementalBackup) linkOrCopy(ctx context.Context, f *tableFile, name s
 			return nil
 		}
 		b.Unlinked = true
-		clear(b.tables) // to verify the others would be in vain
+		// Further links would fail too, so do not spend time verifying their targets.
+		clear(b.tables)
 	}
 	b.Copied += int64(f.Bytes)
 	return b.t.copyTable(ctx, f, name)
 }
 
-// hasIntactTable reports whether the earlier backup has a table. It reads all of it, and notes what is wrong
-// with it. An error says nothing about the table.
+// hasIntactTable reports whether the earlier backup contains an intact copy of table m. It reads the whole file and
+// records corruption in b.Damage. It returns an error only if descriptors or memory ran out.
 func (b *incrementalBackup) hasIntactTable(m table.Meta) (bool, error) {
 	if !b.tables[m] {
 		return false, nil
@@ -402,9 +404,9 @@ func (b *incrementalBackup) hasIntactTable(m table.Meta) (bool, error) {
 	return err == nil, nil
 }
 
-// Inspect is CheckFS that creates no file, not even the lock, and also gives what the program keeps
-// about itself: of each key at SystemToken the record with the highest dot, in the order of the
-// keys. There are none if the report has Problems. cold may be empty.
+// Inspect is like CheckFS, but creates no file, not even the lock file. It also returns the newest record of each
+// key at SystemToken, sorted by key, which is where a program stores its own state. It returns no records if the
+// report has Problems. The cold directory may be "".
 func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err error) {
 	if fsys == vfs.OS {
 		dir = filename.Portable(dir)
@@ -415,7 +417,8 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 		return Report{}, nil, fmt.Errorf("lsm: listing the directory: %w", err)
 	}
 	finished := slices.Contains(names, base.CheckpointName) && !slices.Contains(names, base.ManifestName)
-	if !finished && slices.Contains(names, base.LockName) { // any number may read a checkpoint
+	if !finished && slices.Contains(names, base.LockName) {
+		// A finished checkpoint needs no lock, since it may have any number of readers.
 		lock, failed := fsys.Lock(path.Join(dir, base.LockName))
 		if failed != nil {
 			return Report{}, nil, fmt.Errorf("lsm: locking %s: %w", dir, failed)
@@ -433,7 +436,7 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 	return c.report, slices.SortedFunc(maps.Values(found), func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }), nil
 }
 
-// systemRecords collects the records at SystemToken, by key.
+// systemRecords holds the newest record of each key at SystemToken.
 type systemRecords map[string]Record
 
 func (n systemRecords) add(r *Record) {
@@ -447,8 +450,8 @@ func (n systemRecords) add(r *Record) {
 	}
 }
 
-// read goes through the tables and the log of a directory that c has found sound, and that has the
-// files names.
+// read collects the system records from the tables and WAL of a directory that c has verified. The names are the
+// directory's entries.
 func (n systemRecords) read(c *checker, names []string) error {
 	state, err := manifest.Read(c.fsys, c.dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -9,30 +9,33 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// The deleted keys of a group lie side by side, so every scan of the group has to skip all of them, even
-// if they are too few bytes to justify a compaction of their slice. Scans therefore count this clutter.
-// Once skipping it has cost about as much as removing it would, the memtables are flushed and only the
-// group's token range is compacted. The cost depends on the group, not on the data around it.
+// The keys of a key group have adjacent tokens, so every scan of the group has to skip all of its tombstones, even
+// if they are too few to justify compacting their slice. Scans therefore count the garbage that they skip. Once
+// skipping it has cost about as much as removing it would, the memtables are flushed and only the group's token
+// range is compacted. The cost depends on the size of the group, not on the data around it.
 
 const (
-	// A scan reports clutter if it has skipped at least minSkippedBytes of purgeable records, and these
-	// were at least 1/rewritePerSkippedByte of what it read.
+	// A scan reports garbage only if it skipped at least minSkippedBytes of purgeable records, and these were at
+	// least 1/rewritePerSkippedByte of what it read.
 	minSkippedBytes = 16 << 10
-	// rewritePerSkippedByte is how many bytes may be rewritten in the background to save scans one byte.
+	// rewritePerSkippedByte is how many bytes a compaction may rewrite for each byte of garbage that scans have
+	// skipped.
 	rewritePerSkippedByte = 8
-	// maxTrackedGroups limits the groups that are tracked. Reports about further groups are ignored.
+	// maxTrackedGroups limits the number of key groups whose garbage is tracked. Reports about further groups are
+	// ignored.
 	maxTrackedGroups = 1024
-	// maxGroupCompactions limits the groups that are compacted after one survey.
+	// maxGroupCompactions limits the number of key groups compacted in one sampling interval.
 	maxGroupCompactions = 64
 )
 
-// groupGarbage is what scans have reported about one group since it was last compacted.
+// groupGarbage is the garbage that scans have skipped in one key group since it was last compacted.
 type groupGarbage struct {
-	span    base.Span // from the group's first token to the last one that a scan has reached
-	skipped int64     // bytes of purgeable records, summed over all scans
+	// span runs from the group's first token to the highest token that a scan has reached.
+	span    base.Span
+	skipped int64 // bytes of purgeable records, summed over all scans
 }
 
-// A scanTally counts what one scan within a group has read.
+// A scanTally counts the bytes that one scan of a key group has read and skipped.
 type scanTally struct {
 	reached uint64 // the last token that the scan has covered
 	bytes   int64
@@ -47,10 +50,10 @@ func (s *scanTally) add(r *Record, purgeable bool) {
 	}
 }
 
-// isWithinGroup reports whether the tokens from lo to hi are a group's range, or a part of one.
+// isWithinGroup reports whether the range from lo to hi has several tokens and lies within one key group.
 func isWithinGroup(lo, hi uint64) bool { return lo < hi && lo>>32 == hi>>32 && lo < FirstSystemToken }
 
-// noteGroupGarbage records the tally of a scan that has ended.
+// noteGroupGarbage adds the garbage that a finished scan skipped to the total of its key group.
 func (t *Tree) noteGroupGarbage(scan *scanTally) {
 	if scan.skipped < max(minSkippedBytes, scan.bytes/rewritePerSkippedByte) {
 		return
@@ -70,15 +73,15 @@ func (t *Tree) noteGroupGarbage(scan *scanTally) {
 	t.mu.groupGarbage[first] = c
 }
 
-// scheduleGroupCompactions flushes the memtables and schedules compactions of the groups whose clutter is worth it.
+// scheduleGroupCompactions flushes the memtables and schedules compactions of the key groups with enough garbage.
 func (t *Tree) scheduleGroupCompactions() {
 	due := t.groupsWorthCompacting()
 	if len(due) == 0 {
 		return
 	}
-	// A compaction purges nothing that a memtable or the log may still hold.
+	// Flush first, because a compaction cannot purge a key that a memtable or the WAL may still hold.
 	if err := t.flushAndReleaseLog(); err != nil {
-		return // The next survey tries again.
+		return // samplingLoop retries in its next interval.
 	}
 	t.mu.Lock()
 	t.mu.dueGroups = due
@@ -86,8 +89,8 @@ func (t *Tree) scheduleGroupCompactions() {
 	wake(t.compactSignal)
 }
 
-// groupsWorthCompacting returns the groups that are worth a compaction, worst first. It returns none until they
-// are together worth a flush as well.
+// groupsWorthCompacting returns the key groups whose garbage justifies a compaction, worst first. It returns nil
+// until their total garbage also justifies flushing the memtables.
 func (t *Tree) groupsWorthCompacting() []groupGarbage {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -97,12 +100,13 @@ func (t *Tree) groupsWorthCompacting() []groupGarbage {
 	t.mu.Lock()
 	due := slices.Collect(maps.Values(t.mu.groupGarbage))
 	if len(due) >= maxTrackedGroups {
-		t.mu.groupGarbage = nil // Groups that are no longer scanned must not keep others out.
+		// Reset the full map. Otherwise groups that are no longer scanned would keep new groups out.
+		t.mu.groupGarbage = nil
 	}
 	t.mu.Unlock()
 
 	due = slices.DeleteFunc(due, func(c groupGarbage) bool {
-		// A range that is too large for one compaction is left to the samples.
+		// A range that is too large for one compaction is left to the regular garbage sampling.
 		bytes := v.bytesIn(v.slices[t.sliceIndex(c.span.Lo)], c.span)
 		return int64(bytes) > rewritePerSkippedByte*c.skipped || t.needsChunking(bytes)
 	})
@@ -119,9 +123,8 @@ func (t *Tree) groupsWorthCompacting() []groupGarbage {
 	return due[:min(len(due), maxGroupCompactions)]
 }
 
-// takeGroupJobLocked removes the first due group that can be compacted now from the list, and returns
-// its job, or nil. The job reads the group's range from every run of the slice and writes a run of
-// level 0. The caller holds t.mu.
+// takeGroupJobLocked dequeues the first scheduled key group that can be compacted now and returns its job, or nil.
+// The job reads the group's range from every run of the slice and writes a level 0 run. The caller holds t.mu.
 func (t *Tree) takeGroupJobLocked(v *version, available int64) *compactionJob {
 	for i, c := range t.mu.dueGroups {
 		slice := t.sliceIndex(c.span.Lo)

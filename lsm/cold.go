@@ -25,24 +25,21 @@ import (
 //
 //	copy, verify, sync the copy and its directory -> edit the manifest -> delete
 //
-// A table is read in its old place until the edit and in its new one after it, and
-// at each instant the manifest names one that is whole. What a crash leaves in the
-// other place is deleted by the next Open. Compactions write to the first directory;
-// what they make of cold tables grows old there again. With ColdBottom they do not: see tier.
+// A table is read at its old path until the manifest edit, and at its new path afterwards, so the manifest always
+// names a complete file. After a crash, the next Open deletes the other copy. Compactions write to the main
+// directory, even if their inputs are cold, unless ColdBottom is set (see coldVolumeState).
 
-// coldCheckInterval is how often the tree looks for tables that have grown old. What found
-// no space is tried again then.
+// coldCheckInterval is how often the tree looks for tables to move to the cold directory, and retries failed moves.
 const coldCheckInterval = time.Minute
 
-// coldDir is where the cold tables of a directory are: below Options.ColdDir, under
-// the directory's id, so that several trees can share it and none takes the tables of
-// another for leftovers.
+// coldDir returns a tree's subdirectory of Options.ColdDir, which is named after the tree's identity. Several trees
+// can thus share ColdDir without deleting each other's tables as orphans.
 func coldDir(home string, directory [16]byte) string {
 	return path.Join(home, hex.EncodeToString(directory[:]))
 }
 
-// moveColdTables moves all tables that are old enough. After an error those that are
-// left are tried again by the next call; the tree goes on in any case.
+// moveColdTables moves all eligible tables to the cold directory. An error is not fatal, and the next call retries
+// the remaining tables.
 func (t *Tree) moveColdTables() error {
 	if t.o.ColdDir == "" {
 		return nil
@@ -61,15 +58,15 @@ func (t *Tree) moveColdTables() error {
 		t.mu.Lock()
 		delete(t.mu.busy, r)
 		t.mu.Unlock()
-		wake(t.compactSignal) // one may have waited for the run
+		wake(t.compactSignal) // A compaction may be waiting for this run.
 		if err != nil && !errors.Is(err, errInputsChanged) {
 			return fmt.Errorf("lsm: moving %s to the cold directory: %w", f.name(), err)
 		}
 	}
 }
 
-// pickTableToMove chooses a table of a bottom run that no compaction reads, and keeps
-// compactions away from it.
+// pickTableToMove chooses a bottom table to move to the cold directory, and marks its run busy to keep compactions
+// away. It returns nil if there is none.
 func (t *Tree) pickTableToMove() (*run, *tableFile) {
 	before := t.o.Now().Add(-t.o.ColdAfter).UnixMilli()
 	old := func(f *tableFile) bool {
@@ -95,7 +92,7 @@ func (t *Tree) pickTableToMove() (*run, *tableFile) {
 	return nil, nil
 }
 
-// moveTableToCold moves one table of a run.
+// moveTableToCold moves table f of run r to the cold directory.
 func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
 	cold := &tableFile{t: t, Table: f.Table, strayLimit: f.strayLimit, purged: f.purged, firstUnpurged: f.firstUnpurged}
 	cold.Cold = true
@@ -125,9 +122,9 @@ func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
 	return err
 }
 
-// makeColdDir makes the cold directory for its first table. With tables in it it is
-// there: where it is not, its volume is not mounted, and what is below the mount
-// point is another.
+// makeColdDir creates the cold directory if the tree has no cold tables yet. Otherwise it only checks that the
+// directory exists. A missing directory then means that the volume is not mounted, and creating it would put tables
+// on the wrong volume.
 func (t *Tree) makeColdDir() error {
 	t.coldCreateLock <- struct{}{}
 	defer func() { <-t.coldCreateLock }()
@@ -148,8 +145,8 @@ func (t *Tree) hasColdTables() bool {
 	return slices.ContainsFunc(t.manifest.State().Tables, func(m manifest.Table) bool { return m.Cold })
 }
 
-// lockCold keeps away another tree of the same identity, a copy of the directory,
-// which would take these tables for leftovers.
+// lockCold locks the cold directory. Otherwise a copy of this tree, which has the same identity, could delete our
+// tables as orphans.
 func (t *Tree) lockCold() (err error) {
 	if t.coldLock, err = t.o.FS.Lock(path.Join(t.cold, base.LockName)); err != nil {
 		return fmt.Errorf("lsm: locking %s: %w", t.cold, err)
@@ -164,7 +161,7 @@ func (t *Tree) unlockCold() error {
 	return t.coldLock.Close()
 }
 
-// installColdCopy puts the copy in the place of the table.
+// installColdCopy replaces table f by its cold copy, in the manifest and in the current version.
 func (t *Tree) installColdCopy(r *run, f, cold *tableFile) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -185,8 +182,8 @@ func (t *Tree) installColdCopy(r *run, f, cold *tableFile) error {
 	return err
 }
 
-// listCold finds the files of the cold directory. It fails when tables should be
-// there and it is not: a volume that is not mounted is not damage.
+// listCold lists the tables in the cold directory. If the directory is needed but missing, it fails without marking
+// data as lost, since the volume may just not be mounted.
 func (r *recovery) listCold() error {
 	t := r.t
 	state := t.manifest.State()
@@ -225,10 +222,10 @@ func (r *recovery) listCold() error {
 	return t.lockCold()
 }
 
-// warnOfOtherColdDirs names the cold tables of other directories, to a tree without tables. It may have
-// taken the place of a lost one, whose tables nobody else deletes.
+// warnOfOtherColdDirs logs the subdirectories of ColdDir that belong to other trees. It is called for an empty
+// tree, which may be the replacement of a lost tree whose cold tables nobody will delete.
 func (t *Tree) warnOfOtherColdDirs() {
-	names, _ := t.o.FS.List(t.o.ColdDir) // the first move tells what is wrong with it
+	names, _ := t.o.FS.List(t.o.ColdDir) // The first move of a table reports any error.
 	names = slices.DeleteFunc(names, func(name string) bool {
 		id, err := hex.DecodeString(name)
 		return err != nil || len(id) != len(t.o.Identity) || name == path.Base(t.cold)
@@ -240,7 +237,7 @@ func (t *Tree) warnOfOtherColdDirs() {
 	}
 }
 
-// hasTableFile reports whether the file of a live table is in its place.
+// hasTableFile reports whether the file of table m is in the directory where the manifest expects it.
 func (r *recovery) hasTableFile(m *manifest.Table) bool {
 	files := r.tables
 	if m.Cold {
@@ -250,28 +247,30 @@ func (r *recovery) hasTableFile(m *manifest.Table) bool {
 	return ok
 }
 
-// With Options.ColdBottom a merge writes its bottom tables to the cold directory, and syncs that,
-// before the edit that names them. What a crash leaves there is deleted by the next Open.
+// With Options.ColdBottom, a compaction writes its bottom tables directly to the cold directory and syncs it before
+// the manifest edit. The next Open deletes files left there by a crash.
 //
-// No failure to write there ends the tree's writing: the merge is abandoned, and its inputs stay. If
-// the volume is there, bottoms go to the first directory for now, since only a merge makes room. If it
-// is gone, they are not merged at all. maintenanceLoop finds out when that has passed.
+// A failed write to the cold directory never makes the tree read-only. The compaction is abandoned and its inputs
+// stay. If the volume is still reachable, bottom tables go to the main directory for now, since only compactions
+// free space. If it is unreachable, bottom compactions stop. maintenanceLoop detects when the volume works again.
 
-// coldVolumeState is what a tree knows of its cold volume.
+// coldVolumeState records the current problems of the cold volume.
 type coldVolumeState struct {
-	writeFailed atomic.Bool // a table could not be written there
-	unreachable atomic.Bool // the directory cannot be read, and has tables
+	// writeFailed is set after a table could not be written to the cold directory.
+	writeFailed atomic.Bool
+	// unreachable is set while the cold directory holds tables but cannot be listed.
+	unreachable atomic.Bool
 }
 
-// errColdGone says that the cold directory, which has tables, cannot be listed.
+// errColdGone means that the cold directory holds tables but cannot be listed.
 var errColdGone = errors.New("lsm: the cold directory cannot be read; is its volume mounted?")
 
-// writesBottomToCold reports whether a bottom that begins now goes to the cold directory.
+// writesBottomToCold reports whether a bottom compaction that starts now writes to the cold directory.
 func (t *Tree) writesBottomToCold() bool {
 	return t.o.ColdBottom && !t.coldState.writeFailed.Load() && !t.coldState.unreachable.Load()
 }
 
-// pickerConditions are those for the picker, but for Resting and Held.
+// pickerConditions returns the options for the compaction picker. The caller sets Idle and Held.
 func (t *Tree) pickerConditions(available int64) compaction.PickOptions {
 	if t.writesBottomToCold() {
 		return compaction.PickOptions{Cold: true}
@@ -279,7 +278,7 @@ func (t *Tree) pickerConditions(available int64) compaction.PickOptions {
 	return compaction.PickOptions{Slack: t.pickerSlack(available), NoBottoms: t.coldState.unreachable.Load()}
 }
 
-// checkColdDir gives errColdGone, and notes it, if the cold directory cannot be listed.
+// checkColdDir returns errColdGone and marks the volume unreachable if the cold directory cannot be listed.
 func (t *Tree) checkColdDir() error {
 	_, err := t.o.FS.List(t.cold)
 	if err == nil {
@@ -291,7 +290,8 @@ func (t *Tree) checkColdDir() error {
 	return fmt.Errorf("%w %w", errColdGone, err)
 }
 
-// handleColdWriteError takes in an error of writing to the cold directory, and gives that of the compaction.
+// handleColdWriteError records a failed write to the cold directory and returns the error that the compaction
+// should end with.
 func (t *Tree) handleColdWriteError(err error) error {
 	if t.hasColdTables() {
 		if gone := t.checkColdDir(); gone != nil {
@@ -301,11 +301,12 @@ func (t *Tree) handleColdWriteError(err error) error {
 	if !t.coldState.writeFailed.Swap(true) {
 		t.o.Logger.Warn("lsm: the cold directory takes no tables; they go to the first directory until it does", "directory", t.cold, "error", err)
 	}
-	return errInputsChanged // the slice is chosen again
+	// This error makes the picker retry the compaction, which then writes to the main directory.
+	return errInputsChanged
 }
 
-// maintainColdTier moves the tables that belong in the cold directory. If none is left behind, merges may
-// use that again.
+// maintainColdTier moves eligible tables to the cold directory. If that succeeds, compactions may write there
+// again.
 func (t *Tree) maintainColdTier() error {
 	if t.coldState.unreachable.Load() && t.hasColdTables() {
 		if err := t.checkColdDir(); err != nil {

@@ -14,13 +14,13 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// The log commits batches in groups, so that one write and one sync serve all writers that have come
-// since the last. The policy decides the order of the steps:
+// The write-ahead log (WAL) commits batches in groups, so that one write and one sync serve all writers that
+// arrived since the previous group. The sync policy decides the order of the steps:
 //
 //	SyncAlways             write, sync, publish in the memtable, complete    commitSynced
-//	SyncEvery, SyncNever   publish, complete, write, sync when that is due   commitAsync, in lazy.go
+//	SyncEvery, SyncNever   publish, complete, write, sync when that is due   commitAsync, in async.go
 //
-// The functions of this file run on logLoop, or on a lone writer that stands in for it: see lead.
+// The functions in this file run on logLoop, or on a lone writer that commits in its place (see commitAsLeader).
 
 // A syncTimer tells logLoop when SyncEvery asks for a sync.
 type syncTimer struct {
@@ -29,8 +29,8 @@ type syncTimer struct {
 	due   atomic.Bool // set by the timer
 }
 
-// logLoop commits one group after the other, until Close or a failure. It owns the log's Writer and
-// the active memtable's place in the log, except while a lone writer stands in for it.
+// logLoop commits groups of batches to the WAL until Close or a failure. It owns t.log and the active memtable's
+// WAL accounting, except while a lone writer commits in its place.
 func (t *Tree) logLoop() {
 	defer t.background.Done()
 	linger := stoppedTimer(t.queue.Signal)
@@ -41,8 +41,8 @@ func (t *Tree) logLoop() {
 		} else {
 			t.awaitSyncedGroup(&yields)
 		}
-		// Close shuts the queue before it sets closing. So a group that is taken after
-		// closing was seen, and is empty, proves that nothing is left.
+		// Close closes the queue before it sets t.closing. If the queue is empty after the flag was seen, no write
+		// can follow.
 		closing := t.closing.Load()
 		committed := t.commitNext()
 		drained := closing && !committed
@@ -53,10 +53,11 @@ func (t *Tree) logLoop() {
 	t.closeLog()
 }
 
-// groupYields are the two ways in which logLoop steps back. Each is left out while it costs too much.
+// groupYields lets logLoop yield to other goroutines and to other threads before a commit. Each kind of yield is
+// skipped while it takes too long.
 type groupYields struct{ goroutines, threads work.Courtesy }
 
-// awaitSyncedGroup returns when a group is worth a sync, or logLoop has something else to look at.
+// awaitSyncedGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
 func (t *Tree) awaitSyncedGroup(yields *groupYields) {
 	if !t.closing.Load() {
 		t.queue.Wait(!t.severalWriters)
@@ -73,7 +74,7 @@ func (t *Tree) awaitSyncedGroup(yields *groupYields) {
 	}
 }
 
-// closeLog closes the log, and answers all who still wait for logLoop.
+// closeLog closes the WAL and fails all writes and rotation requests that still wait for logLoop.
 func (t *Tree) closeLog() {
 	if t.failure() == nil {
 		t.beginLastFlush()
@@ -99,7 +100,7 @@ func (t *Tree) closeLog() {
 	t.answerRotations(nil, reason)
 }
 
-// commitNext commits what was submitted since the last call, and reports whether there was anything.
+// commitNext commits the batches submitted since the last call, and reports whether there were any.
 func (t *Tree) commitNext() (committed bool) {
 	t.updateWriteRate()
 	if t.o.Sync.async {
@@ -111,8 +112,8 @@ func (t *Tree) commitNext() (committed bool) {
 	return committed
 }
 
-// commitSynced commits the next group under SyncAlways. Nobody sees a record, or is told that it
-// is written, before it is durable. So a group that finds no space can simply be refused.
+// commitSynced commits the next group under SyncAlways. No record is visible or acknowledged before it is durable,
+// so a group that does not fit on the volume can simply be refused.
 func (t *Tree) commitSynced() (committed bool) {
 	err := t.prepareMemtable()
 	g := t.takeGroup()
@@ -127,13 +128,13 @@ func (t *Tree) commitSynced() (committed bool) {
 		err = t.persist(g)
 	}
 	if err == nil {
-		err = t.failure() // Something else may have failed meanwhile.
+		err = t.failure() // Background work may have failed meanwhile.
 	}
 	switch {
 	case err == nil:
 		t.publishDurable(g, everyEntry)
 	case t.isTemporaryShortage(err):
-		// The writers may try again.
+		// The WAL is intact, so only this group fails and its writers may retry.
 	default:
 		err = t.failGroup(err, attempted)
 	}
@@ -141,7 +142,8 @@ func (t *Tree) commitSynced() (committed bool) {
 	return len(g.Entries) > 0
 }
 
-// prepareMemtable rotates the active memtable if that is due. An error says why no group can be written now.
+// prepareMemtable rotates the active memtable if necessary. After an error, the next commit group must not be
+// written.
 func (t *Tree) prepareMemtable() error {
 	err := t.rotateIfDue()
 	if t.isReserveLow(t.activeSize()) {
@@ -150,19 +152,20 @@ func (t *Tree) prepareMemtable() error {
 	return err
 }
 
-// takeGroup takes all that was submitted. The group is valid until the next call.
+// takeGroup takes all submitted batches from the queue. The group is valid until the next call.
 func (t *Tree) takeGroup() wal.Group {
 	g := t.queue.Take()
 	t.severalWriters = len(g.Entries) > 1
 	return g
 }
 
-// growReserveForGroup grows the reserve, so that the memtable can still be flushed once it has g. If there is no
-// space for that, it lets only deletes and the node's own state pass, since these are needed to free some.
+// growReserveForGroup grows the reserve file so that the memtable can still be flushed after g is added. If there
+// is no space, it still admits a group of only deletes and system records, since those are needed to free space.
 func (t *Tree) growReserveForGroup(g *wal.Group) error {
 	err := t.ensureReserveCovers(t.activeSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
-		return nil // While space is tight, checkHeadroom has refused the values already, but for a few that are owed.
+		// While puts are refused, checkHeadroom has already filtered the group's batches.
+		return nil
 	}
 	wake(t.space.checkSignal)
 	if storesUserValue(g) {
@@ -183,13 +186,13 @@ func storesUserValue(g *wal.Group) bool {
 	return false
 }
 
-// activeSize is the size of the active memtable, with all that was logged so far.
+// activeSize returns the size of the active memtable, including everything logged so far.
 func (t *Tree) activeSize() int64 {
 	t.noteLogBytes()
 	return t.active.Load().size()
 }
 
-// noteLogBytes tells other goroutines, which may not ask the log, how much of it belongs to the active memtable.
+// noteLogBytes publishes the WAL size of the active memtable for other goroutines, which must not access t.log.
 func (t *Tree) noteLogBytes() {
 	m := t.active.Load()
 	m.logBytes.Store(m.earlierLogBytes + t.log.Bytes())
@@ -208,8 +211,8 @@ func (t *Tree) persist(g wal.Group) error {
 	return t.syncLog()
 }
 
-// writeGroup writes a group that has records. On a full volume it borrows from the headroom of merges, and then
-// from the reserve.
+// writeGroup writes a non-empty group to the WAL. On a full volume it borrows space from the compaction headroom,
+// and then from the flush reserve.
 func (t *Tree) writeGroup(g wal.Group) error {
 	err := t.appendToLog(g.Bytes)
 	if errors.Is(err, ErrNoSpace) {
@@ -218,14 +221,14 @@ func (t *Tree) writeGroup(g wal.Group) error {
 			err = t.appendToLog(g.Bytes)
 		}
 	}
-	// Values are refused instead, unless a lazy policy has acknowledged them.
+	// Puts may use the reserve only if they were already acknowledged, as under an asynchronous sync policy.
 	if errors.Is(err, ErrNoSpace) && (t.o.Sync.async || !storesUserValue(&g)) {
 		lent := t.lendReserve(int64(len(g.Bytes)))
 		if lent {
 			err = t.appendToLog(g.Bytes)
 		}
 	}
-	// At Close, acknowledged records have no later chance, and count for more than any room that is kept.
+	// Close is the last chance to save acknowledged writes, so they may use all reserved space.
 	if errors.Is(err, ErrNoSpace) && t.o.Sync.async && t.closing.Load() {
 		err = t.withReservedSpace(func() error { return t.appendToLog(g.Bytes) })
 	}
@@ -238,9 +241,9 @@ func (t *Tree) writeGroup(g wal.Group) error {
 	return nil
 }
 
-// appendToLog writes a group to the log. The first segments are small, so a group may not fit. It then
-// begins a larger segment, and the memtable goes on. It also begins the next segment if the present one
-// was made without space and cannot grow, while the next one has space.
+// appendToLog writes an encoded group to the WAL. It starts a new segment for the same memtable in two cases: the
+// group does not fit, since the first segments are small; or the volume is full and only the next segment has
+// preallocated space.
 func (t *Tree) appendToLog(group []byte) error {
 	if t.log.Segment() == 0 {
 		return t.log.Write(group)
@@ -267,7 +270,7 @@ func (t *Tree) appendToLog(group []byte) error {
 	return nil
 }
 
-// syncLog makes all that was written durable.
+// syncLog syncs the WAL if it has unsynced writes.
 func (t *Tree) syncLog() error {
 	if !t.log.Unsynced() {
 		return nil
@@ -279,12 +282,12 @@ func (t *Tree) syncLog() error {
 	return nil
 }
 
-// isTemporaryShortage reports whether err is a lack of space, descriptors or memory that has left the log intact.
+// isTemporaryShortage reports whether err is a lack of space, descriptors or memory that has left the WAL intact.
 func (t *Tree) isTemporaryShortage(err error) bool { return vfs.Lacking(err) && t.log.Err() == nil }
 
-// failGroup ends all writing for cause, and gives the error for the group's writers. Nothing may follow
-// a failed sync, since the kernel may have dropped the pages. If the write was attempted, the group
-// may be in the log all the same.
+// failGroup makes the tree read-only and returns the error for the group's writers. No write may follow a failed
+// sync, since the kernel may have dropped the dirty pages. If the write was attempted, the group may be in the WAL,
+// so the error is ErrUncertain.
 func (t *Tree) failGroup(cause error, attempted bool) error {
 	if !defences.FailedSync {
 		return cause
@@ -298,7 +301,8 @@ func (t *Tree) failGroup(cause error, attempted bool) error {
 
 func everyEntry(*wal.Entry) bool { return true }
 
-// publishDurable is publish for entries that nobody may see before they are durable.
+// publishDurable is publishEntries for entries that must already be durable. Builds with invariants check that they
+// are.
 func (t *Tree) publishDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	if invariants.Enabled {
 		t.checkDurable(g, chosen)
@@ -306,10 +310,11 @@ func (t *Tree) publishDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	t.publishEntries(g, chosen)
 }
 
-// publishEntries joins the records of the chosen entries into the active memtable, in order, and sets their
-// Newer. It reads keys and values from the log's buffer, since a caller of Submit may have reused its own.
+// publishEntries merges the records of the chosen entries into the active memtable, in order, and sets
+// Record.Newer. It reads keys and values from the WAL buffer, since a caller of Submit may have reused its own
+// buffers.
 func (t *Tree) publishEntries(g wal.Group, chosen func(*wal.Entry) bool) {
-	// Lazy writers have mostly published their records themselves, which then need no decoding.
+	// Avoid decoding trailing entries that are not chosen. Asynchronous writers usually publish their own records.
 	entries := g.Entries
 	for len(entries) > 0 && !chosen(&entries[len(entries)-1]) {
 		entries = entries[:len(entries)-1]
@@ -351,8 +356,8 @@ func (t *Tree) prefetchEntries(v *version, entries []wal.Entry, chosen func(*wal
 	t.prefetch(v.mems[:1], tokens)
 }
 
-// completeGroup tells the outcome to all writers of g that still wait. Those of ApplySync come last,
-// because that call is a barrier: when it returns, all earlier batches have their outcome.
+// completeGroup reports err to all writers of g that still wait. ApplySync callers come last, because that call
+// guarantees that all earlier batches have completed when it returns.
 func (t *Tree) completeGroup(g wal.Group, err error) {
 	completeEach(g, notBarrier, err)
 	completeEach(g, isBarrier, err)
@@ -364,7 +369,7 @@ func (t *Tree) completeGroup(g wal.Group, err error) {
 func isBarrier(e *wal.Entry) bool  { return e.Sync }
 func notBarrier(e *wal.Entry) bool { return !e.Sync }
 
-// completeRemaining completes what is left of the last group that was taken.
+// completeRemaining reports err to the writers of the last commit group that have no result yet.
 func (t *Tree) completeRemaining(err error) { completeEach(t.queue.LastTaken(), everyEntry, err) }
 
 func completeEach(g wal.Group, chosen func(*wal.Entry) bool, err error) {
@@ -375,7 +380,7 @@ func completeEach(g wal.Group, chosen func(*wal.Entry) bool, err error) {
 	}
 }
 
-// completeEntry tells the outcome of an entry, unless it has one.
+// completeEntry calls the entry's Done callback, unless it was already called.
 func completeEntry(e *wal.Entry, err error) {
 	if done := e.Done; done != nil {
 		e.Done = nil

@@ -17,21 +17,21 @@ import (
 )
 
 const (
-	// maxRuns bounds the runs of a slice: flushes wait beyond it.
+	// maxRuns is the number of sorted runs in one slice at which flushes stall.
 	maxRuns = 40
-	// maxCompactors bounds the compactions at one time.
+	// maxCompactors limits the number of concurrent compactions.
 	maxCompactors = 4
-	// yieldRecords is how often the background lets others run: much more often
-	// than the scheduler would see to it, which is every 10 ms.
+	// Background work yields the processor every yieldRecords records. The Go scheduler alone would preempt it only
+	// every 10 ms.
 	yieldRecords = 64
 )
 
-// numCompactors is how many compactions run at one time. There are two at least,
-// since a bottom takes long and may not hold up the others.
+// numCompactors returns the number of compaction goroutines. There are at least two, so that a long bottom
+// compaction cannot block all others.
 func numCompactors() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCompactors) }
 
-// HorizonMoved says that Options.Horizon has risen: tables that now hold mostly
-// what may be purged are merged.
+// HorizonMoved tells the tree that Options.Horizon has advanced, so that it compacts tables whose tombstones can
+// now be purged.
 func (t *Tree) HorizonMoved() {
 	t.horizonMoves.Add(1)
 	wake(t.compactSignal)
@@ -44,8 +44,8 @@ func (t *Tree) hasTooManyRuns() bool {
 	return slices.ContainsFunc(v.slices, func(s []*run) bool { return len(s) >= maxRuns })
 }
 
-// compactLoop carries out compactions, one at a time, and deletes the tables that
-// nobody needs any more. Several of these goroutines share the work.
+// compactLoop runs compactions one at a time and deletes unreferenced tables. Several of these goroutines share the
+// work.
 func (t *Tree) compactLoop() {
 	defer t.workers.Done()
 	retry := stoppedTimer(func() { wake(t.compactSignal) })
@@ -59,7 +59,8 @@ func (t *Tree) compactLoop() {
 		switch err = t.handleCompactionError(err); {
 		case vfs.Lacking(err):
 			t.reportShortage("compaction", err)
-			t.pause(retryAfter) // it has kicked itself: there may have been more to do
+			// Sleep instead of waiting for a signal. compactNext has already sent one, so the loop would spin.
+			t.pause(retryAfter)
 			continue
 		case errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone):
 			t.o.Logger.Debug("lsm: a compaction is put off", "error", err)
@@ -79,9 +80,9 @@ func (t *Tree) compactLoop() {
 	t.completeManualCompactions()
 }
 
-// handleCompactionError ends all writing after an error of a compaction that waiting will not
-// cure: without compaction reads and space would get ever worse. One that met
-// damage in its runs goes on without the damaged tables.
+// handleCompactionError makes the tree read-only unless err is temporary, since reads and space usage would degrade
+// without compactions. If quarantine is enabled and an input table is corrupt, it quarantines the table so that the
+// compaction can be retried without it.
 func (t *Tree) handleCompactionError(err error, runs ...*run) error {
 	if t.quarantineEnabled() && errors.Is(err, ErrCorrupt) {
 		switch again := t.quarantineCorruptTables(); {
@@ -95,30 +96,40 @@ func (t *Tree) handleCompactionError(err error, runs ...*run) error {
 	case err == nil, errors.Is(err, errInputsChanged), errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone), errors.Is(err, ErrClosed), vfs.Lacking(err):
 		return err
 	case t.quarantineEnabled() && errors.Is(err, base.ErrUnreadable):
-		return err // it becomes damage, or passes: see hurt
+		// The table will be reread, and quarantined if the error persists. See noteReadError.
+		return err
 	}
 	return t.fail(err)
 }
 
-// errCompactionDeferred says that there is a compaction to do, but no room for it now.
+// errCompactionDeferred means that a compaction is due, but the volume has too little free space for it.
 var errCompactionDeferred = errors.New("lsm: a compaction waits for room")
 
-// A compactionJob is a compaction that was begun: its runs are marked busy, and their tables
-// pinned. It does not hold its version, which would keep memtables long after their flush.
+// A compactionJob is a compaction in progress. Its runs are marked busy and their tables are pinned. It holds no
+// reference to its version, which would keep flushed memtables in memory.
 type compactionJob struct {
-	v             *version
-	slice         int
-	runs          []*run
-	level         uint8
-	span          base.Span         // all tokens, or those of a piece: see needsChunking
-	targetRun     uint64            // the number of the run, one of runs, that a piece adds to; 0: a new one
-	coversAllRuns bool              // nothing else is in the slice's tables
-	group         bool              // span is the range of a group: see clutter.go
-	cold          bool              // it writes to the cold directory
-	reclaimsSpace bool              // it makes room, and may use what is held for that
-	claimedBytes  int64             // what it has added to space.claimed
-	manual        *manualCompaction // that asked for it; nil for the picker's own
-	table         *tableFile        // the only table of its one run to rewrite: see pickTrim; nil: all
+	v     *version
+	slice int
+	runs  []*run
+	level uint8
+	// span is the token range to compact: all tokens, one chunk of a large compaction, or one key group.
+	span base.Span
+	// targetRun is the ID of the input run that receives the output of a chunk. Zero means a new run.
+	targetRun uint64
+	// coversAllRuns is set if the job reads every run of the slice.
+	coversAllRuns bool
+	// group is set if the job compacts only one key group. See groups.go.
+	group bool
+	// cold is set if the output goes to the cold directory.
+	cold bool
+	// reclaimsSpace is set if the job's purpose is to free disk space. Such a job may use the compaction headroom.
+	reclaimsSpace bool
+	// claimedBytes is the disk space that the job has added to spaceState.claimed.
+	claimedBytes int64
+	// manual is the Compact call that requested the job, or nil for an automatic compaction.
+	manual *manualCompaction
+	// table, if not nil, is the only table to rewrite. See pickTrim.
+	table *tableFile
 }
 
 func (j *compactionJob) inputBytes() (n uint64) {
@@ -131,7 +142,7 @@ func (j *compactionJob) inputBytes() (n uint64) {
 	return j.runBytes()
 }
 
-// runBytes are those of the job's runs, also beyond its piece.
+// runBytes returns the total size of the job's runs, including data outside j.span.
 func (j *compactionJob) runBytes() (n uint64) {
 	for _, r := range j.runs {
 		n += r.bytes
@@ -139,7 +150,7 @@ func (j *compactionJob) runBytes() (n uint64) {
 	return n
 }
 
-// rawBytes are those of the keys and values that the job reads.
+// rawBytes estimates the uncompressed size of the keys and values that the job reads.
 func (j *compactionJob) rawBytes() (n int64) {
 	for _, r := range j.runs {
 		for _, f := range r.files {
@@ -157,10 +168,10 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	j, err := t.beginCompaction()
 	if j == nil {
-		t.completeManualCompactions() // there may have been nothing to do for one
+		t.completeManualCompactions() // A Compact call may have needed no compaction.
 		return false, err
 	}
-	wake(t.compactSignal) // another goroutine may find more
+	wake(t.compactSignal) // Let another goroutine look for more work.
 	if j.reclaimsSpace && !j.cold && t.spaceForCompaction() < j.claimedBytes {
 		t.releaseHeadroom()
 	}
@@ -170,12 +181,13 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	err = t.handleCompactionError(do(j), j.runs...)
 	if vfs.Lacking(err) && len(j.v.slices[j.slice]) >= maxRuns {
-		t.reportFlushBlocked(err) // the flushes that wait for it wait for room
+		// Flushes are stalled behind this compaction, so report its shortage to writers.
+		t.reportFlushBlocked(err)
 		wake(t.flushSignal)
 	}
 	t.finishCompaction(j, err)
 	if errors.Is(err, errInputsChanged) {
-		err = nil // the slice is chosen again, as it is now
+		err = nil // The picker will choose again from the new version.
 	}
 	return true, err
 }
@@ -192,7 +204,8 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 		trim := t.pickTrim(v, available)
 		c := t.pickerConditions(available)
 		t.mu.Lock()
-		if t.version.Load() != v { // what is busy is so in the current version
+		if t.version.Load() != v {
+			// Retry, because t.mu.busy refers to the runs of the current version.
 			t.mu.Unlock()
 			t.releaseVersion(v, 0)
 			continue
@@ -211,37 +224,41 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 	return nil, nil
 }
 
-// noteBacklog sets the debt and the pressure, by which compactions and writers are paced.
+// noteBacklog updates the compaction debt, which paces compactions, and the pressure, which throttles writers.
 func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.PickOptions) {
 	due := compaction.Debt(shapes, c)
 	t.pacing.pending.Store(int64(due))
 	t.pacing.waiting.update(t.elapsed(), t.stats.readBytes.Load(), due)
-	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2 // a flush beyond the slack
+	// Tolerate about one flush more than the picker does before writers are throttled.
+	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2
 	if c.Cold {
 		c.Slack = uint64(t.o.MemtableBytes / 4)
 	}
 	t.pacing.tablePressure.Store(math.Float64bits(compaction.Pressure(shapes, maxRuns, c)))
 }
 
-// spaceForCompaction is how many bytes a compaction that begins now may write: what is free,
-// but for what those that run may still need.
+// spaceForCompaction returns how many bytes a new compaction may write: the free space minus what running
+// compactions may still need.
 func (t *Tree) spaceForCompaction() int64 {
 	free := t.freeBytes()
 	if t.isReserveAwaitingRetry() {
-		return 0 // What is free was given up for a flush.
+		return 0 // The free space belongs to the released flush reserve.
 	}
 	return free - t.pacing.reading.Load()
 }
 
-// pickerSlack is compaction.PickOptions.Slack: two memtables, where the volume has room to spare.
+// pickerSlack returns how many bytes may accumulate above the bottom runs of a small tree: two memtables, or less
+// if space is short.
 func (t *Tree) pickerSlack(available int64) uint64 {
 	return uint64(min(2*t.o.MemtableBytes, max(available/8, 0)))
 }
 
-// beginCompactionLocked: what Compact asked for comes first. The picker leaves alone the
-// slices that still wait for that. A trim, if there is one, begins when nothing else
-// runs: on a nearly full volume before the picker's choice, else after it. The compaction
-// of a group comes last.
+// beginCompactionLocked chooses the next job and marks its runs busy. The order of priority is:
+//
+//   - compactions requested by Compact, whose slices the picker skips;
+//   - the picker's choice;
+//   - a trim, which starts only while nothing else runs, and precedes the picker's choice on a nearly full volume;
+//   - the compaction of a key group.
 func (t *Tree) beginCompactionLocked(v *version, shapes [][]compaction.Run, c compaction.PickOptions, available int64, trim *compactionJob) (*compactionJob, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
@@ -255,7 +272,7 @@ func (t *Tree) beginCompactionLocked(v *version, shapes [][]compaction.Run, c co
 		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.refusingPuts.Load()):
 			j = trim
 		case trim != nil && t.space.refusingPuts.Load():
-			return nil, nil // the room is for the job that runs, and then for the trim
+			return nil, nil // Save the free space for the running job and the trim.
 		case err != nil:
 			return nil, err
 		case len(chosen.Runs) == 0:
@@ -295,16 +312,16 @@ func (t *Tree) beginCompactionLocked(v *version, shapes [][]compaction.Run, c co
 	return j, nil
 }
 
-// pickLocked asks the picker for a compaction that fits in room. A bottom that does
-// not must not hold up the small ones. When none fits, one that flushes wait for is
-// tried all the same, since it often writes much less than it reads. With nothing to
-// do it gives no runs.
+// pickLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction does not
+// fit, it tries a smaller one. If none fits but flushes are stalled, it picks one anyway, since the output is often
+// much smaller than the input. A job without runs means that there is nothing to do.
 func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.PickOptions, available int64) (compaction.Job, error) {
 	c.Resting = t.activity.idle.Load()
 	c.Held = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(shapes, c)
 	if ok && j.Level == compaction.Bottom && t.needsChunking(chosenBytes(shapes[j.Slice], j.Runs)) {
-		// One piece after another would keep the upper runs of the slice from being merged.
+		// Compact the slice's upper runs first if they are due. A long series of bottom chunks would otherwise
+		// starve them.
 		others := func(s int) bool { return s != j.Slice }
 		if tier, due := t.o.pick(shapes, compaction.PickOptions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
 			j = tier
@@ -328,9 +345,9 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.PickOptions, a
 	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more", errCompactionDeferred, available, j.Slice)
 }
 
-// mustDeferBottomLocked reports whether a merge of the chosen runs into the bottom has to wait for those
-// that run. A nearly full volume has room set aside for one only. Two that begin together would
-// each count on all of it, and leave the log none.
+// mustDeferBottomLocked reports whether a new bottom compaction must wait for running ones. Normally one goroutine
+// is kept free for short compactions. A nearly full volume has headroom for only one bottom compaction: two would
+// each count on all of it and leave no space for the WAL.
 func (t *Tree) mustDeferBottomLocked(slice []compaction.Run, chosen []int) bool {
 	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
@@ -338,8 +355,7 @@ func (t *Tree) mustDeferBottomLocked(slice []compaction.Run, chosen []int) bool 
 	return t.mu.bottoms >= numCompactors()-1 && !t.isShortCompaction(slice, chosen)
 }
 
-// isShortCompaction reports whether a compaction of the chosen runs of a slice takes about as long
-// as a few flushes. Small ones may wait for that.
+// isShortCompaction reports whether compacting the chosen runs takes only about as long as a few flushes.
 func (t *Tree) isShortCompaction(slice []compaction.Run, chosen []int) bool {
 	return chosenBytes(slice, chosen) <= uint64(2*t.o.MemtableBytes)
 }
@@ -351,12 +367,14 @@ func chosenBytes(slice []compaction.Run, chosen []int) (n uint64) {
 	return n
 }
 
-// reclaimsSpace reports whether a compaction is one of those for which the room file is kept.
+// reclaimsSpace reports whether j compacts a slice in which sampling found much garbage. Such a job may use the
+// compaction headroom.
 func reclaimsSpace(shapes [][]compaction.Run, j compaction.Job) bool {
 	return j.Level == compaction.Bottom && shapes[j.Slice][0].Wasteful
 }
 
-// fitsVolume reports whether a compaction, or its next piece, cannot fill the volume.
+// fitsVolume reports whether the estimated output of a compaction, or of its next chunk, fits into the available
+// bytes.
 func (t *Tree) fitsVolume(shapes [][]compaction.Run, j compaction.Job, available int64) bool {
 	if reclaimsSpace(shapes, j) {
 		available += t.space.fileBytes.Load()
@@ -369,7 +387,8 @@ func (t *Tree) fitsVolume(shapes [][]compaction.Run, j compaction.Job, available
 	return min(need, float64(2*t.o.chunkBytes)) <= float64(available)
 }
 
-// finishCompaction ends what begin began, after the result is in the current version.
+// finishCompaction releases the runs, table pins and disk space that beginCompaction claimed. Any output must
+// already be installed.
 func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	t.mu.Lock()
 	for _, r := range j.runs {
@@ -395,8 +414,8 @@ func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	}
 }
 
-// inputs returns the runs that the job changes. For a group these are only the runs with records in its
-// range. Otherwise a bottom would collect a dropped range for every group that was ever compacted.
+// inputs returns the runs that the job changes. For a key group, these are only the runs with records in its range.
+// Otherwise a bottom run would collect a dropped range for every group that was ever compacted.
 func (j *compactionJob) inputs() ([]*run, error) {
 	if !j.group {
 		return j.runs, nil
@@ -414,7 +433,7 @@ func (j *compactionJob) inputs() ([]*run, error) {
 	return inputs, nil
 }
 
-// compact replaces the runs of a job, or a piece of them, by their join.
+// compact merges the job's runs within j.span and installs the result.
 func (t *Tree) compact(j *compactionJob) error {
 	inputs, err := j.inputs()
 	if err != nil || len(inputs) == 0 {
@@ -479,9 +498,8 @@ func (t *Tree) compact(j *compactionJob) error {
 	return nil
 }
 
-// installCompaction replaces what is gone of runs by the tables that a compaction made of it, and of
-// which it left something out. With errInputsChanged one of the runs is not in the tree any more
-// as it was.
+// installCompaction atomically replaces the inputs of a compaction by its output tables, and evicts the purged
+// tokens from the cache. It returns errInputsChanged if an input run is no longer current.
 func (t *Tree) installCompaction(runs []*run, result []*tableFile, gone *dropPlan, purged staleTokens) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -502,10 +520,10 @@ func (t *Tree) installCompaction(runs []*run, result []*tableFile, gone *dropPla
 	})
 }
 
-// errInputsChanged says that a compaction's runs were changed while it ran.
+// errInputsChanged means that a compaction's input runs changed while it ran.
 var errInputsChanged = errors.New("lsm: the tables of a compaction have changed")
 
-// tableHorizons gives those of the tables of runs.
+// tableHorizons returns the tombstone GC horizon of each table in runs.
 func (t *Tree) tableHorizons(runs []*run) (all []vclock.Dot) {
 	if t.o.Horizon == nil {
 		return nil
@@ -518,8 +536,8 @@ func (t *Tree) tableHorizons(runs []*run) (all []vclock.Dot) {
 	return all
 }
 
-// mergeInto writes what is left of the merged records, and notes those that it has purged
-// or stripped. With keep all stay as they are.
+// mergeInto writes the merged records to out. Unless keepAll is set, it purges dead records, strips expired values,
+// and adds the affected tokens to changed.
 func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bool, changed *staleTokens, p *compactionPacer) error {
 	expiredBefore := t.expiredBefore()
 	for n := 1; m.Next(); n++ {
@@ -548,25 +566,27 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 	return m.Err()
 }
 
-// A large merge is done in pieces. Each is a compaction of its own, of a range of tokens. It notes
-// that range as dropped from the tables that reach beyond it, and adds its result to a run of the
-// level that the merge is for. Then the picker decides anew.
+// A large compaction is split into chunks. Each chunk is an independent compaction of one token range. It marks
+// that range as dropped in the input tables that extend beyond it, and adds its output to a run of the target
+// level. Then the picker chooses again.
 //
-// Nothing is remembered between pieces. The next one begins at the oldest table of its runs, which
-// is where the last one ended, also after a restart. So a bottom is merged round and round.
+// No state is kept between chunks. The next chunk starts at the oldest input table, which is where the previous
+// chunk ended, even after a restart. A bottom run is thus compacted in round-robin order.
 
-// chunkBytes is what a piece reads, about. No merge reads much more than twice that.
+// chunkBytes is the approximate input size of one chunk of a large compaction. No automatic compaction reads much
+// more than twice that.
 const chunkBytes = 512 << 20
 
-// needsChunking reports whether a merge of so many bytes is too large to be done at once.
+// needsChunking reports whether a compaction with the given input size must be split into chunks.
 func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkBytes }
 
-// narrowToChunkLocked narrows a job to its next piece. The result goes to the largest run that can take it,
-// else to a new one.
+// narrowToChunkLocked restricts a job to its next chunk. The output goes to the largest suitable run of the target
+// level, or else to a new run.
 func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 	start := j.oldestToken()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
-		// An upper run takes only what it lacks. Merging it too would be levelling.
+		// A run that is not an input qualifies only if it has a gap at start. Rewriting its tables would turn
+		// tiered compaction into the more expensive levelled kind.
 		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
@@ -586,7 +606,7 @@ func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 	j.span = t.chunkContaining(j, start, &run{})
 }
 
-// oldestToken is the first token that is left of the oldest table of a job.
+// oldestToken returns the first token of the job's oldest table that has not been dropped.
 func (j *compactionJob) oldestToken() uint64 {
 	oldest := j.runs[0].files[0]
 	for _, r := range j.runs {
@@ -602,8 +622,8 @@ func (j *compactionJob) oldestToken() uint64 {
 	return oldest.MinToken
 }
 
-// chunkContaining gives the tokens of a piece that has start in it. It divides no table of target, and leaves
-// no small rest before it or at the end of the slice.
+// chunkContaining returns the token range of a chunk that includes start. The chunk splits no table of target, and
+// absorbs a small remainder before it or at the end of the slice.
 func (t *Tree) chunkContaining(j *compactionJob, start uint64, target *run) base.Span {
 	whole := t.sliceSpan(j.slice)
 	size := t.o.chunkBytes
@@ -638,21 +658,20 @@ func (t *Tree) chunkContaining(j *compactionJob, start uint64, target *run) base
 	return base.Span{Lo: lo, Hi: hi}
 }
 
-// sliceSpan gives the tokens of a slice.
+// sliceSpan returns the token range of a slice.
 func (t *Tree) sliceSpan(slice int) base.Span {
 	lo := uint64(slice) << t.sliceShift
 	return base.Span{Lo: lo, Hi: lo | (1<<t.sliceShift - 1)}
 }
 
-// bytesIn estimates what the runs of a job hold of some tokens.
+// bytesIn estimates the size of the job's input within span.
 func (j *compactionJob) bytesIn(span base.Span) uint64 { return j.v.bytesIn(j.runs, span) }
 
-// A manualCompaction is a call of Compact. Its fields are guarded by Tree.mu until ready is
-// closed.
+// A manualCompaction tracks one call of Compact. Its fields are guarded by Tree.mu until ready is closed.
 type manualCompaction struct {
 	ctx     context.Context
-	todo    []int // slices that are still to be merged
-	running int   // compactions for it
+	todo    []int // slices that remain to be compacted
+	running int   // number of jobs in progress
 	err     error
 	ready   chan struct{} // closed when todo is empty and nothing is running
 }
@@ -664,10 +683,8 @@ func (m *manualCompaction) failLocked(err error) {
 	}
 }
 
-// Compact flushes, and merges everything into one run for each slice. What readers see
-// depends on the records alone, and not on when they came; so do the bytes of the tables,
-// as long as no horizon let something be purged before the rest came. It is for tests and
-// benchmarks.
+// Compact flushes the memtables and compacts each slice into one run. It is meant for tests and benchmarks. The
+// resulting tables do not depend on the order in which records arrived, unless records were purged along the way.
 func (t *Tree) Compact(ctx context.Context) error {
 	if err := t.Flush(); err != nil {
 		return err
@@ -696,8 +713,8 @@ func (t *Tree) Compact(ctx context.Context) error {
 	}
 }
 
-// nextManualJobLocked gives the next compaction that Compact asked for. A slice waits
-// until nothing in it is busy, and on a nearly full volume for other bottoms: see mustDeferBottomLocked.
+// nextManualJobLocked returns the next job requested by Compact, or nil. It skips slices with busy runs. On a
+// nearly full volume, it returns nil while another bottom compaction runs (see mustDeferBottomLocked).
 func (t *Tree) nextManualJobLocked(v *version) *compactionJob {
 	if t.space.refusingPuts.Load() && t.mu.bottoms > 0 {
 		return nil
@@ -721,7 +738,7 @@ func (t *Tree) nextManualJobLocked(v *version) *compactionJob {
 	return nil
 }
 
-// isFullyCompacted reports whether a merge of the runs would give what is there.
+// isFullyCompacted reports whether compacting the runs would change nothing.
 func (v *version) isFullyCompacted(runs []*run) bool {
 	if len(runs) == 0 {
 		return true
@@ -736,7 +753,7 @@ func (t *Tree) awaitsManualCompactionLocked(slice int) bool {
 	return slices.ContainsFunc(t.mu.manualCompactions, func(m *manualCompaction) bool { return slices.Contains(m.todo, slice) })
 }
 
-// completeManualCompactions ends the calls of Compact that are done, or cannot be.
+// completeManualCompactions wakes the Compact calls that have finished, failed or been cancelled.
 func (t *Tree) completeManualCompactions() {
 	failure := t.failure()
 	if failure == nil && t.stopped.Load() {

@@ -14,20 +14,21 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxQuarantined bounds the damaged files that are kept for analysis. Those with the
-// lowest numbers go first.
+// maxQuarantined limits the number of corrupt files kept for analysis. The oldest files are deleted first.
 const maxQuarantined = 8
 
-// A Range is what a damaged file that was set aside held, as far as it has not
-// been healed: tokens from Lo to Hi, both included. Reads of them give
-// ErrCorrupt, unless they find a plain record above MaxDot.
+// A Range is an inclusive token range whose data was lost with a quarantined file and has not been recovered yet.
+// Reads in the range return ErrCorrupt, unless they find a plain record newer than MaxDot.
 type Range struct {
-	File   uint64 // number of the table, or of the first damaged log segment; 0: see Doubt
+	// File is the number of the corrupt table or of the first corrupt WAL segment. It is 0 for lost unsynced writes
+	// (see Doubt).
+	File   uint64
 	Lo, Hi uint64
-	MaxDot vclock.Dot // the highest dot that may be lost; the highest there is where nobody knows
+	// MaxDot is the highest dot that may be lost, or the maximum possible dot if that is unknown.
+	MaxDot vclock.Dot
 }
 
-// unknownDot stands for the max dot of a damaged log.
+// unknownDot is the maximum possible dot. It is used when the highest lost dot is unknown, as for a corrupt WAL.
 var unknownDot = vclock.Dot{Stamp: 1<<64 - 1, Actor: 1<<64 - 1}
 
 func (r Range) String() string {
@@ -53,8 +54,7 @@ func (r Range) corruptionError() error {
 		fmt.Sprintf("the records with tokens from %016x to %016x", r.Lo, r.Hi), "damage; the file was set aside")
 }
 
-// Damaged gives the ranges of which records may be lost, in the order of files
-// and tokens. They survive a reopening.
+// Damaged returns the ranges that may have lost records, sorted by file and token. The ranges persist across Open.
 func (t *Tree) Damaged() []Range {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -64,9 +64,9 @@ func (t *Tree) Damaged() []Range {
 	return slices.Clone(v.damaged)
 }
 
-// Healed says that all that was lost of the given ranges has been applied again,
-// or is known to be lost for good: they are read again. Each is one that Damaged
-// gave, or part of one; what is no longer damaged is ignored. Durable on return.
+// Healed marks damaged ranges as readable again. Call it once their lost records have been reapplied or are known
+// to be unrecoverable. Each range must be all or part of one that Damaged returned. Ranges that are no longer
+// damaged are ignored. The change is durable on return.
 func (t *Tree) Healed(ranges ...Range) error {
 	var e manifest.Edit
 	for _, r := range ranges {
@@ -85,11 +85,11 @@ func (t *Tree) Healed(ranges ...Range) error {
 	return t.commitEdit(e, nil)
 }
 
-// Doubt says that records with tokens from lo to hi, both included, may be missing
-// although no file is damaged: the directory is an older copy of itself. It is as if a
-// file with them had been set aside, but for OnDamage. Durable on return. With unsynced
-// it is the last of the log that may be missing, since it was acknowledged before it was
-// synced; the range's File then is 0, that of other doubts is a number that no file has.
+// Doubt marks the tokens from lo to hi, inclusive, as damaged although no file is corrupt, for example because the
+// directory was rolled back to an older state. It does not call OnDamage. The change is durable on return.
+//
+// Set unsynced if the missing records are writes that were acknowledged but never synced. Range.File is then 0.
+// Otherwise it is a number that no file has.
 func (t *Tree) Doubt(lo, hi uint64, unsynced bool) error {
 	if lo > hi {
 		return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, lo, hi)
@@ -109,7 +109,7 @@ func (t *Tree) Doubt(lo, hi uint64, unsynced bool) error {
 	return t.editAndInvalidateCache(staleTokens{lo: lo, hi: hi}, func() error { return t.commitEdit(e, nil) })
 }
 
-// checkWritable says why the tree takes no changes any more, if so.
+// checkWritable returns an error if the tree is closing or has failed.
 func (t *Tree) checkWritable() error {
 	if t.closing.Load() {
 		return ErrClosed
@@ -117,18 +117,18 @@ func (t *Tree) checkWritable() error {
 	return t.failure()
 }
 
-// rereadDelay is how long a table that could not be read is left alone before it is
-// read again, to see whether that lasts: volumes have short outages.
+// rereadDelay is how long the tree waits before it rereads a table after an I/O error. The delay lets a short
+// outage of the volume pass.
 const rereadDelay = 10 * time.Second
 
-// A unreadableTable is to be read again when t.elapsed is due.
+// An unreadableTable is a table that had an I/O error. It is reread when Tree.elapsed reaches due.
 type unreadableTable struct {
 	f   *tableFile
 	due time.Duration
 }
 
-// noteReadError takes in an error of reading f. Damage, with Isolate, has f set aside soon. An
-// error of the device has it, with Isolate, read again in rereadDelay.
+// noteReadError handles an error from reading f and returns the error to report. If quarantine is enabled,
+// corruption schedules f for quarantine, and a device error schedules a reread after rereadDelay.
 func (f *tableFile) noteReadError(err error) error {
 	missing := errors.Is(err, fs.ErrNotExist)
 	if missing || errors.Is(err, base.ErrUnreadable) {
@@ -150,7 +150,7 @@ func (f *tableFile) noteReadError(err error) error {
 	return err
 }
 
-// checkColdVolume says that the whole cold directory cannot be read, if f lies there.
+// checkColdVolume returns an error if f is a cold table and the whole cold directory is unreadable.
 func (f *tableFile) checkColdVolume() error {
 	if !f.Cold {
 		return nil
@@ -158,7 +158,7 @@ func (f *tableFile) checkColdVolume() error {
 	return f.t.checkColdDir()
 }
 
-// markCorrupt has f set aside.
+// markCorrupt schedules f for quarantine.
 func (f *tableFile) markCorrupt(err error) {
 	if f.corrupt.Swap(true) {
 		return
@@ -170,7 +170,7 @@ func (f *tableFile) markCorrupt(err error) {
 	wake(f.t.maintenanceSignal)
 }
 
-// scheduleReread has f read again later.
+// scheduleReread schedules f to be verified after rereadDelay.
 func (f *tableFile) scheduleReread(err error) {
 	if f.unreadable.Swap(true) {
 		return
@@ -182,8 +182,8 @@ func (f *tableFile) scheduleReread(err error) {
 	wake(f.t.maintenanceSignal)
 }
 
-// rereadUnreadableTables reads the tables again whose time has come. It gives the wait for the next one,
-// 0 if there is none.
+// rereadUnreadableTables verifies the tables whose reread is due. It returns the time until the next reread, or 0
+// if none is scheduled.
 func (t *Tree) rereadUnreadableTables() (wait time.Duration) {
 	t.mu.Lock()
 	sick := t.mu.unreadable
@@ -204,16 +204,16 @@ func (t *Tree) rereadUnreadableTables() (wait time.Duration) {
 	return wait
 }
 
-// reread reads all of f. If that fails still f is damaged, unless its whole volume is
-// gone: then nothing can be said yet.
+// reread verifies all of f after an earlier I/O error, and marks it corrupt if it is still unreadable. It returns
+// true if the check must be repeated later because the whole volume is unreachable.
 func (f *tableFile) reread() bool {
 	live := f.t.pinTable(f.ID)
 	if live == nil {
-		return false // a compaction was faster
+		return false // A compaction has removed the table.
 	}
 	defer f.t.unpin(live)
 	if live != f {
-		return false // it was moved
+		return false // The table has moved to the cold directory.
 	}
 	r, err := f.open()
 	if err == nil {
@@ -231,8 +231,8 @@ func (f *tableFile) reread() bool {
 	return false
 }
 
-// quarantineCorruptTables sets the damaged tables aside that were met. After an error those that
-// are left are tried again by the next call.
+// quarantineCorruptTables removes the tables marked corrupt from the tree and records their ranges as damaged.
+// After an error, the next call retries the remaining tables.
 func (t *Tree) quarantineCorruptTables() error {
 	var lost []Range
 	t.editLock <- struct{}{}
@@ -246,8 +246,8 @@ func (t *Tree) quarantineCorruptTables() error {
 	return err
 }
 
-// quarantineCorruptTablesLocked is isolate for a caller that holds t.edits. It stores the newly damaged
-// ranges in lost.
+// quarantineCorruptTablesLocked is quarantineCorruptTables for a caller that holds t.editLock. It appends the newly
+// damaged ranges to lost.
 func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 	t.mu.Lock()
 	suspects := t.mu.corrupt
@@ -256,7 +256,7 @@ func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 	for i, f := range suspects {
 		r := t.runOf(f)
 		if r == nil {
-			continue // a compaction was faster, and has read all of it
+			continue // A compaction has already read and replaced the table.
 		}
 		e := manifest.Edit{Remove: []uint64{f.ID}, Damage: f.lostRanges(t.manifest.State().Dropped[f.ID])}
 		err := t.editAndInvalidateCache(staleTokens{lo: f.MinToken, hi: f.MaxToken}, func() error {
@@ -280,7 +280,7 @@ func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 	return nil
 }
 
-// lostRanges is what is lost with the table, of which some was dropped before.
+// lostRanges returns the token ranges that losing f damages: its whole range, except for the dropped spans.
 func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.Damage) {
 	for _, span := range f.remainingSpans(dropped) {
 		lost = append(lost, manifest.Damage{Part: manifest.Part{File: f.ID, Span: span}, MaxDot: f.MaxDot})
@@ -288,9 +288,8 @@ func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.Damage) {
 	return lost
 }
 
-// quarantineFile renames a damaged file to a name that nothing looks for, and removes
-// the oldest such files beyond maxQuarantined. That is for analysis only, so it need not
-// succeed.
+// quarantineFile renames a corrupt file so that the tree ignores it, and deletes the oldest such files beyond
+// maxQuarantined. The files are kept only for analysis, so errors are not returned.
 func (t *Tree) quarantineFile(name string) {
 	if err := t.o.FS.Rename(name, name+base.DamagedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.o.Logger.Warn("lsm: a damaged file cannot be kept", "file", name, "error", err)
@@ -307,8 +306,8 @@ func (t *Tree) quarantineFile(name string) {
 	}
 }
 
-// checkNotLost gives an error when damage may hide something of the token that what was
-// found does not settle.
+// checkNotLost returns an error if token lies in a damaged range and a lost record could change the lookup's
+// result.
 func (v *version) checkNotLost(token uint64, l *lookup) error {
 	for i := range v.damaged {
 		if d := &v.damaged[i]; d.Lo <= token && token <= d.Hi && !l.supersedesUpTo(d.MaxDot) {
@@ -318,8 +317,8 @@ func (v *version) checkNotLost(token uint64, l *lookup) error {
 	return nil
 }
 
-// firstDamagedRange gives the damage with the lowest token from lo to hi, cut to start
-// there.
+// firstDamagedRange returns the first damaged range that overlaps the tokens from lo to hi. Its start is clipped to
+// lo.
 func (v *version) firstDamagedRange(lo, hi uint64) (first Range, found bool) {
 	for _, d := range v.damaged {
 		if d.Hi < lo || hi < d.Lo {
@@ -334,8 +333,8 @@ func (v *version) firstDamagedRange(lo, hi uint64) (first Range, found bool) {
 	return first, found
 }
 
-// maintenanceLoop looks after tables beside the compactions: it sets damaged ones aside, reads
-// those again that could not be read, and moves old ones to the cold directory.
+// maintenanceLoop quarantines corrupt tables, rereads tables after I/O errors, and moves old tables to the cold
+// directory.
 func (t *Tree) maintenanceLoop() {
 	defer t.workers.Done()
 	retry := stoppedTimer(func() { wake(t.maintenanceSignal) })
@@ -363,7 +362,7 @@ func (t *Tree) maintenanceLoop() {
 	}
 }
 
-// Isolate switches Options.Isolate on until Close, for a tree whose data has got other replicas.
+// Isolate enables Options.Isolate until Close. Call it once the tree's data is replicated elsewhere.
 func (t *Tree) Isolate() { t.isolated.Store(true) }
 
 func (t *Tree) quarantineEnabled() bool { return t.o.Isolate || t.isolated.Load() }

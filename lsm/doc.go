@@ -8,37 +8,33 @@
 //	err = t.Checkpoint("copy")            // a copy that opens as a tree of its own
 //	err = t.Close()
 //
-// Tree has all calls, Options all settings; Check verifies a directory that is not
-// open.
+// Tree has all operations and Options all settings. Check verifies a closed directory.
 //
-// Two ideas shape it. There are only point operations, so everything is ordered
-// by token, the hash of the key: a memtable is a hash table, and a place in a
-// table is computed. And every record carries its dots, so that two records of a
-// key join (package vclock): Apply may get records in any order, any number of
-// times, and the tree ends up the same.
+// Records are ordered by token, the hash of the key. A memtable is therefore a hash table, and a key's position in
+// a table can be computed. Every record carries its dots (write IDs, see package vclock), so any two records of a
+// key can be merged. Apply may receive records in any order, any number of times, with the same result.
 //
 // # Writing
 //
 //	Put Apply Submit            logLoop                       flushLoop, compactLoop
 //	----------------            -------                       ----------------------
-//	copy into the buffer --->  take the buffer whole
-//	wait, or go on             write it as one group
+//	copy into the buffer --->  take the whole buffer
+//	wait, or continue          write it as one commit group
 //	                           sync
-//	                           join it into the memtable
+//	                           merge it into the memtable
 //	  <-- completions -------  complete
-//	                           memtable full: seal it,    ->  sealed memtable to a table for
-//	                           begin the next one with        each slice; one edit of the
-//	                           a log segment of its own       manifest; recycle its segments
-//	                                                          too many tables: merge them
+//	                           memtable full: freeze it,  ->  write one table for each slice;
+//	                           start the next one with        edit the manifest; recycle the
+//	                           its own WAL segment            memtable's WAL segments
+//	                                                          too many tables: compact them
 //
 // A lone writer that finds logLoop asleep commits its own group, which saves two
 // context switches.
 //
-// A write is acknowledged and visible when its group is synced (SyncAlways), or
-// when it is in the buffer (SyncEvery, SyncNever). The first failed write or
-// sync of the log is final: later writes give ErrReadOnly, reads go on. On a
-// full volume writes give ErrNoSpace until there is room; what SyncEvery and
-// SyncNever had accepted by then waits in the buffer.
+// A write is acknowledged and visible once its group is synced (SyncAlways), or once it is in the buffer
+// (SyncEvery, SyncNever). After a failed write or sync of the write-ahead log (WAL), writes return ErrReadOnly and
+// reads continue. On a full volume, writes return ErrNoSpace, and writes that were already acknowledged wait in the
+// buffer.
 //
 // The package does not recover from panics, whether from a broken invariant or a
 // callback in Options. A background panic ends the process like a kill. A caller that
@@ -49,9 +45,9 @@
 //
 // # Reading
 //
-//	Get:  active memtable -> sealed memtables -> record cache, which ends it ->
-//	      tables of the token's slice, highest max dot first; a plain record above
-//	      the rest's max dot ends it, whatever else is found is joined
+// Get searches the memtables, the record cache, and then the tables of the token's slice (token range), newest
+// first. It merges what it finds, and stops at a cache hit or at a plain record that is newer than all remaining
+// tables.
 //
 // Records read from tables enter a write-through S3-FIFO cache outside the Go heap.
 // cached.go states its invariant.

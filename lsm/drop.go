@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/lsm/internal/manifest"
 )
 
-// maxDropRanges bounds the ranges of one drop. Its edit takes about 20 bytes for each
-// range and run, and must fit into a frame of the manifest.
+// maxDropRanges limits the number of ranges in one DropRanges call. The manifest edit takes about 20 bytes per
+// range and run, and must fit into one frame.
 const maxDropRanges = 1 << 15
 
 // DropRange atomically removes all records with tokens from lo to hi, inclusive, that
@@ -38,8 +38,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	if len(set) == 0 {
 		return nil
 	}
-	// What is in memory and in the log goes to tables first: then recovery has
-	// nothing left that could bring it back.
+	// Flush first. Otherwise replaying the WAL after a crash would bring dropped records back.
 	if err := t.flushAndReleaseLog(); err != nil {
 		return err
 	}
@@ -58,7 +57,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	return t.editAndInvalidateCache(gone, func() error { return t.commitEditLocked(d.edit, d.applyTo) })
 }
 
-// collectSpans checks the ranges of a drop and joins adjacent ones.
+// collectSpans validates the ranges passed to DropRanges and merges adjacent ones.
 func collectSpans(spans iter.Seq2[uint64, uint64]) (base.Spans, error) {
 	var all []base.Span
 	for lo, hi := range spans {
@@ -75,11 +74,11 @@ func collectSpans(spans iter.Seq2[uint64, uint64]) (base.Spans, error) {
 	return base.Spans(nil).With(all...), nil
 }
 
-// A dropPlan is what a range drop does to a version.
+// A dropPlan lists the changes that remove token ranges from tables.
 type dropPlan struct {
 	edit    manifest.Edit
-	runs    []*run       // with tables that change
-	removed []*tableFile // tables that go
+	runs    []*run       // runs that lose records
+	removed []*tableFile // tables that are dropped entirely
 }
 
 func (d *dropPlan) applyTo(v *version) {
@@ -95,7 +94,7 @@ func (d *dropPlan) applyTo(v *version) {
 
 func (d *dropPlan) isEmpty() bool { return len(d.runs) == 0 && len(d.edit.Heal) == 0 }
 
-// planDrop plans the removal of set. The caller holds t.edits. Partly dropped runs are
+// planDrop plans the removal of the token ranges in set. The caller holds t.editLock. Partly dropped runs are
 // replaced by new ones, which invalidates any compaction that is reading them.
 func (t *Tree) planDrop(set base.Spans) *dropPlan {
 	d := &dropPlan{}
@@ -123,7 +122,8 @@ func (t *Tree) planDrop(set base.Spans) *dropPlan {
 	return d
 }
 
-// dropFromTable removes spans from what is left of a table.
+// dropFromTable plans the removal of spans from f, whose remaining ranges are given by left. If nothing remains,
+// the whole table is removed.
 func (d *dropPlan) dropFromTable(f *tableFile, left, spans base.Spans) {
 	if len(left.Without(spans...)) == 0 {
 		d.removed = append(d.removed, f)
@@ -137,15 +137,15 @@ func (d *dropPlan) dropFromTable(f *tableFile, left, spans base.Spans) {
 	}
 }
 
-// span is the range of the table's tokens.
+// span returns the table's token range.
 func (f *tableFile) span() base.Span { return base.Span{Lo: f.MinToken, Hi: f.MaxToken} }
 
-// remainingSpans is the part of its range that is not dropped.
+// remainingSpans returns the table's token range without the dropped spans.
 func (f *tableFile) remainingSpans(dropped base.Spans) base.Spans {
 	return base.Spans{f.span()}.Without(dropped...)
 }
 
-// droppedRecords estimates the records of a table that were dropped.
+// droppedRecords estimates how many of the table's records lie in dropped ranges.
 func (v *version) droppedRecords(f *tableFile) uint64 {
 	return uint64(float64(f.Count) * v.droppedShare(f))
 }
@@ -170,16 +170,15 @@ func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
 	return len(v.dropped[f.ID].Overlapping(base.Span{Lo: lo, Hi: hi})) > 0
 }
 
-// A trim is a compaction of one table, which leaves out its dropped ranges. The result
-// takes the table's place in its run. So space comes back even where a merge of the
-// slice would not fit.
+// A trim rewrites one table without its dropped ranges. The output replaces the table within its run. This frees
+// space even if the volume is too full to compact the whole slice.
 
 // trimShare is the share of a table's bytes that must be dropped for an idle tree to trim it.
 const trimShare = 0.01
 
-// pickTrim gives the trim that frees most and fits, or nil if none is due. What a trim leaves of a table is
-// only estimated. So those that surely fit come first, or one that fails again and again would keep them from
-// making room.
+// pickTrim returns a job that rewrites the table with the most dropped bytes, or nil if none is due or fits. Output
+// sizes are only estimates, so tables that fit at their full size come first. Otherwise one trim that keeps running
+// out of space would block the others.
 func (t *Tree) pickTrim(v *version, available int64) *compactionJob {
 	available += t.space.fileBytes.Load()
 	sure := t.bestTrim(v, func(bytes, _ int64) bool { return bytes <= available })
@@ -189,7 +188,8 @@ func (t *Tree) pickTrim(v *version, available int64) *compactionJob {
 	return t.bestTrim(v, func(bytes, gain int64) bool { return bytes-gain <= available })
 }
 
-// bestTrim gives the trim that frees most among those that are due and fit, or nil.
+// bestTrim returns the job that frees the most dropped bytes by rewriting a single table, or nil. It considers only
+// tables that the fits function accepts.
 func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compactionJob) {
 	refusingPuts := t.space.refusingPuts.Load()
 	if len(v.dropped) == 0 || (!refusingPuts && !t.activity.idle.Load()) {
@@ -202,7 +202,8 @@ func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compa
 				share := v.droppedShare(f)
 				due := share >= trimShare
 				if refusingPuts {
-					due = !f.Cold // the result would come to this volume
+					// Rewriting a cold table would put its output on the nearly full main volume.
+					due = !f.Cold
 				}
 				if gain := share * float64(f.Bytes); due && gain > bestGain && fits(int64(f.Bytes), int64(gain)) {
 					bestGain = gain
@@ -214,8 +215,7 @@ func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compa
 	return j
 }
 
-// trimTable replaces the table of a job by what is left of it. It purges nothing, so the
-// record cache stays valid.
+// trimTable rewrites j.table without its dropped ranges. It purges nothing, so the record cache stays valid.
 func (t *Tree) trimTable(j *compactionJob) error {
 	f, began := j.table, t.elapsed()
 	t.stats.readBytes.Add(f.Bytes)
@@ -247,7 +247,8 @@ func (t *Tree) trimTable(j *compactionJob) error {
 	return nil
 }
 
-// installTrimmedTable is swap for one table of a run.
+// installTrimmedTable replaces table f of run r by the result tables. It returns errInputsChanged if r is no longer
+// current.
 func (t *Tree) installTrimmedTable(r *run, f *tableFile, result []*tableFile) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()

@@ -74,7 +74,7 @@ func (v *version) droppedShare(f *tableFile) (share float64) {
 // unit of the compaction picker. Beside large values, tombstones are a far smaller share of the bytes
 // than of the records.
 func (f *tableFile) weightedTombstones() uint64 {
-	const maxTombstoneBytes = 256 // Samples notice if the keys are longer.
+	const maxTombstoneBytes = 256 // Sampling finds the garbage if keys are longer.
 	meanRecord := f.RawBytes / max(f.Count, 1)
 	return f.Tombstones * maxTombstoneBytes / max(meanRecord, maxTombstoneBytes)
 }

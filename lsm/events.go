@@ -9,26 +9,32 @@ import (
 	"example.com/kvstore/internal/base/outlet"
 )
 
-// An EventListener is told what a tree does in the background. Every field may
-// be nil. The functions are called on the goroutine that does the work: one of the
-// tree's own, or that of a lone writer, which commits itself. They must not block, and
-// must not call Flush, Compact or Close. Each gets one value that prints as one line.
-// A panic in one is logged as an error, and the tree goes on.
+// An EventListener receives notifications of a tree's background work. Any field may be nil. The functions run on
+// the goroutine that does the work, which may be a writer that commits its own batch. They must not block or call
+// Flush, Compact or Close. Each argument prints as one line. A panic in a function is recovered and logged.
 type EventListener struct {
-	Flushed    func(FlushInfo)      // a memtable is in tables
-	Compacted  func(CompactionInfo) // runs were replaced by their join
-	StallBegan func(StallInfo)      // the log waits, and soon all writers
+	// Flushed is called after a memtable was written to tables.
+	Flushed func(FlushInfo)
+	// Compacted is called after a compaction has finished.
+	Compacted func(CompactionInfo)
+	// StallBegan is called when the write-ahead log starts to wait for a flush, which soon blocks all writers.
+	StallBegan func(StallInfo)
+	// StallEnded is called when a write stall is over.
 	StallEnded func(StallInfo)
-	LogRotated func(LogInfo)   // the log goes on in another segment
-	NoSpace    func(SpaceInfo) // a flush, a compaction, or the log under a lazy policy found the volume full, or no file descriptor left; it will be tried again
-	Failed     func(ErrorInfo) // the tree takes no more writes, for good
+	// LogRotated is called when the write-ahead log starts a new segment.
+	LogRotated func(LogInfo)
+	// NoSpace is called when a flush, a compaction or an asynchronous log write runs out of space or file
+	// descriptors. The operation will be retried.
+	NoSpace func(SpaceInfo)
+	// Failed is called when the tree becomes read-only after an error.
+	Failed func(ErrorInfo)
 }
 
-// A FlushInfo tells of a memtable that was written to tables.
+// A FlushInfo describes a completed flush.
 type FlushInfo struct {
 	Records, Tables int
 	MemtableBytes   int64
-	Bytes           uint64 // of the tables
+	Bytes           uint64 // total size of the tables written
 	Took            time.Duration
 }
 
@@ -36,12 +42,12 @@ func (i FlushInfo) String() string {
 	return fmt.Sprintf("flushed %d records, %d bytes of memory, to %d tables of %d bytes in %v", i.Records, i.MemtableBytes, i.Tables, i.Bytes, i.Took)
 }
 
-// A CompactionInfo tells of runs of one slice that became one.
+// A CompactionInfo describes a completed compaction.
 type CompactionInfo struct {
 	Slice, Runs             int
-	Level                   int // of the result; MaxLevel is the bottom
+	Level                   int // output level; MaxLevel is the bottom
 	ReadBytes, WrittenBytes uint64
-	Tables                  int // written
+	Tables                  int // number of tables written
 	Took                    time.Duration
 }
 
@@ -50,11 +56,10 @@ func (i CompactionInfo) String() string {
 		i.Runs, i.Slice, i.ReadBytes, levelName(i.Level), i.Tables, i.WrittenBytes, i.Took)
 }
 
-// A StallInfo tells why writers have to wait; after the end also for how long
-// they did.
+// A StallInfo describes a write stall.
 type StallInfo struct {
 	Reason string
-	Took   time.Duration // 0 at the beginning
+	Took   time.Duration // duration of the stall; 0 in StallBegan
 }
 
 func (i StallInfo) String() string {
@@ -64,17 +69,17 @@ func (i StallInfo) String() string {
 	return fmt.Sprintf("writers waited %v: %s", i.Took, i.Reason)
 }
 
-// A LogInfo tells of a segment of the log that is full.
+// A LogInfo describes a rotation of the write-ahead log.
 type LogInfo struct {
-	Segment, Next uint64 // file numbers
-	Bytes         int64  // of Segment
+	Segment, Next uint64 // file numbers of the old and the new segment
+	Bytes         int64  // size of the old segment
 }
 
 func (i LogInfo) String() string {
 	return fmt.Sprintf("the log goes on in segment %d: segment %d has %d bytes", i.Next, i.Segment, i.Bytes)
 }
 
-// A SpaceInfo tells what found the volume full, or something else missing: Err says what.
+// A SpaceInfo describes an operation that ran out of disk space, file descriptors or memory.
 type SpaceInfo struct {
 	Op  string
 	Err error
@@ -87,24 +92,24 @@ func (i SpaceInfo) String() string {
 	return fmt.Sprintf("no space for a %s: %v", i.Op, i.Err)
 }
 
-// An ErrorInfo tells what ended all writing.
+// An ErrorInfo holds the error that made the tree read-only.
 type ErrorInfo struct{ Err error }
 
 func (i ErrorInfo) String() string { return fmt.Sprintf("no more writes: %v", i.Err) }
 
-// notifyListener calls a function of the listener, if there is one.
+// notifyListener calls the EventListener function f, unless it is nil.
 func notifyListener[I any](log *slog.Logger, f func(I), i I) {
 	if f != nil {
 		outlet.CallListener(log, f, i)
 	}
 }
 
-// Observe has see called with each written record once reads find it, and before its write is
-// acknowledged. So a scan that begins after Observe, together with these calls, misses no write.
-// Ingested tables are not told. Nil ends the calls, though some may still be under way.
+// Observe registers a function that is called with each written record, after the record becomes visible and before
+// the write is acknowledged. Every write is thus either reported or seen by a scan that starts after Observe.
+// Ingested records are not reported. Passing nil removes the observer, though calls may still be in progress.
 //
-// see runs on the goroutines of writers, and of the log. It must not block, call the tree, or keep
-// the record's key or value.
+// The observer runs on the goroutines of writers and of the log. It must not block, call the tree, or retain the
+// record's key or value.
 func (t *Tree) Observe(observer func(Record)) {
 	if observer == nil {
 		t.observer.Store(nil)
@@ -113,7 +118,7 @@ func (t *Tree) Observe(observer func(Record)) {
 	t.observer.Store(&observer)
 }
 
-// notifyPublished tells the cache and the observer of a record that reads now find in a memtable.
+// notifyPublished passes a record that has become visible in a memtable to the cache and the observer.
 func (t *Tree) notifyPublished(r *Record) {
 	t.writeThroughCache(r)
 	if see := t.observer.Load(); see != nil {

@@ -10,26 +10,27 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Blocks are compressed blocks of one tree's tables, on their way to another. They cost a fraction
-// of their records to send and to store.
+// Blocks holds compressed table blocks for transfer from one tree to another. They are much cheaper to send and
+// store than individual records.
 type Blocks struct {
-	// Only the records with tokens from Lo to Hi count. The blocks at either end may have others.
+	// Lo and Hi are the inclusive token range. The first and last block may contain records outside it, which are
+	// ignored.
 	Lo, Hi uint64
-	// Floor is at or above every dot.
+	// Floor is an upper bound on the dots of all records in the blocks.
 	Floor vclock.Dot
-	// Encoded is specified in FORMAT.md.
+	// Encoded contains the blocks, in the format specified in FORMAT.md.
 	Encoded []byte
 }
 
-// maxLayers bounds the runs of which blocks are sent. Each becomes a run at the other tree.
+// maxLayers limits the number of runs whose blocks Export sends. Each becomes a separate run in the receiving tree.
 const maxLayers = 4
 
-// Export is a Scan that gives much of the tree as Blocks, for an [Intake]. It appends about limit bytes
-// of blocks to want.Encoded, of tables without a dot above want.Floor, and lowers want.Hi to where they
-// end, or their slice does. Then it calls use, with these and with a scan of all other sources.
+// Export reads a token range for an [Intake], returning as much as possible as compressed blocks. It appends about
+// limit bytes of blocks to want.Encoded, taken from tables with no dot above want.Floor. It lowers want.Hi to the
+// end of those blocks or of their slice. It then calls use with the blocks and with a scan of the range's remaining
+// data.
 //
-// Only both together are the content of the tree: the blocks may have a value whose delete is in the
-// scan, or in another block.
+// The receiver needs both parts: a block may contain a value whose tombstone is in the scan or in another block.
 func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq2[Record, error]) error) error {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -45,16 +46,17 @@ func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq
 	})
 }
 
-// appendBlocks appends an excerpt of one table of each large run, and gives these tables. The first
-// decides where the range ends.
+// appendBlocks appends to b the blocks of one table from each of the largest runs, and returns those tables. The
+// first table determines where the token range ends.
 func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*tableFile, err error) {
 	if _, damaged := v.firstDamagedRange(b.Lo, b.Hi); damaged || b.Lo > b.Hi {
 		return b, nil, nil
 	}
 	slice := t.sliceIndex(b.Lo)
-	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi) // also if this slice gives no blocks: the next one may
+	// Stop at the end of the slice even if it yields no blocks, since the next slice may yield some.
+	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi)
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
-	var all uint64 // what the range is a part of
+	var all uint64 // total size of the slice
 	for _, r := range runs {
 		all += r.bytes
 	}
@@ -71,7 +73,8 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
-			share += share / 2 // else every second time it would be too small for the range
+			// Add a margin. With an exact share, about half of the excerpts would end before the range does.
+			share += share / 2
 		case len(files) > 1:
 			hi = files[1].MinToken - 1
 		}
@@ -100,8 +103,8 @@ func (f *tableFile) appendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byt
 	return dst, end, errors.Join(f.noteReadError(err), o.release())
 }
 
-// Records gives those of the blocks that count. They ascend within each excerpt, and a key may be in several. A
-// record's slices are valid until the next step.
+// Records iterates over the records in the blocks with tokens from Lo to Hi. They are sorted only within each
+// source table, and a key may appear more than once. A record's slices are valid until the next iteration.
 func (b Blocks) Records() iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		var memory table.Block

@@ -16,14 +16,14 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// retryAfter is when a flush or compaction that found no space tries again.
+// retryAfter is the delay before a flush or compaction that ran out of space is retried.
 const retryAfter = time.Second
 
-// Flush writes all that is in memory to tables and waits for that. After an
-// ErrNoSpace it is all in memory and in the log still.
+// Flush writes all memtables to tables and waits until that is done. After ErrNoSpace, the data is still in memory
+// and in the write-ahead log.
 func (t *Tree) Flush() error { return t.flushAll(&rotationRequest{}) }
 
-// flushAll is Flush, in the way that r asks for.
+// flushAll implements Flush, with the options set in r.
 func (t *Tree) flushAll(r *rotationRequest) error {
 	if r.lowPriority {
 		if err := t.awaitRunningFlush(); err != nil {
@@ -53,21 +53,22 @@ func (t *Tree) flushAll(r *rotationRequest) error {
 	return t.awaitFlush(r.m, refused)
 }
 
-// awaitRunningFlush lets the flushes that are under way end at their pace. One more sealed memtable
-// would have them run at full speed, at the cost of the writers.
+// awaitRunningFlush waits for the flushes in progress to finish at their normal pace. Freezing another memtable
+// first would make them run at full speed and slow down writers.
 func (t *Tree) awaitRunningFlush() error {
 	t.mu.Lock()
 	refused := t.mu.refused
 	t.mu.Unlock()
 	m := t.newestImmutable()
 	if m == nil || t.flushBlocked.Load() {
-		return nil // On a full volume the rotation tells at once whether it can be done.
+		// If flushes are blocked, do not wait. The rotation request reports at once whether it can proceed.
+		return nil
 	}
 	m.flushWanted.Store(true)
 	return t.awaitFlush(m, refused)
 }
 
-// awaitFlush waits until m is in tables. It gives up when refused is closed.
+// awaitFlush waits until m is flushed. It returns an error if the refused channel is closed first.
 func (t *Tree) awaitFlush(m *memTable, refused <-chan struct{}) error {
 	wake(t.flushSignal) // flushLoop may be waiting for space.
 	select {
@@ -82,7 +83,7 @@ func (t *Tree) awaitFlush(m *memTable, refused <-chan struct{}) error {
 	}
 }
 
-// flushLoop writes sealed memtables to tables, oldest first.
+// flushLoop writes immutable memtables to tables, oldest first.
 func (t *Tree) flushLoop() {
 	defer t.workers.Done()
 	retry := stoppedTimer(func() { wake(t.flushSignal) })
@@ -111,8 +112,8 @@ func (t *Tree) flushLoop() {
 			t.flushBlocked.Store(false)
 			wake(t.flushEnded)
 			if t.space.refusingPuts.Load() {
-				// Merges need the space of the released segments now. samplingLoop sheds them only
-				// when its surveys end, which they do not while deletes go on.
+				// Compactions need the space of the released WAL segments now. samplingLoop would remove them only
+				// after it stops finding garbage, which does not happen while deletes continue.
 				t.log.RemoveIdleSegments()
 				wake(t.space.samplingSignal)
 			}
@@ -121,8 +122,8 @@ func (t *Tree) flushLoop() {
 	}
 }
 
-// replenishReserve makes the reserve, at the beginning and after it was used, now or
-// later.
+// replenishReserve creates the flush reserve if it does not exist, and updates t.flushBlocked. After a failure it
+// arms the retry timer.
 func (t *Tree) replenishReserve(retry *time.Timer) {
 	if t.reserve.covers.Load() > 0 {
 		if !t.hasTooManyRuns() && t.flushBlocked.Swap(false) {
@@ -143,9 +144,8 @@ func (t *Tree) replenishReserve(retry *time.Timer) {
 	}
 }
 
-// reportFlushBlocked tells writers and calls of Flush that memtables cannot be flushed for want
-// of what err says. The next flush that succeeds ends that, and so does flushLoop when nothing
-// is in its way any more.
+// reportFlushBlocked tells writers and Flush callers that memtables cannot be flushed because of the shortage err.
+// flushLoop clears that state after a successful flush, or once nothing blocks flushes.
 func (t *Tree) reportFlushBlocked(err error) {
 	t.lastShortage.Store(&err)
 	t.flushBlocked.Store(true)
@@ -156,7 +156,7 @@ func (t *Tree) reportFlushBlocked(err error) {
 	wake(t.flushEnded)
 }
 
-// oldestImmutable gives the memtable to flush, and the one after it.
+// oldestImmutable returns the next memtable to flush and its successor, or nil if no memtable is immutable.
 func (t *Tree) oldestImmutable() (m, next *memTable) {
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
@@ -166,9 +166,8 @@ func (t *Tree) oldestImmutable() (m, next *memTable) {
 	return nil, nil
 }
 
-// flush writes a memtable to one table for each slice that has records, and
-// makes the tables part of the tree in one edit, with which the memtable's log
-// is no longer needed. The next memtable says where the log goes on.
+// flush writes memtable m to one table for each slice that has records. A single manifest edit adds the tables and
+// moves the start of the WAL to the first segment of the next memtable.
 func (t *Tree) flush(m, next *memTable) error {
 	began := t.elapsed()
 	strays := t.currentStrayLimit()
@@ -213,7 +212,7 @@ func (t *Tree) flush(m, next *memTable) error {
 	return nil
 }
 
-// releaseLog gives up the segments below first.
+// releaseLog releases the WAL segments numbered below first.
 func (t *Tree) releaseLog(first uint64) {
 	if invariants.Enabled {
 		t.checkReleasable(first)
@@ -221,17 +220,16 @@ func (t *Tree) releaseLog(first uint64) {
 	t.log.Release(first)
 }
 
-// commitEdit makes a manifest edit durable, then publishes the version that change builds.
-// t.edits serializes edits, so its holder sees manifest and version agree except
-// between these two steps. After an error the edit did not happen, unless the tree has
-// failed.
+// commitEdit makes a manifest edit durable, then installs the version that change builds. t.editLock covers both
+// steps, so any other holder of the lock sees manifest and version agree. After an error the edit did not happen,
+// unless the tree has failed.
 func (t *Tree) commitEdit(e manifest.Edit, change func(*version)) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
 	return t.commitEditLocked(e, change)
 }
 
-// commitEditLocked is edit for a caller that holds t.edits.
+// commitEditLocked is commitEdit for a caller that holds t.editLock.
 func (t *Tree) commitEditLocked(e manifest.Edit, change func(*version)) error {
 	e.NextFile = t.nextFile.Load()
 	if err := t.writeManifest(func() error { return t.applyEdit(e) }); err != nil {
@@ -258,8 +256,8 @@ func (t *Tree) applyEdit(e manifest.Edit) error {
 	return t.manifest.Apply(e)
 }
 
-// writeManifest runs write, on a full volume again with the space that was kept for that.
-// The caller holds t.edits.
+// writeManifest calls write. If the volume is full, it releases reserved space and retries. The caller holds
+// t.editLock.
 func (t *Tree) writeManifest(write func() error) error {
 	err := write()
 	if errors.Is(err, ErrNoSpace) && t.releaseReserve() {
@@ -274,60 +272,64 @@ func (t *Tree) writeManifest(write func() error) error {
 	return err
 }
 
-// allocFileNumber gives the next file number.
+// allocFileNumber returns a new, unused file number.
 func (t *Tree) allocFileNumber() uint64 { return t.nextFile.Add(1) - 1 }
 
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
-// A table that takes longer than slowFinish to sync is not waited for, until maxFinishing are. A flush would
-// otherwise take one sync for each slice, during which writers wait for its memory.
+// A runWriter waits at most slowFinish for the previous slice's table to sync, and then continues with up to
+// maxFinishing syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one while writers
+// wait.
 const slowFinish, maxFinishing = 250 * time.Millisecond, defaultSlices
 
-// An runWriter writes records, in order, to one run for each slice. A run goes on in
-// another table when one is large, but never within a token. While a table is written,
-// the one before it is finished and synced on another goroutine: disk and processor
-// would else wait for each other at the end of each. On a slow disk several are: see slowFinish.
+// A runWriter writes sorted records to tables, producing one run for each slice. It starts a new table when the
+// current one is full, but never within a token. The previous table is finished and synced on another goroutine, so
+// that disk and CPU work overlap. On a slow disk, several tables sync at once (see slowFinish).
 type runWriter struct {
-	t         *Tree
-	level     uint8
-	cold      bool   // the tables go to the cold directory
-	intake    bool   // the tables may become a bottom, whatever their level is now: see place
-	bytes     uint64 // of the run of one slice, as far as is known; 0: unknown
+	t     *Tree
+	level uint8
+	cold  bool // the tables go to the cold directory
+	// intake is set for ingested tables, which assignRun may later move to the bottom level.
+	intake    bool
+	bytes     uint64 // expected size of each run, or 0 if unknown
 	slice     int
-	run       uint64          // the number of its first table
-	lastToken uint64          // token
+	run       uint64 // ID of the current run: the number of its first table
+	lastToken uint64
 	current   *pendingTable   // the table being written; nil between tables
 	finishing []*pendingTable // the tables being finished, oldest first
 	tables    []*tableFile
-	paused    time.Duration // that spread has held it back
+	paused    time.Duration // total time spent in pacing pauses
 }
 
-// pendingTable is a table that is not in the tree yet.
+// A pendingTable is a table that is being written and is not in the tree yet.
 type pendingTable struct {
 	file   vfs.File
 	writer *table.Writer
 	manifest.Table
-	firstUnpurged     unpurgedRecord // the first of its records for which the horizon is to come
-	hasCausalOrSystem bool           // it has a causal record, or one of a system token
-	// Set by finish, before it closes done.
-	table *tableFile // without its file
+	// firstUnpurged is the table's first record that may become purgeable when the GC horizon advances.
+	firstUnpurged     unpurgedRecord
+	hasCausalOrSystem bool
+	// The fields below are set by finish before it closes done.
+	// table does not own the open file until runWriter.awaitFinishing hands it over.
+	table *tableFile
 	err   error
 	done  chan struct{}
 }
 
-// finish completes the table, and loads of it what fits.
+// finish completes the table file, and loads its index and filter if they fit in memory.
 func (b *pendingTable) finish(t *Tree) {
 	meta, err := b.writer.Finish()
 	if err == nil {
 		b.Meta = meta
 		b.table = &tableFile{t: t, Table: b.Table, firstUnpurged: b.firstUnpurged, onlyPlainUserRecords: !b.hasCausalOrSystem}
 		if err = b.table.loadMetadata(table.WithTail(b.file, meta)); err != nil {
-			_ = b.table.discard() // only memory so far
+			_ = b.table.discard() // This only frees memory, so it cannot fail.
 		}
 	}
 	b.err = err
-	close(b.done) // not after a panic: whoever waits would meet half a table, and hide it
+	// The close is not deferred: after a panic, the waiter would use an incomplete table and obscure the cause.
+	close(b.done)
 }
 
 func (o *runWriter) add(r *Record) error {
@@ -337,7 +339,8 @@ func (o *runWriter) add(r *Record) error {
 	return nil
 }
 
-// handleWriteError gives the error for the caller, after one of writing.
+// handleWriteError returns the error to report for a failed table write. Errors on the cold volume become
+// retryable.
 func (o *runWriter) handleWriteError(err error) error {
 	if o.cold {
 		return o.t.handleColdWriteError(err)
@@ -353,11 +356,13 @@ func (o *runWriter) write(r *Record) error {
 	return o.current.writer.Add(r)
 }
 
-// addBlock adds the records of a block of e. A table that would have to code them anew ends early.
+// addBlock adds the records of block b of excerpt e. If the current table cannot take the block without re-encoding
+// it, that table is ended at a smaller size.
 func (o *runWriter) addBlock(e *table.Excerpt, b *table.Block) error {
 	first := b.Records[0].Token
 	last := b.Records[len(b.Records)-1].Token
-	if o.t.sliceIndex(first) != o.t.sliceIndex(last) { // the other tree has fewer slices
+	if o.t.sliceIndex(first) != o.t.sliceIndex(last) {
+		// The block spans two slices, because the source tree has fewer slices than this one.
 		for i := range b.Records {
 			if err := o.add(&b.Records[i]); err != nil {
 				return err
@@ -378,8 +383,8 @@ func (o *runWriter) addBlock(e *table.Excerpt, b *table.Block) error {
 	return o.current.writer.AddBlock(b)
 }
 
-// ensureTableFor makes sure that the table being written is one for the token. A table with full bytes takes
-// no further token.
+// ensureTableFor makes sure that the current table can take token. It starts a new table at a slice boundary, or
+// between two tokens once the table has reached maxBytes.
 func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
 	s := o.t.sliceIndex(token)
 	if o.current != nil && (s != o.slice || (token != o.lastToken && o.current.writer.EstimatedSize() >= maxBytes)) {
@@ -393,7 +398,7 @@ func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
 	return nil
 }
 
-// noteRecord is told of each record of the table being written.
+// noteRecord must be called for each record added to the current table.
 func (o *runWriter) noteRecord(r *Record) {
 	o.lastToken = r.Token
 	o.current.hasCausalOrSystem = o.current.hasCausalOrSystem || r.Kind == Causal || r.Token >= FirstSystemToken
@@ -423,8 +428,7 @@ func (o *runWriter) beginTable(s int) error {
 	return nil
 }
 
-// tableOptions gives those of the table that is about to be written: upper runs,
-// which are small, get better filters.
+// tableOptions returns the writer options for the next table. Small upper runs get more filter bits per key.
 func (o *runWriter) tableOptions() table.WriterOptions {
 	w := o.t.o.tableOptions()
 	w.Memory = o.t.memory
@@ -437,7 +441,7 @@ func (o *runWriter) tableOptions() table.WriterOptions {
 	return w
 }
 
-// bottomBytes gives the size of the bottom of a slice, 0 if there is none.
+// bottomBytes returns the size of a slice's bottom run, or 0 if there is none.
 func (t *Tree) bottomBytes(slice int) (n uint64) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -452,15 +456,15 @@ func (t *Tree) bottomBytes(slice int) (n uint64) {
 	return n
 }
 
-// parallelFlushBytes is the size of a memtable from which two goroutines make its tables.
+// A memtable of at least parallelFlushBytes is flushed by two goroutines.
 const parallelFlushBytes = 4 << 20
 
-// runWriters make the tables of one memtable, side by side.
+// runWriters are the writers that flush one memtable in parallel.
 type runWriters []*runWriter
 
-// writeMemtable makes tables of a memtable, of which bytes go to each slice: for a large one
-// those of the lower half of all tokens on a goroutine of its own, since writers wait for
-// the memory. What it gives together with an error is to be abandoned.
+// writeMemtable writes m to tables. The bytes argument is the expected size per slice. A large memtable is split
+// between two goroutines, since writers may be waiting for its memory. After an error, the caller must abandon the
+// returned writers.
 func (t *Tree) writeMemtable(m *memTable, bytes uint64) (runWriters, []*tableFile, error) {
 	sorting := t.newSortPacer(m)
 	view := m.ImmutableView(sorting.MaybePause)
@@ -471,7 +475,7 @@ func (t *Tree) writeMemtable(m *memTable, bytes uint64) (runWriters, []*tableFil
 		tables, err := o.writeView(m, view, size)
 		return runWriters{o}, tables, err
 	}
-	below, rest := view.Split(1 << 63) // the lower half of the slices, and the upper
+	below, rest := view.Split(1 << 63) // Each goroutine gets half of the slices.
 	low := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
 	high := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
 	var tables []*tableFile
@@ -486,7 +490,7 @@ func (t *Tree) writeMemtable(m *memTable, bytes uint64) (runWriters, []*tableFil
 	return runWriters{low, high}, append(tables, more...), errors.Join(err, otherErr)
 }
 
-// abandon is output.abandon for all of them.
+// abandon removes the tables of all writers and returns err.
 func (os runWriters) abandon(err error) error {
 	for _, o := range os {
 		o.abandon(err)
@@ -494,7 +498,7 @@ func (os runWriters) abandon(err error) error {
 	return err
 }
 
-// maxPaused is how long they were held back.
+// maxPaused returns the longest time that any of the writers spent in pacing pauses.
 func (os runWriters) maxPaused() (longest time.Duration) {
 	for _, o := range os {
 		longest = max(longest, o.paused)
@@ -502,8 +506,8 @@ func (os runWriters) maxPaused() (longest time.Duration) {
 	return longest
 }
 
-// writeView makes tables of some records of a memtable, which take about size bytes each
-// there.
+// writeView writes the records in a view of m to tables. The size argument is the mean memory per record, used to
+// track progress.
 func (o *runWriter) writeView(m *memTable, view *memtable.View, size int64) ([]*tableFile, error) {
 	began := o.t.elapsed()
 	for i := range view.Len() {
@@ -531,7 +535,8 @@ func (o *runWriter) dir() string {
 
 func (o *runWriter) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
 
-// endTable has the table that is being written finished: after those before it, or beside them on a slow disk.
+// endTable starts finishing the current table in the background. It first waits for earlier tables, unless the disk
+// is slow (see slowFinish).
 func (o *runWriter) endTable() error {
 	var slow <-chan time.Time
 	if n := len(o.finishing); n > 0 && n < maxFinishing && o.finishing[n-1].Slice != o.current.Slice {
@@ -546,7 +551,8 @@ func (o *runWriter) endTable() error {
 	return nil
 }
 
-// awaitFinishing waits for the tables that are being finished, up to the first that fails. It gives up at until, which may be nil.
+// awaitFinishing waits for the tables being finished and returns the first error. It returns nil early if the until
+// channel, which may be nil, fires.
 func (o *runWriter) awaitFinishing(until <-chan time.Time) error {
 	for len(o.finishing) > 0 {
 		b := o.finishing[0]
@@ -565,7 +571,7 @@ func (o *runWriter) awaitFinishing(until <-chan time.Time) error {
 	return nil
 }
 
-// finish makes all tables durable under their names.
+// finish completes all tables, syncs them and their directory, and returns them.
 func (o *runWriter) finish() ([]*tableFile, error) {
 	if o.current != nil {
 		if err := o.endTable(); err != nil {
@@ -583,12 +589,12 @@ func (o *runWriter) finish() ([]*tableFile, error) {
 	return o.tables, nil
 }
 
-// abandon removes what was written, and returns err. Once the tree has failed
-// it leaves everything to the next Open, because an edit that failed may be in the
-// manifest all the same.
+// abandon removes the written tables and returns err. If the tree has failed, it leaves the files for the next
+// Open, because a failed manifest edit that names them may still have reached the disk.
 func (o *runWriter) abandon(err error) error {
 	unfinished := []*pendingTable{o.current}
-	for o.awaitFinishing(nil) != nil { // A table that could not be finished goes like the one being written.
+	for o.awaitFinishing(nil) != nil {
+		// Also remove the tables that failed to finish.
 		unfinished = append(unfinished, o.finishing[0])
 		o.finishing = o.finishing[1:]
 	}

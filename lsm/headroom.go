@@ -13,66 +13,79 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Freeing space takes space: deletes must be logged, flushed and compacted. So puts are
-// refused while there is too little to flush the memtables and merge the largest slice.
-// Deletes and small system records ("notes") are still accepted. They are slowed down once they
-// take the room for merges.
+// Freeing space takes space: deletes must be logged, flushed and compacted. Puts are therefore refused while there
+// is too little free space to flush the memtables and compact the largest slice. Deletes and small system records
+// are still accepted. They are slowed down once they start to use the space reserved for compactions, called the
+// headroom.
 //
-// Other programs may fill the volume too. When space gets short, the space for merges
-// is therefore claimed in the file "room", which is deleted when a merge needs it. The
-// log and flushes may borrow only a part, since deletes free nothing without a merge.
-// Only a flush that fits in no other way gets all of it. The file need not survive a crash.
+// Other programs may fill the volume too. When space gets short, the tree therefore preallocates the headroom in a
+// file named "room", and deletes the file when a compaction needs the space. The WAL and flushes may borrow only a
+// part of it, since deletes free nothing without a compaction. Only a flush that fits in no other way gets all of
+// it. The file need not survive a crash.
 
-// spaceState is what a tree knows of its volume.
+// spaceState tracks the free space on the tree's volume.
 type spaceState struct {
-	refusingPuts         atomic.Bool   // values are refused
-	usingCompactionSpace atomic.Bool   // and what is still written has begun to take the room for merges
-	shortfall            atomic.Int64  // bytes that must become free for that to end
-	bytesToDelete        atomic.Int64  // or bytes of keys and values that must be deleted
-	owedCredit           atomic.Int64  // bytes of owed values that are accepted all the same
-	nextCheckAt          atomic.Int64  // so many bytes of the log until the next look
-	mustCheckAt          atomic.Int64  // and until the spare space may be gone, as a byte also takes room in the reserve and in a table
-	maxBuffered          atomic.Int64  // bytes by which writers may be ahead of a lazy log: see share
-	checkSignal          chan struct{} // capacity 1: wakes headroomLoop
-	checkDone            chan struct{} // capacity 1: wakes awaitSpaceCheck
-	samplingSignal       chan struct{} // capacity 1: wakes samplingLoop while tight is set
+	// refusingPuts is set while the volume has too little free space for new values.
+	refusingPuts atomic.Bool
+	// usingCompactionSpace is set once deletes have started to use the space reserved for compactions.
+	usingCompactionSpace atomic.Bool
+	// shortfall is the number of bytes that must be freed before puts are accepted again. It is negative if there
+	// is spare space.
+	shortfall atomic.Int64
+	// bytesToDelete estimates how many bytes of keys and values must be deleted before puts are accepted again.
+	bytesToDelete atomic.Int64
+	// owedCredit is how many bytes of records marked Record.Owed are still accepted while other puts are refused.
+	owedCredit atomic.Int64
+	// nextCheckAt is the total of logged bytes at which free space is checked again.
+	nextCheckAt atomic.Int64
+	// mustCheckAt is the total of logged bytes at which the spare space may be used up, so that the WAL must wait
+	// for a check. It allows for each byte also taking space in the flush reserve and in a table.
+	mustCheckAt atomic.Int64
+	// maxBuffered limits the acknowledged bytes that an asynchronous WAL has not written yet. See divideSpareSpace.
+	maxBuffered    atomic.Int64
+	checkSignal    chan struct{} // capacity 1: wakes headroomLoop
+	checkDone      chan struct{} // capacity 1: wakes awaitSpaceCheck
+	samplingSignal chan struct{} // capacity 1: wakes samplingLoop while puts are refused
 
 	claimed atomic.Int64 // bytes that the running compactions may write to this volume
 
-	fileLock  chan struct{} // capacity 1: the turn to change the room file and what follows
-	fileBytes atomic.Int64  // bytes of the room file
-	lent      atomic.Bool   // a part of it was, since it was last resized
+	// fileLock is a channel used as a mutex. It guards changes to the headroom file, fileBytes and lent.
+	fileLock chan struct{}
+	// fileBytes is the size of the headroom file.
+	fileBytes atomic.Int64
+	// lent is set if part of the headroom file was released for the WAL or a flush and has not been restored.
+	lent atomic.Bool
 }
 
 const (
-	// spaceCheckInterval is how often an idle tree checks free space. See samplingInterval for the
-	// odd nanoseconds.
+	// spaceCheckInterval is how often an idle tree checks free space. The odd nanoseconds avoid ties with other
+	// timers in simulations.
 	spaceCheckInterval = 10*time.Second + 53*time.Nanosecond
-	// spaceCheckTimeout is how long writers wait for a look at a volume that may be nearly full.
+	// spaceCheckTimeout is how long writers wait for a check of the free space.
 	spaceCheckTimeout = time.Second
-	// compactionWaitPause is how long the log waits for merges whenever it has taken minCheckBytes bytes or more from their room.
+	// compactionWaitPause is how long the WAL pauses each time it has used minCheckBytes or more of the space
+	// reserved for compactions.
 	compactionWaitPause = 250 * time.Millisecond
-	// Free space is checked again after 1/spareDivisor of the spare space was written.
-	// That amount is at least minCheckBytes and, since other programs use the volume too,
-	// at most 1/spareDivisor of a memtable.
+	// Free space is checked again after 1/spareDivisor of the spare space was written. That amount is at least
+	// minCheckBytes. Since other programs use the volume too, it is at most 1/spareDivisor of a memtable.
 	spareDivisor, minCheckBytes = 4, 64 << 10
-	// bufferedDivisor is the part of the spare space, as a divisor, that may wait for a lazy log. As much again is
-	// being written, and each byte takes room in the log, in the reserve and in a table.
+	// An asynchronous WAL may buffer 1/bufferedDivisor of the spare disk space. The share is small because a second
+	// buffer is being written, and each byte takes space in the WAL, the flush reserve and a table.
 	bufferedDivisor = 16
-	// maxCompactionHeadroom bounds the room for merges: volumes of which this would be a large part
-	// have small slices.
+	// maxCompactionHeadroom limits the disk space reserved for compactions. Small volumes have small slices and
+	// reserve less.
 	maxCompactionHeadroom = 1 << 30
-	// loanDivisor is the part of the room for merges that the log and flushes may have, as a divisor.
+	// The WAL and flushes may borrow 1/loanDivisor of the space reserved for compactions.
 	loanDivisor = 4
-	// smallSystemValueBytes bounds a value of a system key, other than those of SystemToken, that counts as
-	// a note.
+	// smallSystemValueBytes is the largest value of a system key that a nearly full volume still accepts. Keys at
+	// SystemToken have no such limit.
 	smallSystemValueBytes = 64
-	// minGarbageShare is the least part of a slice that is worth a merge, even on a full volume.
+	// minGarbageShare is the smallest share of garbage that justifies compacting a slice, even on a full volume.
 	minGarbageShare = 0.01
 )
 
-// checkSpaceIfDue has headroomLoop look at the volume when so much was logged that its room may have become
-// short. It is called by logLoop before each group.
+// checkSpaceIfDue triggers a check of the free space once enough bytes have been logged since the last check.
+// logLoop calls it before each commit group.
 func (t *Tree) checkSpaceIfDue() {
 	logged := int64(t.stats.logBytes.Load())
 	if logged < t.space.nextCheckAt.Load() {
@@ -83,25 +96,27 @@ func (t *Tree) checkSpaceIfDue() {
 		t.yieldToCompactions()
 		t.awaitSpaceCheck()
 	case logged >= t.space.mustCheckAt.Load()+minCheckBytes:
-		t.awaitSpaceCheck() // If headroomLoop is held up, writers would take the room that deletes and merges need.
+		// The check is overdue. Wait for it, or writers could use up the space that deletes and compactions need.
+		t.awaitSpaceCheck()
 	default:
 		wake(t.space.checkSignal)
 	}
 }
 
-// yieldToCompactions holds the log up while the garbage is looked for and merged away. Deletes take space until
-// then, and at full speed they would leave too little for any merge.
+// yieldToCompactions pauses the WAL so that sampling and compactions can catch up. Deletes take space until they
+// are compacted, and at full speed they would leave too little for any compaction.
 func (t *Tree) yieldToCompactions() {
 	wake(t.space.samplingSignal)
 	t.syncBeforeWait()
 	t.pause(compactionWaitPause)
 }
 
-// awaitSpaceCheck waits for headroomLoop's next look at the volume. A volume that does not tell its free
-// space in time holds writers up once. Until it answers, only the file system can refuse them.
+// awaitSpaceCheck waits for headroomLoop's next check of the free space. After a timeout, writers do not wait again
+// until a check completes. Meanwhile only the file system can refuse writes.
 func (t *Tree) awaitSpaceCheck() {
 	select {
-	case <-t.space.checkDone: // an earlier look
+	case <-t.space.checkDone:
+		// Discard the signal of an earlier check.
 	default:
 	}
 	latest := t.space.mustCheckAt.Load()
@@ -116,7 +131,7 @@ func (t *Tree) awaitSpaceCheck() {
 	}
 }
 
-// headroomLoop watches the room of the volume.
+// headroomLoop monitors the volume's free space and maintains the headroom file.
 func (t *Tree) headroomLoop() {
 	defer t.workers.Done()
 	timer := time.NewTimer(spaceCheckInterval)
@@ -133,11 +148,11 @@ func (t *Tree) headroomLoop() {
 		forCompaction, slack := t.checkSpaceNow()
 		wake(t.space.checkDone)
 		if t.space.fileBytes.Load() > 0 {
-			t.statHeadroomFile() // Somebody may have deleted or emptied the file to make room.
+			t.statHeadroomFile() // An operator may have deleted or truncated the file.
 		}
 		t.adjustHeadroomFile(forCompaction, slack)
 		if t.space.refusingPuts.Load() {
-			wake(t.compactSignal) // a trim may fit by now
+			wake(t.compactSignal) // A deferred compaction may fit by now.
 			timer.Reset(retryAfter)
 		} else {
 			timer.Reset(spaceCheckInterval)
@@ -148,7 +163,7 @@ func (t *Tree) headroomLoop() {
 // freeBytes returns the volume's free bytes. If that is unknown it assumes plenty, and
 // leaves it to the file system to refuse.
 func (t *Tree) freeBytes() int64 {
-	const unknown = math.MaxInt64 / 2 // what is held can be added
+	const unknown = math.MaxInt64 / 2 // halved so that adding to it cannot overflow
 	free, err := t.o.FS.Free(t.dir)
 	if err != nil {
 		return unknown
@@ -156,8 +171,8 @@ func (t *Tree) freeBytes() int64 {
 	return min(free, unknown)
 }
 
-// checkSpaceNow decides whether puts are accepted. It returns the space that a merge needs,
-// and the spare space beyond what is set aside.
+// checkSpaceNow measures the free space and decides whether puts are accepted. It returns the space that a
+// compaction needs, and the spare space beyond all reservations, which may be negative.
 func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	logged := int64(t.stats.logBytes.Load())
 	free := t.freeBytes()
@@ -170,18 +185,21 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	defer t.releaseVersion(v, 0)
 	required := forFlush + forCompaction
 	if t.space.refusingPuts.Load() || free < required {
-		required += required / spareDivisor // so that it does not change with every write
+		// Add hysteresis, so that the tree does not switch between accepting and refusing with every write.
+		required += required / spareDivisor
 	}
 	slack = free - required
 	t.space.nextCheckAt.Store(logged + min(max(slack/spareDivisor, minCheckBytes), t.o.MemtableBytes/spareDivisor))
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
-	// Owed values get only the margin, or deletes could outrun the merges. Each of their bytes takes room several times.
+	// Records marked Owed may use only the hysteresis margin, so that deletes and compactions keep their space. The
+	// divisor allows for each byte being stored several times.
 	t.space.owedCredit.Store((free - forFlush - forCompaction) / spareDivisor)
 	spare := slack
 	if refusingPuts {
-		written := max(t.space.claimed.Load()-t.pacing.reading.Load(), 0) // Running merges will give that back.
+		// Count the output of running compactions as free, since their inputs will be deleted.
+		written := max(t.space.claimed.Load()-t.pacing.reading.Load(), 0)
 		spare = free + written - v.unflushedBytes() - forCompaction
 	}
 	t.space.usingCompactionSpace.Store(spare < 0)
@@ -194,7 +212,7 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	return forCompaction, slack
 }
 
-// unflushedBytes is what the tables of the memtables will take.
+// unflushedBytes estimates the disk space needed to flush all memtables.
 func (v *version) unflushedBytes() (bytes int64) {
 	for _, m := range v.mems {
 		bytes += m.size()
@@ -202,8 +220,8 @@ func (v *version) unflushedBytes() (bytes int64) {
 	return bytes
 }
 
-// divideSpareSpace bounds all that takes space before the next look at the volume, so that it fits into spare bytes.
-// That includes what waits for a lazy log, which cannot refuse records that were acknowledged.
+// divideSpareSpace limits WAL writes, preallocation and buffering so that together they fit into the spare bytes
+// until the next check. Buffered writes count because an asynchronous WAL has already acknowledged them.
 func (t *Tree) divideSpareSpace(logged, spare int64) {
 	t.space.mustCheckAt.Store(logged + spare/spareDivisor)
 	t.log.SetPreallocLimit(spare / spareDivisor)
@@ -214,15 +232,15 @@ func (t *Tree) divideSpareSpace(logged, spare int64) {
 	}
 }
 
-// bytesToDelete returns how many bytes of keys and values must be deleted for merges to free so many bytes. That
-// includes the garbage that is not worth a merge, and allows for compression.
+// bytesToDelete estimates how many bytes of keys and values must be deleted to free the given disk space. It allows
+// for compression, and for garbage too small to trigger a compaction.
 func (v *version) bytesToDelete(free int64) int64 {
 	stays := minGarbageShare*float64(v.bytes) + float64(minGarbageBytes*len(v.slices))
 	rawPerStored := max(float64(v.rawBytes)/float64(max(v.bytes, 1)), 1)
 	return int64((float64(max(free, 0)) + stays) * rawPerStored)
 }
 
-// statHeadroomFile takes the size of the room file from the file system.
+// statHeadroomFile refreshes the recorded size of the headroom file from the file system.
 func (t *Tree) statHeadroomFile() {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
@@ -235,8 +253,8 @@ func (t *Tree) statHeadroomFile() {
 	}
 }
 
-// adjustHeadroomFile has the room for merges in a file as long as the volume is short of it. It is
-// called by headroomLoop alone.
+// adjustHeadroomFile preallocates the space for compactions in the headroom file while the volume is short of
+// space, and deletes the file otherwise. Only headroomLoop calls it.
 func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	if slack > 2*forCompaction+minCheckBytes {
 		t.releaseHeadroom()
@@ -246,8 +264,8 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Load()
 	available := forCompaction + slack
-	// The file must not grow by what running merges may write, or one that takes longer than
-	// the time between two looks would fail each time. A reserve that is due comes first, too.
+	// The file must not take the space that running compactions need, or a compaction that outlasts the check
+	// interval would always fail. Recreating the flush reserve also has priority.
 	unclaimed := available - t.space.claimed.Load()
 	if t.isReserveAwaitingRetry() {
 		unclaimed = 0
@@ -255,10 +273,12 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	want := min(forCompaction, available, max(held, unclaimed))
 	nearlyRight := held >= want-want/spareDivisor && held <= want+want/spareDivisor
 	if t.reserve.released.Load() && held > available {
-		nearlyRight = false // The file has space that flushes need, and they have no other.
+		// Shrink the file, because the flush reserve is gone and flushes need this space.
+		nearlyRight = false
 	}
 	if t.space.lent.Load() && want == min(forCompaction, available) && want != held {
-		nearlyRight = false // A loan can be settled now. Until then the file gives no other one.
+		// Restore the lent space now, because lendHeadroom refuses further loans until then.
+		nearlyRight = false
 	}
 	if want < minCheckBytes || nearlyRight {
 		return
@@ -269,9 +289,8 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	}
 }
 
-// resizeHeadroomFile gives the room file a size, and reports whether it could. The file is changed in
-// place: made anew, its space would be free for a moment, and a compaction would count on it. The
-// caller holds the turn.
+// resizeHeadroomFile resizes the headroom file and reports whether it succeeded. It resizes in place: recreating
+// the file would briefly free its space, and a compaction might count on that. The caller holds t.space.fileLock.
 func (t *Tree) resizeHeadroomFile(size int64) bool {
 	name := path.Join(t.dir, base.RoomName)
 	held := t.space.fileBytes.Load()
@@ -290,14 +309,14 @@ func (t *Tree) resizeHeadroomFile(size int64) bool {
 		err = f.Allocate(held, size-held)
 	}
 	if err != nil {
-		_ = f.Truncate(held) // A file system may take all there is before it refuses.
+		_ = f.Truncate(held) // A failed allocation may still have taken all free space.
 		return false
 	}
 	t.space.fileBytes.Store(size)
 	return true
 }
 
-// releaseHeadroom gives the room that is kept in a file to a merge.
+// releaseHeadroom deletes the headroom file to free its space.
 func (t *Tree) releaseHeadroom() {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
@@ -307,8 +326,9 @@ func (t *Tree) releaseHeadroom() {
 	}
 }
 
-// releaseHeadroomForFlush releases the whole room file if the flush of m fits only with that, and reports whether it did.
-// The flush gives the space back with the log that it releases, and no merge sees its deletes before.
+// releaseHeadroomForFlush deletes the headroom file if that frees enough space to flush m, and reports whether it
+// did. The flush returns the space by releasing its WAL segments, and compactions cannot process its deletes before
+// then anyway.
 func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	held := t.space.fileBytes.Load()
 	if held == 0 || t.freeBytes()+held < m.size() {
@@ -318,8 +338,8 @@ func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	return true
 }
 
-// lendHeadroom releases part of the room file for the log or a flush, once, and reports
-// whether it did.
+// lendHeadroom releases part of the headroom file for the WAL or a flush, and reports whether it did. Only one loan
+// can be outstanding.
 func (t *Tree) lendHeadroom() bool {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
@@ -331,8 +351,8 @@ func (t *Tree) lendHeadroom() bool {
 	return t.resizeHeadroomFile(held - held/loanDivisor)
 }
 
-// requiredFreeSpace returns the free space required to accept puts: for flushing the memtables,
-// and for a merge.
+// requiredFreeSpace returns the free space needed to flush the memtables and to run one compaction. Puts are
+// accepted only while both are available.
 func (t *Tree) requiredFreeSpace(v *version) (forFlush, forCompaction int64) {
 	for _, m := range v.mems {
 		if m.Count() > 0 {
@@ -350,10 +370,10 @@ func (t *Tree) requiredFreeSpace(v *version) (forFlush, forCompaction int64) {
 	return forFlush + forFlush/4, forCompaction + forCompaction/(loanDivisor-1) + minCheckBytes
 }
 
-// checkHeadroom refuses a batch that would take space which deletes and merges need.
+// checkHeadroom refuses a batch that would use the disk space reserved for deletes and compactions.
 func (t *Tree) checkHeadroom(batch []Record) error {
 	if !t.space.refusingPuts.Load() || t.closing.Load() || t.failure() != nil {
-		return nil // A tree that is closed or has failed gives that reason instead.
+		return nil // A closed or failed tree reports its own error later.
 	}
 	for i := range batch {
 		if t.AcceptsWhenFull(&batch[i]) {
@@ -361,19 +381,20 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		}
 		accepted := batch[i].Owed && t.chargeOwedValue(&batch[i])
 		if !accepted {
-			wake(t.space.checkSignal) // Space may have been freed since the last look.
+			wake(t.space.checkSignal) // Space may have been freed since the last check.
 			return t.Full()
 		}
 	}
 	return nil
 }
 
-// chargeOwedValue counts an owed value, and reports whether there is room for it. The next look at the volume sets the count right.
+// chargeOwedValue subtracts the size of r from owedCredit and reports whether the credit was sufficient. The next
+// check of the free space resets the credit.
 func (t *Tree) chargeOwedValue(r *Record) bool {
 	return t.space.owedCredit.Add(-int64(base.EncodedLen(r))) >= 0
 }
 
-// Full returns the ErrNoSpace with which values are refused while the volume is too full for them, and otherwise nil.
+// Full returns an ErrNoSpace while the volume is too full to accept puts, and nil otherwise.
 func (t *Tree) Full() error {
 	if !t.space.refusingPuts.Load() || t.failure() != nil {
 		return nil

@@ -13,12 +13,10 @@ import (
 	"example.com/kvstore/lsm/internal/table"
 )
 
-// Ingest makes tables of records directly, past log and memtable, as a stream
-// from another tree brings them: in (token, key) order, each key once. They are
-// joined with what is there, like those of Apply. On return all of them are
-// visible and durable; after an error none is. Each is read before the next is
-// asked for, and none is kept. ErrOverloaded says that compaction is behind: try
-// again later.
+// Ingest writes records directly to tables, bypassing the write-ahead log and the memtable. The records must be in
+// (token, key) order, with each key at most once. They are merged with existing data, as in Apply. On success all
+// of them are visible and durable, and after an error none is. Ingest does not retain a record after it requests
+// the next. ErrOverloaded means that compactions are behind; try again later.
 func (t *Tree) Ingest(records iter.Seq[Record]) error {
 	return t.Import(func(in *Intake) error {
 		for r := range records {
@@ -30,8 +28,8 @@ func (t *Tree) Ingest(records iter.Seq[Record]) error {
 	})
 }
 
-// Import is Ingest for all that fill gives to the Intake, which also takes the blocks of another
-// tree. If fill fails, nothing is stored.
+// Import is like Ingest, but calls fill to supply the data through an Intake, which also accepts blocks exported by
+// another tree. If fill fails, nothing is stored.
 func (t *Tree) Import(fill func(*Intake) error) error {
 	if !t.tryBlockClose() {
 		return ErrClosed
@@ -61,7 +59,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	return nil
 }
 
-// addLayers puts the tables of an intake into the tree, in one edit.
+// addLayers adds the tables written by an Intake to the tree, in one manifest edit.
 func (t *Tree) addLayers(layers [][]*tableFile) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -95,10 +93,10 @@ func (t *Tree) addLayers(layers [][]*tableFile) error {
 	})
 }
 
-// assignRun decides the run of the new tables of one slice and layer. A few records stand like a flush.
-// Everything else goes into a run of its level that has nothing in its range, which place gives: a tree
-// that is filled piece by piece then gets the runs of the other, and has nothing to merge. The caller
-// holds t.edits.
+// assignRun sets the level and run of newly ingested tables, which belong to one slice and layer. It returns the
+// existing run that they extend, or nil. Small ingests stay in level 0, like flushes. Others extend a run of their
+// level that they do not overlap. A tree that is filled range by range thus ends up with the same runs as its
+// source and needs no compaction. The caller holds t.editLock.
 func (t *Tree) assignRun(tables []*tableFile, taken []*run) *run {
 	first := tables[0]
 	last := tables[len(tables)-1]
@@ -128,15 +126,16 @@ func (t *Tree) assignRun(tables []*tableFile, taken []*run) *run {
 		switch {
 		case into != nil:
 			f.Run = into.files[0].Run
-		case f.Level == compaction.Bottom && peers > 1: // no merge of a tier would keep them few
+		case f.Level == compaction.Bottom && peers > 1:
+			// Allow at most two bottom runs, since tiered compaction does not limit their number.
 			f.Level = 1
 		}
 	}
 	return into
 }
 
-// isTooLargeForLevel0 reports whether tables are too large to stand among flushes. These would be merged with them,
-// and writers would wait until all of it was written anew.
+// isTooLargeForLevel0 reports whether ingested tables should bypass level 0. There they would be compacted with
+// flushed tables, and writers would stall until all of the data was rewritten.
 func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 	var bytes uint64
 	for _, f := range tables {
@@ -145,7 +144,8 @@ func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesBottomToCold()
 }
 
-// handleIngestError ends all writing after an error of the disk, like that of a flush.
+// handleIngestError returns validation errors unchanged. It treats others like compaction errors, so a disk error
+// makes the tree read-only.
 func (t *Tree) handleIngestError(err error) error {
 	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrKeyTooLarge) || errors.Is(err, ErrValueTooLarge) {
 		return err
@@ -153,9 +153,9 @@ func (t *Tree) handleIngestError(err error) error {
 	return t.handleCompactionError(err)
 }
 
-// tryBlockClose keeps Close from taking the tree apart until unblockClose: meanwhile there is a
-// version, and a manifest to edit. False: Close has begun. Who holds must not wait
-// for Close, and ends soon once t.closing says so.
+// tryBlockClose makes Close wait until unblockClose is called, so that the version and manifest stay usable. It
+// returns false if Close has already begun. The caller must not wait for Close, and should finish soon after
+// t.closing is set.
 func (t *Tree) tryBlockClose() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -168,26 +168,26 @@ func (t *Tree) tryBlockClose() bool {
 
 func (t *Tree) unblockClose() { t.closeBlockers.Done() }
 
-// An Intake writes what [Tree.Import] takes in. Records and blocks each come in (token, key) order.
-// Neither is kept beyond the call. After an error the Import can only fail.
+// An Intake receives the data of a [Tree.Import]. Records and blocks must each arrive in (token, key) order.
+// Neither is retained after the call. After any error, the Import fails.
 type Intake struct {
 	t              *Tree
 	records        intakeLayer
-	blocks         [maxLayers]intakeLayer // by the place of an excerpt in its Blocks
+	blocks         [maxLayers]intakeLayer // indexed by the excerpt's position in Blocks.Encoded
 	block          table.Block
-	one            [1]Record // that Add works on; a variable would be allocated for each
-	uncheckedBytes int       // bytes since the last look at the volume
+	one            [1]Record // scratch space that saves Add an allocation
+	uncheckedBytes int       // bytes added since the last check of free space
 	err            error
 }
 
-// A intakeLayer is the part of an intake that becomes one run in each slice.
+// An intakeLayer is one sorted stream of an Intake. It becomes one run in each slice.
 type intakeLayer struct {
 	runWriter
-	token uint64 // of the last record
-	key   []byte // nil before the first
+	token uint64 // token of the last record added
+	key   []byte // key of the last record added, or nil
 }
 
-// intakeCheckBytes is how much is taken in between two looks at the room of the volume.
+// An Intake triggers a check of the free space every intakeCheckBytes.
 const intakeCheckBytes = 16 << 20
 
 func (t *Tree) newIntake() *Intake {
@@ -195,7 +195,8 @@ func (t *Tree) newIntake() *Intake {
 	for _, l := range in.layers() {
 		l.t = t
 	}
-	if t.writesBottomToCold() { // a merge has to take them to the other volume
+	if t.writesBottomToCold() {
+		// Keep the tables in level 0, so that a compaction moves their data to the cold volume.
 		return in
 	}
 	for i := range in.blocks {
@@ -214,7 +215,7 @@ func (in *Intake) layers() []*intakeLayer {
 	return all
 }
 
-// Add takes one record.
+// Add adds one record to the import.
 func (in *Intake) Add(r Record) error {
 	if in.err == nil {
 		in.err = in.add(r)
@@ -234,7 +235,8 @@ func (in *Intake) add(r Record) error {
 	return in.records.add(&in.one[0])
 }
 
-// admitRecords notes that a layer gets records, which ascend, if they may follow what it has.
+// admitRecords checks that the sorted records come after the last record of layer l, and advances the layer's
+// position.
 func (in *Intake) admitRecords(l *intakeLayer, records []Record, size int) error {
 	if in.t.closing.Load() {
 		return ErrClosed
@@ -254,8 +256,8 @@ func (in *Intake) admitRecords(l *intakeLayer, records []Record, size int) error
 	return nil
 }
 
-// AddBlocks takes what [Tree.Export] gave, and tells how many records that was. It checks each of
-// them as Add does.
+// AddBlocks adds blocks produced by [Tree.Export] and returns the number of records added. It validates each record
+// as Add does.
 func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	for i, rest := 0, b.Encoded; len(rest) > 0 && in.err == nil; i++ {
 		var e *table.Excerpt
@@ -302,7 +304,8 @@ func (in *Intake) addExcerpt(l *intakeLayer, e *table.Excerpt, source *Blocks) (
 	return records, nil
 }
 
-// validateBlockRecords is check for records that stay in their blocks, and so cannot be put right.
+// validateBlockRecords is validateBatch for records in imported blocks. The blocks are stored unchanged, so a
+// record that is not already normalized is an error.
 func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int, err error) {
 	for i := range records {
 		r := &records[i]
@@ -321,7 +324,7 @@ func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int,
 	return size, t.checkHeadroom(records)
 }
 
-// finish makes the tables durable, and gives those of each layer.
+// finish makes the tables durable and returns them, grouped by layer.
 func (in *Intake) finish() (layers [][]*tableFile, err error) {
 	for _, l := range in.layers() {
 		tables, err := l.finish()

@@ -14,15 +14,17 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// These are the checks of what recovery relies on. They run only under the build tag "invariants", and do no I/O.
-// What is durable they learn from package audit, and not from the code that they check. The log's own are in package wal.
+// This file checks the invariants that crash recovery relies on. The checks run only under the build tag
+// "invariants" and do no I/O. They ask package audit what is durable, instead of trusting the code under test.
+// Package wal has its own checks.
 
-// A ghostState is what only the checks need to know.
+// ghostState is state that is kept only for invariant checks.
 type ghostState struct {
-	disk *audit.FS // It is also the tree's Options.FS.
-	// proven is the last segment that had a group which recovery knew to be durable.
+	disk *audit.FS // also installed as Options.FS
+	// proven is the last WAL segment in which recovery found a group known to be durable.
 	proven uint64
-	// undecided is the edit that is being written, or whose sync has failed. The next Open may find it or not.
+	// undecided is the manifest edit that is being written, or whose sync failed. The next Open may or may not find
+	// it.
 	undecided atomic.Pointer[manifest.Edit]
 }
 
@@ -32,7 +34,7 @@ func (t *Tree) beginAudit() {
 	t.o.FS = t.ghost.disk
 }
 
-// unauditedFS is the file system of the caller's options.
+// unauditedFS returns the file system that the caller passed in Options, without the audit wrapper.
 func (t *Tree) unauditedFS() vfs.FS {
 	if invariants.Enabled {
 		return t.ghost.disk.FS
@@ -40,7 +42,7 @@ func (t *Tree) unauditedFS() vfs.FS {
 	return t.o.FS
 }
 
-// checkDurable checks that no power cut can take the chosen entries of g, if there are any.
+// checkDurable checks that the chosen entries of g would survive a power failure.
 func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	for i := range g.Entries {
 		if chosen(&g.Entries[i]) {
@@ -50,17 +52,19 @@ func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	}
 }
 
-// applyChecked is manifest.Apply between the checks of what an edit needs and of what it promises.
+// applyChecked applies a manifest edit. It checks that the edit's files are durable beforehand, and that the edit
+// is durable afterwards.
 func (t *Tree) applyChecked(e manifest.Edit) error {
 	t.checkEditFilesDurable(e)
-	failedBefore := t.ghost.undecided.Load() != nil // The manifest then refuses e, and the earlier edit stays undecided.
+	// After a failed sync the manifest refuses e, and the earlier edit stays undecided.
+	failedBefore := t.ghost.undecided.Load() != nil
 	if failedBefore {
 		return t.manifest.Apply(e)
 	}
 	t.ghost.undecided.Store(&e)
 	err := t.manifest.Apply(e)
 	if err == nil {
-		// Nothing but the seal may be left to sync, since files are deleted on the strength of the edit.
+		// Only the sync marker may be unsynced, since files are deleted as soon as the edit returns.
 		s := t.ghost.disk.State(path.Join(t.dir, base.ManifestName))
 		invariants.Check(s.AtRisk.Len() <= manifest.SyncMarkerBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
 	}
@@ -70,15 +74,15 @@ func (t *Tree) applyChecked(e manifest.Edit) error {
 	return err
 }
 
-// checkEditFilesDurable checks that a power cut can take none of the files that an edit is about to name.
+// checkEditFilesDurable checks that all files named by a manifest edit would survive a power failure.
 //
-// For the first segment of the log it is not enough that its first group can be read:
+// For the first WAL segment, it is not enough that its first group is readable:
 //
 //  1. A process begins segment 7, and the sync of its first group fails. The group stays in the system's cache.
 //  2. The next process reads that group, and begins a memtable with segment 7.
 //  3. A flush names segment 7 as the first. After a power cut it has no group, which is damage.
 //
-// TestFailedFirstGroup stages that.
+// TestFailedFirstGroup reproduces this sequence.
 func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 	for _, m := range e.Add {
 		s := t.ghost.disk.State(t.tableName(&m))
@@ -95,7 +99,8 @@ func (t *Tree) checkFileUnreferenced(name string) {
 	if t.manifest == nil {
 		return
 	}
-	// An edit is in the state before it ceases to be undecided, so this order misses none.
+	// Load undecided first. An edit enters the manifest state before undecided is cleared, so this order misses no
+	// edit.
 	undecided := t.ghost.undecided.Load()
 	state := t.manifest.State()
 	isFirstSegment := state.LogFrom != 0 && name == path.Join(t.dir, base.LogName(state.LogFrom))
@@ -118,8 +123,8 @@ func (t *Tree) checkReleasable(first uint64) {
 	invariants.Check(first <= from, "log-with-memtable", "the segments below %d are released, but the log begins with %d", first, from)
 }
 
-// checkRecoverable checks that the next Open would find all that readers see now. The caller holds t.edits,
-// or is recovery, so that only a rotation can change the version meanwhile.
+// checkRecoverable checks that the next Open would find all data that readers see now. The caller holds t.editLock
+// or runs during recovery, so only a memtable rotation can change the version concurrently.
 func (t *Tree) checkRecoverable() {
 	v := t.version.Load()
 	state := t.manifest.State()
@@ -134,7 +139,7 @@ func (t *Tree) checkRecoverable() {
 	}
 }
 
-// checkFlushed checks that the tables which take the place of a memtable and its log have all of its keys.
+// checkFlushed checks that the flushed tables have as many keys as their memtable.
 func checkFlushed(m *memTable, tables []*tableFile) {
 	written := 0
 	for _, f := range tables {
@@ -143,13 +148,13 @@ func checkFlushed(m *memTable, tables []*tableFile) {
 	invariants.Check(written == m.Count(), "log-with-memtable", "a memtable has %d keys, but its tables have %d", m.Count(), written)
 }
 
-// checkUnreferenced checks that no reader can still come to a table that is about to be closed for good.
+// checkUnreferenced checks that no version or pin refers to a table that is about to be discarded.
 func (f *tableFile) checkUnreferenced() {
 	n := f.versions.Load()
 	invariants.Check(n == 0, "I8", "table %d is discarded, but %d versions and pins have it", f.ID, n)
 }
 
-// checkRecovered checks that the tree will use no stamp and no file number of an earlier process again.
+// checkRecovered checks that the tree will not reuse a timestamp or file number of an earlier process.
 func (r *recovery) checkRecovered() {
 	t := r.t
 	t.checkRecoverable()

@@ -9,12 +9,12 @@ import (
 	"example.com/kvstore/lsm/internal/wal"
 )
 
-// Under a lazy policy, which is SyncEvery or SyncNever, a write is acknowledged once it is in the log's
-// buffer and in the memtable. The log follows behind. It cannot refuse what was acknowledged, so on a full
-// volume it waits. Only ApplySync waits for the disk.
+// Under an asynchronous sync policy (SyncEvery or SyncNever), a write is acknowledged once it is in the WAL buffer
+// and in the memtable. logLoop writes it to disk later. An acknowledged write cannot be refused, so on a full
+// volume logLoop waits for space. Among writers, only ApplySync waits for the disk.
 
-// lingerFor is how long a busy log collects records that nobody waits for, to save system calls.
-// The odd nanoseconds keep it apart from the other timers of a simulation.
+// lingerFor is how long a busy asynchronous WAL collects records before writing them, to save system calls. The odd
+// nanoseconds avoid ties with other timers in simulations.
 const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
 
 // applyAsync returns when the batch is in the buffer and visible. It waits only while the buffer is full.
@@ -34,11 +34,10 @@ func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
 	}
 }
 
-// appendAsync hands a batch to the log and publishes it at once, on the writer's goroutine.
+// appendAsync adds a batch to the WAL buffer and to the memtable, on the writer's goroutine.
 //
-// Invariant: the memtable is entered before the batch is in the buffer, so that
-// the batch goes to this memtable's segments or to later ones, never to earlier
-// ones, which are released sooner.
+// Invariant: the writer registers with the memtable before it buffers the batch. The batch therefore goes to that
+// memtable's WAL segments or later ones, never to earlier segments, which are released sooner.
 func (t *Tree) appendAsync(batch []Record) error {
 	m := t.beginMemtableWrite()
 	err := t.queue.Append(wal.Entry{Batch: batch, Applied: true})
@@ -49,12 +48,12 @@ func (t *Tree) appendAsync(batch []Record) error {
 	return err
 }
 
-// publishBatch joins a batch into m, which its writer has entered, and sets the records' Newer.
+// publishBatch merges a batch into m and sets Record.Newer. The caller obtained m from beginMemtableWrite.
 func (t *Tree) publishBatch(m *memTable, batch []Record) {
 	slot := int(batch[0].Token % readSlots)
 	v := t.acquireVersion(slot)
 	if v == nil {
-		return // The tree was closed meanwhile, and its log has the batch.
+		return // The tree was closed meanwhile. The batch is in its WAL.
 	}
 	for i := range batch {
 		r := &batch[i]
@@ -65,7 +64,7 @@ func (t *Tree) publishBatch(m *memTable, batch []Record) {
 	t.releaseVersion(v, slot)
 }
 
-// beginMemtableWrite announces a writer to the active memtable, which is not flushed until the writer has left.
+// beginMemtableWrite returns the active memtable and keeps it from being flushed until endMemtableWrite.
 func (t *Tree) beginMemtableWrite() *memTable {
 	for {
 		m := t.active.Load()
@@ -73,11 +72,12 @@ func (t *Tree) beginMemtableWrite() *memTable {
 		if open {
 			return m
 		}
-		t.endMemtableWrite(m) // It was sealed meanwhile.
+		t.endMemtableWrite(m) // The memtable was frozen meanwhile, so try its successor.
 	}
 }
 
-// endMemtableWrite ends what enter began. The last writer of a sealed memtable wakes flushLoop.
+// endMemtableWrite ends a write started by beginMemtableWrite. The last writer of a frozen memtable wakes
+// flushLoop.
 func (t *Tree) endMemtableWrite(m *memTable) {
 	last := m.EndWrite()
 	if last {
@@ -85,12 +85,12 @@ func (t *Tree) endMemtableWrite(m *memTable) {
 	}
 }
 
-// awaitAsyncGroup returns when a group is worth a write, or logLoop has something else to look at.
+// awaitAsyncGroup blocks until buffered batches should be written, or logLoop is signalled.
 func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
 	if t.closing.Load() {
 		return
 	}
-	// The timer of SyncEvery is started by a write. Until it runs, lingering would delay the sync.
+	// The SyncEvery timer starts with the first WAL write, so delaying that write would delay the sync.
 	delaysSync := t.sync.timer != nil && !t.sync.armed
 	if !t.severalWriters || delaysSync {
 		t.queue.Wait(!t.severalWriters)
@@ -101,8 +101,8 @@ func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
 	linger.Stop()
 }
 
-// commitAsync commits the next group under a lazy policy. An error that waiting does not cure ends
-// all writing, since the group has records that were acknowledged.
+// commitAsync commits the next group under an asynchronous sync policy. It waits out shortages. Any other error
+// makes the tree read-only, since the group contains acknowledged writes.
 func (t *Tree) commitAsync() (committed bool) {
 	err := t.retryUntilSpace(&wal.Group{}, t.prepareAsyncGroup)
 	g := t.takeGroup()
@@ -114,7 +114,7 @@ func (t *Tree) commitAsync() (committed bool) {
 		err = t.retryUntilSpace(&g, func() error { return t.persist(g) })
 	}
 	if err == nil {
-		err = t.failure() // Something else may have failed meanwhile.
+		err = t.failure() // Background work may have failed meanwhile.
 	}
 	if err == nil {
 		t.publishDurable(g, isBarrier)
@@ -125,29 +125,33 @@ func (t *Tree) commitAsync() (committed bool) {
 	return committed
 }
 
-// isSubmitted reports whether an entry is of Submit, which leaves publishing to the log and needs no sync.
+// isSubmitted reports whether an entry came from Submit. Such an entry is not in the memtable yet and does not wait
+// for a sync.
 func isSubmitted(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
-// prepareAsyncGroup prepares the memtable and the reserve for the next group, or says why there is no space.
-// It does not look at the group: the memtable has those records already, and more come while it is written.
+// prepareAsyncGroup rotates the memtable and grows the flush reserve as needed before a WAL write. It goes by the
+// size of the memtables, not of the group, because asynchronous writers insert their records before they are
+// logged.
 func (t *Tree) prepareAsyncGroup() error {
 	err := t.prepareMemtable()
 	if err != nil || t.closing.Load() {
 		return err
 	}
-	err = t.ensureReserveCovers(t.largestMemtableSize()) // Writers may have overfilled a memtable that is sealed by now.
+	// Cover the largest memtable, since writers may have overfilled one that is now immutable.
+	err = t.ensureReserveCovers(t.largestMemtableSize())
 	if err != nil && !t.space.refusingPuts.Load() {
-		t.awaitSpaceCheck() // With less spare space than at the last look, writers get less far ahead.
+		// A new check lowers the limit on buffered writes, and with it the required reserve.
+		t.awaitSpaceCheck()
 		err = t.ensureReserveCovers(t.largestMemtableSize())
 	}
 	if t.space.refusingPuts.Load() {
-		return nil // Values are refused already, and what still comes frees space.
+		return nil // Puts are already refused, and the remaining writes free space.
 	}
 	return err
 }
 
-// syncIfDue syncs the log if an entry of g or the timer of SyncEvery asks for that. It starts the
-// timer for what stays unsynced.
+// syncIfDue syncs the WAL if an entry of g requests it or the SyncEvery timer has fired. It starts the timer if
+// unsynced data remains.
 func (t *Tree) syncIfDue(g wal.Group) error {
 	asked := slices.ContainsFunc(g.Entries, func(e wal.Entry) bool { return e.Sync })
 	expired := t.sync.due.Swap(false)
@@ -167,9 +171,9 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 	return nil
 }
 
-// retryUntilSpace repeats step while that fails for lack of space, and has new writes refused meanwhile.
-// g is the group that step writes. Close ends the wait, but only after one step that knows of it, since
-// a closing tree needs neither a new segment nor a larger reserve.
+// retryUntilSpace retries step while it fails for lack of space, and refuses new writes meanwhile. g is the commit
+// group that step writes. After Close begins, step gets one last attempt, which may succeed because a closing tree
+// needs no new segment or larger reserve.
 func (t *Tree) retryUntilSpace(g *wal.Group, step func() error) error {
 	for {
 		lastTry := t.closing.Load()
@@ -188,14 +192,15 @@ func (t *Tree) retryUntilSpace(g *wal.Group, step func() error) error {
 	}
 }
 
-// waitForSpace waits until there may be space again. All who wait for the log get an error first, and
-// their entries are taken out of g and of the buffer. Those that were acknowledged stay.
+// waitForSpace blocks until space may be available again. It first fails all unacknowledged writes and removes them
+// from g and from the WAL buffer. Acknowledged writes stay.
 func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	t.syncBeforeWait()
 	for _, e := range append(g.DropUnacknowledged(), t.queue.DropUnacknowledged()...) {
 		completeEntry(&e, t.logFullError())
 	}
-	// A writer may have looked at refusing just before it was set, and parked since. So each wait unparks.
+	// Unpark on every wait, since a writer may have checked logBlocked just before it was set and parked
+	// afterwards.
 	t.queue.Unpark()
 	t.answerRotations(nil, cause)
 	if t.o.GroupDone != nil {
@@ -211,26 +216,24 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	}
 }
 
-// syncBeforeWait keeps the promise of SyncEvery when logLoop is about to wait for an unknown time.
-// An error stays with the log, and ends the wait.
+// syncBeforeWait syncs the WAL under SyncEvery before logLoop blocks, since the wait may outlast the sync interval.
+// The WAL writer remembers any error and reports it on its next use.
 func (t *Tree) syncBeforeWait() {
 	if t.sync.timer != nil {
 		_ = t.log.Sync()
 	}
 }
 
-// Under a lazy policy a writer inserts its records into the memtable itself, and the
-// log goroutine may write them only after that memtable was sealed. Such records,
-// called strays, land in a later segment than their memtable's. They outlive its flush,
-// and Open replays them. That is harmless, since joins are idempotent, unless the
-// tombstone that superseded them was purged or their range was dropped meanwhile.
+// Under an asynchronous sync policy, a writer inserts its records into the memtable itself, and logLoop may write
+// them only after that memtable was frozen. Such records, called strays, land in the WAL segment of a later
+// memtable. They outlive their own memtable's flush, and Open replays them. Replaying is normally harmless, but it
+// would resurrect a record whose tombstone was purged or whose range was dropped meanwhile.
 //
-// Invariant I5: a key is not purged, nor a range dropped, while the log may hold
-// strays of a table that has it.
+// Invariant I5: a key is not purged, nor a range dropped, while the WAL may hold strays of a table that contains
+// it.
 
-// currentStrayLimit returns the number of the last memtable whose segments may hold strays of the
-// memtables that have no writers left. Those writers have submitted all their records,
-// and the log goroutine writes them within one more rotation.
+// currentStrayLimit returns the number of the last memtable whose WAL segments may hold records of the memtables
+// that are immutable now. Those records are all buffered already, and logLoop writes them within one more rotation.
 func (t *Tree) currentStrayLimit() uint64 {
 	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0
@@ -238,12 +241,12 @@ func (t *Tree) currentStrayLimit() uint64 {
 	return t.active.Load().number + 1
 }
 
-// mayHaveStrays reports whether the log may hold strays of records in the table.
+// mayHaveStrays reports whether the WAL may still hold copies of the table's records, which Open would replay.
 func (f *tableFile) mayHaveStrays() bool { return f.strayLimit > f.t.flushed.Load() }
 
 func (r *run) mayHaveStrays() bool { return slices.ContainsFunc(r.files, (*tableFile).mayHaveStrays) }
 
-// maxStrayLimit returns the highest strays value of the tables in runs.
+// maxStrayLimit returns the highest strayLimit of the tables in runs.
 func maxStrayLimit(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {
@@ -253,8 +256,8 @@ func maxStrayLimit(runs []*run) (last uint64) {
 	return last
 }
 
-// flushAndReleaseLog is like Flush, but also clears the log of strays written before the call.
-// It is for those who only free space.
+// flushAndReleaseLog flushes until the WAL holds no record written before the call. The flushes have low priority,
+// since its callers only want to free space.
 func (t *Tree) flushAndReleaseLog() error {
 	err := t.flushAll(&rotationRequest{lowPriority: true})
 	for last := t.currentStrayLimit(); err == nil && t.flushed.Load() < last; {

@@ -7,17 +7,17 @@ import (
 	"sync"
 )
 
-// A file that nobody needs may be impossible to remove for a while. On Windows it is enough that another
-// program has it open, also through its hard link in a checkpoint. That costs only space, so it never
-// ends writing: each survey and Close try again, and the next Open finds what is left.
+// Removing an obsolete file can fail for a while. On Windows it fails while another program has the file open, even
+// through a hard link in a checkpoint. That only wastes space, so it never makes the tree read-only. samplingLoop
+// and Close retry, and the next Open removes what remains.
 
-// leftoverFiles are the files that could not be removed.
+// leftoverFiles lists the obsolete files that could not be removed.
 type leftoverFiles struct {
 	sync.Mutex
 	names []string
 }
 
-// removeOrRetryLater removes a file that nobody needs, now or later. Its name must never be used again.
+// removeOrRetryLater removes an obsolete file, or queues it for a retry. The file name must never be reused.
 func (t *Tree) removeOrRetryLater(name string) {
 	err := t.o.FS.Remove(name)
 	if isGone(err) {
@@ -32,7 +32,7 @@ func (t *Tree) removeOrRetryLater(name string) {
 	}
 }
 
-// removeLeftovers tries again what remove could not do.
+// removeLeftovers retries the file removals that failed earlier.
 func (t *Tree) removeLeftovers() {
 	t.leftovers.Lock()
 	names := slices.Clone(t.leftovers.names)

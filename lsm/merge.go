@@ -16,7 +16,7 @@ import (
 // A cursor walks records in (token, key) order, each key once.
 type cursor interface {
 	Next() bool
-	Record() *Record // until Next
+	Record() *Record // valid until the next call of Next
 	Err() error
 	Close() error
 }
@@ -62,11 +62,11 @@ func (c *memCursor) Close() error {
 
 // runCursor walks the tables of a run, one after the other.
 type runCursor struct {
-	files  []*tableFile // the one that is walked and those still to come
+	files  []*tableFile // the current table, followed by the remaining ones
 	lo, hi uint64
-	v      *version    // says what of the tables was dropped
+	v      *version    // provides the dropped ranges of the tables
 	it     *table.Iter // nil before the first table and after the last
-	in     openTable   // what it walks
+	in     openTable   // the current table
 	err    error
 }
 
@@ -120,19 +120,18 @@ func (c *runCursor) Close() error {
 	return err
 }
 
-// A merger walks several cursors as one and joins their records of each key. It
-// is a cursor itself.
+// A merger is a cursor that combines several cursors, merging their records of each key into one.
 type merger struct {
 	t       *Tree
 	cursors []cursor
-	live    []cursorHead // those that have a record, the lowest one last
-	taken   []cursor     // those whose record is in r; advanced by Next
+	live    []cursorHead // cursors with a pending record, in descending order
+	taken   []cursor     // cursors that contributed to r, which Next must advance
 	r       Record
-	bytes   int // of the keys and values that were joined into r
+	bytes   int // total key and value size of the records merged into r
 	err     error
 }
 
-// A cursorHead is a cursor and its record.
+// A cursorHead is a cursor with its current record.
 type cursorHead struct {
 	token uint64
 	r     *Record
@@ -173,7 +172,8 @@ func (m *merger) Next() bool {
 	return true
 }
 
-// insert puts a cursor that has a record in its place. That of a large run is seldom far from the end.
+// insert adds c to m.live, keeping it sorted. The search is linear from the end, because the cursor of a large run
+// usually belongs near there.
 func (m *merger) insert(c cursor) {
 	r := c.Record()
 	i := len(m.live)
@@ -199,16 +199,17 @@ func (m *merger) Close() error {
 	return errors.Join(errs...)
 }
 
-// canPurge reports whether a record that a compaction of the given runs has
-// joined may be left out of its output. What other compactions of the slice do
-// meanwhile does not matter: they bring nothing that was not here before.
+// canPurge reports whether a compaction of the input runs may omit the merged record r. Concurrent compactions of
+// the slice do not matter, since they add no new records.
 //
-// Invariant I5: only a record without any live value goes, only when it is
-// behind the horizon, so that nothing older will arrive, and only when nothing
-// outside the compaction, memtables included, may hold the key with a min dot
-// at or below it, so that nothing older is here. The horizon is read first: what
-// arrives after that is newer. The log is such a source for the keys of a table
-// that may have strays, unless the caller will have flushed those.
+// Invariant I5: a record is purged only if all of these hold:
+//
+//   - It has no live value.
+//   - It is behind the GC horizon, so no older write can arrive. The horizon is read first, so that anything
+//     arriving during the other checks is newer.
+//   - No memtable or table outside the compaction may hold the key with a dot at or below r.Max.
+//   - The WAL cannot hold a copy of the key from an input table (see mayHaveStrays). A caller that will flush the
+//     WAL first sets flushed to skip this check.
 func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
 	if defences.PurgeInOrder && !t.isDeadBehindHorizon(r) {
 		return false
@@ -232,7 +233,7 @@ func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
 		if err != nil {
 			return false
 		}
-		t.releaseResources(o.file, o.index) // it has loaded the filter, if there is room
+		t.releaseResources(o.file, o.index) // The table was opened only to load its filter.
 		if f.mayContain(0, r.Token) && defences.PurgeTables {
 			return false
 		}
@@ -240,20 +241,19 @@ func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
 	return defences.PurgeInOrder || t.isDeadBehindHorizon(r)
 }
 
-// awaitsHorizon reports whether a record may be dropped once the horizon is past it.
+// awaitsHorizon reports whether r is still above the GC horizon and may become purgeable when the horizon passes
+// it.
 func (t *Tree) awaitsHorizon(r *Record) bool {
 	return (r.Kind != Value || r.Deadline != 0) && t.o.Horizon != nil && t.o.Horizon(r.Token).Less(r.Max)
 }
 
-// isDeadBehindHorizon reports whether all that r holds is behind the horizon and neither value
-// nor needed as a tombstone there.
+// isDeadBehindHorizon reports whether r contains only tombstones and expired values, all behind the GC horizon.
 func (t *Tree) isDeadBehindHorizon(r *Record) bool {
 	if r.Kind == Value && r.Deadline == 0 {
 		return false
 	}
 	if t.o.Horizon == nil {
-		// Put and Delete are stamped in the order in which they begin, so that
-		// nothing older of this actor is still to come.
+		// Put and Delete get their timestamps in the order in which they start, so no older local write can follow.
 		return r.Kind == Tombstone && r.Max.Actor == LocalActor
 	}
 	h := t.o.Horizon(r.Token)
@@ -278,16 +278,16 @@ func (t *Tree) isDeadBehindHorizon(r *Record) bool {
 	return true
 }
 
-// isExpiredEverywhere reports whether the deadline of a value is behind the horizon, so that
-// all replicas agree that it has expired, and behind the own clock: stamps, and the
-// horizon with them, may be ahead of the time.
+// isExpiredEverywhere reports whether a deadline lies before both the GC horizon h and the local clock. The horizon
+// shows that all replicas agree on the expiry. The clock is checked too, because the horizon can run ahead of real
+// time.
 func (t *Tree) isExpiredEverywhere(deadline int64, h vclock.Dot) bool {
 	deadline = vclock.Expiry(deadline)
 	return deadline > 0 && uint64(deadline) < h.Stamp>>stampShift && deadline < t.o.Now().UnixMilli()
 }
 
-// tableHorizon gives the lowest horizon of a table's tokens, as far as a few of them
-// tell: it only advises.
+// tableHorizon estimates the lowest GC horizon in a table from three of its tokens. The result is used only to
+// choose compactions.
 func (t *Tree) tableHorizon(f *manifest.Table) vclock.Dot {
 	low := t.o.Horizon(f.MinToken)
 	for _, token := range [...]uint64{f.MinToken + (f.MaxToken-f.MinToken)/2, f.MaxToken} {
@@ -298,17 +298,17 @@ func (t *Tree) tableHorizon(f *manifest.Table) vclock.Dot {
 	return low
 }
 
-// stampShift is where the milliseconds of a stamp begin.
+// stampShift is the right shift that converts a hybrid clock timestamp to Unix milliseconds.
 const stampShift = 16
 
-// A record whose value has expired must stay until the horizon has passed its deadline, since it hides
-// older writes. Its value need not. A compaction therefore strips the record: it drops the value and
-// negates the deadline. A negative deadline has passed by every clock, so no reader takes the rest for an
-// empty value, and it loses the join with a whole copy of the same write.
+// An expired record hides older writes, so it must stay until the GC horizon has passed its deadline. Its value is
+// not needed, though. A compaction therefore strips the record: it drops the value and negates the deadline. A
+// negative deadline is in the past on every clock, so no reader mistakes the record for an empty value. When merged
+// with an unstripped copy of the same write, the stripped record loses.
 //
 // Causal records stay whole, because replicas compare them by their bytes.
 
-// expiredBefore is Options.ExpiredBefore, or a time before all deadlines.
+// expiredBefore returns the result of Options.ExpiredBefore, or the minimum time if that option is unset.
 func (t *Tree) expiredBefore() int64 {
 	if t.o.ExpiredBefore == nil {
 		return math.MinInt64
@@ -316,7 +316,7 @@ func (t *Tree) expiredBefore() int64 {
 	return t.o.ExpiredBefore()
 }
 
-// strippableBytes is how many bytes of r's value may go once it has expired.
+// strippableBytes returns how many bytes of r's value can be dropped once it has expired.
 func (t *Tree) strippableBytes(r *Record) int {
 	switch {
 	case r.Kind != Value || r.Deadline <= 0:
@@ -327,7 +327,8 @@ func (t *Tree) strippableBytes(r *Record) int {
 	return len(r.Value)
 }
 
-// stripExpiredValue strips r if its deadline is before the given time, and reports whether it did.
+// stripExpiredValue drops the value of r and negates its deadline if it expired before the given time. It reports
+// whether it changed r.
 func (t *Tree) stripExpiredValue(r *Record, expiredBefore int64) bool {
 	if r.Deadline >= expiredBefore {
 		return false

@@ -15,40 +15,40 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A evictionRank says which parts of tables keep their memory when there is not enough: the lower ones.
-// Tokens are hashes, so all tables of a run are read equally often, and what a part saves for each
-// of its bytes is known beforehand. The filter of an upper run has its level as its rank: it saves
-// two reads of every get, and the smaller the run, the fewer bytes that takes.
+// An evictionRank orders filters and indexes by how many reads they save per byte. Lower ranks get memory first.
+// The order is static, because tokens are hashes and all tables of a run are read equally often. The filter of an
+// upper run has its level as its rank: it saves two reads per get, and smaller runs need fewer bytes for that.
 type evictionRank int
 
 const (
-	// indexRank is that of all indexes. They save one read of a get that finds its key.
+	// indexRank is the rank of all indexes. An index saves one read for each get that finds its key.
 	indexRank evictionRank = compaction.Bottom + iota
-	// bottomRank is that of the filters of bottoms, which help only when a key is absent.
+	// bottomRank is the rank of the filters of bottom runs, which help only when a key is absent.
 	bottomRank
-	// fileRank stands for the descriptors, which are bounded by their number.
+	// fileRank is the rank of open files, which are limited by count instead of size.
 	fileRank
 )
 
-// A tableResource is what a table may have or do without: its open file, its filter or its index. It has a
-// count of those who need it: one for being the table's current one, one for each pin.
+// A tableResource is an evictable resource of a table: its open file, its filter or its index. It is reference
+// counted, with one reference for the table and one for each pin.
 type tableResource struct {
-	file   vfs.File // one of these three
+	// Exactly one of file, filter and index is set.
+	file   vfs.File
 	filter *table.Filter
 	index  *table.Index
 
 	f         *tableFile
-	slot      *atomic.Pointer[tableResource] // where f has it
+	slot      *atomic.Pointer[tableResource] // the field of f that points to this resource
 	rank      evictionRank
 	bytes     int64
-	shares    int // of a filter: see filterShares
+	shares    int // how many sixteenths of the filter are loaded
 	pins      atomic.Int64
-	used      atomic.Bool // a file, since the clock's hand was here
-	position  int         // its place among those of its rank; guarded by metadata.mu
-	retiredAt uint64      // the moment of grace when it was taken out
+	used      atomic.Bool // the CLOCK reference bit of a file
+	position  int         // index in the list of its rank; guarded by metadataCache.mu
+	retiredAt uint64      // the RCU generation at eviction
 }
 
-// loadAndPin gives the part in a slot with a pin, or nil. The caller is in the grace.
+// loadAndPin pins and returns the resource in slot, or returns nil. The caller must be in an RCU read section.
 func loadAndPin(slot *atomic.Pointer[tableResource]) *tableResource {
 	p := slot.Load()
 	if p != nil {
@@ -57,7 +57,7 @@ func loadAndPin(slot *atomic.Pointer[tableResource]) *tableResource {
 	return p
 }
 
-// release gives up a pin. The last one frees or closes the part. p may be nil.
+// release drops a reference. Dropping the last reference frees or closes the resource. p may be nil.
 func (p *tableResource) release() error {
 	switch {
 	case p == nil || p.pins.Add(-1) > 0:
@@ -77,27 +77,27 @@ func (p *tableResource) release() error {
 	return nil
 }
 
-// metadataCache bounds what tables hold in memory, and their open files.
+// A metadataCache limits the memory of table indexes and filters, and the number of open table files.
 //
-// The outline of a table that was read stays. Its filter and index are loaded while they fit,
-// and give way only to outlines and to parts of a lower rank. So no read has to load what another
-// one has pushed out. Files are closed by CLOCK, and opened again when they are needed.
+// A table's outline (top-level index) stays in memory once it is read. Filters and indexes are loaded only if they
+// fit, and are evicted only for outlines or resources of a lower rank, so reads cannot thrash the cache. Files are
+// closed by the CLOCK algorithm and reopened on demand.
 //
-// Readers ask a filter within the grace, without a pin; what does I/O, or stays
-// long, pins. So a part is freed when the grace has passed after it was
-// taken out, and the last pin is gone.
+// Readers query a filter inside an RCU read section, without pinning it. I/O and other long uses need a pin. An
+// evicted resource is freed once a grace period has passed and its last pin is gone.
 //
-// The bounds hold for what is not pinned: with r reads at a time there may be r
-// tables more, and maxRetired parts that wait for the grace.
+// The limits can be exceeded by one pinned table per concurrent read, and by maxRetired resources that wait for
+// their grace period.
 type metadataCache struct {
-	limit  int64 // bytes
+	limit  int64 // memory limit in bytes
 	extra  int64 // bytes beyond limit, only for the filters of upper runs
 	files  int
 	rcu    rcuState
 	shared table.Shared
-	// available is, from indexRank on, what the outlines and the parts up to that rank leave.
+	// available[r] is the memory left after the outlines and all resources up to rank r. It is set only from
+	// indexRank on.
 	available [fileRank]atomic.Int64
-	// shares is, for each level of upper runs, how much of a filter is loaded.
+	// shares[level] is how many sixteenths of each filter of that level are loaded.
 	shares [indexRank]atomic.Int32
 
 	opens, evictions atomic.Uint64
@@ -106,27 +106,27 @@ type metadataCache struct {
 		sync.Mutex
 		parts    [fileRank + 1][]*tableResource
 		bytes    [fileRank + 1]int64
-		upper    [indexRank]filterSizes // of the tables whose outlines are loaded
-		outlines int64                  // their bytes
-		hand     int                    // of the clock, among the files
-		retired  []*tableResource       // taken out, waiting for the grace
+		upper    [indexRank]filterSizes // total filter sizes per level, of tables with a loaded outline
+		outlines int64                  // total size of the loaded outlines
+		hand     int                    // position of the CLOCK hand among the open files
+		retired  []*tableResource       // evicted, waiting for an RCU grace period
 	}
 }
 
 const (
-	// maxRetired bounds the parts that were taken out and wait for the grace. Readers
-	// that are in it are not waiting for anything but a processor.
+	// maxRetired limits the evicted resources that wait for an RCU grace period. The wait is short, since readers
+	// never block in a read section.
 	maxRetired = 4
-	// maxLargeReads bounds the reads of large blocks at one time, each of which takes their size.
+	// maxLargeReads limits concurrent reads of large blocks, since each needs a buffer of the block's size.
 	maxLargeReads = 16
 )
 
-// fits reports whether a part of that rank and size is to be loaded.
+// fits reports whether there is memory for a resource of the given rank and size.
 func (m *metadataCache) fits(r evictionRank, bytes int64) bool { return bytes <= m.available[r].Load() }
 
-// add puts a part into its slot, unless that is taken. It evicts parts to make room, perhaps the
-// new one, and returns those whose grace period has passed, for the caller to release. The caller
-// must not be between grace.enter and leave.
+// add installs p in its slot, unless the slot is occupied. It then evicts resources, possibly p itself, to stay
+// within the limits. It returns the resources whose grace period has passed, which the caller must release. The
+// caller must not be in an RCU read section.
 func (m *metadataCache) add(p *tableResource) (free []*tableResource, ok bool) {
 	m.mu.Lock()
 	if !p.slot.CompareAndSwap(nil, p) {
@@ -144,7 +144,8 @@ func (m *metadataCache) add(p *tableResource) (free []*tableResource, ok bool) {
 	return m.unlockAndReclaim(), true
 }
 
-// addOutline is add for the outline of a table.
+// addOutline installs a table's outline (top-level index). It returns evicted resources that the caller must
+// release.
 func (m *metadataCache) addOutline(f *tableFile, o *table.Outline) (free []*tableResource) {
 	m.mu.Lock()
 	if f.outline.CompareAndSwap(nil, o) {
@@ -157,7 +158,8 @@ func (m *metadataCache) addOutline(f *tableFile, o *table.Outline) (free []*tabl
 	return m.unlockAndReclaim()
 }
 
-// unlockAndReclaim releases mu once few enough parts wait for the grace, and gives those that have passed it.
+// unlockAndReclaim waits until at most maxRetired evicted resources remain, and unlocks m.mu. It returns the
+// resources whose grace period has passed, which the caller must release.
 func (m *metadataCache) unlockAndReclaim() (free []*tableResource) {
 	free = m.takeReclaimableLocked()
 	for len(m.mu.retired) > maxRetired {
@@ -170,7 +172,7 @@ func (m *metadataCache) unlockAndReclaim() (free []*tableResource) {
 	return free
 }
 
-// evictToLimitLocked takes out filters and indexes until the rest is within the limit, and sets room.
+// evictToLimitLocked evicts filters and indexes until the rest fit into the memory limit, and updates m.available.
 func (m *metadataCache) evictToLimitLocked() {
 	left := max(m.limit+m.extra-m.mu.outlines, 0)
 	for r := range fileRank {
@@ -189,7 +191,7 @@ func (m *metadataCache) evictToLimitLocked() {
 	}
 }
 
-// closeFilesLocked takes out files until the rest is within the bound; all but keep.
+// closeFilesLocked evicts open files other than keep until their number is within the limit.
 func (m *metadataCache) closeFilesLocked(keep *tableResource) {
 	for spared := 0; len(m.mu.parts[fileRank]) > max(m.files, 1); {
 		ring := m.mu.parts[fileRank]
@@ -220,8 +222,8 @@ func (m *metadataCache) removeLocked(p *tableResource) {
 	m.mu.bytes[p.rank] -= p.bytes
 }
 
-// removeTable takes out all of a table that no version has any more, so that nobody can be in it
-// without a pin. It gives the parts for the caller to release, also those that wait for the grace.
+// removeTable removes all resources of f and returns them for the caller to release. No version refers to f any
+// more, so its resources need no grace period.
 func (m *metadataCache) removeTable(f *tableFile) (free []*tableResource) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -246,7 +248,7 @@ func (m *metadataCache) removeTable(f *tableFile) (free []*tableResource) {
 	return append(free, m.takeReclaimableLocked()...)
 }
 
-// close gives what was taken out and not freed yet, when all readers have ended.
+// close returns the evicted resources that have not been freed yet. All readers must have finished.
 func (m *metadataCache) close() (free []*tableResource) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -255,7 +257,7 @@ func (m *metadataCache) close() (free []*tableResource) {
 	return free
 }
 
-// usage is what is counted now: bytes in memory, those of the outlines among them, and open files.
+// usage returns the total bytes in memory, the part of that used by outlines, and the number of open files.
 func (m *metadataCache) usage() (bytes, outlines int64, files int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -273,7 +275,7 @@ func (m *metadataCache) usage() (bytes, outlines int64, files int) {
 	return bytes, m.mu.outlines, files
 }
 
-// takeReclaimableLocked gives the parts that were taken out long enough ago.
+// takeReclaimableLocked removes and returns the evicted resources whose grace period has passed.
 func (m *metadataCache) takeReclaimableLocked() (free []*tableResource) {
 	for len(m.mu.retired) > 0 && m.rcu.hasGracePeriodPassed(m.mu.retired[0].retiredAt) {
 		free = append(free, m.mu.retired[0])
@@ -283,22 +285,22 @@ func (m *metadataCache) takeReclaimableLocked() (free []*tableResource) {
 	return free
 }
 
-// An openTable table can be read until it is released. It has pins of the file, and of the index if
-// that is in memory.
+// An openTable is a table reader that is valid until release. It pins the file, and the index if that is in memory.
 type openTable struct {
 	table.Reader
 	file, index *tableResource
 }
 
 func (o *openTable) release() error {
-	_ = o.index.release() // only a file can fail
+	_ = o.index.release() // Freeing an index cannot fail.
 	return o.file.release()
 }
 
-// open opens the table. It loads the outline, and filter and index as far as they fit.
+// open returns a reader for the table. It loads the top-level index, and the filter and full index if they fit in
+// memory.
 func (f *tableFile) open() (openTable, error) { return f.openWithSlot(int(f.ID % readSlots)) }
 
-// openWithSlot is open for a reader that has a slot.
+// openWithSlot is like open, but uses the given RCU reader slot.
 func (f *tableFile) openWithSlot(slot int) (o openTable, err error) {
 	grace := &f.t.metadata.rcu
 	in := grace.enter(slot)
@@ -328,7 +330,7 @@ func (f *tableFile) openWithSlot(slot int) (o openTable, err error) {
 	return o, nil
 }
 
-// openFile gives the table a descriptor, with a pin.
+// openFile opens the table's file and returns it pinned.
 func (f *tableFile) openFile(slot int) (*tableResource, error) {
 	for {
 		file, err := f.t.o.FS.Open(f.name())
@@ -338,7 +340,8 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 		if p := f.adoptFile(file, 1); p != nil {
 			return p, nil
 		}
-		if err := file.Close(); err != nil { // somebody else was faster
+		// Another goroutine opened the file first, so use its descriptor.
+		if err := file.Close(); err != nil {
 			return nil, err
 		}
 		in := f.t.metadata.rcu.enter(slot)
@@ -350,8 +353,8 @@ func (f *tableFile) openFile(slot int) (*tableResource, error) {
 	}
 }
 
-// adoptFile makes file the table's descriptor, with a number of pins, unless there is one:
-// then it gives nil.
+// adoptFile installs file as the table's descriptor, with the given number of pins. It returns nil if the table
+// already has a descriptor.
 func (f *tableFile) adoptFile(file vfs.File, pins int64) *tableResource {
 	p := &tableResource{file: file, rank: fileRank}
 	f.handles.Add(1)
@@ -363,7 +366,7 @@ func (f *tableFile) adoptFile(file vfs.File, pins int64) *tableResource {
 	return p
 }
 
-// installResource puts a part into its slot, unless that is taken.
+// installResource stores p in slot and adds it to the metadata cache. It returns false if the slot is occupied.
 func (f *tableFile) installResource(slot *atomic.Pointer[tableResource], p *tableResource, pins int64) bool {
 	p.f = f
 	p.slot = slot
@@ -380,7 +383,8 @@ func (f *tableFile) filterRank() evictionRank {
 	return evictionRank(f.Level)
 }
 
-// filterSharesToLoad is how much of the filter is to be loaded now; 0 is none.
+// filterSharesToLoad returns how many sixteenths of the filter to load now. It returns 0 if the filter is loaded or
+// does not fit.
 func (f *tableFile) filterSharesToLoad(o *table.Outline) int {
 	if f.filter.Load() != nil {
 		return 0
@@ -392,14 +396,15 @@ func (f *tableFile) shouldLoadIndex(o *table.Outline) bool {
 	return f.index.Load() == nil && f.t.metadata.fits(indexRank, o.IndexBytes())
 }
 
-// hasMetadataToLoad reports whether the outline is not in memory, or a part for which there is room.
+// hasMetadataToLoad reports whether the table's top-level index is missing, or a filter or index that would fit in
+// memory.
 func (f *tableFile) hasMetadataToLoad() bool {
 	o := f.outline.Load()
 	return o == nil || f.filterSharesToLoad(o) > 0 || f.shouldLoadIndex(o)
 }
 
-// unloadedBytes is the size of the table's filter and index, as far as they are not in memory. A part that would fit
-// counts too, since it may only fit in the place of another.
+// unloadedBytes returns how many bytes of the table's filter and index are not in memory. It includes parts that
+// would fit, since the same free memory cannot serve every table.
 func (f *tableFile) unloadedBytes() (bytes int64) {
 	o := f.outline.Load()
 	if o == nil {
@@ -416,8 +421,8 @@ func (f *tableFile) unloadedBytes() (bytes int64) {
 	return bytes
 }
 
-// loadMetadata reads what the table lacks. Nobody waits for another's read: whoever finds no outline reads
-// it, and goes on without filter and index while another caller loads those.
+// loadMetadata reads the table's missing metadata. Callers never wait for each other. Each reads the outline if it
+// is missing, and proceeds without filter and index while another caller loads them.
 func (f *tableFile) loadMetadata(file vfs.File) error {
 	defer f.t.resizeCache()
 	if m := &f.t.metadata; f.outline.Load() == nil {
@@ -449,7 +454,7 @@ func (f *tableFile) loadMetadata(file vfs.File) error {
 	return nil
 }
 
-// releaseResources gives up pins where nobody can be told of a failure.
+// releaseResources unpins the resources and logs any errors.
 func (t *Tree) releaseResources(all ...*tableResource) {
 	for _, p := range all {
 		if err := p.release(); err != nil {
@@ -458,8 +463,8 @@ func (t *Tree) releaseResources(all ...*tableResource) {
 	}
 }
 
-// mayContainInRCU reports, from memory, whether the table may hold a record of the token.
-// The caller is in the grace.
+// mayContainInRCU reports, without I/O, whether the table may contain token. The caller must be in an RCU read
+// section.
 func (f *tableFile) mayContainInRCU(token uint64) bool {
 	if !f.covers(token) {
 		return false
@@ -468,19 +473,19 @@ func (f *tableFile) mayContainInRCU(token uint64) bool {
 	return p == nil || worst.Filters || p.filter.MayContain(token)
 }
 
-// mayContain is admits for a caller that is not in the grace.
+// mayContain reports, without I/O, whether the table may contain token.
 func (f *tableFile) mayContain(slot int, token uint64) bool {
 	in := f.t.metadata.rcu.enter(slot)
 	defer leaveRCU(in)
 	return f.mayContainInRCU(token)
 }
 
-// discardedBias is more than there can be handles.
+// discardedBias is subtracted from tableFile.handles to mark a table as discarded. It exceeds any real number of
+// handles.
 const discardedBias = 1 << 32
 
-// discard closes and disposes of a table that no version references. If an eviction
-// still has the file open, the last closer disposes of it, because Windows cannot
-// remove open files.
+// discard frees a table that no version references, and removes its file if it is obsolete. If the file is still
+// open, the last closer removes it, because Windows cannot remove open files.
 func (f *tableFile) discard() error {
 	if invariants.Enabled {
 		f.checkUnreferenced()
@@ -496,7 +501,8 @@ func (f *tableFile) discard() error {
 	return err
 }
 
-// removeOrQuarantine deletes an obsolete file, or puts a damaged one aside. Nobody has it open.
+// removeOrQuarantine deletes the table's file if it is obsolete, or quarantines it if it is corrupt. The file must
+// be closed.
 func (f *tableFile) removeOrQuarantine() {
 	switch {
 	case f.quarantined.Load():
@@ -506,17 +512,18 @@ func (f *tableFile) removeOrQuarantine() {
 	}
 }
 
-// Where the filters of one level of upper runs do not all fit, each table keeps the same share of its
-// filter. Half of each lets one get in ten through in vain; all of every second would let half.
+// If the filters of an upper level do not all fit in memory, each table loads the same number of shares
+// (sixteenths) of its filter. Loading half of every filter yields about 10 % false positives, whereas loading every
+// second filter would yield 50 %.
 
-// filterSizes are the bytes of some filters, for each number of shares.
+// filterSizes holds the total size of a set of filters, indexed by how many sixteenths of each are loaded.
 type filterSizes [table.WholeFilter + 1]int64
 
-// regrowShares is by how many shares a filter must be too short to be loaded again. With less, the
-// coming and going of small runs would have the filters of large ones read again and again.
+// A partly loaded filter is reloaded once it could grow by regrowShares sixteenths. With a lower threshold, large
+// filters would be reread whenever small runs come and go.
 const regrowShares = 3
 
-// countFilterLocked adds the filter of a table to those that want memory, or with a sign of -1 takes it out.
+// countFilterLocked adds a table's filter size to the total of its level, or subtracts it if sign is -1.
 func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign int64) {
 	if r >= indexRank {
 		return
@@ -526,7 +533,7 @@ func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign
 	}
 }
 
-// filterShares is how much of a filter that is not in memory has room there.
+// filterShares returns how many sixteenths of an unloaded filter fit in memory.
 func (m *metadataCache) filterShares(r evictionRank, o *table.Outline) int {
 	switch {
 	case r < indexRank:
@@ -537,8 +544,9 @@ func (m *metadataCache) filterShares(r evictionRank, o *table.Outline) int {
 	return 0
 }
 
-// divideFilterMemoryLocked divides room among the filters of one level, and gives how much of it they claim. It
-// takes out filters that have too many shares or far too few; the next reader loads them again.
+// divideFilterMemoryLocked divides the available memory among the filters of one level and returns the amount that
+// they claim. It evicts filters that are too large or much too small, and the next reader reloads them at the right
+// size.
 func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, available int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
 	shares := table.WholeFilter
@@ -555,13 +563,15 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, available int64
 	for _, p := range m.mu.parts[r] {
 		if p.shares <= shares-regrowShares || (p.shares < shares && ample) {
 			m.evictLocked(p)
-			break // the next one follows when this one is back, so gets never lack many
+			// Regrow one filter at a time, so that gets never run without many filters.
+			break
 		}
 	}
 	return min(max(m.mu.bytes[r], sizes[shares]), available)
 }
 
-// updateFilterRank follows a change of the level of a table that is not in the tree yet. It returns as add does.
+// updateFilterRank updates the accounting after the level of a newly ingested table has changed. It returns evicted
+// resources that the caller must release.
 func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
 	m.mu.Lock()
 	if r := f.filterRank(); f.outlineBytes > 0 && r != f.countedRank {
@@ -576,23 +586,23 @@ func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
 	return m.unlockAndReclaim()
 }
 
-// A rcuState tracks RCU grace periods, after which memory used by lock-free readers can be
-// freed (sleepable read-copy-update, McKenney 2006). Readers call enter, load and use a
-// pointer, and call leave. To free memory, unpublish the pointer, call now, and wait
-// until passed reports true for that moment.
+// An rcuState tracks RCU grace periods, after which memory used by lock-free readers can be freed (sleepable
+// read-copy-update, McKenney 2006). Readers call enter, load and use a pointer, and call leaveRCU. To free memory,
+// unpublish the pointer, call generation, and wait until hasGracePeriodPassed reports true for that generation.
 //
-// Invariant: readers do no I/O and do not wait between enter and leave.
+// Invariant: readers do no I/O and do not block between enter and leaveRCU.
 type rcuState struct {
-	flips atomic.Uint64 // their parity is the phase that readers enter
+	// flips counts the phase changes. Its parity selects the counter that new readers increment.
+	flips atomic.Uint64
 	slots [readSlots]rcuSlot
 }
 
 type rcuSlot struct {
-	in [2]atomic.Int64 // readers by phase
+	in [2]atomic.Int64 // number of active readers in each phase
 	_  [112]byte
 }
 
-// enter begins a read-side critical section. Pass its result to leave.
+// enter begins a read-side critical section. Pass its result to leaveRCU.
 func (g *rcuState) enter(slot int) *atomic.Int64 {
 	in := &g.slots[slot].in[g.flips.Load()%2]
 	in.Add(1)
@@ -601,15 +611,15 @@ func (g *rcuState) enter(slot int) *atomic.Int64 {
 
 func leaveRCU(in *atomic.Int64) { in.Add(-1) }
 
-// generation gives the present moment, for passed.
+// generation returns the current generation, to be passed to hasGracePeriodPassed later.
 func (g *rcuState) generation() uint64 { return g.flips.Load() }
 
-// hasGracePeriodPassed reports whether all readers that were active at the moment have left. It
-// advances the phase if it can, and never blocks. It must not be called concurrently.
+// hasGracePeriodPassed reports whether all readers that were active in the given generation have left. It advances
+// the phase if it can, and never blocks. It must not be called concurrently.
 func (g *rcuState) hasGracePeriodPassed(generation uint64) bool {
-	// A flip needs the other phase empty. A reader that loaded the phase before
-	// a flip and counted itself after it is met by the second flip at the latest;
-	// one that counts itself later still loads its pointer later, too.
+	// A flip requires the other phase to have no readers. Two flips are needed, because a reader may load the phase
+	// before the first flip and register after it. A reader that registers even later cannot see the unpublished
+	// pointer.
 	for g.flips.Load() < generation+2 {
 		other := (g.flips.Load() + 1) % 2
 		for i := range g.slots {

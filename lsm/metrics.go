@@ -14,7 +14,7 @@ import (
 type stats struct {
 	groups, batches, syncs, logBytes, replayedBytes atomic.Uint64
 	stalls, joinLimits, orphans                     atomic.Uint64
-	delays, delayed, stalled                        atomic.Uint64 // the last two in nanoseconds
+	delays, delayed, stalled                        atomic.Uint64 // delayed and stalled are in nanoseconds
 	flushes, flushedBytes                           atomic.Uint64
 	compactions, readBytes, compactedBytes, purged  atomic.Uint64
 	tableReads, falsePositives                      atomic.Uint64
@@ -25,65 +25,65 @@ type stats struct {
 // Metrics is a snapshot of what a tree has done since Open and what it holds.
 // All sizes are in bytes.
 type Metrics struct {
-	Groups, Batches, Syncs uint64        // of the log: a group is one write
-	LogBytes               uint64        // written to the log
-	ReplayedBytes          uint64        // read from the log by Open
-	Segments, IdleSegments int           // of the log: in use; waiting to be recycled
-	Stalls                 uint64        // times that a writer or the log waited for room
-	StallTime              time.Duration // that the log waited for a memtable to be flushed
-	Delays                 uint64        // writes that were slowed down, so that there be no stall
-	DelayTime              time.Duration // by so much, all together
+	Groups, Batches, Syncs uint64        // writes, committed batches and syncs of the WAL
+	LogBytes               uint64        // bytes written to the WAL
+	ReplayedBytes          uint64        // WAL bytes replayed by Open
+	Segments, IdleSegments int           // WAL segments in use, and waiting to be recycled
+	Stalls                 uint64        // waits for WAL buffer space or for a flush
+	StallTime              time.Duration // time that the WAL spent waiting for flushes
+	Delays                 uint64        // writes that were throttled to avoid a stall
+	DelayTime              time.Duration // total delay of the throttled writes
 
-	Memtables       int // the active one and those waiting to be flushed
+	Memtables       int // number of active and immutable memtables
 	MemtableBytes   int64
-	MemtableRecords uint64 // a key may be in several
+	MemtableRecords uint64 // counts a key once for each memtable that has it
 
 	Tables                    int
-	TableBytes, TableRawBytes uint64 // on disk; keys and values in them
-	Records, Tombstones       uint64 // in tables; a key may be in several
-	MaxRuns                   int    // of the slice that has most
+	TableBytes, TableRawBytes uint64 // size on disk, and uncompressed size of keys and values
+	Records, Tombstones       uint64 // totals over all tables, including overwritten records
+	MaxRuns                   int    // highest number of sorted runs in any slice
 	Levels                    []LevelMetrics
-	DebtBytes                 uint64        // that compactions must still read
-	DebtAge                   time.Duration // for how long the oldest of those have waited for a compaction to begin
+	DebtBytes                 uint64        // bytes that due and running compactions have yet to read
+	DebtAge                   time.Duration // how long the oldest due compaction has waited to start
 
 	Flushes, FlushedBytes                            uint64
 	Compactions, CompactionReadBytes, CompactedBytes uint64
-	Purged                                           uint64 // tombstones
+	Purged                                           uint64 // tombstones and expired records dropped by compactions
 	Orphans                                          uint64 // leftovers of a crash, removed by Open
 
-	CacheHits, CacheMisses uint64 // reads that the cache was asked in, after the memtables
-	CacheDropped           uint64 // fills of the cache that a write or a purge overtook
+	CacheHits, CacheMisses uint64 // lookups in the record cache
+	CacheDropped           uint64 // cache fills discarded because of a concurrent write or purge
 	CacheRecords           int
-	CacheBytes             int64 // all that it holds in memory
+	CacheBytes             int64 // total memory used by the record cache
 
-	TableReads, FalsePositives uint64 // reads of a table; those that found nothing
+	TableReads, FalsePositives uint64 // table lookups, and those that did not find the key
 
 	MemoryBudget    int64 // Options.MemoryBytes
-	LogBufferBytes  int64 // held for both halves of the log's buffer
-	IdleMemoryBytes int64 // kept of freed memtables for the next ones
-	CacheCapacity   int64 // what indexes and filters leave to the cache
+	LogBufferBytes  int64 // memory of both halves of the WAL buffer
+	IdleMemoryBytes int64 // memory of freed memtables, pooled for reuse
+	CacheCapacity   int64 // memory that indexes and filters leave for the record cache
 
 	OpenTables     int    // tables that have a descriptor
-	MetadataBytes  int64  // of indexes, filters and outlines in memory
-	OutlineBytes   int64  // of those, what stays however little memory there is
-	LeftOutBytes   int64  // of the indexes and filters of opened tables that are not in memory
-	PageReads      uint64 // pages that were read of indexes for which there is no memory
-	Opens, Evicted uint64 // times that a table was opened; that one gave up a descriptor, filter or index
-	JoinLimits     uint64 // joins that a limit of vclock cut short
+	MetadataBytes  int64  // memory used by indexes and filters
+	OutlineBytes   int64  // the part of MetadataBytes in top-level indexes, which are never evicted
+	LeftOutBytes   int64  // index and filter bytes of opened tables that are not in memory
+	PageReads      uint64 // index pages read from disk because the index was not in memory
+	Opens, Evicted uint64 // table file opens, and evictions of a descriptor, filter or index
+	JoinLimits     uint64 // record merges that dropped a version because of a size limit
 
-	IngestedBytes uint64 // in tables made by Ingest
+	IngestedBytes uint64 // size of the tables written by Ingest
 
-	HotBytes, ColdBytes uint64 // of tables, by tier
+	HotBytes, ColdBytes uint64 // size of the tables in the main and in the cold directory
 	ColdTables          int
-	MovedTables         uint64 // to the cold directory
+	MovedTables         uint64 // tables moved to the cold directory
 
-	SetAside      uint64 // damaged tables since Open
-	DamagedRanges int    // that are not healed
+	SetAside      uint64 // corrupt tables quarantined since Open
+	DamagedRanges int    // token ranges with lost data that has not been recovered
 
-	Scrubs, ScrubbedBytes uint64 // rounds over all tables; bytes verified
+	Scrubs, ScrubbedBytes uint64 // completed scrub passes, and bytes verified
 }
 
-// WriteAmplification is what tables cost in writes for each byte flushed.
+// WriteAmplification returns the table bytes written per byte flushed.
 func (m Metrics) WriteAmplification() float64 {
 	if m.FlushedBytes == 0 {
 		return 0
@@ -91,7 +91,7 @@ func (m Metrics) WriteAmplification() float64 {
 	return float64(m.FlushedBytes+m.CompactedBytes) / float64(m.FlushedBytes)
 }
 
-// Metrics gives a snapshot. After Close it holds only what was counted.
+// Metrics returns a snapshot of the tree's metrics. After Close, only the cumulative counters are set.
 func (t *Tree) Metrics() Metrics {
 	s := &t.stats
 	m := Metrics{
@@ -150,7 +150,7 @@ func (t *Tree) Metrics() Metrics {
 	return m
 }
 
-// String is a table.
+// String formats the metrics as a table.
 func (m Metrics) String() string {
 	var b strings.Builder
 	line := func(name, format string, args ...any) {
@@ -181,11 +181,10 @@ func (m Metrics) String() string {
 	return b.String()
 }
 
-// MaxLevel is the level of the bottom runs; those above it count up from 0, where
-// flushes go.
+// MaxLevel is the level of the bottom runs. Flushes write to level 0.
 const MaxLevel = compaction.Bottom
 
-// A LevelMetrics says what is on one level, of all slices together.
+// LevelMetrics describes one level, summed over all slices.
 type LevelMetrics struct {
 	Level, Runs, Tables int
 	Bytes, Records      uint64
@@ -198,7 +197,7 @@ func levelName(level int) string {
 	return fmt.Sprintf("level %d", level)
 }
 
-// levelMetrics gives the levels that hold anything, ascending.
+// levelMetrics returns the metrics of the non-empty levels, in ascending order.
 func (v *version) levelMetrics() (all []LevelMetrics) {
 	var on [MaxLevel + 1]LevelMetrics
 	for _, s := range v.slices {
@@ -221,9 +220,8 @@ func (v *version) levelMetrics() (all []LevelMetrics) {
 	return all
 }
 
-// SpaceAmplification is what tables take for each byte of the bottom runs: at
-// most so much more than if everything were merged. It is 1 while nothing has
-// reached the bottom.
+// SpaceAmplification returns the size of all tables divided by the size of the bottom runs, which approximates the
+// fully compacted size. It returns 1 if there are no bottom runs.
 func (m Metrics) SpaceAmplification() float64 {
 	for _, l := range m.Levels {
 		if l.Level == MaxLevel {
@@ -233,9 +231,9 @@ func (m Metrics) SpaceAmplification() float64 {
 	return 1
 }
 
-// EstimatedKeys is about how many keys have a value, without those of system tokens. It reads
-// nothing. Records count as the last survey has found, which sees those of memtables only while the
-// tree is calm. Until then a value counts as a new key, and a tombstone as the end of one.
+// EstimatedKeys estimates the number of live keys, excluding system keys. It does no I/O and relies on the last
+// background sample. Memtables are sampled only while the tree is idle or low on space. In data that has not been
+// sampled, each value counts as a new key and each tombstone as a removed key.
 func (t *Tree) EstimatedKeys() int64 {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -259,7 +257,7 @@ func (t *Tree) EstimatedKeys() int64 {
 	return int64(math.Round(max(keys, 0)))
 }
 
-// liveKeyDelta is the Balance of all memtables.
+// liveKeyDelta returns the sum of LiveKeyDelta over all memtables.
 func (v *version) liveKeyDelta() (keys int64) {
 	for _, m := range v.mems {
 		keys += int64(m.LiveKeyDelta())
@@ -267,8 +265,9 @@ func (v *version) liveKeyDelta() (keys int64) {
 	return keys
 }
 
-// correctKeyCount notes how many keys the memtables were found to add to the tables when they had a balance.
-// Overwrites and deletes of absent keys make the difference. It holds until the oldest is flushed.
+// correctKeyCount records by how much the memtables overcount new keys. The balance argument is their liveKeyDelta,
+// and added is the number that sampling measured. Overwrites and deletes of absent keys cause the difference. The
+// correction applies until the oldest memtable is flushed.
 func (v *version) correctKeyCount(balance int64, added float64) {
 	v.mems[len(v.mems)-1].keyOvercount.Store(balance - int64(math.Round(added)))
 }

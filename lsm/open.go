@@ -24,18 +24,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Open opens the tree in a directory, which it creates if it is not there. It
-// fails with ErrLocked while somebody else has it open, with ErrCorrupt when
-// something that was acknowledged is damaged, and with ErrIncompatible when the
-// directory needs a newer version. A tree that is there opens on a full volume, too: reads
-// go on, and writes when there is room. Nil options are all defaults. A relative dir or
-// ColdDir is resolved once, as by vfs.Abs.
+// Open opens the tree in dir, creating the directory if needed. It returns ErrLocked if the tree is already open,
+// ErrCorrupt if acknowledged data is corrupt, and ErrIncompatible if the directory needs a newer version. An
+// existing tree opens even on a full volume: it serves reads, and accepts writes once space is free. Nil options
+// select all defaults. A relative dir or ColdDir is resolved once, as by vfs.Abs.
 //
-// Open stays within the memory of the options, whatever the log holds. It exceeds that only on
-// a volume that has no room for the log's records in tables.
+// Open stays within the memory budget however large the write-ahead log is, unless the volume has no space to write
+// the log's records to tables.
 //
-// Nothing irreversible happens before everything has been read: a crash during
-// Open leaves a directory that opens as well as before.
+// Open changes nothing irreversibly until it has read everything, so a crash during Open does no harm.
 func Open(dir string, o *Options) (*Tree, error) {
 	opts, err := o.withDefaults()
 	if err != nil {
@@ -66,8 +63,7 @@ func Open(dir string, o *Options) (*Tree, error) {
 	return t, nil
 }
 
-// openLocked recovers the tree of a directory that is locked. It keeps the lock only
-// if it succeeds.
+// openLocked recovers the tree in a locked directory. The tree takes ownership of the lock only on success.
 func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t := &Tree{
 		o: opts, dir: dir, lock: lock,
@@ -138,9 +134,10 @@ func (t *Tree) start() {
 		})
 	}
 	t.staggerFirstMemtable()
-	t.statHeadroomFile() // The last process may have left the file.
+	t.statHeadroomFile() // The previous process may have left a headroom file.
 	if t.o.Sync.async {
-		// Writers do not wait for the log, which asks for the first look. headroomLoop follows this one up.
+		// Check free space now, because asynchronous writes are acknowledged before logLoop would request the first
+		// check.
 		t.checkSpaceNow()
 		wake(t.space.checkSignal)
 	}
@@ -164,25 +161,25 @@ func (t *Tree) start() {
 	wake(t.compactSignal)
 }
 
-// shortLogDivisor is the part of a memtable, as a divisor, up to which recovery writes
-// the whole log again instead of keeping its segments. shortLogBytes bounds that too.
+// Recovery rewrites the whole WAL into one segment if it is no larger than shortLogBytes and 1/shortLogDivisor of a
+// memtable.
 const shortLogDivisor = 16
 
-// A recovery makes a tree out of what is in its directory.
+// A recovery holds the state of Open while it rebuilds a tree from its directory.
 type recovery struct {
 	t                       *Tree
-	names                   []string // of all files found
-	tables                  []uint64 // those that are tables, ascending
-	cold                    []uint64 // and in the cold directory
+	names                   []string // all entries of the directory
+	tables                  []uint64 // table numbers in the main directory, ascending
+	cold                    []uint64 // table numbers in the cold directory, ascending
 	logs                    []uint64
-	unused                  []uint64      // segments of the log that hold nothing
-	hasCheckpoint           bool          // there is a checkpoint file
-	hasUnfinishedCheckpoint bool          // or one that was never finished
-	mems                    []*memTable   // oldest first
-	replayQueue             replayQueue   // what fills them
-	lastSegment             uint64        // the segment that was visited last
-	maxStamp                uint64        // the highest stamp found
-	loss                    manifest.Edit // what is not there any more
+	unused                  []uint64 // WAL segments without any data
+	hasCheckpoint           bool
+	hasUnfinishedCheckpoint bool
+	mems                    []*memTable // oldest first
+	replayQueue             replayQueue
+	lastSegment             uint64        // the WAL segment replayed most recently
+	maxStamp                uint64        // the highest timestamp found
+	loss                    manifest.Edit // records missing tables and lost token ranges
 	spills                  spillState
 }
 
@@ -200,11 +197,13 @@ func (r *recovery) run() error {
 	state := t.manifest.State()
 	places := state.ColdByFile()
 	made := r.tables
-	if !r.hasCheckpoint { // a checkpoint restored under the name that it had finds the cold tables of before
+	if !r.hasCheckpoint {
+		// Ignore cold tables when restoring a checkpoint. If it reuses its old identity, they belong to the previous
+		// tree.
 		made = slices.Concat(r.tables, r.cold)
 	}
 	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := places[n]; return !ok }) {
-		// The log's first segment is in the manifest before any table is written.
+		// The manifest names a WAL segment before any table is written, so this manifest must have lost edits.
 		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0, "the edits that made the tables", "none")
 	}
 	t.sliceShift = uint(64 - bits.TrailingZeros32(state.Slices))
@@ -238,7 +237,8 @@ func (r *recovery) run() error {
 	return nil
 }
 
-// noteMissingTable notes a live table that is not there.
+// noteMissingTable handles a table that is in the manifest but not on disk. With Options.Isolate it marks the
+// table's range as damaged, and otherwise it returns ErrCorrupt.
 func (r *recovery) noteMissingTable(m manifest.Table) error {
 	f := tableFile{t: r.t, Table: m}
 	err := base.Corrupt(f.name(), 0, "a table", "no such file")
@@ -251,7 +251,7 @@ func (r *recovery) noteMissingTable(m manifest.Table) error {
 	return nil
 }
 
-// free gives back the memory of a recovery that failed.
+// free releases the memory of a failed recovery.
 func (r *recovery) free() {
 	if v := r.t.version.Swap(nil); v != nil {
 		r.t.retireVersion(v)
@@ -264,7 +264,7 @@ func (r *recovery) free() {
 	r.t.queue.Free()
 }
 
-// listFiles finds the files of the directory.
+// listFiles lists the directory and classifies its files.
 func (r *recovery) listFiles() error {
 	names, err := r.t.o.FS.List(r.t.dir)
 	if err != nil {
@@ -285,7 +285,7 @@ func (r *recovery) listFiles() error {
 	return nil
 }
 
-// openManifest opens the manifest, or creates that of a new directory.
+// openManifest opens the manifest, or creates one for a new directory or a checkpoint.
 func (r *recovery) openManifest() error {
 	t := r.t
 	var err error
@@ -311,7 +311,8 @@ func (r *recovery) openManifest() error {
 	return err
 }
 
-// logExtent gives what a manifest, and the names of the files beside it, say of the log.
+// logExtent returns the expected start and end of the WAL, according to the manifest and the directory's file
+// names.
 func logExtent(state *manifest.State, names []string) wal.Extent {
 	extent := wal.Extent{
 		From: state.LogFrom, Closed: state.LogEnd, ClosedBeforeFrom: state.EndedBeforeFrom,
@@ -336,7 +337,8 @@ func (r *recovery) replay(extent wal.Extent) error {
 		return r.spills.err
 	}
 	if bad := r.replayQueue.flush(); bad != nil && (err == nil || errors.Is(err, ErrCorrupt)) {
-		// A good group that does not hold records is met later than it is read.
+		// Records are decoded in the background, so a decoding error may lie earlier in the WAL than the error from
+		// Replay.
 		err = bad
 		if n := r.replayQueue.corruptSegment(); found.Damaged == 0 || n < found.Damaged {
 			found.Damaged = n
@@ -376,14 +378,13 @@ func (r *recovery) replay(extent wal.Extent) error {
 	return r.startNewSegment(from, found)
 }
 
-// startNewSegment begins the segment that the log goes on in.
+// startNewSegment starts the WAL segment for new writes.
 //
-// The groups that may never have been synced are written again before anybody
-// sees them; and so is everything when it is little, so that segments do not add
-// up over many short lives.
+// The possibly unsynced tail of the old WAL is copied into the new segment before readers can see it. A short WAL
+// is copied entirely, so that frequent restarts do not accumulate segments.
 //
-// Invariant: no memtable begins with a segment whose first group is not known to be
-// durable, since a flush makes that segment the first one of the manifest.
+// Invariant: a memtable's first segment always has a first group that is known to be durable, since a flush records
+// that segment in the manifest as the start of the WAL.
 func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
 	t := r.t
 	if len(r.mems) == 0 {
@@ -403,17 +404,17 @@ func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
 	last := r.mems[len(r.mems)-1]
 	last.segments++
 	if last.firstSegment > found.At.Segment {
-		last.firstSegment = t.log.Segment() // All that the memtable holds was just written there.
+		last.firstSegment = t.log.Segment() // All of the memtable's records were just copied there.
 	}
 	if short {
 		r.mems[0].segments = 1
 		found.Live = nil
 	}
-	// Segments whose groups were all replaced count too: the manifest names the
-	// first one, until a flush moves on.
+	// Keep an old segment even if all of its groups were copied. The manifest names it as the start of the WAL
+	// until the next flush.
 	r.mems[0].firstSegment = slices.Concat(found.Live, []uint64{t.log.Segment()})[0]
 	if from == 0 || short {
-		// From here on recovery knows that there must be a log.
+		// Record the start of the WAL, so that later recoveries detect a missing WAL.
 		r.loss.LogFrom = r.mems[0].firstSegment
 	}
 	if r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
@@ -422,8 +423,8 @@ func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
 	return nil
 }
 
-// salvageLog keeps what was before the damage, notes that the rest is lost, and sets the
-// damaged segments aside.
+// salvageLog keeps the records before the corrupt part of the WAL, marks the rest as lost, and quarantines the
+// affected segments.
 func (r *recovery) salvageLog(damaged uint64, logs []uint64) error {
 	r.markLogLost(damaged)
 	if err := r.spillAndRestartLog(); err != nil {
@@ -437,8 +438,9 @@ func (r *recovery) salvageLog(damaged uint64, logs []uint64) error {
 	return nil
 }
 
-// skipEmptyFirstSegment goes on without the log's first segment, which never got a group. A disk that loses
-// synced writes could have left the same, so a tree that has replicas is compared with them.
+// skipEmptyFirstSegment continues recovery without the first WAL segment, which never received a group. A disk that
+// loses synced writes could leave the same state, so a replicated tree marks all tokens as damaged to have them
+// repaired.
 func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.Recovered) error {
 	t := r.t
 	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on without it. "+
@@ -450,8 +452,8 @@ func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.Recovered) er
 	if !t.o.volumeFull {
 		return r.spillAndRestartLog()
 	}
-	// There is no room for tables, so the empty segment stays the first until a flush. The doubt must
-	// not wait for that, since no later Open would find a reason for it.
+	// There is no space for tables, so the WAL keeps starting at the empty segment until a flush. Record the
+	// possible data loss now, since a later Open would not detect it.
 	if t.o.Isolate {
 		if err := r.commitEdit(r.loss); err != nil {
 			return err
@@ -461,18 +463,18 @@ func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.Recovered) er
 	return r.startNewSegment(segment, found)
 }
 
-// markLogLost notes that any record may have been lost with a segment.
+// markLogLost marks all tokens as damaged, since a lost WAL segment may have held any key.
 func (r *recovery) markLogLost(segment uint64) {
 	r.loss.Damage = append(r.loss.Damage, manifest.Damage{Part: manifest.Part{File: segment, Span: base.AllTokens}, MaxDot: unknownDot})
 }
 
-// commitEdit is Tree.edit while there is no version yet.
+// commitEdit applies a manifest edit during recovery, when there is no version to update.
 func (r *recovery) commitEdit(e manifest.Edit) error {
 	e.NextFile = r.t.nextFile.Load()
 	return r.t.applyEdit(e)
 }
 
-// replayGroup takes in one group of the log, or a piece of a large one.
+// replayGroup queues the records of one WAL group, or of part of a large group, for insertion into a memtable.
 func (r *recovery) replayGroup(segment uint64, off int64, b []byte) error {
 	if err := r.spillIfDue(len(b)); err != nil {
 		return err
@@ -503,7 +505,7 @@ func (r *recovery) replayGroup(segment uint64, off int64, b []byte) error {
 	return r.replayQueue.add(loggedGroup{m, segment, off, b})
 }
 
-// installFirstVersion makes the first version.
+// installFirstVersion builds the tree's first version from the manifest and the replayed memtables.
 func (r *recovery) installFirstVersion(state *manifest.State) {
 	t := r.t
 	for _, m := range r.mems[:len(r.mems)-1] {
@@ -523,18 +525,19 @@ func (r *recovery) installFirstVersion(state *manifest.State) {
 	})
 }
 
-// removeOrphans removes what a crash left over: tables that no manifest names, and
-// segments beyond the log's allotment. It is the last step, when the tree is
-// known to be good.
+// removeOrphans removes files left by a crash: tables that are not in the manifest, and surplus WAL segments. It
+// runs last, once recovery is known to have succeeded.
 func (r *recovery) removeOrphans() {
 	t := r.t
 	if t.log.Segment() == 0 {
-		return // the segments that are there are needed: see wait
+		// No new segment could be created, so the old ones are still needed. See startWithoutSegment.
+		return
 	}
 	state := t.manifest.State()
 	places := state.ColdByFile()
 	var leftovers []string
-	for i := range state.Damaged { // whoever set it aside could not rename it
+	for i := range state.Damaged {
+		// Finish any quarantine that was recorded in the manifest but did not rename its file.
 		n := state.Damaged[i].File
 		for dir, found := range map[string][]uint64{t.dir: r.tables, t.cold: r.cold} {
 			if _, live := places[n]; !live && slices.Contains(found, n) {
@@ -553,7 +556,8 @@ func (r *recovery) removeOrphans() {
 		switch cold, live := places[n]; {
 		case !live:
 			leftovers = append(leftovers, name)
-		case !cold: // The table may still move to that name, so there is no later try.
+		case !cold:
+			// Do not retry this removal later, since the live table may be moved to this path.
 			t.o.FS.Remove(name)
 			t.stats.orphans.Add(1)
 		}
@@ -571,30 +575,30 @@ func (r *recovery) removeOrphans() {
 			t.removeOrRetryLater(path.Join(t.dir, name))
 		}
 	}
-	if r.hasCheckpoint { // the manifest stands in its place by now
+	if r.hasCheckpoint {
+		// The manifest has replaced the checkpoint file.
 		t.removeOrRetryLater(path.Join(t.dir, base.CheckpointName))
 	}
 	t.releaseLog(r.mems[0].firstSegment)
 }
 
-// A replayQueue replays the log into memtables on several goroutines, while the next groups
-// are read. Joins commute, so order does not matter; the goroutines divide the records
-// by token.
+// A replayQueue inserts WAL records into memtables on several goroutines while the next groups are read. The
+// goroutines divide the records by token. Order does not matter, because merging records is commutative.
 type replayQueue struct {
 	dir   string
 	batch []loggedGroup
-	bytes int // in batch
+	bytes int // total size of the records in batch
 
-	running sync.WaitGroup // of the batch before
+	running sync.WaitGroup // the goroutines applying the previous batch
 	mu      struct {
 		sync.Mutex
 		err            error
-		corruptSegment uint64 // with err, the segment of the first group that holds no records
-		top            uint64 // the highest stamp
+		corruptSegment uint64 // the segment in which err occurred
+		top            uint64 // the highest timestamp applied
 	}
 }
 
-// A loggedGroup group is one of the log, with the memtable that it belongs to.
+// A loggedGroup is a commit group read from the WAL, with the memtable that it belongs to.
 type loggedGroup struct {
 	m       *memTable
 	segment uint64
@@ -603,9 +607,11 @@ type loggedGroup struct {
 }
 
 const (
-	// replayBatchBytes is when a batch is handed over. Two are in memory.
+	// replayBatchBytes is the size at which a batch is passed to the replay goroutines. At most two batches are in
+	// memory.
 	replayBatchBytes = 1 << 20
-	maxReplayers     = 4 // goroutines
+	// maxReplayers limits the number of replay goroutines.
+	maxReplayers = 4
 )
 
 // add queues a group and takes ownership of its records.
@@ -641,7 +647,7 @@ func (q *replayQueue) wait() error {
 	return q.mu.err
 }
 
-// flush returns when all that was added is in its memtable.
+// flush waits until all queued records are in their memtables.
 func (q *replayQueue) flush() error {
 	if err := q.dispatchBatch(); err != nil {
 		return err
@@ -649,7 +655,7 @@ func (q *replayQueue) flush() error {
 	return q.wait()
 }
 
-// apply applies the part of a batch whose tokens have the remainder i by n.
+// apply inserts the records of batch for which token % n == i.
 func (q *replayQueue) apply(batch []loggedGroup, i, n uint64) {
 	top := uint64(0)
 	damaged := uint64(0)
@@ -679,23 +685,22 @@ func (q *replayQueue) apply(batch []loggedGroup, i, n uint64) {
 	}
 }
 
-// corruptSegment gives the segment of the group that flush has failed for.
+// corruptSegment returns the WAL segment that caused the error from flush.
 func (q *replayQueue) corruptSegment() uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.mu.corruptSegment
 }
 
-// highestStamp gives the highest stamp of all that was applied.
+// highestStamp returns the highest timestamp among the applied records.
 func (q *replayQueue) highestStamp() uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.mu.top
 }
 
-// A tree opens even on a completely full volume with no reserve or room file to give
-// up. It replays the log and serves reads, and refuses writes until there is space for
-// a new segment.
+// A tree opens even on a completely full volume with no reserved space to release. It replays the WAL and serves
+// reads, and refuses writes until there is space for a new segment.
 
 // openOnFullVolume retries opening on a full volume: first after releasing the reserved space,
 // then in a mode that needs no space.
@@ -714,11 +719,12 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 	return open(true)
 }
 
-// startWithoutSegment starts the log without a segment, because creating one failed with cause.
+// startWithoutSegment lets the tree open although a full volume prevents creating a WAL segment. If that is not
+// possible, it returns cause, the error from creating the segment.
 //
-// The possibly unsynced tail must be durable before it becomes visible. It is rewritten
-// in place, and again in the first group of the next segment. Even an empty group is
-// rewritten if a memtable begins with it: see renew.
+// The possibly unsynced tail of the WAL must be durable before it becomes visible. It is rewritten in place now,
+// and again in the first group of the next segment. Even an empty group is rewritten if a memtable starts with it
+// (see startNewSegment).
 func (r *recovery) startWithoutSegment(from uint64, found wal.Recovered, cause error) error {
 	t := r.t
 	if !t.o.volumeFull || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
@@ -750,8 +756,9 @@ func (r *recovery) startWithoutSegment(from uint64, found wal.Recovered, cause e
 	return nil
 }
 
-// applyRecoveredTail inserts that tail into the new segment's memtable as well, so that
-// tombstones that supersede its records are not purged while the log still has them.
+// applyRecoveredTail inserts t.recoveredTail, which was just copied to a new WAL segment, into that segment's
+// memtable. This keeps compactions from purging the tombstones of those records while the WAL could still replay
+// them.
 func (t *Tree) applyRecoveredTail(m *memTable) {
 	for b := t.recoveredTail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)

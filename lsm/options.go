@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A SyncPolicy says when a write is acknowledged and visible.
+// A SyncPolicy determines when a write is acknowledged and visible.
 type SyncPolicy struct {
 	async bool
 	every time.Duration
@@ -24,15 +24,14 @@ type SyncPolicy struct {
 var (
 	// SyncAlways acknowledges a write when it is durable.
 	SyncAlways = SyncPolicy{}
-	// SyncNever acknowledges a write once it is in the log's buffer, which is
-	// written at once and synced when a segment ends. A crash of the machine
-	// loses what was not synced, a crash of the process what was not written, and
-	// so do a failed write and a Close while the volume is full, which report it.
+	// SyncNever acknowledges a write once it is in the log's buffer. The buffer is written promptly, but synced
+	// only when a segment ends. A machine crash loses unsynced writes, and a process crash loses buffered writes.
+	// Buffered writes are also lost, with an error, if a log write fails or the volume is full during Close.
 	SyncNever = SyncPolicy{async: true}
 )
 
-// SyncEvery is like SyncNever, but syncs d after the first unsynced write. With d
-// of zero or less that is at once: it is SyncAlways.
+// SyncEvery is like SyncNever, but syncs d after the first unsynced write. If d is zero or negative, it returns
+// SyncAlways.
 func SyncEvery(d time.Duration) SyncPolicy {
 	if d <= 0 {
 		return SyncAlways
@@ -50,7 +49,7 @@ func (p SyncPolicy) String() string {
 	return "every " + p.every.String()
 }
 
-// Compression says how table blocks are stored.
+// Compression selects how table blocks are compressed.
 type Compression uint8
 
 const (
@@ -66,153 +65,146 @@ const (
 // Options are the settings of a tree. The zero value of each field is its
 // default; a nil *Options is all defaults.
 type Options struct {
-	// Sync says when a write is acknowledged. Default SyncAlways.
+	// Sync determines when a write is acknowledged. Default SyncAlways.
 	Sync SyncPolicy
-	// MemoryBytes bounds what the tree takes in memory: memtables, log buffers,
-	// indexes and filters of tables, the record cache, and buffers of flush and
-	// compaction together. The fields below that have to do with memory follow
-	// from it where they are zero: a quarter is for memtables (each up to 64 MiB), a
-	// 32nd for log buffers (each up to 8 MiB), up to 3/32 for work, the rest for
-	// metadata of tables and cache. Where they are set they must fit in. Indexes
-	// and filters take about 2 bytes a key with values of 100 bytes, and 8 with values of 1 kB.
-	// Beyond 3/4 of their share with the cache they stay on disk, and a get reads twice. Below 64 MiB the process takes
-	// more than that, up to about 16 MiB. Default: what the other fields sum to, 592
-	// MiB if none is set, or DefaultMemory if that is less; at least 512 KiB.
+	// MemoryBytes is the total budget for memtables, log buffers, table indexes and filters, the record cache, and
+	// flush and compaction buffers. Memory options that are set must fit into it. Unset ones are derived from it:
+	// 1/4 for memtables (up to 64 MiB each), 1/32 for log buffers (up to 8 MiB each), up to 3/32 for working
+	// memory, and the rest for indexes, filters and the cache.
+	//
+	// Indexes and filters take about 2 bytes per key with 100-byte values, and 8 bytes with 1 kB values. Beyond 3/4
+	// of the memory that they share with the cache, they stay on disk and a get needs two reads. A budget below 64
+	// MiB may be exceeded by up to about 16 MiB.
+	//
+	// The default is the sum of the other options (592 MiB if none is set), or DefaultMemory if that is less. The
+	// minimum is 512 KiB.
 	MemoryBytes int64
 	// MemtableBytes is the size at which a memtable is flushed, and the size of
 	// a log segment. Larger means fewer, larger tables and a longer recovery.
 	// Up to MaxMemtables of them are in memory. Default 64 MiB, at least 64 KiB.
-	// An empty tree takes some MB of disk. Segments, and a reserve for the day when the
-	// volume is full, grow with what is written, the reserve up to MemtableBytes and a
-	// quarter.
+	// An empty tree takes a few MB of disk. Log segments and the space reserved for a flush grow as data is
+	// written, the latter up to 1.25 times MemtableBytes.
 	MemtableBytes int64
 	// Stagger makes replicas that get the same writes flush at different times: the first memtable
 	// after Open or a Flush ends at a random size between half and all of MemtableBytes.
 	// Memtables below 16 MiB are flushed too quickly for that to matter, and are not staggered.
 	Stagger bool
-	// MaxMemtables bounds the memtables in memory, the active one and those
-	// waiting to be flushed. Beyond it writers wait. Default 4, at least 2.
+	// MaxMemtables limits the number of memtables, including the active one. At the limit, writers wait for a
+	// flush. Default 4, at least 2.
 	MaxMemtables int
-	// CacheBytes is the memory for copies of hot records, which spare a read the
-	// tables. All of it counts, index and headers too: a record takes about 60
-	// bytes beyond key and value. Records of more than 64 KiB are not kept. It is
-	// taken as it fills, and smaller while indexes and filters of tables need
-	// the room. Default 256 MiB, or all that MemoryBytes leaves; negative: no cache.
+	// CacheBytes is the size of the record cache, including about 60 bytes of overhead per record. Records over 64
+	// KiB are not cached. The cache allocates memory as it fills, and shrinks when table indexes and filters need
+	// the memory. The default is 256 MiB, or the remainder of MemoryBytes if that is set. A negative value disables
+	// the cache.
 	CacheBytes int64
-	// LogBufferBytes bounds what waits for the log. Beyond it Put, Delete and
-	// Apply wait, and Submit fails with ErrOverloaded. Default 8 MiB, at least 4 KiB.
-	// Under SyncEvery and SyncNever the bound shrinks as the volume fills.
+	// LogBufferBytes limits the bytes waiting to be written to the write-ahead log. At the limit, Put, Delete and
+	// Apply block, and Submit fails with ErrOverloaded. Under SyncEvery and SyncNever the limit shrinks as the
+	// volume fills. Default 8 MiB, at least 4 KiB.
 	LogBufferBytes int
 	// Shards is the number of locks of a memtable, a power of two up to 64. Default 32.
 	Shards int
-	// Slices is the number of equal token ranges with tables of their own, a
-	// power of two up to 4096. One compaction needs at most the space of one
-	// slice, and of about 1 GiB. It is fixed when the directory is created. Default 8.
+	// Slices is the number of equal token ranges that are stored and compacted separately. It must be a power of
+	// two up to 4096, and is fixed when the directory is created. A compaction needs free space for one slice or
+	// about 1 GiB, whichever is less. Default 8.
 	Slices int
 	// Compression of table blocks. Default S2.
 	Compression Compression
-	// ZstdBottom has the bottoms, which hold most of the data and are written least often,
-	// compressed with Zstd whatever Compression says, and so the records of each Ingest, which may become
-	// one. It may change from one Open to the next.
+	// ZstdBottom compresses the bottom level with Zstd, regardless of Compression. That level holds most of the
+	// data and is rewritten least often. The option also applies to ingested records, which may go directly to the
+	// bottom. It may change from one Open to the next.
 	ZstdBottom bool
 	// BitsPerKey is the mean size of the tables' Bloom filters: 10 bits let 0.8 %
 	// of absent keys through. Large tables get somewhat less and small ones more.
 	// Negative: no filters. Default 10.
 	BitsPerKey float64
 
-	// MaxOpenFiles bounds the tables that are open at a time; one beyond it is
-	// closed and opened again when it is needed. A read needs one, a scan or
-	// compaction one for each run of tables, on top where need be. Default, and at most:
-	// about a quarter of the file descriptors that the process may have.
+	// MaxOpenFiles limits the number of table files kept open. Other tables are opened on demand. The limit can be
+	// exceeded by one file for each read in progress, and by one file per run for each scan or compaction. The
+	// default and maximum is about a quarter of the process's descriptor limit.
 	MaxOpenFiles int
 
-	// Join merges two encoded causal values of a key; Dots gives the lowest and
-	// highest dot in one. Both must be deterministic and must not keep their
-	// arguments. Default: vclock.JoinEncoded and vclock.EncodedDots, which they
-	// must be compatible with.
+	// Join merges two encoded causal values of a key. Dots returns the lowest and highest dot in such a value. Both
+	// must be deterministic and must not retain their arguments. They must be compatible with the defaults,
+	// vclock.JoinEncoded and vclock.EncodedDots.
 	Join func(key, a, b []byte) []byte
 	Dots func(value []byte) (lo, hi vclock.Dot)
-	// Horizon gives the durable dot up to which no record of the token will
-	// ever arrive again: tombstones at or below it may be purged. Nil is for a
-	// tree that is written by Put and Delete only: it purges their tombstones
-	// as soon as nothing older is left, and keeps those of other actors for
-	// ever. Set it when records come through Apply.
+	// Horizon returns the tombstone GC horizon of a token: a durable dot such that no record at or below it will
+	// ever arrive again. Tombstones up to that dot may be purged. Set Horizon if records are written with Apply. If
+	// it is nil, tombstones from Delete are purged as soon as no older record remains, and those of other actors
+	// are kept forever.
 	Horizon func(token uint64) vclock.Dot
-	// ExpiredBefore gives a time, in Unix milliseconds, before which deadlines have passed for
-	// every reader. Compactions strip such plain records without waiting for Horizon: they drop
-	// the value and negate the deadline (see vclock.Expiry). Default: values stay whole.
+	// ExpiredBefore returns a time, in Unix milliseconds, such that every reader considers earlier deadlines
+	// expired. Compactions strip such plain records without waiting for Horizon: they drop the value and negate the
+	// deadline (see vclock.Expiry). By default, values are not stripped.
 	ExpiredBefore func() int64
-	// HeaderBytes tells how many of the first bytes of a value stay when it is stripped. It must
-	// not keep its argument. Default: none.
+	// HeaderBytes returns how many leading bytes to keep when an expired value is stripped. It must not retain its
+	// argument. By default, no bytes are kept.
 	HeaderBytes func(r *Record) int
-	// Vital names further records that are accepted like tombstones while the volume is too full
-	// for values. It is asked only then, and must not keep its argument. Default: none.
+	// Vital reports whether a record must be accepted, like a tombstone, while the volume is too full for puts. It
+	// is called only in that state and must not retain its argument. By default, no record is vital.
 	Vital func(r *Record) bool
-	// Isolate is for trees whose data is replicated elsewhere. A table that is damaged,
-	// or unreadable for 10 seconds, is set aside, as is a log from the point of damage
-	// on. The tree still opens and runs, and reads of the lost data return ErrCorrupt
-	// until Healed is called. Without Isolate no file is touched: damage makes Open or
-	// the read fail with ErrCorrupt, and a compaction that meets it ends all writing.
+	// Isolate enables the quarantine of corrupt files, for trees whose data is replicated elsewhere. A table is
+	// quarantined if it is corrupt or stays unreadable for 10 seconds, and the log from the point of corruption on.
+	// The tree still opens and runs, and reads of the lost data return ErrCorrupt until Healed is called.
+	//
+	// Without Isolate, no file is touched. Corruption makes Open or the read fail with ErrCorrupt, and a compaction
+	// that hits it makes the tree read-only.
 	Isolate bool
-	// OnDamage is called when a table was set aside while the tree is open, on the
-	// goroutine that did it, and must not wait for the tree. Damaged has what was
-	// lost before.
+	// OnDamage is called when a table is quarantined while the tree is open. It runs on the quarantining goroutine
+	// and must not wait for the tree. Use Damaged to learn about earlier losses.
 	OnDamage func(Range)
-	// ColdDir is a second directory, on a volume that may be larger and slower, for
-	// the tables whose newest record is older than ColdAfter by its stamp and which no
-	// merge is likely to read soon. It is created when it is needed, and may be shared
-	// by several trees; Open fails with ErrLocked while a copy of this one has its part
-	// open. A tree that has used it needs it at every Open. Default: none.
+	// ColdDir is an optional second directory, typically on a larger and slower volume. Bottom-level tables move
+	// there once their newest record is older than ColdAfter. The directory is created on demand and may be shared
+	// by several trees, but Open returns ErrLocked while a copy of this tree is using it. Once a tree has cold
+	// tables, every Open needs ColdDir.
 	ColdDir string
 	// ColdAfter is how old a table gets before it moves to ColdDir. Default 7 days.
 	ColdAfter time.Duration
-	// ColdBottom has the bottoms written straight to ColdDir, whatever their age, and merged so
-	// early that less than a quarter of the tables' bytes stays in the first directory. ColdDir then gets
-	// six or seven bytes for each one flushed. While it is full, bottoms are written to the first
-	// directory, and move later. It may change from one Open to the next.
+	// ColdBottom writes bottom-level tables directly to ColdDir, regardless of age. It also compacts early enough
+	// to keep less than a quarter of the table bytes in the main directory. About six or seven bytes are then
+	// written to ColdDir per byte flushed. While ColdDir is full, tables go to the main directory and move later.
+	// The option may change from one Open to the next.
 	ColdBottom bool
-	// ScrubBytesPerSecond, when set, has all tables verified again and again in the
-	// background at this rate, with at least an hour between two rounds, and bounds
-	// the rate of Scrub. A round goes on after the next Open.
-	// Default 0: none in the background, Scrub at full speed.
+	// ScrubBytesPerSecond, if set, makes the tree verify all tables repeatedly in the background at this rate, with
+	// at least an hour between passes. An interrupted pass resumes after the next Open. The rate also limits Scrub.
+	// By default there is no background scrub, and Scrub runs at full speed.
 	ScrubBytesPerSecond int64
-	// Rest says how long a survey for what can be purged, or a scrub that has a rate, pauses at least after it has
-	// worked for so long. It lets a program pace them together with its own background work. It must not block.
-	// Default: beside busy readers or writers they get a sixteenth of the time.
+	// Rest returns the minimum pause for garbage sampling or a rate-limited scrub after it has worked for the given
+	// time. It lets a program pace these tasks together with its own background work. It must not block. By
+	// default, they run a sixteenth of the time while readers or writers are busy.
 	Rest func(worked time.Duration) time.Duration
-	// Loading reports whether the tree is being filled by Import, and serves nobody yet. Compactions then wait until
-	// they are urgent, or until the next HorizonMoved after it. It must not block.
+	// Loading reports whether the tree is being filled by Import and is not serving requests yet. Only urgent
+	// compactions run meanwhile. Call HorizonMoved afterwards to start the others. Loading must not block.
 	Loading func() bool
-	// GroupDone is called after the completions of a group have run, on the goroutine
-	// that committed it: the log's, or that of a lone writer. It must not block.
+	// GroupDone is called after the completion callbacks of a commit group have run. It runs on the committing
+	// goroutine, which may be a writer's, and must not block.
 	GroupDone func()
 
-	// Identity names the directory when it is created, or made of a checkpoint.
-	// Zero: drawn at random.
+	// Identity is the ID given to a directory when it is created or restored from a checkpoint. If zero, a random
+	// ID is used.
 	Identity [16]byte
 
-	// Random draws the salts of log segments, the Identity, and the size for Stagger. Who writes
-	// to the tree must not be able to foresee them. It is called by one goroutine at a time.
-	// Default: crypto/rand.
+	// Random generates the salts of log segments, the Identity, and the size for Stagger. Its results must be
+	// unpredictable to anyone who writes to the tree. It is called by one goroutine at a time. Default:
+	// crypto/rand.
 	Random func() uint64
-	// FS is where the files are. Default vfs.OS.
+	// FS is the file system. Default vfs.OS.
 	FS vfs.FS
-	// Now stamps Put and Delete, and judges deadlines in Get. Default time.Now.
+	// Now is the clock for the timestamps of Put and Delete, and for expiry in Get. Default time.Now.
 	Now func() time.Time
-	// Events is told what happens in the background.
+	// Events receives notifications of background work.
 	Events *EventListener
-	// Logger gets what happens in the background. Nil: silent.
+	// Logger receives log messages. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	// volumeFull says that nothing can be written while the tree is opened: see openOnFullVolume.
+	// volumeFull makes recovery proceed without allocating disk space. See openOnFullVolume.
 	volumeFull bool
 
-	// tableMemory is for indexes and filters, bounded by metadataBytes and extraFilterBytes,
-	// and for the cache.
+	// tableMemory is the memory shared by indexes, filters and the record cache. Indexes and filters may use
+	// metadataBytes of it, and filters of upper runs extraFilterBytes more.
 	tableMemory, metadataBytes, extraFilterBytes int64
 
-	// pick chooses compactions, maxTableBytes is the size at which a table
-	// ends, and chunkBytes that of a piece of a merge; tests have their own.
+	// The next three fields let tests override the compaction picker and the sizes of tables and compaction chunks.
 	pick                      func(slices [][]compaction.Run, c compaction.PickOptions) (compaction.Job, bool)
 	maxTableBytes, chunkBytes uint64
 	// blockBytes is set by tests that want many blocks.
@@ -231,13 +223,13 @@ const (
 	maxSlices            = 4096
 	defaultColdAfter     = 7 * 24 * time.Hour
 	minValidLogBuffer    = 4 << 10
-	maxMemtableBytes     = 512 << 20 // and a group of the log holds one
+	maxMemtableBytes     = 512 << 20 // A whole memtable must fit into one WAL group.
 	maxMemtables         = 64
-	maxCacheBytes        = min(1<<40, math.MaxInt/2) // of what an address can say
+	maxCacheBytes        = min(1<<40, math.MaxInt/2) // limited by the address space on 32-bit systems
 	maxBitsPerKey        = 64
 )
 
-// withDefaults gives a copy of o in which everything is set.
+// withDefaults returns a validated copy of o with all defaults filled in.
 func (o *Options) withDefaults() (Options, error) {
 	var c Options
 	if o != nil {

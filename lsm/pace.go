@@ -14,60 +14,67 @@ import (
 // do not starve callers. Pressure measures the backlog of flushes and compactions, from
 // 0 (none) to 1 (full):
 //
-//	memtables   from memorySoft to memoryHard of what all may hold
-//	tables      compaction.Pressure: runs of a slice, waste
+//	memtables   from memorySoft to memoryHard of their total capacity
+//	tables      compaction.Pressure: runs per slice, and bytes above the bottom runs
 //
-// Writers may then write as fast as memtables are flushed, times a factor that
-// falls with the pressure; so they settle where the background keeps up.
+// Under pressure, writers are limited to the flush rate times a factor that falls as pressure rises. The write rate
+// thus settles at what background work can sustain.
 const (
 	memorySoft = 0.45
 	memoryHard = 0.9
 
-	throttleFrom = 1.25 // the factor as pressure begins
-	throttleTo   = 0.1  // and at full pressure
+	// throttleFrom is the allowed write rate, as a multiple of the flush rate, when throttling starts.
+	throttleFrom = 1.25
+	// throttleTo is the allowed write rate, as a multiple of the flush rate, at full pressure.
+	throttleTo = 0.1
 
-	minPause = 500 * time.Microsecond // less is carried over: timers are no better
-	maxPause = 10 * time.Millisecond  // of one write; beyond it the hard limits decide
+	// minPause is the shortest sleep. Timers are too coarse for less, so shorter delays accumulate.
+	minPause = 500 * time.Microsecond
+	// maxPause is the longest that throttling delays one write. If that is not enough, writes eventually stall.
+	maxPause = 10 * time.Millisecond
 
-	// Lazy writers run ahead of their rate by asyncPause, and then all pause once. Their writes take
-	// microseconds, so with minPause one write in ten would pause.
+	// Asynchronous writers may run asyncPause ahead of their rate before they pause. Their writes take
+	// microseconds, so with minPause one write in ten would sleep.
 	asyncPause = maxPause
 	// maxBacklog bounds how far writers can be ahead of their rate. What they write beyond it is not charged.
 	maxBacklog = asyncPause + maxPause
 
-	recordBytes = 28 // of a record in the log, beside key and value, about
+	// recordBytes is the approximate WAL overhead of a record, excluding key and value.
+	recordBytes = 28
 
-	regulateBytes = 256 << 10 // of the log, between looks at the pressure
+	// The write rate is recomputed after every regulateBytes written to the WAL.
+	regulateBytes = 256 << 10
 
-	// With active writers and no pressure, background work is spread out to avoid
-	// latency spikes. A compaction may read the debt, and at least minPaced bytes, in
-	// compactionTime, which is from minPaceTime to maxPaceTime. A flush takes up to maxFlushTime.
+	// With active writers and no pressure, background work is spread out to avoid latency spikes. Compactions aim
+	// to read their backlog, or minPaced bytes if that is more, in a time between minPaceTime and maxPaceTime. A
+	// flush is spread over at most maxFlushTime.
 	minPaceTime  = 500 * time.Millisecond
 	maxPaceTime  = 20 * time.Second
 	minPaced     = 64 << 20
 	maxFlushTime = 2 * time.Second
-	// A flush that has minFlushTimeToPaceSort or more also pauses while it sorts.
+	// A flush that is spread over at least minFlushTimeToPaceSort also pauses while it sorts.
 	minFlushTimeToPaceSort = 200 * time.Millisecond
 
-	minStaggered = 16 << 20 // see Options.Stagger
+	// minStaggered is the smallest memtable size to which Options.Stagger applies.
+	minStaggered = 16 << 20
 
-	// The sort of a flush that has time gets one part in sortShare of it.
+	// The sort of a paced flush runs 1/sortShare of the time and sleeps for the rest.
 	sortShare = 3
 
-	// Busy writers that have been silent for less than writerGap are expected to go on.
+	// Writers still count as busy for writerGap after their last burst.
 	writerGap = 500 * time.Millisecond
 
-	// A flush is to be done when the next memtable is filled so far.
+	// A flush should finish by the time the next memtable is filled to the fraction flushBy.
 	flushBy = 0.5
 )
 
 // A throttle limits a rate in bytes by assigning each write a time slot.
 type throttle struct {
-	rate     atomic.Uint64 // bytes a second; 0: no limit
-	nextSlot atomic.Int64  // when the next byte is due, nanoseconds
+	rate     atomic.Uint64 // bytes per second; 0 means no limit
+	nextSlot atomic.Int64  // start of the next free time slot, in nanoseconds since Open
 }
 
-// reserve charges n bytes, and gives how far their writer is ahead of the rate.
+// reserve charges n bytes and returns how long their writer would have to wait to stay within the rate.
 func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration {
 	cost := int64(float64(n) / float64(rate) * float64(time.Second))
 	for {
@@ -82,33 +89,47 @@ func (h *throttle) reserve(now time.Duration, n int, rate uint64) time.Duration 
 
 // pacingState is the state of throttling and pacing.
 type pacingState struct {
-	writers       throttle
-	unpaced       atomic.Int64  // bytes of Submit, which the log's goroutine waits for
-	logged        uint64        // bytes of the log at the last look; owned by logLoop
-	flushing      atomic.Int64  // bytes of the memtable that is being flushed which have been
-	rotatedAt     time.Duration // when the active memtable began; owned by logLoop
-	limit         int64         // the size at which it is full; likewise
-	lastFillTime  atomic.Int64  // how long the last one took to fill, nanoseconds
-	flushRate     atomic.Uint64 // bytes a second that flushes manage
-	tablePressure atomic.Uint64 // pressure of the tables, the bits of a float64
-	pending       atomic.Int64  // bytes that compactions not yet begun have to read
-	reading       atomic.Int64  // and those that run
-	waiting       debtClock     // of pending
-	readers       readActivity
-	yielder       work.Courtesy // of flushes and compactions
-	// firstLimit is the limit after Open and after a rotation that was asked for: see stagger.
+	writers throttle
+	// unpaced counts bytes from non-blocking writes such as Submit. logLoop is throttled for them instead of the
+	// callers.
+	unpaced atomic.Int64
+	// logged is the total of WAL bytes when the write rate was last updated. It is owned by logLoop.
+	logged uint64
+	// flushing is how many bytes of its memtable the running flush has processed.
+	flushing atomic.Int64
+	// rotatedAt is when the active memtable was created. It is owned by logLoop.
+	rotatedAt time.Duration
+	// limit is the size at which the active memtable is full. It is owned by logLoop.
+	limit int64
+	// lastFillTime is how long the previous memtable took to fill, in nanoseconds.
+	lastFillTime atomic.Int64
+	// flushRate is the measured flush throughput in bytes per second.
+	flushRate atomic.Uint64
+	// tablePressure holds the result of compaction.Pressure, as float64 bits.
+	tablePressure atomic.Uint64
+	// pending is the input size of the compactions that are due but have not started.
+	pending atomic.Int64
+	// reading is the number of bytes that running compactions have yet to read.
+	reading atomic.Int64
+	// waiting measures how long due compactions have waited to start.
+	waiting debtClock
+	readers readActivity
+	// yielder is shared by flushes and compactions to yield the processor.
+	yielder work.Courtesy
+	// firstLimit is the size limit of the first memtable after Open or an explicit flush. See Options.Stagger.
 	firstLimit int64
 }
 
-// elapsed is the monotonic time since Open.
+// elapsed returns the monotonic time since Open.
 func (t *Tree) elapsed() time.Duration { return since(t.openedAt) }
 
-// compactionPressure is that of the tables.
+// compactionPressure returns how far compactions are behind, from 0 or less (no backlog) to 1 (maximum).
 func (t *Tree) compactionPressure() float64 {
 	return math.Float64frombits(t.pacing.tablePressure.Load())
 }
 
-// throttleWrite makes the writer of n bytes wait, if writers are ahead of their rate by least or more.
+// throttleWrite charges a write of n bytes, and sleeps if writers are ahead of the allowed rate by at least
+// threshold.
 func (t *Tree) throttleWrite(n int, threshold time.Duration) {
 	rate := t.pacing.writers.rate.Load()
 	if rate == 0 {
@@ -124,7 +145,7 @@ func (t *Tree) throttleWrite(n int, threshold time.Duration) {
 	t.pause(d)
 }
 
-// pause waits, at most until Close.
+// pause sleeps for d, or until the tree shuts down.
 func (t *Tree) pause(d time.Duration) {
 	timer := time.NewTimer(d)
 	select {
@@ -134,7 +155,8 @@ func (t *Tree) pause(d time.Duration) {
 	timer.Stop()
 }
 
-// updateWriteRate sets the rate of writers by the pressure. It is called by logLoop before each group.
+// updateWriteRate sets the allowed write rate from the backlog of flushes and compactions. logLoop calls it before
+// each commit group.
 func (t *Tree) updateWriteRate() {
 	t.checkSpaceIfDue()
 	logged := t.stats.logBytes.Load()
@@ -159,8 +181,8 @@ func (t *Tree) updateWriteRate() {
 	}
 }
 
-// allowedWriteRate is how many bytes a second may be written under pressure p when
-// drain can be flushed; 0 is no limit.
+// allowedWriteRate returns the write limit in bytes per second, given the pressure p and the flush rate. Zero means
+// no limit.
 func allowedWriteRate(p float64, drain uint64) uint64 {
 	if p <= 0 {
 		return 0
@@ -168,7 +190,8 @@ func allowedWriteRate(p float64, drain uint64) uint64 {
 	return uint64(float64(drain) * (throttleFrom - min(p, 1)*(throttleFrom-throttleTo)))
 }
 
-// staggerFirstMemtable draws the limit of the memtables that may begin together with those of other replicas.
+// staggerFirstMemtable sets the size limit of the first memtable. With Options.Stagger the limit is random, so that
+// replicas flush at different times.
 func (t *Tree) staggerFirstMemtable() {
 	t.pacing.firstLimit = t.o.MemtableBytes
 	if t.o.Stagger && t.o.MemtableBytes >= minStaggered {
@@ -177,8 +200,9 @@ func (t *Tree) staggerFirstMemtable() {
 	t.pacing.limit = t.pacing.firstLimit
 }
 
-// setMemtableLimit sets the limit of a memtable that has just begun. Other replicas may have begun one
-// too, unless the last was filled by writes since Open.
+// setMemtableLimit sets the size limit of a new memtable. It uses the full size if writes filled the previous
+// memtable. After Open or an explicit flush it uses the staggered size, since other replicas may have rotated at
+// the same time.
 func (t *Tree) setMemtableLimit(full bool) {
 	t.pacing.limit = t.pacing.firstLimit
 	if full && t.stats.groups.Load() > 0 {
@@ -186,10 +210,10 @@ func (t *Tree) setMemtableLimit(full bool) {
 	}
 }
 
-// noteFlushRate notes how long a flush of n bytes took.
+// noteFlushRate updates the moving average of the flush rate after a flush of n bytes.
 func (t *Tree) noteFlushRate(n int64, took time.Duration) {
 	if n < t.o.MemtableBytes/4 || took <= 0 {
-		return // too little to tell
+		return // The flush was too small for a useful measurement.
 	}
 	now := uint64(float64(n) / took.Seconds())
 	if before := t.pacing.flushRate.Load(); before > 0 {
@@ -198,8 +222,8 @@ func (t *Tree) noteFlushRate(n int64, took time.Duration) {
 	t.pacing.flushRate.Store(now)
 }
 
-// compactionTime is the time for what there is to compact. Writers that wait for syncs feel a compaction at
-// each of their steps, so beside them it takes longer.
+// compactionTime returns the time over which the compaction backlog is spread. It is longer under SyncAlways, where
+// a compaction delays every step of a write.
 func (t *Tree) compactionTime(projectedFill time.Duration) time.Duration {
 	over := t.fillTime(projectedFill) * 3 / 4
 	if !t.o.Sync.async {
@@ -208,15 +232,15 @@ func (t *Tree) compactionTime(projectedFill time.Duration) time.Duration {
 	return min(max(over, minPaceTime), maxPaceTime)
 }
 
-// fillTime is the time in which a memtable fills: that of the last one, unless there is more
-// leisure now.
+// fillTime estimates how long a memtable takes to fill: the previous memtable's time or projectedFill, whichever is
+// longer.
 func (t *Tree) fillTime(projectedFill time.Duration) time.Duration {
 	return max(time.Duration(t.pacing.lastFillTime.Load()), projectedFill)
 }
 
-// isFlushLagging reports whether the flush of m, with a fraction done, is behind the writers. It then
-// does not yield: among many busy goroutines it would get a processor too seldom. Writers
-// that are throttled leave enough, and the flush would take it from compactions.
+// isFlushLagging reports whether the flush of m, at the given progress from 0 to 1, is falling behind the writers.
+// A lagging flush stops yielding, since it would rarely be scheduled among many busy goroutines. The result is
+// false while writers are throttled: they then leave enough CPU, and the flush would only take it from compactions.
 func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	if t.pacing.writers.rate.Load() != 0 {
 		return false
@@ -225,8 +249,8 @@ func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	return next == nil || next.number > m.number+1 || float64(next.size()) > progress*flushBy*float64(t.o.MemtableBytes)
 }
 
-// flushTime is the time over which a flush is spread. Writers that wait for syncs queue behind
-// its writes at the disk, so beside them it takes longer.
+// flushTime returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs queue
+// behind the flush's disk writes.
 func (t *Tree) flushTime() time.Duration {
 	fill := t.fillTime(t.projectedFillTime())
 	if t.o.Sync.async {
@@ -235,9 +259,8 @@ func (t *Tree) flushTime() time.Duration {
 	return min(fill/3, maxFlushTime)
 }
 
-// paceFlush paces the flush of m, given its start time and the fraction done, and returns
-// the length of the pause. It neither yields nor pauses if somebody waits for the flush, or another
-// memtable does.
+// paceFlush pauses the flush of m if its progress, from 0 to 1, is ahead of schedule. It returns the length of the
+// pause. It neither yields nor pauses if a caller or another memtable is waiting for the flush.
 func (t *Tree) paceFlush(m *memTable, began time.Duration, progress float64) time.Duration {
 	if !t.canPauseFlush(m) {
 		return 0
@@ -258,8 +281,8 @@ func (t *Tree) canPauseFlush(m *memTable) bool {
 	return t.active.Load() != nil && !t.isFlushUrgent(m) && !t.closing.Load() && t.newestImmutable() == m
 }
 
-// isFlushUrgent reports whether a caller waits for the flush of m. A drop or a survey only frees space,
-// so it has time while that is not short and others write or read.
+// isFlushUrgent reports whether the flush of m should run at full speed because a caller waits for it. A
+// low-priority caller, such as DropRange, makes it urgent only if space is short or there is no traffic to disturb.
 func (t *Tree) isFlushUrgent(m *memTable) bool {
 	if m.flushAwaited.Load() {
 		return true
@@ -270,14 +293,14 @@ func (t *Tree) isFlushUrgent(m *memTable) bool {
 	return t.space.refusingPuts.Load() || (!t.hasWriters() && t.projectedFillTime() == 0)
 }
 
-// hasWriters reports whether somebody has written since the last rotation, or was busy just before it.
-// The empty memtable alone proves little: a move ends with a new epoch, which holds writes up for a
-// moment, and with a drop. A flush at full speed would then keep them from getting a processor.
+// hasWriters reports whether there were writes since the last rotation, or heavy writes just before it. An empty
+// memtable alone does not prove that writers have stopped: the end of a partition move briefly blocks writes and
+// then calls DropRanges. A flush at full speed would starve the resuming writers.
 func (t *Tree) hasWriters() bool {
 	return t.active.Load().Count() > 0 || t.elapsed() < time.Duration(t.activity.busyUntil.Load())
 }
 
-// backgroundPause is how long a survey or a scrub pauses after it has worked for so long.
+// backgroundPause returns how long garbage sampling or a scrub should pause after working for the given time.
 func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 	if t.o.Rest != nil {
 		return t.o.Rest(worked)
@@ -286,8 +309,8 @@ func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 	return pace.Decide(load, pace.Routine, 0).PauseAfter(worked)
 }
 
-// newSamplingPacer pauses a survey of v. It does not while space is short, nor once a memtable of
-// v is flushed, since v keeps that from being freed.
+// newSamplingPacer returns the pacer for sampling version v. It does not pause while space is short, or once a
+// memtable of v has been flushed, since holding v keeps that memory allocated.
 func (t *Tree) newSamplingPacer(v *version) *work.Pacer {
 	return work.NewPacer(func(worked time.Duration) time.Duration {
 		if t.space.refusingPuts.Load() || v.mems[len(v.mems)-1].number <= t.flushed.Load() {
@@ -297,7 +320,7 @@ func (t *Tree) newSamplingPacer(v *version) *work.Pacer {
 	})
 }
 
-// newSortPacer pauses the sort for the flush of m, while that has time.
+// newSortPacer returns the pacer for sorting m during its flush. It pauses only if the flush is in no hurry.
 func (t *Tree) newSortPacer(m *memTable) *work.Pacer {
 	return work.NewPacer(func(worked time.Duration) time.Duration {
 		if !t.canPauseFlush(m) || t.flushTime() < minFlushTimeToPaceSort {
@@ -308,29 +331,31 @@ func (t *Tree) newSortPacer(m *memTable) *work.Pacer {
 }
 
 const (
-	// A compaction is paced once it has read paceBytes, and until it has read as much with no writer at work.
+	// A compaction reads its first paceBytes unpaced. Pacing for writers also stops once it has read paceBytes
+	// without seeing a write.
 	paceBytes = 512 << 10
-	// stepBytes is what it reads between looks at the clock, in some 100 us. A call may have to wait
-	// for that long at each of its own steps.
+	// stepBytes is how much a compaction reads between chances to pause, which takes about 100 µs. A request may
+	// wait that long each time it needs a processor.
 	stepBytes = 64 << 10
-	// maxCatchUp bounds the time that a compaction makes up for, as after a timer that was late.
+	// maxCatchUp limits how much lost time a compaction makes up for, for example after a late timer.
 	maxCatchUp = time.Millisecond
-	// maxTimeSlice bounds how long a compaction keeps a processor that it had to wait for.
+	// maxTimeSlice limits how long a compaction runs without yielding after it had to wait for a processor.
 	maxTimeSlice = 2 * time.Millisecond
 )
 
-// A compactionPacer holds back one compaction.
+// A compactionPacer limits the rate of one compaction.
 type compactionPacer struct {
 	t               *Tree
-	bytes           int           // read since the last look
-	step            int           // after how many comes the next
-	left            int64         // of what load.reading has of this compaction
-	raw             int64         // what is left of its keys and values, uncompressed
-	due             time.Duration // when its pace allows what it has read
-	logged          uint64        // bytes of the log at the last look
-	bytesSinceWrite int           // bytes read since the log last grew, up to paceBytes
-	nextYieldAt     time.Duration // until when it need not yield
-	// yieldsToReaders says that it was not asked for, and is not to make room: it yields to readers too.
+	bytes           int           // bytes read since the last pacing decision
+	step            int           // bytes between pacing decisions
+	left            int64         // this compaction's share of pacingState.reading
+	raw             int64         // uncompressed bytes that remain to be read
+	due             time.Duration // the time by which the bytes read so far are within the rate
+	logged          uint64        // total WAL bytes at the last pacing decision
+	bytesSinceWrite int           // bytes read since the WAL last grew, up to paceBytes
+	nextYieldAt     time.Duration
+	// yieldsToReaders makes the compaction slow down for busy readers too. It is not set for manual or
+	// space-reclaiming compactions.
 	yieldsToReaders bool
 }
 
@@ -339,11 +364,11 @@ func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 	return &compactionPacer{t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(), bytesSinceWrite: paceBytes, logged: t.stats.logBytes.Load()}
 }
 
-// done ends a compaction, wherever it got to.
+// done removes the compaction's unread bytes from the backlog. It must be called even if the compaction failed.
 func (p *compactionPacer) done() { p.t.pacing.reading.Add(-p.left) }
 
-// yield lets others run, after the compaction has worked for half as long as they did last
-// time. Among lazy writers it would else starve until they have to be throttled hard.
+// yield lets other goroutines run, but only after the compaction has worked for half as long as its previous yield
+// took. Otherwise asynchronous writers would starve it until they had to be throttled hard.
 func (p *compactionPacer) yield() {
 	if began := p.t.elapsed(); began >= p.nextYieldAt {
 		p.t.pacing.yielder.Yield()
@@ -352,7 +377,7 @@ func (p *compactionPacer) yield() {
 	}
 }
 
-// noteRead is called for all bytes that the compaction reads.
+// noteRead accounts for bytes that the compaction has read, and sleeps if it is ahead of its rate.
 func (p *compactionPacer) noteRead(bytes int) {
 	p.bytes += bytes
 	if p.bytes < p.step {
@@ -368,7 +393,8 @@ func (p *compactionPacer) noteRead(bytes int) {
 		projectedFill = t.projectedFillTime()
 	}
 	if projectedFill > 0 {
-		debt = max(debt, p.raw) // the size of compressed tables is used up long before their end
+		// The debt is a compressed size but is reduced by uncompressed bytes, so it reaches zero too early.
+		debt = max(debt, p.raw)
 	}
 	rate := float64(max(debt, minPaced)) / t.compactionTime(projectedFill).Seconds()
 	now := t.elapsed()
@@ -389,29 +415,32 @@ func (p *compactionPacer) noteRead(bytes int) {
 	}
 }
 
-// Flushes and compactions take their pace from the time in which the last memtable filled.
-// After a burst of writes that is short, although no more work is coming. So while readers are
-// busy, the pace follows what is written now.
+// Flushes and compactions are paced by how long the last memtable took to fill. After a burst of writes that time
+// is short, although no more work is coming. While readers are busy, the pace therefore follows the current write
+// rate.
 const (
-	rateWindow           = 50 * time.Millisecond // over which rates are taken, at least
-	busyReads            = 2000                  // a second
-	maxProjectedFillTime = time.Minute           // beyond every bound of a pace
+	// rateWindow is the minimum interval over which read and write rates are measured.
+	rateWindow = 50 * time.Millisecond
+	// busyReads is the number of reads per second at which readers count as busy.
+	busyReads = 2000
+	// maxProjectedFillTime caps projectedFillTime. It is long enough to select the slowest pace.
+	maxProjectedFillTime = time.Minute
 )
 
-// readActivity is what the background knows of them.
+// readActivity measures the read rate, so that background work can slow down for busy readers.
 type readActivity struct {
 	mu struct {
 		sync.Mutex
-		at       time.Duration // when the window began
-		reads    int64         // until then
-		logged   uint64        // likewise, bytes
-		fillTime time.Duration // in the window before
+		at       time.Duration // start of the current measurement window
+		reads    int64         // total reads at the start of the window
+		logged   uint64        // total WAL bytes at the start of the window
+		fillTime time.Duration // projectedFillTime as of the previous window
 	}
-	reads [readSlots]paddedCounter // since Open
+	reads [readSlots]paddedCounter // reads since Open, sharded by reader slot
 }
 
-// projectedFillTime is how long a memtable would take to fill at the present rate; 0 unless readers
-// are busy.
+// projectedFillTime returns how long a memtable would take to fill at the current write rate. It returns 0 unless
+// readers are busy.
 func (t *Tree) projectedFillTime() time.Duration {
 	r := &t.pacing.readers
 	r.mu.Lock()
@@ -436,38 +465,37 @@ func (t *Tree) projectedFillTime() time.Duration {
 	return r.mu.fillTime
 }
 
-// areCompactionsUrgent reports whether a call of Compact, or a volume that is nearly full, waits for
-// the compactions that run.
+// areCompactionsUrgent reports whether a Compact call is waiting or the volume is nearly full.
 func (t *Tree) areCompactionsUrgent() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return len(t.mu.manualCompactions) > 0 || t.space.refusingPuts.Load()
 }
 
-// A tree at rest tidies up what is not worth it under load, and gives memory and log segments back.
+// An idle tree runs compactions that are not worthwhile under load, and releases memory and WAL segments.
 const (
-	// idleAfter is how long after the last flush or busy writer the tree is at rest;
-	// idleAfterOpen is how long after Open, for what the last process left.
+	// The tree becomes idle idleAfter after the last flush or burst of writes. After Open it waits only
+	// idleAfterOpen, to clean up after the previous process.
 	idleAfter     = 5 * time.Second
 	idleAfterOpen = time.Second
-	// Writers are busy from busyBytes a second on. They put the rest off for at most maxBusy for each
-	// memtable, since only a tree at rest looks for garbage in memtables.
+	// Writers count as busy above busyBytes per second. They postpone the idle state by at most maxBusy per
+	// memtable, since only an idle tree looks for garbage in memtables.
 	busyBytes = 256 << 10
 	maxBusy   = 30 * time.Second
 )
 
-// idleState says whether writers have gone quiet.
+// idleState tracks whether writers have gone quiet.
 type idleState struct {
 	timer *time.Timer
 	idle  atomic.Bool
-	// busyUntil is the time since Open up to which writers that were busy count as such.
+	// busyUntil is the time since Open until which writers count as busy.
 	busyUntil atomic.Int64
-	// These are owned by logLoop.
-	noted     time.Duration // the last call of noteLogged
-	busySince time.Duration // when writers of the active memtable were first busy; 0: never
+	// The fields below are owned by logLoop.
+	noted     time.Duration // time of the last noteLogged call
+	busySince time.Duration // when writers first became busy in the active memtable, or 0
 }
 
-// noteLogged puts the rest off if so many bytes since the last call mean that writers are busy.
+// noteLogged takes the WAL bytes written since the last call, and postpones the idle state if writers are busy.
 func (t *Tree) noteLogged(bytes uint64) {
 	now := t.elapsed()
 	busy := float64(bytes) > busyBytes*(now-t.activity.noted).Seconds()
@@ -484,31 +512,32 @@ func (t *Tree) noteLogged(bytes uint64) {
 	}
 }
 
-// becomeIdle is called by the timer.
+// becomeIdle runs when the idle timer fires. It frees pooled memory and wakes a compaction goroutine.
 func (t *Tree) becomeIdle() {
 	t.activity.idle.Store(true)
 	t.memory.SetMaxIdle(0)
 	wake(t.compactSignal)
 }
 
-// postponeIdle ends the rest, if it has begun, and lets the next begin in idleAfter.
+// postponeIdle marks the tree as active and restarts the idle timer.
 func (t *Tree) postponeIdle() {
 	t.activity.idle.Store(false)
 	t.memory.SetMaxIdle(math.MaxInt64)
 	t.activity.timer.Reset(idleAfter)
 }
 
-// A debtClock tells for how long compactions have been due without beginning. Under a lasting load some always
-// are, so it counts from the last time that all which were due at an earlier time had begun.
+// A debtClock measures how long due compactions have waited to start. Under sustained load some compaction is
+// always due. The clock therefore takes a snapshot of the backlog, and restarts once compactions of that many bytes
+// have started.
 type debtClock struct {
 	mu struct {
 		sync.Mutex
-		since  time.Duration // when the bytes up to paidAt were due
-		paidAt uint64        // of all bytes that compactions have begun with; 0: none are due
+		since  time.Duration // when the snapshot of the backlog was taken
+		paidAt uint64        // total of started bytes that clears the snapshot; 0 if nothing is due
 	}
 }
 
-// update takes in how many bytes compactions have begun with so far, and how many more are due.
+// update records the total input bytes of all compactions started so far, and the bytes still due.
 func (c *debtClock) update(now time.Duration, begun, due uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -15,19 +15,21 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A lookup is the memory of one read. A record found in a table aliases the
-// scratch that it was read with, so that the next table needs the other one.
+// A lookup holds the state and buffers of one point read. A record found in a table aliases one of the two scratch
+// buffers, so the next table is read into the other.
 type lookup struct {
-	slot         int // where its versions are counted; a core tends to get the lookups that it had
+	// slot selects the reference counters that this lookup uses. Lookups are pooled per core, so cores rarely share
+	// a slot.
+	slot         int
 	scratch      [2]table.Scratch
-	copied       []byte // memory for the cache's copy of a value, a segment at most
-	freeScratch  int    // the scratch that holds nothing of r
+	copied       []byte // buffer for a value copied from the record cache
+	freeScratch  int    // index of the scratch buffer that r does not alias
 	r            Record
 	found        bool
-	foundInTable bool // some of r was in a table
+	foundInTable bool
 }
 
-// holdLargeReadSlots sets table.Scratch.HoldLargeReadSlot, and gives up what was kept.
+// holdLargeReadSlots releases any large-read slots and sets HoldLargeReadSlot on both scratch buffers.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
@@ -38,7 +40,7 @@ func (l *lookup) releaseLargeReadSlots() {
 	l.scratch[1].ReleaseLargeReadSlot()
 }
 
-// mergeRecord takes in a record that may alias the free scratch.
+// mergeRecord merges r into the lookup's result. inScratch means that r aliases the free scratch buffer.
 func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	switch {
 	case !l.found:
@@ -47,14 +49,14 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 		l.keepScratch(inScratch)
 	case l.r.Kind == Causal || r.Kind == Causal || l.r.Max == r.Max:
 		before := l.r.Value
-		l.r.Key = key // its own may be in a scratch that another table was read with
+		l.r.Key = key // The old key may alias a scratch buffer that was reused.
 		l.r = t.mergeRecords(l.r, *r)
 		switch {
 		case sameMemory(l.r.Value, before):
 		case sameMemory(l.r.Value, r.Value):
 			l.keepScratch(inScratch)
 		default:
-			l.r.Value = bytes.Clone(l.r.Value) // it may be a part of either scratch
+			l.r.Value = bytes.Clone(l.r.Value) // The value may alias either scratch buffer.
 		}
 	case l.r.Max.Less(r.Max):
 		l.r = *r
@@ -62,18 +64,18 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	}
 }
 
-// keepScratch notes that the result is now the record that was read last. If that is in a scratch, the other one is free.
+// keepScratch switches to the other scratch buffer if the result now aliases the free one.
 func (l *lookup) keepScratch(inScratch bool) {
 	if inScratch {
 		l.freeScratch = 1 - l.freeScratch
 	}
 }
 
-// sameMemory reports whether a and b are one slice that is not empty.
+// sameMemory reports whether a and b are the same non-empty slice.
 func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-// supersedesUpTo reports whether nothing with dots up to d can change the result. Only
-// a plain record above d does: a causal one may lack siblings that are below.
+// supersedesUpTo reports whether the result so far overrides every record with dots up to d. Only a plain record
+// newer than d does, since a causal record may still have older siblings.
 func (l *lookup) supersedesUpTo(d vclock.Dot) bool {
 	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
@@ -81,7 +83,8 @@ func (l *lookup) supersedesUpTo(d vclock.Dot) bool {
 	return d.Less(l.r.Max) || (d == l.r.Max && !defences.EndStrict)
 }
 
-// searchMemtables looks into the memtables, and gives the newest that has the key.
+// searchMemtables resets the result and merges in the key's records from all memtables. It returns the newest
+// memtable that has the key.
 func (l *lookup) searchMemtables(t *Tree, v *version, token uint64, key []byte) (newest *memTable) {
 	l.r = Record{}
 	l.found = false
@@ -95,7 +98,7 @@ func (l *lookup) searchMemtables(t *Tree, v *version, token uint64, key []byte) 
 	return newest
 }
 
-// beginUserRead is memory for a caller's read, which the background takes note of.
+// beginUserRead searches the memtables, and counts the read for pacing and cache warming.
 func (l *lookup) beginUserRead(t *Tree, v *version, token uint64, key []byte) {
 	t.pacing.readers.reads[l.slot].Add(1)
 	if m := l.searchMemtables(t, v, token, key); m != nil {
@@ -103,7 +106,8 @@ func (l *lookup) beginUserRead(t *Tree, v *version, token uint64, key []byte) {
 	}
 }
 
-// searchTables looks into the tables, highest max dot first.
+// searchTables merges the key's records from tables into the result. It searches the newest runs first and stops
+// when older ones cannot matter.
 func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) error {
 	grace := &t.metadata.rcu
 	in := grace.enter(l.slot)
@@ -126,7 +130,8 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 	return v.checkNotLost(token, l)
 }
 
-// searchTable looks into one table. asked says that its filter was in memory, and admits the token.
+// searchTable merges the key's record from one table into the result. filterChecked means that the token has
+// already passed the table's filter.
 func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bool, token uint64, key []byte) error {
 	l.releaseLargeReadSlots()
 	o, err := f.openWithSlot(l.slot)
@@ -156,8 +161,8 @@ func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bo
 	return nil
 }
 
-// searchAll looks everywhere, memtables first, and keeps a copy of what it had to read
-// from tables. The ticket is older than the version.
+// searchAll searches the memtables, the cache and the tables, and caches a result that came from tables. The ticket
+// must have been taken before v was acquired.
 func (l *lookup) searchAll(t *Tree, v *version, ticket cache.FillTicket, token uint64, key []byte) error {
 	l.beginUserRead(t, v, token, key)
 	if l.searchCache(t, v, token, key) {
@@ -170,8 +175,8 @@ func (l *lookup) searchAll(t *Tree, v *version, ticket cache.FillTicket, token u
 	return nil
 }
 
-// Get gives a copy of the value of a key: not ok when there is none, or it was
-// deleted, or has expired. Of a causal record it is the newest live sibling.
+// Get returns a copy of a key's value. ok is false if the key is absent, deleted or expired. For a causal record,
+// Get returns the newest live sibling.
 func (t *Tree) Get(key []byte) (value []byte, ok bool, err error) { return t.AppendGet(nil, key) }
 
 // AppendGet is Get, appending the value to dst. It allocates nothing when dst is
@@ -200,7 +205,7 @@ func (t *Tree) AppendGet(dst, key []byte) ([]byte, bool, error) {
 	return dst, ok, err
 }
 
-// liveValue gives the value that a reader of r sees.
+// liveValue returns the value that a reader of r sees, or false if r is deleted or expired.
 func (t *Tree) liveValue(r *Record) (value []byte, ok bool, err error) {
 	switch r.Kind {
 	case Tombstone:
@@ -224,8 +229,8 @@ func (t *Tree) isExpired(deadline int64) bool {
 	return deadline != 0 && deadline <= t.o.Now().UnixMilli()
 }
 
-// Read gives all that the tree knows of a key, with dots, kind and deadline; a
-// deleted key has a record too. The record's slices are the caller's own.
+// Read returns the full record of a key, with dots, kind and deadline. For a deleted key it returns the tombstone.
+// The caller owns the record's slices.
 func (t *Tree) Read(key []byte) (Record, bool, error) { return t.ReadToken(base.Token(key), key) }
 
 // ReadToken is Read for a key with the given token.
@@ -240,8 +245,8 @@ func (t *Tree) ReadToken(token uint64, key []byte) (r Record, found bool, err er
 	return r, found, err
 }
 
-// Visit is ReadToken without a copy of the value. Unless it fails it calls visit with the record, or with the zero
-// Record if there is none. The record is the tree's, and valid until visit returns, which must not block.
+// Visit is like ReadToken, but does not copy the value. On success it calls visit with the record, or with the zero
+// Record if there is none. The record is valid only until visit returns, and visit must not block.
 func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool)) error {
 	ticket := t.beginRead(token)
 	l := t.lookups.Get().(*lookup)
@@ -261,8 +266,8 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 	return err
 }
 
-// isComplete reports, from memory, whether there is no more of the key than was found: not in
-// what was lost, nor in a table other than the one that was read, if any.
+// isComplete reports, without I/O, whether no table or damaged range can change the lookup's result. It ignores the
+// table given as read, which may be nil.
 func (l *lookup) isComplete(t *Tree, v *version, token uint64, read *tableFile) bool {
 	in := t.metadata.rcu.enter(l.slot)
 	defer leaveRCU(in)
@@ -277,10 +282,9 @@ func (l *lookup) isComplete(t *Tree, v *version, token uint64, read *tableFile) 
 	return v.checkNotLost(token, l) == nil
 }
 
-// ReadMemory is ReadToken from memory alone: it never touches the disk and never
-// blocks. Not certain means that a table may hold more of the key, or that the
-// tree is closed. The record's value is appended to dst, so that it is dst's
-// memory where that suffices; its key is the argument.
+// ReadMemory is like ReadToken, but never touches the disk or blocks. The result certain is false if a table may
+// hold more data for the key, or if the tree is closed. The record's value is appended to dst, and its key aliases
+// the argument.
 func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certain bool) {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
@@ -301,7 +305,8 @@ func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certa
 	return r, found, certain
 }
 
-// VisitMemory is Visit from memory alone, as ReadMemory reads. It calls visit only if memory is certain.
+// VisitMemory is like Visit, but never touches the disk. It calls visit and returns true only if memory alone
+// determines the result.
 func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found bool)) (certain bool) {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
@@ -318,14 +323,15 @@ func (t *Tree) VisitMemory(token uint64, key []byte, visit func(r Record, found 
 	return certain
 }
 
-// searchMemory looks into the memtables and the cache, and reports whether no table can add to what it has found.
+// searchMemory searches the memtables and the cache, and reports whether the result is complete without reading a
+// table.
 func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) bool {
 	l.beginUserRead(t, v, token, key)
 	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isComplete(t, v, token, nil))
 }
 
-// Overwritten reports, from memory, whether what was written last of a token are plain
-// records above d: they supersede whatever has dots up to d, at their keys.
+// Overwritten reports whether [Tree.Latest] finds records of token and all of them are plain records newer than d.
+// Such records supersede all writes to their keys up to d. It does no I/O.
 func (t *Tree) Overwritten(token uint64, d vclock.Dot) bool {
 	some := false
 	all := true
@@ -336,8 +342,8 @@ func (t *Tree) Overwritten(token uint64, d vclock.Dot) bool {
 	return some && all
 }
 
-// Latest visits, from memory, what was written last of a token: a record of each key. They
-// are the tree's, and visit must not call it.
+// Latest calls visit for each record with the given token in the newest memtable that has any. The function must
+// not retain the records or call the tree.
 func (t *Tree) Latest(token uint64, visit func(Record)) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -356,30 +362,26 @@ func (t *Tree) Latest(token uint64, visit func(Record)) {
 	}
 }
 
-// Scan gives the records with tokens from lo to hi, both included, in (token,
-// key) order, deleted keys too: all that was in the tree at one instant during
-// the first step. A record's slices are valid until the next step. After an
-// error the scan ends; so it does, with ErrCorrupt, where a damaged range begins.
-// It holds on to the tables that it reads until it ends.
+// Scan iterates over the records with tokens from lo to hi, inclusive, in (token, key) order. It includes
+// tombstones, and sees a snapshot taken during the first iteration. A record's slices are valid until the next
+// iteration. The scan ends at the first error, and yields ErrCorrupt when it reaches a damaged range. Its tables
+// stay on disk until it ends.
 func (t *Tree) Scan(lo, hi uint64) iter.Seq2[Record, error] {
 	return t.scan(lo, hi, vclock.Dot{}, false)
 }
 
-// ScanAbove is a Scan that skips tables without any dot above floor, and does not
-// even open them. So it gives every key whose record has a dot above floor, and
-// some others; a causal record may lack siblings at or below floor, which are in a
-// table that was skipped.
+// ScanAbove is like Scan, but skips tables that have no dot above floor, without opening them. It yields every key
+// with a dot above floor, and possibly others. A causal record may lack siblings at or below floor.
 func (t *Tree) ScanAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, error] {
 	return t.scan(lo, hi, floor, false)
 }
 
-// Salvage is Scan without regard to damaged ranges: it gives what is left of
-// them.
+// Salvage is like Scan, but yields the surviving records of damaged ranges instead of failing.
 func (t *Tree) Salvage(lo, hi uint64) iter.Seq2[Record, error] {
 	return t.scan(lo, hi, vclock.Dot{}, true)
 }
 
-// SalvageAbove is ScanAbove without regard to damaged ranges.
+// SalvageAbove is like ScanAbove, but yields the surviving records of damaged ranges instead of failing.
 func (t *Tree) SalvageAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, error] {
 	return t.scan(lo, hi, floor, true)
 }
@@ -396,7 +398,7 @@ func (t *Tree) scan(lo, hi uint64, floor vclock.Dot, salvage bool) iter.Seq2[Rec
 	}
 }
 
-// scanVersion scans a version that the caller holds, without the tables to skip.
+// scanVersion scans a version that the caller holds, omitting the tables for which skip returns true.
 func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*tableFile) bool, yield func(Record, error) bool) {
 	lost, damaged := v.firstDamagedRange(lo, hi)
 	if damaged && !salvage {
@@ -452,18 +454,18 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	}
 }
 
-// PrefetchTokens is how many tokens are best given to one Prefetch.
+// PrefetchTokens is the recommended number of tokens per Prefetch call.
 const PrefetchTokens = 32
 
-// Prefetch has the processor fetch what memory holds of tokens that are about to be read or
-// written. A lookup otherwise spends most of its time waiting, first for the index and then for
-// the record. It changes nothing and never touches the disk.
+// Prefetch loads the memtable and cache entries of the tokens into the CPU cache, ahead of reads or writes. A
+// lookup otherwise spends most of its time on CPU cache misses. Prefetch changes nothing and never touches the
+// disk.
 func (t *Tree) Prefetch(tokens ...uint64) {
 	l := t.lookups.Get().(*lookup)
 	if v := t.acquireVersion(l.slot); v != nil {
 		mems := v.mems[:1]
-		// A read also sets its mark (see noteRead) and searches the sealed memtables. Without readers
-		// the active one is enough.
+		// Reads also update the bitmap of read tokens and search the immutable memtables. If there have been no
+		// reads, prefetch only the active memtable.
 		if read := v.mems[0].readBits.Load(); read != nil {
 			for _, token := range tokens {
 				prefetch.Word(read.Word(v.mems[0].readBitIndex(token)))

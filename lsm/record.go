@@ -8,23 +8,23 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Record is one version of one key, with the dots of the writes it holds. Scan
-// and Read give them, Apply, Submit and Ingest take them. Its fields:
+// A Record is one version of a key, with the dots of the writes that it contains. Scan and Read return records, and
+// Apply, Submit and Ingest accept them. The fields are:
 //
 //	Token    uint64     // Token(Key), or FirstSystemToken to SystemToken
 //	Key      []byte     // at most MaxKeyBytes
 //	Min, Max vclock.Dot // lowest and highest dot inside; equal in plain records
 //	Kind     Kind       // Value, Tombstone or Causal
-//	Exact    bool       // asks that Newer be a dot of this key that takes the record's
-//	                    // place, even if a table must be read for that; not stored
+//	Exact    bool       // requests that Newer be set only if a write to this key supersedes
+//	                    // the record, even if that requires a table read; not stored
 //	Deadline int64      // when it expires, in Unix milliseconds; 0 is never;
 //	                    // negated once Options.ExpiredBefore had the value stripped
-//	Value    []byte     // at most MaxValueBytes; of a tombstone empty
+//	Value    []byte     // at most MaxValueBytes; empty for a tombstone
 //	Newer    vclock.Dot // set by Apply and Submit where the tree may hold a dot
 //	                    // above Max for this key; zero otherwise, and not stored
 type Record = base.Record
 
-// Kind says what a record is: a uint8, one of the constants.
+// Kind is the type of a record: Value, Tombstone or Causal.
 type Kind = base.Kind
 
 const (
@@ -50,22 +50,20 @@ const LocalActor = 0
 const (
 	MaxKeyBytes   = base.MaxKeyBytes   // 64 KiB - 1
 	MaxValueBytes = base.MaxValueBytes // 64 MiB
-	MaxBatchBytes = 128 << 20          // keys, values and at most 72 bytes for each record
+	MaxBatchBytes = 128 << 20          // counts keys, values and up to 72 bytes per record
 )
 
-// Token gives the position of a key in the order of everything: its xxHash64,
-// lowered to stay below FirstSystemToken.
+// Token returns the hash by which the tree orders a key: its xxHash64, adjusted to stay below FirstSystemToken.
 func Token(key []byte) uint64 { return base.Token(key) }
 
-// mergeRecords merges two records of one key. It is commutative, associative and
-// idempotent (invariant I2), and its result is in normal form: what is plain is
-// stored as plain. The result may alias either argument.
+// mergeRecords merges two records of one key. It is commutative, associative and idempotent (invariant I2). The
+// result is normalized (see normalizeCausal) and may alias either argument.
 func (t *Tree) mergeRecords(a, b Record) Record {
 	if a.Kind != Causal && b.Kind != Causal {
 		c := a.Max.Compare(b.Max)
 		if c == 0 && !samePlain(&a, &b) {
-			// One dot is one write (I6); should it ever not be, let all
-			// replicas choose the same.
+			// Two different writes should never share a dot (invariant I6). If they do, break the tie the same way
+			// on all replicas.
 			s := vclock.Join(plainSet(&a), plainSet(&b)).Siblings[0]
 			if !sameSibling(&a, &s) {
 				return b
@@ -93,10 +91,10 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 		if len(r.Value) <= MaxValueBytes {
 			return r
 		}
-		err = ErrValueTooLarge // no table takes it
+		err = ErrValueTooLarge // A table could not store the merged value.
 	}
-	// Both were verified when they came in, so only a limit is left. The greater
-	// one stays: deterministic, and no way to stop the tree.
+	// Both records were validated on arrival, so the merge can only have exceeded a size limit. Keep the newer
+	// record. That is deterministic, and keeps oversized input from stopping the tree.
 	t.stats.joinLimits.Add(1)
 	t.o.Logger.Error("lsm: two versions are too large to be joined", "token", a.Token, "error", err)
 	if c := a.Max.Compare(b.Max); c > 0 || (c == 0 && bytes.Compare(x, y) > 0) {
@@ -105,8 +103,8 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 	return b
 }
 
-// normalizeCausal verifies a causal record, sets its bounds, and makes it plain if it
-// is what one plain write makes.
+// normalizeCausal validates a causal record and sets its Min and Max dots. If it is equivalent to a single plain
+// write, it becomes a plain record.
 func (t *Tree) normalizeCausal(r *Record) error {
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {
@@ -151,7 +149,7 @@ func plainSet(r *Record) vclock.Set {
 	return vclock.Plain(vclock.Sibling{Dot: r.Max, Tombstone: r.Kind == Tombstone, Deadline: r.Deadline, Value: r.Value})
 }
 
-// encodeAsSet gives the record as an encoded set.
+// encodeAsSet returns the record as an encoded vclock.Set.
 func encodeAsSet(r *Record) []byte {
 	if r.Kind == Causal {
 		return r.Value

@@ -10,31 +10,30 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// The reserve is a file that holds space for one flush and its manifest edit. These
-// must succeed on a full volume, because they release log segments and tables. An
-// operation that runs out of space deletes the reserve and retries; flushLoop recreates
-// it when possible. Until then the tree accepts only writes that fit into the existing
-// memtables and log. The file need not survive a crash.
+// A flushReserve is a file that preallocates disk space for one flush and its manifest edit. These must succeed on
+// a full volume, because they release WAL segments and tables. An operation that runs out of space deletes the
+// reserve and retries, and flushLoop recreates it when possible. Until then the tree accepts only writes that fit
+// into the existing memtables and WAL. The file need not survive a crash.
 //
-// Invariant: while there is a reserve it has room for the tables of the largest memtable.
-// It grows before a memtable takes more, mostly well ahead, by prepareLoop.
+// Invariant: an existing reserve is large enough to flush the largest memtable. It grows before the memtable does,
+// usually well in advance in prepareLoop.
 type flushReserve struct {
-	lock     chan struct{} // capacity 1: the turn to change what follows
-	file     vfs.File      // nil: there is none
-	released atomic.Bool   // there is none because the volume is full
-	covers   atomic.Int64  // bytes of a memtable whose tables have room in it
+	// lock is a channel used as a mutex. It guards changes to the other fields.
+	lock     chan struct{}
+	file     vfs.File     // nil while there is no reserve
+	released atomic.Bool  // the reserve is missing because the volume is full
+	covers   atomic.Int64 // the largest memtable size that the reserve suffices to flush
 }
 
-// minReserveCoverage is what the reserve of an empty tree covers.
+// minReserveCoverage is the memtable size for which an empty tree reserves disk space.
 const minReserveCoverage = 1 << 20
 
-// reserveBytes is the size of the reserve for a memtable of n bytes: that of its tables,
-// which no compression makes longer by a quarter, and some edits.
+// reserveBytes returns the disk space to reserve for flushing a memtable of n bytes. It adds a quarter for the
+// worst-case growth of the tables, and space for a few manifest edits.
 func reserveBytes(n int64) int64 { return n + n/4 + 64<<10 }
 
 func (t *Tree) reserveName() string { return path.Join(t.dir, base.ReserveName) }
 
-// largestMemtableSize is the size of the largest memtable.
 func (t *Tree) largestMemtableSize() (n int64) {
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
@@ -44,8 +43,8 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// requiredCoverage returns the size that the reserve must cover for a memtable of n bytes. Under a
-// lazy policy the memtable can grow before the log goroutine checks again.
+// requiredCoverage returns the memtable size to reserve space for when a memtable has n bytes. Under an
+// asynchronous sync policy, the memtable can grow before logLoop checks again.
 func (t *Tree) requiredCoverage(n int64) int64 {
 	if t.o.Sync.async {
 		return max(n, min(n+t.space.maxBuffered.Load(), t.o.MemtableBytes))
@@ -53,19 +52,20 @@ func (t *Tree) requiredCoverage(n int64) int64 {
 	return n
 }
 
-// preferredCoverage returns the preferred size to cover: twice as much, to allow for growth.
+// preferredCoverage is like requiredCoverage, but allows for the memtable to double in size.
 func (t *Tree) preferredCoverage(n int64) int64 {
 	return t.requiredCoverage(max(n, min(max(2*n, minReserveCoverage), t.o.MemtableBytes)))
 }
 
-// createReserve makes the reserve. It is called by flushLoop alone.
+// createReserve creates the reserve file. Only flushLoop calls it.
 func (t *Tree) createReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
 	n := t.preferredCoverage(t.largestMemtableSize())
 	if claimed := t.space.claimed.Load(); claimed > 0 && r.released.Load() && t.freeBytes()-claimed < reserveBytes(n) {
-		return ErrNoSpace // A running merge would fail, and that may be what makes room.
+		// The reserve would take the space of a running compaction, which may be about to free more.
+		return ErrNoSpace
 	}
 	f, err := t.o.FS.Create(t.reserveName())
 	if err != nil {
@@ -82,17 +82,17 @@ func (t *Tree) createReserve() error {
 	return nil
 }
 
-// reserveGrowthStep is how much more than needed the reserve covers when writers wait for it.
+// reserveGrowthStep is the extra space added when the reserve has to grow on the write path.
 const reserveGrowthStep = 64 << 10
 
-// ensureReserveCovers has the reserve, if there is one, cover a memtable of n bytes. An ErrNoSpace says
-// that there is no room for that.
+// ensureReserveCovers grows the reserve, if it exists, to suffice for flushing a memtable of n bytes. It returns
+// ErrNoSpace if the volume is too full.
 func (t *Tree) ensureReserveCovers(n int64) error {
 	return t.extendReserve(n, max(t.requiredCoverage(n), min(t.requiredCoverage(n)+reserveGrowthStep, t.o.MemtableBytes)))
 }
 
-// extendReserve has the reserve cover a memtable of n bytes, and as much as is wanted if there is
-// room.
+// extendReserve grows the reserve if it is too small for a memtable of n bytes. It tries the wanted size first, and
+// then the required minimum.
 func (t *Tree) extendReserve(n, wanted int64) error {
 	r := &t.reserve
 	if c := r.covers.Load(); c == 0 || t.requiredCoverage(n) <= c {
@@ -119,8 +119,8 @@ func (t *Tree) extendReserve(n, wanted int64) error {
 	return nil
 }
 
-// growReserveAhead has the reserve grow before writers have to wait for that. Where the volume is
-// nearly full it does not try: merges need that space, and a file system may take all there is before it refuses.
+// growReserveAhead grows the reserve in the background, before writers have to wait for it. It does nothing on a
+// nearly full volume, where compactions need the space and a failed allocation may still take all of it.
 func (t *Tree) growReserveAhead() {
 	n := t.active.Load().size()
 	if !t.isReserveLow(n) {
@@ -129,7 +129,7 @@ func (t *Tree) growReserveAhead() {
 	n = min(2*n, t.o.MemtableBytes)
 	spare := min(t.freeBytes(), -t.space.shortfall.Load()/spareDivisor)
 	if wanted := t.preferredCoverage(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < spare {
-		_ = t.extendReserve(n, wanted) // else the writers meet it
+		_ = t.extendReserve(n, wanted) // The write path retries and reports any error.
 	}
 }
 
@@ -139,9 +139,8 @@ func (t *Tree) isReserveLow(n int64) bool {
 	return c > 0 && t.requiredCoverage(min(2*n, t.o.MemtableBytes)) > c
 }
 
-// prepareSegment preallocates the next log segment, unless there is no reserve. What is free then
-// is all that flushes and manifest edits have, also those still to come. flushLoop signals when
-// the reserve is back.
+// prepareSegment preallocates the next WAL segment. It does nothing while there is no reserve, since flushes and
+// manifest edits then depend on the remaining free space. flushLoop signals prepareLoop when the reserve is back.
 func (t *Tree) prepareSegment() error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
@@ -151,9 +150,9 @@ func (t *Tree) prepareSegment() error {
 	return t.log.Prepare()
 }
 
-// beginSegment rotates the log. A segment is nearly as large as the reserve, so none is
-// preallocated from the space that the reserve has released. It does not take the turn, or the
-// log would wait for the reserve's file.
+// beginSegment rotates the WAL. While the reserve is released, the new segment is not preallocated, since it would
+// take most of the released space. beginSegment does not take the reserve's lock, so that commits never wait for
+// I/O on the reserve file.
 func (t *Tree) beginSegment(group []byte) error {
 	if t.reserve.released.Load() {
 		return t.log.RotateWithoutPrealloc(group)
@@ -161,36 +160,35 @@ func (t *Tree) beginSegment(group []byte) error {
 	return t.log.Rotate(group)
 }
 
-// beginSegment is Tree.beginSegment for a recovery. If the last process has left too small a reserve, or none,
-// then what is free may be needed to flush the replayed memtables.
+// beginSegment rotates the WAL during recovery. It skips preallocation if the previous process left too small a
+// reserve, since the free space may be needed to flush the replayed memtables.
 func (r *recovery) beginSegment(group []byte) error {
 	var replayed int64
 	for _, m := range r.mems {
 		replayed = max(replayed, m.size())
 	}
-	left, _ := r.t.o.FS.Stat(r.t.reserveName()) // After an error it has no size.
+	left, _ := r.t.o.FS.Stat(r.t.reserveName()) // On error, the size is zero.
 	if replayed > reserveGrowthStep && left.Size < replayed {
 		return r.t.log.RotateWithoutPrealloc(group)
 	}
 	return r.t.log.Rotate(group)
 }
 
-// isReserveAwaitingRetry reports whether the reserve was given up for a flush, and flushLoop has yet to try to make
-// it again. Whatever took its space meanwhile would keep it from coming back.
+// isReserveAwaitingRetry reports whether the reserve was released and flushLoop has not yet tried to recreate it.
+// Other work must not take the freed space meanwhile.
 func (t *Tree) isReserveAwaitingRetry() bool {
 	return t.reserve.released.Load() && !t.flushBlocked.Load()
 }
 
-// releaseReserve gives the space of the reserve to whoever comes first. It reports
-// whether there was any.
+// releaseReserve deletes the reserve file to free its space, and reports whether there was one.
 func (t *Tree) releaseReserve() bool {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
 	return t.releaseReserveLocked()
 }
 
-// withReservedSpace runs write with the space of the reserve and of the room file. It holds the reserve's
-// turn meanwhile, or flushLoop would take that space back.
+// withReservedSpace releases the flush reserve and the compaction headroom, and then calls write. It holds the
+// reserve's lock throughout, so that flushLoop cannot take the space back.
 func (t *Tree) withReservedSpace(write func() error) error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
@@ -199,19 +197,19 @@ func (t *Tree) withReservedSpace(write func() error) error {
 	return write()
 }
 
-// releaseReserveLocked is releaseReserve for a caller that holds the reserve's turn.
+// releaseReserveLocked is releaseReserve for a caller that holds t.reserve.lock.
 func (t *Tree) releaseReserveLocked() bool {
 	t.reserve.released.Store(true)
 	if t.reserve.file == nil {
-		// The reserve of the last process stays until the first flushes are done.
+		// The previous process's reserve file may still exist, since it is replaced only after the first flushes.
 		return t.o.FS.Remove(t.reserveName()) == nil
 	}
 	t.o.Logger.Warn("lsm: the volume is full; the reserve is used")
 	return t.deleteReserveLocked()
 }
 
-// deleteReserveLocked deletes the reserve, which is recreated when there is space. The caller
-// holds the reserve's turn.
+// deleteReserveLocked deletes the reserve file, which flushLoop recreates when there is space. The caller holds
+// t.reserve.lock.
 func (t *Tree) deleteReserveLocked() bool {
 	r := &t.reserve
 	r.covers.Store(0)
@@ -221,8 +219,9 @@ func (t *Tree) deleteReserveLocked() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
-// lendReserve releases half of what the reserve has beyond the needs of the memtables and of what waits for the log, and reports
-// whether it did. A reserve that was made anew may have taken all that was free, and left the log no room for a delete.
+// lendReserve frees half of the reserve's surplus for a WAL write of the given size, and reports whether it did.
+// The surplus is the space not needed for the memtables and buffered writes. A recreated reserve may otherwise take
+// all free space, so that not even a delete can be logged.
 func (t *Tree) lendReserve(group int64) bool {
 	r := &t.reserve
 	r.lock <- struct{}{}
@@ -235,7 +234,7 @@ func (t *Tree) lendReserve(group int64) bool {
 	return r.file.Truncate(reserveBytes(covers)) == nil
 }
 
-// shrinkReserve gives back what the reserve had grown by for memtables that are flushed.
+// shrinkReserve shrinks the reserve to suit the current memtables.
 func (t *Tree) shrinkReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
@@ -245,7 +244,8 @@ func (t *Tree) shrinkReserve() error {
 		return nil
 	}
 	r.covers.Store(n)
-	t.queue.Signal() // the log may just have admitted a group by the old size, and has to look again
+	// logLoop may have just admitted a group based on the old size, so make it check again.
+	t.queue.Signal()
 	return r.file.Truncate(reserveBytes(n))
 }
 
@@ -257,23 +257,23 @@ func (t *Tree) closeReserve() {
 		return
 	}
 	if n := max(t.largestMemtableSize(), min(minReserveCoverage, t.o.MemtableBytes)); n < r.covers.Load() {
-		_ = r.file.Truncate(reserveBytes(n)) // too much is as good
+		_ = r.file.Truncate(reserveBytes(n)) // An oversized reserve is harmless.
 	}
 	r.file.Close()
 }
 
-// Log segments, the reserve and the memtable grow with the writers, whatever remains of their records. A
-// tree at rest gives that back, so that its disk and memory follow the live data.
+// WAL segments, the reserve and the memtable grow with the volume of writes, even if little live data remains. An
+// idle tree shrinks them again, so that its disk and memory usage follow the live data.
 
 const (
-	// A tree at rest keeps a log of up to idleLogBytes, or of one part in idleLogDivisor of its tables.
-	// The share keeps a large tree with a slow writer from making many tiny tables.
+	// An idle tree keeps a WAL of up to idleLogBytes, or 1/idleLogDivisor of its table bytes if that is more. The
+	// second limit keeps a large tree with a slow writer from flushing many tiny tables.
 	idleLogBytes   = 2 << 20
 	idleLogDivisor = 16
 )
 
-// shrinkLogAndReserve flushes a log that is too large for the tree, and lets the next segments and the reserve
-// begin small again. It is called by samplingLoop while the tree is at rest.
+// shrinkLogAndReserve flushes the memtable if the WAL is oversized, and resets new segments and the reserve to a
+// small size. samplingLoop calls it while the tree is idle.
 func (t *Tree) shrinkLogAndReserve() error {
 	if !t.isLogOversized() {
 		return nil
@@ -287,8 +287,8 @@ func (t *Tree) shrinkLogAndReserve() error {
 	return t.shrinkReserve()
 }
 
-// isLogOversized reports whether the active memtable's records, or the largest segment, are more than a
-// tree at rest keeps.
+// isLogOversized reports whether the active memtable's WAL, or the largest segment, exceeds the limit for an idle
+// tree.
 func (t *Tree) isLogOversized() bool {
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)

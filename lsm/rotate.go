@@ -8,19 +8,25 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// maxSegments bounds the log segments behind one memtable, since each Open adds one.
+// maxSegments limits the WAL segments of one memtable. Each Open adds a segment, so they could otherwise
+// accumulate.
 const maxSegments = 8
 
-// A rotationRequest asks logLoop to seal the active memtable.
+// A rotationRequest asks logLoop to freeze the active memtable so that it is flushed.
 type rotationRequest struct {
-	force       bool          // also if the memtable is empty, to have its log released
-	lowPriority bool          // it only frees space: see urgent
-	m           *memTable     // the newest sealed one; nil when everything is in tables
-	err         error         // set before ready is closed, like m
-	ready       chan struct{} // closed by logLoop
+	// force rotates even an empty memtable, so that its WAL segments are released.
+	force bool
+	// lowPriority lets the flush keep its normal pace, because the caller only wants to free space. See
+	// isFlushUrgent.
+	lowPriority bool
+	// m is the memtable whose flush the caller must wait for, or nil if everything is flushed.
+	m   *memTable
+	err error
+	// ready is closed by logLoop after it has set m and err.
+	ready chan struct{}
 }
 
-// markFlushAwaited notes at m that r waits for its flush.
+// markFlushAwaited records in m that a caller waits for its flush, with the priority of r.
 func (r *rotationRequest) markFlushAwaited(m *memTable) {
 	if r.lowPriority {
 		m.flushWanted.Store(true)
@@ -29,7 +35,7 @@ func (r *rotationRequest) markFlushAwaited(m *memTable) {
 	}
 }
 
-// rotateLog begins a new segment with a group, which is durable then.
+// rotateLog starts a new WAL segment and durably writes group as its first group.
 func (t *Tree) rotateLog(group []byte) error {
 	i := LogInfo{Segment: t.log.Segment(), Bytes: t.log.Bytes()}
 	if err := t.beginSegment(group); err != nil {
@@ -40,8 +46,8 @@ func (t *Tree) rotateLog(group []byte) error {
 	return nil
 }
 
-// rotateIfDue begins a new memtable and segment when the active one is full or a
-// rotation was asked for. An error says why nothing can be written now.
+// rotateIfDue starts a new memtable and WAL segment if the active memtable is full or a rotation was requested.
+// After an error, the next commit group must not be written.
 func (t *Tree) rotateIfDue() error {
 	asked, forced := t.pendingRotations()
 	m := t.active.Load()
@@ -50,7 +56,7 @@ func (t *Tree) rotateIfDue() error {
 		return nil
 	}
 	if !full && !forced && m.Count() == 0 {
-		// There is nothing to seal, so the callers wait only for the flushes that are under way.
+		// The memtable is empty, so the callers need only wait for the flushes in progress.
 		t.answerRotations(t.newestImmutable(), nil)
 		return nil
 	}
@@ -61,8 +67,8 @@ func (t *Tree) rotateIfDue() error {
 		}
 		t.answerRotations(t.newestImmutable(), err)
 	}
-	// A failed rotation holds up the group only if the memtable is full. Close does not wait
-	// for space either: the present segment takes what is left.
+	// A failed rotation blocks the next group only if the memtable is full. During Close it never does, and the
+	// remaining writes go to the current segment.
 	closing := errors.Is(err, ErrClosed) || (vfs.Lacking(err) && t.closing.Load())
 	if !full || closing {
 		return nil
@@ -70,7 +76,7 @@ func (t *Tree) rotateIfDue() error {
 	return err
 }
 
-// pendingRotations reports whether a caller waits for a rotation, and whether one wants it of an empty memtable too.
+// pendingRotations reports whether any rotation is requested, and whether any request has force set.
 func (t *Tree) pendingRotations() (asked, forced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -86,7 +92,7 @@ func (t *Tree) isFull(m *memTable) bool {
 	return size >= t.pacing.limit || m.segments > maxSegments || noSegment
 }
 
-// waitAndRotate rotates once there may be one more memtable, unless Close has begun by then.
+// waitAndRotate waits until MaxMemtables allows another memtable and then rotates, unless Close has begun.
 func (t *Tree) waitAndRotate(full bool) error {
 	err := t.waitForFlush()
 	if err != nil || t.closing.Load() {
@@ -121,7 +127,7 @@ func (t *Tree) waitForFlush() error {
 	}
 }
 
-// stallUntilFlush waits until a flush has ended or failed, and reports the wait.
+// stallUntilFlush blocks until a flush finishes or fails, and records the stall in metrics and events.
 func (t *Tree) stallUntilFlush() {
 	i := StallInfo{Reason: "memtables wait to be flushed"}
 	if t.hasTooManyRuns() {
@@ -137,8 +143,8 @@ func (t *Tree) stallUntilFlush() {
 	notifyListener(t.o.Logger, t.o.Events.StallEnded, i)
 }
 
-// rotate seals the active memtable and puts an empty one, with a segment of its
-// own, before it. With full it has reached its limit; otherwise a caller has asked.
+// rotate freezes the active memtable and starts a new one with its own WAL segment. The full argument is false if
+// the rotation was requested before the memtable reached its limit.
 func (t *Tree) rotate(full bool) error {
 	first := append(make([]byte, wal.GroupHeaderBytes), t.recoveredTail...)
 	err := t.rotateLog(first)
@@ -155,16 +161,17 @@ func (t *Tree) rotate(full bool) error {
 	t.noteFillTime(full)
 	keys := old.Count()
 	if !full && t.isIdleOrLowOnSpace() {
-		keys = 0 // An index for as many keys as before would stay empty.
+		keys = 0 // Few writes are expected, so do not presize the index.
 	}
 	m := t.newMemtable(t.log.Segment(), keys)
 	t.applyRecoveredTail(m)
 	t.installVersion(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)
 	if t.o.Sync.async {
-		old.logBytes.Add(t.queue.Bytes()) // These strays are in the old memtable, but go to the new one's segment.
+		// The buffered records are in the old memtable, although they will be logged in the new segment.
+		old.logBytes.Add(t.queue.Bytes())
 	}
-	// The flush must know of its waiters before it begins, or it would take its time at first.
+	// Mark the waiters before the flush can start, or it would start at its slow pace.
 	t.mu.Lock()
 	for _, r := range t.mu.rotations {
 		r.markFlushAwaited(old)
@@ -176,8 +183,8 @@ func (t *Tree) rotate(full bool) error {
 	return nil
 }
 
-// noteFillTime notes how long the active memtable has lasted, which paces its flush. One that is
-// sealed early would have lasted longer, so it can only raise the estimate.
+// noteFillTime records how long the active memtable took to fill, which sets the pace of its flush. A memtable that
+// is frozen early would have lasted longer, so it can only raise the estimate.
 func (t *Tree) noteFillTime(full bool) {
 	now := t.elapsed()
 	took := int64(now - t.pacing.rotatedAt)
@@ -188,7 +195,7 @@ func (t *Tree) noteFillTime(full bool) {
 	t.activity.busySince = 0
 }
 
-// prepareLoop makes the next log segment, and room in the reserve, ahead of logLoop.
+// prepareLoop preallocates the next WAL segment and grows the flush reserve before logLoop needs them.
 func (t *Tree) prepareLoop() {
 	defer t.workers.Done()
 	for !t.stopped.Load() && t.failure() == nil {
@@ -205,7 +212,7 @@ func (t *Tree) prepareLoop() {
 	}
 }
 
-// newestImmutable gives the memtable that was sealed last, or nil if all are flushed.
+// newestImmutable returns the most recently frozen memtable, or nil if all are flushed.
 func (t *Tree) newestImmutable() *memTable {
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
@@ -215,7 +222,8 @@ func (t *Tree) newestImmutable() *memTable {
 	return v.mems[1]
 }
 
-// answerRotations tells all who have asked for a rotation to wait for the flush of m, or gives them err.
+// answerRotations completes all pending rotation requests with err and with m, the memtable whose flush they must
+// wait for.
 func (t *Tree) answerRotations(m *memTable, err error) {
 	t.mu.Lock()
 	rotations := t.mu.rotations

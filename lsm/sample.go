@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// This file chooses the token ranges that a survey reads. A slice is divided into strata that hold
+// This file chooses the token ranges that are read to estimate garbage. A slice is divided into strata that hold
 // equal amounts of data, and each stratum into equal cells. A sample is one cell of each stratum:
 //
 //	| . . x . | x . . . | . . . x | . x . . |
@@ -28,15 +28,15 @@ const (
 	minStrata    = 4
 	maxStrata    = 16
 	minReadBytes = 8 << 10
-	// memSampleTokens is the number of tokens that represent a memtable in a distribution.
+	// memSampleTokens is the number of tokens sampled from each memtable.
 	memSampleTokens = 2048
 )
 
-// A memSample describes where the records of a memtable lie.
+// A memSample describes how the records of a memtable are distributed over tokens.
 type memSample struct {
 	tokens  []uint64 // ascending
-	bytes   float64  // represented by each token
-	records float64  // represented by each token
+	bytes   float64  // bytes that each sampled token represents
+	records float64  // records that each sampled token represents
 }
 
 // sampleMemtables returns a sample of each memtable that has records.
@@ -87,8 +87,8 @@ func (d *tokenDistribution) sizeUpTo(token uint64) (bytes, records float64) {
 	return bytes, records
 }
 
-// quantile returns the token below which the share q of the data lies, give or take tolerance. Bytes
-// and records count equally, because a survey estimates both the garbage and the number of keys.
+// quantile returns the token below which the share q of the data lies, within tolerance. Bytes and records are
+// weighted equally, because sampling estimates both the garbage and the number of keys.
 func (d *tokenDistribution) quantile(q, tolerance float64) uint64 {
 	allBytes, allRecords := d.sizeUpTo(d.span.Hi)
 	rest := d.span
@@ -122,7 +122,7 @@ func (d *tokenDistribution) cell(i, n uint64) (base.Span, bool) {
 	return span, next > span.Lo
 }
 
-// chooseSample returns the token ranges of the n-th sample, and how many times larger the slice is.
+// chooseSample returns the token ranges of the n-th sample, and the ratio of the slice's size to the sample's.
 func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Span, scale float64) {
 	// Only the tables decide the size of a sample, since memtables cost no I/O.
 	tables := tokenDistribution{span: d.span, runs: d.runs}
@@ -139,7 +139,7 @@ func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Spa
 	}
 	stratumCost := uint64(len(d.runs)) * max(meanRecord, minReadBytes)
 	strata := min(max(size/stratumCost, minStrata), maxStrata)
-	cells := (bytes + size - 1) / size // in each stratum
+	cells := (bytes + size - 1) / size // cells per stratum
 	for i := range strata {
 		// Irrational steps spread successive samples evenly, and keep the strata out of step.
 		_, place := math.Modf(float64(n)*math.Phi + float64(i)*math.Sqrt2)

@@ -13,20 +13,18 @@ import (
 	"example.com/kvstore/lsm/internal/table"
 )
 
-// scrubPause is the least time from the end of one background scrub to the
-// beginning of the next: small trees need not be read all the time.
+// scrubPause is the pause between two background scrubs. It keeps small trees from being read continuously.
 const scrubPause = time.Hour
 
-// Scrub reads all tables once and verifies every byte, at most at
-// Options.ScrubBytesPerSecond if that is set. Damage is treated as if a read had
-// met it; the error then is an ErrCorrupt for each damaged table, and names those that
-// cannot be read, and the first that cannot be opened. None of these ends it. Tables that are
-// made meanwhile are left to the next scrub. It fills no cache.
+// Scrub verifies every byte of all tables, limited to Options.ScrubBytesPerSecond if that is set. Corruption is
+// handled as if a read had hit it, and does not stop the scrub. The returned error joins an ErrCorrupt for each
+// corrupt table, an error for each unreadable table, and the first failure to open a table. Tables created during
+// the scrub are not verified. Scrub does not fill the record cache.
 func (t *Tree) Scrub(ctx context.Context) error {
 	return t.scrub(ctx, t.newScrubProgress(), func(uint64) {})
 }
 
-// scrub verifies what is left at a place, and calls done with the number of each table after it.
+// scrub verifies the tables in the range given by left, and calls done with each table's number afterwards.
 func (t *Tree) scrub(ctx context.Context, left scrubProgress, done func(id uint64)) error {
 	if !t.tryBlockClose() {
 		return ErrClosed
@@ -43,7 +41,9 @@ func (t *Tree) scrub(ctx context.Context, left scrubProgress, done func(id uint6
 	t.releaseVersion(v, 0)
 	var (
 		damage []error
-		unread error // of the first table that was passed over; a whole volume may be away
+		// unread is the error of the first skipped table. Only one is kept, since a missing volume would fail every
+		// table.
+		unread error
 	)
 	for _, id := range ids {
 		if t.closing.Load() {
@@ -89,7 +89,8 @@ func (f *tableFile) scrub(ctx context.Context) error {
 	return f.noteReadError(errors.Join(err, r.release()))
 }
 
-// paceScrub waits until it is time to read n bytes more, after the last ones took worked.
+// paceScrub sleeps to keep a scrub within its rate before it reads n more bytes. The worked argument is how long
+// the previous read took.
 func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error {
 	t.stats.scrubbedBytes.Add(uint64(n))
 	if t.closing.Load() {
@@ -111,8 +112,8 @@ func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error
 	}
 }
 
-// resumeScrub scrubs from what loadScrubProgress gave. It notes its place now and then, and when it has to
-// end early.
+// resumeScrub continues a background scrub from the given progress. It saves its progress periodically and when it
+// is interrupted.
 func (t *Tree) resumeScrub(left scrubProgress, stored bool) error {
 	saved, savedAt := left, t.elapsed()
 	save := func() {
@@ -135,7 +136,7 @@ func (t *Tree) resumeScrub(left scrubProgress, stored bool) error {
 	return err
 }
 
-// scrubLoop scrubs again and again.
+// scrubLoop runs background scrubs until Close.
 func (t *Tree) scrubLoop() {
 	defer t.workers.Done()
 	for {
@@ -150,7 +151,8 @@ func (t *Tree) scrubLoop() {
 			t.o.Logger.Error("lsm: scrub found damage", "error", err)
 		case err != nil:
 			t.o.Logger.Error("lsm: scrub could not read all tables", "error", err)
-		case left.next > 0: // what the earlier part found is not known here
+		case left.next > 0:
+			// The scrub was resumed, and the result of its earlier part is unknown.
 			t.o.Logger.Info("lsm: scrub found no damage in the tables that were left to do", "bytes", t.stats.scrubbedBytes.Load()-before)
 		default:
 			t.o.Logger.Info("lsm: scrub found no damage", "bytes", t.stats.scrubbedBytes.Load()-before)
@@ -165,9 +167,8 @@ func (t *Tree) scrubLoop() {
 	}
 }
 
-// pinTable gives the live table with the number, which stays readable until unpin
-// whatever becomes of it meanwhile; nil when there is none. Unlike a version it
-// keeps nothing else.
+// pinTable returns the live table with the given number, or nil. The table stays readable until unpin, even if it
+// is compacted. Unlike holding a version, a pin keeps no other tables or memtables alive.
 func (t *Tree) pinTable(id uint64) *tableFile {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -201,22 +202,23 @@ func (t *Tree) unpin(f *tableFile) {
 	t.dropRefAndQueueTables(dead)
 }
 
-// saveScrubEvery is how much of the background scrub a crash may undo. A small tree is done
-// sooner, and so its scrub writes nothing.
+// saveScrubEvery is how often a background scrub saves its progress. A small tree finishes sooner, so its scrub
+// writes nothing.
 const saveScrubEvery = 10 * time.Minute
 
-// A scrubProgress says what is left of a scrub: the tables with numbers from next to before end.
-// Its file only saves work, so it is not synced, and counts as absent if it does not verify.
+// scrubProgress is the range [next, end) of table numbers that remain to be scrubbed. Losing it only repeats work,
+// so its file is not synced and is ignored if corrupt.
 type scrubProgress struct{ next, end uint64 }
 
 const scrubProgressBytes = 8 + 8 + 4
 
-// newScrubProgress is the place of a scrub that begins now.
+// newScrubProgress returns the starting point for a scrub of all existing tables.
 func (t *Tree) newScrubProgress() scrubProgress { return scrubProgress{0, t.nextFile.Load()} }
 
 func (t *Tree) scrubName() string { return path.Join(t.dir, base.ScrubName) }
 
-// loadScrubProgress gives the place of the scrub that the last process did not finish, if any.
+// loadScrubProgress returns the saved progress of an unfinished scrub, or else the start of a new scrub. It also
+// reports whether a progress file exists.
 func (t *Tree) loadScrubProgress() (p scrubProgress, found bool) {
 	f, err := t.o.FS.Open(t.scrubName())
 	if err != nil {

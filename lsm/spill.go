@@ -9,31 +9,31 @@ import (
 	"example.com/kvstore/lsm/internal/wal"
 )
 
-// The size of the log follows from the memory of the last process, which may have had much more. So
-// recovery spills: whenever its memtables have used up their share of the budget, it writes them to
-// tables. Once it has, it writes the rest too, and begins the log anew.
+// The previous process may have had a larger memory budget, so its WAL may not fit into our memtables. Recovery
+// then spills: whenever the memtables reach their budget, it writes them to tables. After any spill it also writes
+// the remaining records to tables and starts an empty WAL.
 //
-// The manifest gets these tables only when the whole log has been read. On a volume that has no room
-// for them, recovery keeps everything in memory instead: see openOnFullVolume.
+// The tables are added to the manifest only after the whole WAL has been read. If the volume has no space for them,
+// recovery keeps everything in memory instead (see openOnFullVolume).
 
 const (
 	// memoryPerLogged bounds, roughly, how much memory a memtable takes for each byte of the log.
 	memoryPerLogged = 4
-	// minReplayDivisor is the part of a memtable, as a divisor, that is replayed at least between two
-	// looks at the memory.
+	// At least 1/minReplayDivisor of a memtable is replayed between two checks of memory usage.
 	minReplayDivisor = 16
 )
 
-// spillState are the tables that a recovery has written, and the manifest does not name yet.
+// spillState tracks the tables that recovery has written but not yet added to the manifest.
 type spillState struct {
 	tables []manifest.Table
-	// unchecked is how much more of the log may be replayed before the memory is looked at. Each look
-	// has to wait for the replayQueue.
+	// unchecked is how many more WAL bytes may be replayed before memory usage is checked. Checks are rare because
+	// each must drain the replayQueue.
 	unchecked int64
-	err       error // of a spill that has failed, which says nothing about the log
+	// err is the error of a failed spill. It is kept separately so that it is not mistaken for WAL corruption.
+	err error
 }
 
-// spareMemory is what the replayed memtables leave of their share of the budget.
+// spareMemory returns the unused part of the memtables' memory budget.
 func (r *recovery) spareMemory() int64 {
 	spare := int64(r.t.o.MaxMemtables) * r.t.o.MemtableBytes
 	for _, m := range r.mems {
@@ -42,7 +42,8 @@ func (r *recovery) spareMemory() int64 {
 	return spare
 }
 
-// spillIfDue makes room in memory, if that is needed, before n more bytes of the log are replayed.
+// spillIfDue writes the memtables to tables if they have used up their budget. It is called before n more WAL bytes
+// are replayed.
 func (r *recovery) spillIfDue(n int) error {
 	r.spills.unchecked -= int64(n)
 	if r.spills.unchecked >= 0 || r.t.o.volumeFull {
@@ -58,8 +59,8 @@ func (r *recovery) spillIfDue(n int) error {
 	return r.spills.err
 }
 
-// exceededMemory reports whether the log was too large for the memory. Its tail counts twice, since renew
-// has that in memory once more.
+// exceededMemory reports whether the WAL was too large for the memory budget. The unsynced tail counts twice, since
+// startNewSegment makes a copy of it.
 func (r *recovery) exceededMemory(tail wal.Tail) bool {
 	return len(r.spills.tables) > 0 || (tail.Bytes > r.spareMemory() && !r.t.o.volumeFull)
 }
@@ -86,8 +87,8 @@ func (r *recovery) spill() error {
 	return nil
 }
 
-// spillAndRestartLog writes all that was replayed to tables, and begins the log anew. The manifest gets the
-// tables first, because the new segment's empty group replaces the log's tail.
+// spillAndRestartLog writes all replayed records to tables and starts an empty WAL. It adds the tables to the
+// manifest first, because starting the new segment discards the old WAL's unsynced tail.
 func (r *recovery) spillAndRestartLog() error {
 	t := r.t
 	if err := r.spill(); err != nil {
@@ -96,7 +97,7 @@ func (r *recovery) spillAndRestartLog() error {
 	e := r.loss
 	e.Add = r.spills.tables
 	err := r.commitEdit(e)
-	mayBeNamed := err == nil || t.manifest.Err() != nil // A failed sync leaves that open.
+	mayBeNamed := err == nil || t.manifest.Err() != nil // After a failed sync, the edit may be on disk.
 	if mayBeNamed {
 		r.spills.tables = nil
 	}
@@ -110,8 +111,8 @@ func (r *recovery) spillAndRestartLog() error {
 	return r.commitEdit(manifest.Edit{LogFrom: t.log.Segment()})
 }
 
-// removeSpills removes the tables of a recovery that has failed. The next Open that succeeds removes
-// what this cannot.
+// removeSpills removes the tables written by a failed recovery. Errors are ignored, since the next successful Open
+// removes orphans.
 func (r *recovery) removeSpills() {
 	for _, m := range r.spills.tables {
 		r.t.o.FS.Remove(path.Join(r.t.dir, base.TableName(m.ID)))

@@ -12,59 +12,59 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Table properties do not show how much of a table is garbage: which values were
-// deleted or overwritten in newer runs, their sizes, or how many have expired. The
-// tree therefore estimates it by sampling. A trial merge of a few token ranges (see
-// sample.go) predicts the result for the whole slice. If enough would be reclaimed,
-// the slice is merged; at rest the memtable is flushed first.
+// Table properties do not show how much of a table is garbage: which values were deleted or overwritten in newer
+// runs, how large they are, or how many have expired. The tree therefore estimates garbage by sampling. A simulated
+// compaction of a few token ranges (see sample.go) predicts the result for the whole slice. If enough space would
+// be reclaimed, the slice is compacted. An idle tree flushes its memtable first.
 
 const (
-	// samplingInterval is the interval between surveys. The odd nanoseconds avoid ties with
-	// other timers, whose order a simulation could not reproduce.
+	// samplingInterval is how often garbage is estimated. The odd nanoseconds avoid ties with other timers, whose
+	// order a simulation could not reproduce.
 	samplingInterval = 10*time.Second + 37*time.Nanosecond
-	// maxSamplesPerState is how many are taken of a slice that stays as it is: one may have missed the
-	// few large values. Under load one is taken, and none for writes that are only in memtables: the
-	// tables soon change, and much garbage is tolerated.
+	// maxSamplesPerState is how many times an idle, unchanged tree is sampled, since one sample may miss a few
+	// large values. Under load, one sample is taken per change of the tables, because they change often and more
+	// garbage is tolerated.
 	maxSamplesPerState = 16
-	// minGarbageBytes is what is worth a merge at all.
+	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
-	// expirySteps is in how many steps, at most, the horizon is asked to follow the expiry of
-	// a whole tree.
+	// expirySteps is the number of steps in which Tree.Expired advances while all data of a tree expires.
 	expirySteps = 32
 )
 
-// A sliceGarbage is the part of the bytes of a slice that a merge of its runs would not write again.
+// sliceGarbage is the estimated share of a slice's bytes that a full compaction would drop.
 type sliceGarbage struct {
-	largest *run // of its runs then; the finding holds until that is merged
+	// largest is the slice's largest run when it was sampled. The estimate is valid while that run exists.
+	largest *run
 	share   float64
 }
 
-// samplerState are those of a tree. All fields are owned by samplingLoop.
+// samplerState is the state of garbage sampling. It is owned by samplingLoop.
 type samplerState struct {
-	n int // so far
-	// slices and batches identify the state that the last surveys saw. While it is
-	// unchanged they need no repeating, until enough data has expired and a horizon has
-	// moved, or enough values may be stripped.
+	n int // number of sampling passes so far
+	// slices, batches and moves identify the state of the tree that was last sampled. An unchanged tree is not
+	// sampled further until enough of its data has expired.
 	slices         [][]*run
 	batches        uint64
 	moves          uint64
 	samplesOfState int
-	resampleAfter  int64 // in milliseconds
-	// stripFrom is when enough of the values that are whole will have expired.
+	// resampleAfter is the time, in Unix milliseconds, after which enough data is dead that an advance of the GC
+	// horizon restarts sampling.
+	resampleAfter int64
+	// stripFrom is the time, in Unix milliseconds, at which enough values will have expired to be worth stripping.
 	stripFrom int64
-	// expiries are the steps that all surveys of this state have found.
+	// expiries are the times at which further large amounts of data expire, from all samples of this state.
 	expiries []int64
-	// pacer paces the sample that is being read, across all of its token ranges.
+	// pacer paces the current sample across all of its token ranges.
 	pacer *work.Pacer
 }
 
-// A expiringBytes is a number of bytes that may be dropped from a time on, in milliseconds.
+// expiringBytes is an amount of data that becomes garbage at a given time, in Unix milliseconds.
 type expiringBytes struct {
 	from  int64
 	bytes float64
 }
 
-// deadFrom gives the time from which nothing is alive in a record, if that ever comes.
+// deadFrom returns the time from which r has no live value. It returns false if a value never expires.
 func deadFrom(r *Record) (ms int64, ok bool) {
 	if r.Kind != Causal {
 		return vclock.Expiry(r.Deadline), r.Kind == Tombstone || r.Deadline != 0
@@ -81,7 +81,7 @@ func deadFrom(r *Record) (ms int64, ok bool) {
 	return ms, err == nil
 }
 
-// expiryStepTimes sorts all by time, and gives the times at which each further step of bytes is pending.
+// expiryStepTimes sorts the entries by time, and returns each time at which another step bytes have expired.
 func expiryStepTimes(all []expiringBytes, step float64) (times []int64) {
 	slices.SortFunc(all, func(a, b expiringBytes) int { return cmp.Compare(a.from, b.from) })
 	bytes := 0.0
@@ -95,9 +95,9 @@ func expiryStepTimes(all []expiringBytes, step float64) (times []int64) {
 	return times
 }
 
-// Expired gives a past time, in Unix milliseconds, that Options.Horizon should be beyond, so
-// that the space of expired values comes back; 0 if there is none. It advances only when a good
-// deal more has expired. It is for a caller that does not raise the horizon while nobody writes.
+// Expired returns a past time, in Unix milliseconds, that Options.Horizon should pass so that expired records can
+// be purged. It returns 0 if there is none. The time advances only after a significant amount of further data has
+// expired. It is meant for callers that otherwise advance the horizon only after writes.
 func (t *Tree) Expired() (ms int64) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -120,14 +120,14 @@ func (t *Tree) Expired() (ms int64) {
 	return ms
 }
 
-// isIdleOrLowOnSpace reports whether the tree is at rest, or its volume nearly full. Then it spends more to
-// get space back.
+// isIdleOrLowOnSpace reports whether the tree is idle or refusing puts. In both states it works harder to reclaim
+// space.
 func (t *Tree) isIdleOrLowOnSpace() bool {
 	return t.activity.idle.Load() || t.space.refusingPuts.Load()
 }
 
-// samplingLoop surveys the tree. While that is calm it also gives back the space that was kept for
-// busy writers.
+// samplingLoop periodically estimates garbage and schedules compactions. When the tree is idle or low on space, it
+// also releases preallocated disk space.
 func (t *Tree) samplingLoop() {
 	defer t.workers.Done()
 	timer := time.NewTimer(samplingInterval)
@@ -152,7 +152,7 @@ func (t *Tree) samplingLoop() {
 			t.log.RemoveIdleSegments()
 		}
 		if t.space.usingCompactionSpace.Load() {
-			_ = t.shrinkReserve() // A reserve that stays too large does its job all the same.
+			_ = t.shrinkReserve() // An oversized reserve still works.
 		}
 		t.removeLeftovers()
 		t.scheduleGroupCompactions()
@@ -160,8 +160,8 @@ func (t *Tree) samplingLoop() {
 	}
 }
 
-// sampleAndSchedule finds the slices that are worth a merge, and has them merged. It reports whether
-// memtables were flushed for it: then there is more to be found.
+// sampleAndSchedule samples all slices and marks those with enough garbage for compaction. It returns true if it
+// flushed memtables, in which case another pass may find more garbage.
 func (t *Tree) sampleAndSchedule() (again bool) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -186,7 +186,7 @@ func (t *Tree) sampleAndSchedule() (again bool) {
 	found, err := t.estimateGarbage(v, thorough)
 	t.releaseVersion(v, 0)
 	if err != nil {
-		return false // the next reader or compaction meets it too, and says so
+		return false // The next read or compaction will report the error.
 	}
 	if w.samplesOfState == 1 {
 		w.resampleAfter = math.MaxInt64
@@ -201,7 +201,8 @@ func (t *Tree) sampleAndSchedule() (again bool) {
 	}
 	w.expiries = append(w.expiries, expiryStepTimes(found.expiring, max(minGarbageBytes, found.read/expirySteps))...)
 	switch {
-	case found.mayHaveStrays: // the log may still hold what a merge would drop
+	case found.mayHaveStrays:
+		// Records cannot be purged while the WAL may still hold copies of them.
 		again = t.flushAndReleaseLog() == nil
 	case found.garbageAfterFlush >= minGarbageBytes && found.garbage >= t.garbageThreshold()*found.read:
 		again = t.flushAll(&rotationRequest{lowPriority: true}) == nil
@@ -214,9 +215,9 @@ func (t *Tree) sampleAndSchedule() (again bool) {
 	return again
 }
 
-// garbageThreshold is the share of a slice that must be in vain for a merge while the tree is calm. While values
-// are refused, it is the share that would end that if all slices had it. Once deletes take the room for
-// merges, those cannot wait for so much.
+// garbageThreshold returns the share of garbage at which a slice is compacted when the tree is idle or low on
+// space. While puts are refused, it is the share of all data that must be freed to accept them again. Once deletes
+// use the space reserved for compactions, it falls to the minimum.
 func (t *Tree) garbageThreshold() float64 {
 	if !t.space.refusingPuts.Load() {
 		return compaction.PurgeShare
@@ -228,15 +229,15 @@ func (t *Tree) garbageThreshold() float64 {
 	return min(max(needed, minGarbageShare), compaction.IdleShare)
 }
 
-// garbageEstimate are what a survey found, in bytes.
+// A garbageEstimate is the result of sampling all slices. Sizes are in bytes.
 type garbageEstimate struct {
-	slices            []sliceGarbage // those worth a merge; the others are zero
-	mayHaveStrays     bool           // one of them may have strays
-	read              float64        // by merges of everything
-	garbage           float64        // what these would drop if the memtables were tables
-	garbageAfterFlush float64        // the part of that which they would not drop now
+	slices            []sliceGarbage // indexed by slice; zero for slices not worth compacting
+	mayHaveStrays     bool           // the WAL may still hold records of a slice worth compacting
+	read              float64        // bytes that compacting everything would read
+	garbage           float64        // bytes that flushing and compacting everything would drop
+	garbageAfterFlush float64        // the part of garbage that only a flush makes reclaimable
 	expiring          []expiringBytes
-	strippable        []expiringBytes // see measure
+	strippable        []expiringBytes // values that can be stripped once they expire
 }
 
 func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, err error) {
@@ -278,8 +279,8 @@ func largestRun(runs []*run) *run {
 	return slices.MaxFunc(runs, func(a, b *run) int { return cmp.Compare(a.bytes, b.bytes) })
 }
 
-// toleratedGarbage gives the garbage that one of n slices may hold under load, in bytes and as a share.
-// It is what the picker allows for, so that overwrites are not merged more often.
+// toleratedGarbage returns how much garbage one of n slices may hold under load, in bytes and as a share. The
+// limits match the picker's, so that sampling causes no extra compactions for ordinary overwrites.
 func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 	var all, bottom uint64
 	for _, r := range runs {
@@ -291,20 +292,20 @@ func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 	return max(minGarbageBytes, float64(t.pickerSlack(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
 }
 
-// A sampleStats is what a merge of a sample reads and writes, as bytes of the whole slice.
+// sampleStats is the result of a simulated compaction of a sample. Byte counts are scaled up to the whole slice.
 type sampleStats struct {
 	read, written float64
-	expiring      []expiringBytes // of what it writes
-	strippable    []expiringBytes // the part of that which stripping will free
-	// records were read, not scaled. They are of so many users' keys that are alive.
+	expiring      []expiringBytes // output that will become purgeable later
+	strippable    []expiringBytes // values in the output that can be stripped once they expire
+	// records is the number of input records, and alive the number of live user keys among them. Neither is scaled.
 	records, alive int
-	stored         int     // of the records, those of users in tables
-	added          float64 // the keys that memtables add to those of the tables, in the whole slice
+	stored         int     // user records read from tables, not scaled
+	added          float64 // estimated keys that the memtables add to the whole slice
 }
 
 func (m *sampleStats) garbageBytes() float64 { return m.read - m.written }
 
-// add adds the measure of another token range to m.
+// add adds the statistics of another token range to m.
 func (m *sampleStats) add(other *sampleStats) {
 	m.read += other.read
 	m.written += other.written
@@ -316,8 +317,8 @@ func (m *sampleStats) add(other *sampleStats) {
 	m.added += other.added
 }
 
-// sampleSlice measures a part of a slice: with the memtables, and the tables alone. A tree that is
-// not calm will soon flush by itself or come to rest, and its memtables are left out.
+// sampleSlice samples slice s and returns statistics with and without the memtables. Memtables are included only if
+// thorough is set, since a busy tree will soon flush them or become idle.
 func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}
@@ -370,7 +371,7 @@ func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thor
 		return tables, tables, nil
 	}
 	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isDeadBehindHorizon)
-	below := float64(all.stored) // of a tidy run each is a key
+	below := float64(all.stored) // In a garbage-free run, each record is a live key.
 	if tables.records > 0 {
 		below = float64(tables.alive)
 	}
@@ -378,7 +379,7 @@ func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thor
 	return all, tables, err
 }
 
-// runCursors gives a cursor over some tokens for each run of a slice.
+// runCursors returns a cursor over the tokens from lo to hi for each run of slice s.
 func (v *version) runCursors(s int, lo, hi uint64) (cursors []cursor) {
 	for _, r := range v.slices[s] {
 		cursors = append(cursors, &runCursor{v: v, files: r.tablesBetween(lo, hi), lo: lo, hi: hi})
@@ -386,7 +387,7 @@ func (v *version) runCursors(s int, lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// memCursors gives a cursor for each memtable that has some of the tokens.
+// memCursors returns a cursor for each memtable that has tokens from lo to hi.
 func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	for _, m := range v.mems {
 		if view := m.View(lo, hi); view.Len() > 0 {
@@ -398,16 +399,15 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// isGarbageFree reports whether there is nothing in the runs of a slice that a merge would drop.
-// The properties of a table do not count causal records that are dead, nor system keys, so where it
-// may have any, only samples can tell.
+// isGarbageFree reports whether the runs of a slice are known to contain no garbage. Table properties do not count
+// dead causal records or system keys, so a table that may have those qualifies only after enough clean samples.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
 		return f.Tombstones+f.Expiring > 0 || len(v.dropped[f.ID]) > 0 || (!f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState)
 	}))
 }
 
-// simulateCompaction merges the records of some cursors over v, and counts what is left of them.
+// simulateCompaction merges the cursors and counts what a compaction would read and write. It closes the cursors.
 func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, purgeable func(*Record) bool) (m sampleStats, err error) {
 	read := 0
 	for i, c := range cursors {
@@ -449,7 +449,7 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 	return m, err
 }
 
-// A countingCursor adds up the records that it gives, and their bytes.
+// A countingCursor counts the records and bytes read through a cursor.
 type countingCursor struct {
 	cursor
 	ofTables bool

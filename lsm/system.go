@@ -9,15 +9,15 @@ import (
 // systemNow is the only place where the tree reads the time.
 func systemNow() time.Time { return time.Now() }
 
-// since gives the time that has passed, whatever was done to the clock.
+// since returns the monotonic time elapsed since at.
 func since(at time.Time) time.Duration { return time.Since(at) }
 
-// maxOffset is how far ahead of the clock a dot in the tree may be for Put to
-// stamp above it: a tree alone has nobody to compare its clock with.
+// maxOffset is how far in the future a stored timestamp may be for Put to still overwrite it. It is effectively
+// unlimited, since a standalone tree cannot tell whether its own clock is right.
 const maxOffset = 100 * 365 * 24 * time.Hour
 
-// stoppedTimer gives a timer that runs f once it was reset. It never fires by
-// itself, so that virtual time does not run towards it.
+// stoppedTimer returns a stopped timer that runs f after it is Reset. Unlike a timer with a distant deadline, it
+// does not make simulated time jump ahead.
 func stoppedTimer(f func()) *time.Timer {
 	t := time.AfterFunc(time.Hour, f)
 	t.Stop()

@@ -19,61 +19,64 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Tree is an open directory. All methods are for any goroutine.
+// A Tree is an open LSM tree. Its methods are safe for concurrent use.
 type Tree struct {
-	// Locks are leaves, with these exceptions: a memtable's View takes all of its
-	// shards in order; a shard allocates from its memtable's arena, and that from the
-	// pool; and sweeping comes before mu and before balance, which comes before
-	// metadata and cache.
+	// Mutexes are not nested, with these exceptions:
 	//
-	// No lock is held across I/O, channel operations or callbacks, with two exceptions:
-	// sweeping is held while tables are closed and removed, and a shard calls
-	// Options.Join and Dots, which must not block. Picking a compaction under mu only
-	// computes.
+	//   - A memtable's View locks all of its shards in order.
+	//   - A shard allocates from its memtable's arena, and the arena from the pool.
+	//   - discardMu is taken before mu and cacheSizer, and cacheSizer before metadata and cache.
 	//
-	// A "turn" is a channel of capacity 1 used as a mutex that may be held across I/O.
+	// No mutex is held across I/O, channel operations or callbacks, with two exceptions. discardMu is held while
+	// tables are closed and removed, and a shard calls Options.Join and Dots, which must not block. Picking a
+	// compaction under mu only computes.
+	//
+	// Locks that may be held across I/O, such as editLock, are channels of capacity 1.
 
 	o              Options
 	dir            string
-	readaheadLimit uint64 // see fits
-	cold           string // where cold tables are; empty without Options.ColdDir
+	readaheadLimit uint64 // total table size up to which reads use readahead
+	cold           string // directory of the cold tables; empty without Options.ColdDir
 	clock          *vclock.Clock
 	lock           io.Closer
-	coldLock       io.Closer // of cold; nil while that is not there; owned by recovery, then by who has the turn to make it
-	sliceShift     uint
-	waiters        sync.Pool // of *waiter
-	lookups        sync.Pool // of *lookup
-	memory         *offheap.Pool
-	cache          *cache.Cache // nil: none
-	metadata       metadataCache
-	cacheSizer     cacheSizer
+	// coldLock is the file lock on the cold directory, or nil until that exists. After recovery it is guarded by
+	// coldCreateLock.
+	coldLock   io.Closer
+	sliceShift uint
+	waiters    sync.Pool // pool of *writeWaiter
+	lookups    sync.Pool // pool of *lookup
+	memory     *offheap.Pool
+	cache      *cache.Cache // nil if the record cache is disabled
+	metadata   metadataCache
+	cacheSizer cacheSizer
 
 	version  atomic.Pointer[version]      // nil after Close
-	active   atomic.Pointer[memTable]     // the first mem of version
-	observer atomic.Pointer[func(Record)] // see Observe
+	active   atomic.Pointer[memTable]     // the memtable that receives writes
+	observer atomic.Pointer[func(Record)] // set by Observe
 	nextFile atomic.Uint64                // the next unused file number
-	// memtables were made so far; flushed is the number of the last one in tables.
+	// memtables is the sequence number of the newest memtable, and flushed the number of the last flushed memtable.
 	memtables, flushed atomic.Uint64
 
 	queue *wal.Buffer
-	// Owned by logLoop, or who stands in for it, except where noted.
-	log            *wal.Writer // but Prepare, Release, Segments, Limit and DropNext
-	recoveredTail  []byte      // records for its first segment: see recovery.wait
+	// The next five fields are owned by logLoop, or by a writer in commitAsLeader. Other goroutines may call only
+	// the methods of log that manage spare segments, such as Prepare, Release and Segments.
+	log            *wal.Writer
+	recoveredTail  []byte // records to copy into the next WAL segment; see startWithoutSegment
 	sync           syncTimer
-	severalWriters bool      // the last group was of several writers
-	lastFlush      lastFlush // Close reads it when logLoop has ended
+	severalWriters bool      // the last commit group had more than one batch
+	lastFlush      lastFlush // read by Close after logLoop has exited
 
 	manifest *manifest.Manifest
-	editLock chan struct{} // capacity 1: the turn to edit the manifest
+	editLock chan struct{} // capacity 1: serializes manifest edits
 
 	flushEnded        chan struct{} // capacity 1: wakes logLoop when a memtable was flushed, or cannot be
 	flushSignal       chan struct{} // capacity 1: wakes flushLoop
 	prepareSignal     chan struct{} // capacity 1: wakes prepareLoop
 	compactSignal     chan struct{} // capacity 1: wakes a compactLoop
 	maintenanceSignal chan struct{} // capacity 1: wakes maintenanceLoop
-	discardMu         sync.Mutex    // held by the one sweep
-	coldMoveLock      chan struct{} // capacity 1: the turn to move tables to the cold directory
-	coldCreateLock    chan struct{} // capacity 1: the turn to make the cold directory
+	discardMu         sync.Mutex    // serializes discardUnusedTables
+	coldMoveLock      chan struct{} // capacity 1: serializes moves to the cold directory
+	coldCreateLock    chan struct{} // capacity 1: serializes creating the cold directory
 	coldState         coldVolumeState
 	activity          idleState
 	pacing            pacingState
@@ -82,60 +85,60 @@ type Tree struct {
 	leftovers         leftoverFiles
 	// horizonMoves counts the calls of HorizonMoved.
 	horizonMoves     atomic.Uint64
-	openedAt         time.Time     // for differences
-	versionsReleased chan struct{} // closed when no version is held any more, after Close
-	failed           chan struct{} // closed by fail
-	stopping         chan struct{} // closed when the background is to end
-	stopped          atomic.Bool   // the same, to be polled
+	openedAt         time.Time
+	versionsReleased chan struct{} // closed during Close, once no version or table is referenced
+	failed           chan struct{} // closed when the tree becomes read-only
+	stopping         chan struct{} // closed to stop the background goroutines
+	stopped          atomic.Bool   // set just before stopping is closed, for cheap polling
 	closing          atomic.Bool   // Close has begun, and has closed the queue
-	isolated         atomic.Bool   // see Isolate
-	closeStarted     chan struct{} // closed by Close at its beginning
-	flushBlocked     atomic.Bool   // flushes find no space, or wait for a merge that does not, or the reserve has none
-	reserve          flushReserve
-	logBlocked       atomic.Bool           // a lazy log waits for space: see retryUntilSpace
-	lastShortage     atomic.Pointer[error] // what was missing last; see lacking
-	stats            stats
-	ghost            ghostState
+	isolated         atomic.Bool   // set by Isolate to enable quarantine
+	closeStarted     chan struct{}
+	// flushBlocked is set while there is no space for a flush, for a compaction that flushes wait for, or for the
+	// flush reserve.
+	flushBlocked atomic.Bool
+	reserve      flushReserve
+	logBlocked   atomic.Bool           // an asynchronous WAL is waiting for disk space
+	lastShortage atomic.Pointer[error] // the latest lack of space, descriptors or memory
+	stats        stats
+	ghost        ghostState
 
 	mu struct {
 		sync.Mutex
-		rotations           []*rotationRequest      // asked for by Flush
+		rotations           []*rotationRequest      // pending Flush requests
 		refused             chan struct{}           // closed, and replaced, when a flush finds no space
-		manualCompactions   []*manualCompaction     // asked for by Compact
-		busy                map[*run]bool           // inputs of the compactions that run
-		bottoms             int                     // how many of those make a bottom
-		garbage             []sliceGarbage          // by slice, as the last survey found it
-		expiries            []int64                 // steps of expiry that surveys have found; see Expired
-		groupGarbage        map[uint64]groupGarbage // by the first token of each group
-		dueGroups           []groupGarbage          // groups that wait for their compaction
+		manualCompactions   []*manualCompaction     // Compact calls in progress
+		busy                map[*run]bool           // runs that are being compacted or moved
+		bottoms             int                     // number of running bottom compactions
+		garbage             []sliceGarbage          // the latest estimate for each slice
+		expiries            []int64                 // times at which much sampled data expires; see Expired
+		groupGarbage        map[uint64]groupGarbage // keyed by the first token of each key group
+		dueGroups           []groupGarbage          // key groups scheduled for compaction
 		isDeadBehindHorizon []*tableFile
-		corrupt             []*tableFile      // damaged, to be set aside
-		unreadable          []unreadableTable // that could not be read
-		versions            int               // that are held, and pinned tables
+		corrupt             []*tableFile      // tables waiting to be quarantined
+		unreadable          []unreadableTable // tables waiting to be reread after an I/O error
+		versions            int               // number of live versions and table pins
 		logDone             bool              // logLoop has ended
 		closed              bool
-		err                 error // of the first failure
+		err                 error // the first failure, which made the tree read-only
 	}
 	closeDone     chan struct{} // closed when Close has finished; closeErr is set before
 	closeErr      error
-	background    sync.WaitGroup // logLoop
-	workers       sync.WaitGroup // prepareLoop, flushLoop, each compactLoop, maintenanceLoop, scrubLoop
-	closeBlockers sync.WaitGroup // calls that Close waits for; see hold
+	background    sync.WaitGroup // tracks logLoop
+	workers       sync.WaitGroup // tracks all background goroutines except logLoop
+	closeBlockers sync.WaitGroup // calls that Close waits for; see tryBlockClose
 }
 
-// Identity tells the directory from all others: a restored checkpoint has another
-// than the tree that it was made of.
+// Identity returns the unique ID of the directory. A restored checkpoint gets a different ID from its source tree.
 func (t *Tree) Identity() [16]byte { return t.manifest.State().Directory }
 
-// failure gives the error that ended writing, or nil.
+// failure returns the error that made the tree read-only, or nil.
 func (t *Tree) failure() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.err
 }
 
-// newMemtable makes a memtable for about that many keys, whose log begins with the
-// given segment.
+// newMemtable creates a memtable sized for the given number of keys. Its WAL starts at segment first.
 func (t *Tree) newMemtable(first uint64, keys int) *memTable {
 	return &memTable{
 		Table: memtable.New(memtable.Options{
@@ -146,7 +149,8 @@ func (t *Tree) newMemtable(first uint64, keys int) *memTable {
 	}
 }
 
-// fail ends all writing, for good. The first cause counts.
+// fail makes the tree read-only until it is reopened. It returns an ErrReadOnly that wraps the first cause ever
+// reported.
 func (t *Tree) fail(cause error) error {
 	f := &readOnlyError{cause}
 	t.queue.Close(f)
@@ -175,12 +179,13 @@ type readOnlyError struct{ cause error }
 func (f *readOnlyError) Error() string   { return ErrReadOnly.Error() + ": " + f.cause.Error() }
 func (f *readOnlyError) Unwrap() []error { return []error{ErrReadOnly, permanentError{f.cause}} }
 
-// Close writes and syncs what was submitted, flushes it if that is cheap, ends the background work and calls
-// like Ingest and Checkpoint, waits for reads and scans that still run, and unlocks
-// the directory. When that takes long the log says what it waits for: a scan that was
-// left by iter.Pull2 without its stop never ends. It gives the error that ended writing, if there was one. It may be
-// called twice, but not from a completion, nor from the body of a Scan, nor from the
-// records of an Ingest.
+// Close writes and syncs all submitted batches, and flushes the memtable if that is cheap. It stops background
+// work, aborts calls such as Ingest and Checkpoint, waits for running reads and scans, and unlocks the directory.
+// If the wait is long, it logs the reason. A scan started with iter.Pull2 blocks Close until its stop function is
+// called.
+//
+// Close returns the error that made the tree read-only, if any. It may be called more than once, but not from a
+// completion callback, the body of a Scan, or the iterator passed to Ingest.
 func (t *Tree) Close() error {
 	t.mu.Lock()
 	again := t.mu.closed
@@ -211,7 +216,7 @@ func (t *Tree) waitAndWarn(what string, wait func()) {
 	work.WaitWithReports(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
 }
 
-// shutDown ends everything but the log's goroutine, which has ended.
+// shutDown stops the remaining background work and releases all resources. logLoop must have exited.
 func (t *Tree) shutDown() error {
 	t.stopped.Store(true)
 	close(t.stopping)
@@ -236,7 +241,8 @@ func (t *Tree) shutDown() error {
 func (t *Tree) recordLogEnd() error {
 	at := t.log.At()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
-	// An end before the log's first segment would later count as evidence that this segment never had a group.
+	// Never record an end before the first WAL segment. Recovery would take that as proof that the segment was
+	// always empty.
 	state := t.manifest.State()
 	if t.failure() != nil || t.log.Unsynced() || state.LogEnd == end || end.Segment < state.LogFrom {
 		return nil
@@ -251,8 +257,8 @@ func (t *Tree) recordLogEnd() error {
 	return err
 }
 
-// discardUnusedTables discards the tables that no version references. It also waits for a concurrent
-// sweep to finish.
+// discardUnusedTables discards the tables that no version references. It also waits for a concurrent call to
+// finish.
 func (t *Tree) discardUnusedTables() error {
 	t.discardMu.Lock()
 	defer t.discardMu.Unlock()
@@ -267,8 +273,9 @@ func (t *Tree) discardUnusedTables() error {
 	return errors.Join(errs...)
 }
 
-// Close flushes a log of middling size. Otherwise a program that is run often and writes little would
-// replay the same log at each Open. A shorter one is not worth its tables, and a longer one would delay Close.
+// Close flushes the memtable if its WAL size is between shortLogBytes and longLogBytes. Otherwise a program that
+// runs often and writes little would replay the same WAL at each Open. A shorter WAL is not worth new tables, and a
+// longer one would delay Close.
 const (
 	shortLogBytes = 128 << 10
 	longLogBytes  = 32 << 20
@@ -276,11 +283,11 @@ const (
 
 // A lastFlush is the flush that Close waits for.
 type lastFlush struct {
-	flushed, refused <-chan struct{} // nil if there is none
+	flushed, refused <-chan struct{} // nil if Close does not flush
 }
 
-// beginLastFlush seals the active memtable if its flush is worthwhile, and has neither to queue nor to
-// make room. It is called by logLoop when all is committed.
+// beginLastFlush starts a flush for Close, if the WAL size justifies it and the flush need not wait for other work
+// or for space. logLoop calls it after the last commit.
 func (t *Tree) beginLastFlush() {
 	m := t.active.Load()
 	logged := m.logBytes.Load()
@@ -302,7 +309,8 @@ func (t *Tree) beginLastFlush() {
 	}
 }
 
-// awaitLastFlush follows the end of logLoop. If the flush finds no space, the log keeps the records.
+// awaitLastFlush waits for the flush started by beginLastFlush. If the flush runs out of space, the records stay in
+// the WAL.
 func (t *Tree) awaitLastFlush() {
 	if t.lastFlush.flushed == nil {
 		return
@@ -314,16 +322,16 @@ func (t *Tree) awaitLastFlush() {
 	}
 }
 
-// Format is the format version of the directory: 1, unless it was raised.
+// Format returns the format version of the directory, which is 1 until it is raised.
 func (t *Tree) Format() int { return int(t.manifest.State().Version()) }
 
 // RaiseFormat is RaiseFormatTo(2).
 func (t *Tree) RaiseFormat() error { return t.RaiseFormatTo(2) }
 
-// RaiseFormatTo gives the directory a format version up to 4, for good: releases that know
-// only lower ones refuse it, and its later checkpoints and backups, with ErrIncompatible. The
-// change is atomic, and durable on return; after an error the directory has either version.
-// If it has that version already, or a higher one, there is no I/O.
+// RaiseFormatTo permanently raises the directory's format version, up to 4. Releases that know only lower versions
+// then refuse the directory, and its later checkpoints and backups, with ErrIncompatible. The change is atomic, and
+// durable on return. After an error the directory has either version. If the version is already high enough, there
+// is no I/O.
 func (t *Tree) RaiseFormatTo(version int) error {
 	if version < 1 || version > manifest.NewestVersion {
 		return fmt.Errorf("%w: format version %d; there are 1 to %d", ErrInvalid, version, manifest.NewestVersion)

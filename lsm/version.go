@@ -17,36 +17,34 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A memTable is a memtable with the log that backs it.
+// A memTable is a memtable together with its WAL bookkeeping.
 //
-// Invariant: a record in a mem is in the mem's segments or in later ones, so
-// that the segments before those of the oldest mem are not needed.
+// Invariant: each record of a memTable is logged in its own segments or later ones, so segments before those of the
+// oldest memTable are not needed.
 //
-// Its memory is freed when it is in no version that is held. Invariant: whoever
-// touches its records holds a version that it is in, from before until after; or
-// has entered it, which keeps it from being flushed and thus in the current
-// version; or is flushLoop, which alone takes mems out of the current version.
-// Enter and Leave are safe without.
+// The memory is freed when no live version contains the memTable. Code that accesses its records must therefore
+// hold such a version, or be between BeginWrite and EndWrite, which prevents the flush. The exception is flushLoop,
+// since only it removes memtables from the current version. BeginWrite and EndWrite themselves are always safe to
+// call.
 type memTable struct {
 	*memtable.Table
-	versions        atomic.Int64               // that it is in
-	number          uint64                     // counts the memtables of this Open
-	firstSegment    uint64                     // its first segment
-	segments        int                        // how many; owned by the log's goroutine
-	earlierLogBytes int64                      // bytes in those before the last one; likewise
-	logBytes        atomic.Int64               // bytes of all its records in the log, about
-	flushed         chan struct{}              // closed when its records are in tables
-	flushAwaited    atomic.Bool                // somebody waits for that
-	flushWanted     atomic.Bool                // somebody patient does
-	cachedMaxDot    atomic.Pointer[vclock.Dot] // its highest dot; nil while it may change
-	readBits        atomic.Pointer[base.Bits]  // marks of the tokens that were read; nil: none
-	numReadBits     uint64                     // how many there are
-	keyOvercount    atomic.Int64               // of the Balance of it and all newer ones: see recount
+	versions        atomic.Int64 // number of live versions that contain the memtable
+	number          uint64       // sequence number since Open
+	firstSegment    uint64
+	segments        int                        // number of WAL segments; owned by logLoop
+	earlierLogBytes int64                      // bytes in all but the last segment; owned by logLoop
+	logBytes        atomic.Int64               // approximate WAL size of all its records
+	flushed         chan struct{}              // closed when the flush is complete
+	flushAwaited    atomic.Bool                // a Flush call waits for this memtable
+	flushWanted     atomic.Bool                // a low-priority caller waits for the flush
+	cachedMaxDot    atomic.Pointer[vclock.Dot] // nil until the memtable is immutable
+	readBits        atomic.Pointer[base.Bits]  // bitmap of the tokens read; nil before the first read
+	numReadBits     uint64
+	keyOvercount    atomic.Int64 // correction for EstimatedKeys; see correctKeyCount
 }
 
-// mayHaveDotAbove reports whether the memtable, which is sealed, may hold a dot above d.
-// Writes mostly come in the order of their stamps: for them that is the answer,
-// and a look into a memtable that the processor has not in its cache is saved.
+// mayHaveDotAbove reports whether the frozen memtable may hold a dot above d. Most writes arrive in timestamp
+// order, so this check usually saves a lookup and its CPU cache misses.
 func (m *memTable) mayHaveDotAbove(d vclock.Dot) bool {
 	top := m.cachedMaxDot.Load()
 	if top == nil {
@@ -60,7 +58,8 @@ func (m *memTable) mayHaveDotAbove(d vclock.Dot) bool {
 	return d.Less(*top)
 }
 
-// size is what its tables may take. Its memory comes in large pieces, which may be empty.
+// size estimates the disk space needed to flush m. It is capped by the WAL size, because memory is allocated in
+// large pieces that may be mostly empty.
 func (m *memTable) size() int64 { return min(m.Bytes(), m.logBytes.Load()) }
 
 // appendTo appends all records, encoded for the log.
@@ -74,33 +73,38 @@ func (m *memTable) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// A tableFile is a live table. Its outline and its parts are loaded when they are needed: see
-// metadata.
+// A tableFile is a live table. Its file, filter and index are loaded on demand (see metadataCache).
 type tableFile struct {
 	manifest.Table
 	t *Tree
 
 	outline             atomic.Pointer[table.Outline]
 	file, filter, index atomic.Pointer[tableResource]
-	outlineBytes        int64        // as they are counted; guarded by metadata.mu
-	countedRank         evictionRank // for which its filter counts while that is not 0; guarded likewise
-	loading             atomic.Bool  // somebody reads the filter or the index
+	outlineBytes        int64        // size charged for the outline; guarded by metadataCache.mu
+	countedRank         evictionRank // rank under which the filter is accounted; guarded by metadataCache.mu
+	loading             atomic.Bool  // a goroutine is loading the filter or the index
 
-	versions             atomic.Int64   // that it is in
-	handles              atomic.Int64   // open descriptors of it; less discarded when no version has it any more
-	reads                atomic.Uint64  // see countReadForWarming
-	obsolete             atomic.Bool    // no manifest names it any more: delete the file
-	corrupt              atomic.Bool    // damage was met in it
-	unreadable           atomic.Bool    // it could not be read, and will be read again
-	quarantined          atomic.Bool    // no manifest names it any more because of that: keep the file
-	strayLimit           uint64         // the last memtable whose log may hold strays of it: see Tree.strays
-	onlyPlainUserRecords bool           // it is known to have no causal record, and none of a system token
-	purged               bool           // a merge of the whole slice wrote it, all behind the horizon
-	firstUnpurged        unpurgedRecord // with purged: what was kept for the horizon alone
+	versions    atomic.Int64  // number of versions and pins that reference the table
+	handles     atomic.Int64  // open descriptors, minus discardedBias once the table is discarded
+	reads       atomic.Uint64 // read count, used for cache warming
+	obsolete    atomic.Bool   // removed from the manifest, so the file is to be deleted
+	corrupt     atomic.Bool
+	unreadable  atomic.Bool // had an I/O error and is scheduled for a reread
+	quarantined atomic.Bool // removed from the manifest as corrupt; the file is kept
+	// strayLimit is the number of the last memtable whose WAL may hold copies of this table's records.
+	strayLimit uint64
+	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
+	onlyPlainUserRecords bool
+	// purged is set if a compaction of the whole slice wrote the table when the GC horizon seemed to be past all of
+	// its records. Another compaction would then purge nothing more.
+	purged bool
+	// firstUnpurged is a record that was kept because it was above the GC horizon. Once the horizon passes it, the
+	// purged flag is ignored.
+	firstUnpurged unpurgedRecord
 }
 
-// An unpurgedRecord is a record that a merge of a whole slice could not drop since its token's
-// horizon was behind it. The zero value is none.
+// An unpurgedRecord identifies a record that a compaction kept because the GC horizon had not passed it. The zero
+// value means no record.
 type unpurgedRecord struct {
 	token uint64
 	dot   vclock.Dot
@@ -108,7 +112,7 @@ type unpurgedRecord struct {
 
 func (f *tableFile) name() string { return f.t.tableName(&f.Table) }
 
-// tableName gives the path of a table's file.
+// tableName returns the path of a table's file.
 func (t *Tree) tableName(m *manifest.Table) string {
 	if m.Cold {
 		return path.Join(t.cold, base.TableName(m.ID))
@@ -119,51 +123,49 @@ func (t *Tree) tableName(m *manifest.Table) string {
 // covers reports whether the token is within the table's range.
 func (f *tableFile) covers(token uint64) bool { return f.MinToken <= token && token <= f.MaxToken }
 
-// A version is what the tree holds at one instant. Readers hold on to one; it
-// is never changed.
+// A version is an immutable snapshot of the tree's list of memtables and tables. A reader holds a reference to one
+// version.
 type version struct {
 	refs     [readSlots]paddedCounter
-	replaced atomic.Bool // nobody new holds on to it
-	ended    atomic.Bool // and nobody is left
+	replaced atomic.Bool // the version is no longer current and gains no readers
+	ended    atomic.Bool // the last reader has left and the version was freed
 	mems     []*memTable // newest first; the first one is active
-	// bytes are those of all tables, rawBytes those of the keys and values of their records.
+	// bytes, rawBytes and records are totals over all tables: size on disk, uncompressed size, and record count.
 	bytes, rawBytes, records uint64
 	// slices are the runs of each token slice, highest max dot first.
 	slices [][]*run
-	// damaged is what may be missing from the tables.
+	// damaged lists the token ranges that may have lost records.
 	damaged []Range
-	// dropped are the parts of tables that count as not there, by file number.
+	// dropped maps a table's number to the token ranges that readers must ignore in that table.
 	dropped map[uint64]base.Spans
 }
 
-// readaheadLimitFor gives the bytes of tables up to which reads bring all of them into the page cache. That has
-// to hold them beside what else the machine does, and it must take only a second or two: meanwhile
-// each get waits for a hundred times what it needs.
+// readaheadLimitFor returns the total table size up to which reads use readahead to warm the page cache. The tables
+// must fit into half of the machine's memory. They must also load within a second or two, since meanwhile each get
+// reads about a hundred times what it needs.
 func readaheadLimitFor(memory int64) uint64 { return uint64(min(memory/2, 1<<30)) }
 
-// isSmallEnoughForReadahead reports whether the tables are small enough for that.
+// isSmallEnoughForReadahead reports whether the total size of the tables is within readaheadLimit.
 func (t *Tree) isSmallEnoughForReadahead() bool {
 	v := t.version.Load()
 	return v != nil && v.bytes <= t.readaheadLimit
 }
 
-// sliceIndex gives the index of a token's slice.
+// sliceIndex returns the index of the slice that contains token.
 func (t *Tree) sliceIndex(token uint64) int { return int(token >> t.sliceShift) }
 
-// readSlots is how many counters there are of what readers hold: one would be
-// handed from core to core with every read. A goroutine gives back in the slot in
-// which it took, and the readers of one core have few slots in common with those
-// of another: see lookup.
+// readSlots is the number of shards in the reference counts that readers update. A single counter would bounce
+// between cores on every read. A reference must be released in the slot in which it was acquired.
 const readSlots = 16
 
-// paddedCounter counts in a slot. Each has a pair of cache lines, as they are fetched.
+// A paddedCounter is an atomic counter padded to two cache lines, since CPUs fetch lines in pairs.
 type paddedCounter struct {
 	atomic.Int64
 	_ [120]byte
 }
 
-// acquireVersion gives the current version, or nil when the tree is closed. It never
-// blocks. Release it with the same slot.
+// acquireVersion returns a reference to the current version, or nil if the tree is closed. It never blocks. Pass
+// the same slot to releaseVersion.
 func (t *Tree) acquireVersion(slot int) *version {
 	for {
 		v := t.version.Load()
@@ -174,12 +176,12 @@ func (t *Tree) acquireVersion(slot int) *version {
 		if t.version.Load() == v {
 			return v
 		}
-		t.releaseVersion(v, slot) // it may have ended
+		t.releaseVersion(v, slot) // v was replaced and may already be freed, so retry.
 	}
 }
 
-// releaseVersion gives up a version. Memtables that only it held are freed, tables are
-// left to the janitor.
+// releaseVersion drops a reference to v. The last reference to an old version frees its unused memtables and queues
+// its unused tables for deletion.
 func (t *Tree) releaseVersion(v *version, slot int) {
 	v.refs[slot].Add(-1)
 	if v.replaced.Load() {
@@ -187,7 +189,7 @@ func (t *Tree) releaseVersion(v *version, slot int) {
 	}
 }
 
-// retireVersion gives up a version that has just ceased to be the current one.
+// retireVersion marks v as no longer current, and frees it if it has no readers.
 func (t *Tree) retireVersion(v *version) {
 	v.replaced.Store(true)
 	t.freeVersionIfUnused(v)
@@ -221,8 +223,8 @@ func (t *Tree) freeVersionIfUnused(v *version) {
 	t.dropRefAndQueueTables(dead)
 }
 
-// dropRefAndQueueTables leaves tables that nothing holds any more to the janitor, after one holder
-// has gone.
+// dropRefAndQueueTables accounts for a freed version or table pin, and queues the now unreferenced tables for
+// compactLoop to discard.
 func (t *Tree) dropRefAndQueueTables(dead []*tableFile) {
 	t.mu.Lock()
 	t.mu.isDeadBehindHorizon = append(t.mu.isDeadBehindHorizon, dead...)
@@ -236,10 +238,9 @@ func (t *Tree) dropRefAndQueueTables(dead []*tableFile) {
 	}
 }
 
-// installVersion installs the version that f makes of the current one. f changes the
-// copy that it is given and does no I/O. What the manifest says beside the tables
-// comes in by commitEditLocked alone, together with the tables: another change, of a
-// rotation, may come between an edit and its version.
+// installVersion copies the current version, lets f modify the copy, and makes it current. f must do no I/O.
+// Damaged and dropped ranges are copied from the old version, not from the manifest. A rotation can run between a
+// manifest edit and its version, and must not expose the edit's ranges without its tables.
 func (t *Tree) installVersion(f func(v *version)) {
 	t.mu.Lock()
 	old := t.version.Load()
@@ -268,7 +269,7 @@ func (t *Tree) installVersion(f func(v *version)) {
 	}
 }
 
-// copyRangesFrom sets what of a manifest's state is no table.
+// copyRangesFrom sets the version's damaged and dropped ranges from the manifest state.
 func (v *version) copyRangesFrom(state *manifest.State) {
 	v.damaged = nil
 	for _, d := range state.Damaged {
@@ -277,7 +278,7 @@ func (v *version) copyRangesFrom(state *manifest.State) {
 	v.dropped = state.Dropped
 }
 
-// replaceRuns takes runs out of a version and puts tables in.
+// replaceRuns removes runs from v and adds tables, which it groups into new runs.
 func (v *version) replaceRuns(remove []*run, add []*tableFile) {
 	bySlice := map[uint32][]*tableFile{}
 	for _, f := range add {
@@ -285,7 +286,7 @@ func (v *version) replaceRuns(remove []*run, add []*tableFile) {
 	}
 	for _, r := range remove {
 		s := r.files[0].Slice
-		bySlice[s] = append(bySlice[s], nil...) // touched, also when nothing comes instead
+		bySlice[s] = append(bySlice[s], nil...) // Rebuild the slice even if it gets no new tables.
 	}
 	for i, files := range bySlice {
 		s := slices.DeleteFunc(slices.Clone(v.slices[i]), func(r *run) bool { return slices.Contains(remove, r) })
@@ -297,7 +298,7 @@ func (v *version) replaceRuns(remove []*run, add []*tableFile) {
 	}
 }
 
-// wake wakes the goroutine that waits on c, which has capacity 1.
+// wake signals the goroutine that waits on c, without blocking. c must have capacity 1.
 func wake(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -305,21 +306,22 @@ func wake(c chan struct{}) {
 	}
 }
 
-// A run is a sequence of tables of one slice that do not overlap: a token is in
-// one of them. Its tables never change, and it is the same in all versions that have it.
+// A run is a sorted sequence of non-overlapping tables in one slice. Its list of tables is immutable, and versions
+// share the same run value.
 type run struct {
 	level  uint8
 	files  []*tableFile // ascending by token, at least one
-	maxDot vclock.Dot   // the highest of any
+	maxDot vclock.Dot   // the highest dot in any of the tables
 	bytes  uint64
 
-	cleanSamples int // that found no garbage, present or to come; owned by samplingLoop
-	// liveKeysPerRecord is the number of keys with a value for each record, as the last sample of the slice
-	// has found; nil before.
+	// cleanSamples counts the samples that found neither garbage nor expiring data. It is owned by samplingLoop.
+	cleanSamples int
+	// liveKeysPerRecord is the ratio of live keys to records in the last sample of the slice, or nil before the
+	// first sample.
 	liveKeysPerRecord atomic.Pointer[float64]
 }
 
-// groupIntoRuns makes runs of the tables of one slice.
+// groupIntoRuns groups the tables of one slice by level and run ID.
 func groupIntoRuns(files []*tableFile) []*run {
 	slices.SortFunc(files, func(a, b *tableFile) int {
 		return cmp.Or(cmp.Compare(a.Level, b.Level), cmp.Compare(a.Run, b.Run), cmp.Compare(a.MinToken, b.MinToken))
@@ -341,7 +343,7 @@ func groupIntoRuns(files []*tableFile) []*run {
 	return runs
 }
 
-// findTable gives the table that may hold the token, or nil.
+// findTable returns the table whose range contains token, or nil.
 func (r *run) findTable(token uint64) *tableFile {
 	i := 0
 	if len(r.files) > 1 {
@@ -353,14 +355,14 @@ func (r *run) findTable(token uint64) *tableFile {
 	return r.files[i]
 }
 
-// tablesBetween gives the tables that may hold tokens from lo to hi.
+// tablesBetween returns the tables that overlap the tokens from lo to hi.
 func (r *run) tablesBetween(lo, hi uint64) []*tableFile {
 	i := sort.Search(len(r.files), func(i int) bool { return r.files[i].MaxToken >= lo })
 	j := i + sort.Search(len(r.files)-i, func(j int) bool { return r.files[i+j].MinToken > hi })
 	return r.files[i:j]
 }
 
-// tables gives all tables of a version.
+// tables iterates over all tables of the version.
 func (v *version) tables() iter.Seq[*tableFile] {
 	return func(yield func(*tableFile) bool) {
 		for _, s := range v.slices {
@@ -375,8 +377,8 @@ func (v *version) tables() iter.Seq[*tableFile] {
 	}
 }
 
-// areRunsCurrent reports whether all of the runs are still in the tree. The answer stays valid
-// while the caller holds t.edits.
+// areRunsCurrent reports whether all of the runs are still in the tree. The answer stays valid while the caller
+// holds t.editLock.
 func (t *Tree) areRunsCurrent(runs ...*run) bool {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -386,7 +388,7 @@ func (t *Tree) areRunsCurrent(runs ...*run) bool {
 	return !slices.ContainsFunc(runs, func(r *run) bool { return !slices.Contains(v.slices[r.files[0].Slice], r) })
 }
 
-// runOf gives the run that has the table in the current version, or nil.
+// runOf returns the run that contains f in the current version, or nil.
 func (t *Tree) runOf(f *tableFile) *run {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -401,7 +403,7 @@ func (t *Tree) runOf(f *tableFile) *run {
 	return nil
 }
 
-// replaceTable puts other tables in the place of one in a run.
+// replaceTable replaces table f of run r by zero or more tables.
 func (v *version) replaceTable(r *run, f *tableFile, by ...*tableFile) {
 	for _, other := range r.files {
 		if other != f {
@@ -411,7 +413,7 @@ func (v *version) replaceTable(r *run, f *tableFile, by ...*tableFile) {
 	v.replaceRuns([]*run{r}, by)
 }
 
-// describeRuns describes a version to package compaction. It asks for the horizon.
+// describeRuns converts the runs of v to the input of the compaction picker. It calls Options.Horizon.
 func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 	all := make([][]compaction.Run, len(v.slices))
 	t.mu.Lock()
@@ -429,7 +431,8 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 					c.Unproven += f.Bytes
 				}
 			}
-			if i < len(found) && slices.Contains(s, found[i].largest) { // their weight counts, not their number
+			if i < len(found) && slices.Contains(s, found[i].largest) {
+				// The sampled estimate is still valid. Convert its share of bytes to a record count for the picker.
 				c.Wasteful = true
 				c.Purgeable = max(c.Purgeable, uint64(math.Ceil(found[i].share*float64(c.Records))))
 			}
@@ -439,12 +442,12 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 	return all
 }
 
-// horizonSamples is how many tokens of a slice sliceHorizon asks.
+// horizonSamples is the number of tokens at which sliceHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceHorizon gives the lowest horizon of a slice, as far as some of its tokens tell. Those without
-// any do not count: they are other nodes'. It is the highest dot there is where no run is to be kept
-// apart, as on a volume that is nearly full.
+// sliceHorizon estimates the lowest GC horizon in a slice by sampling tokens. It ignores tokens without a horizon,
+// which belong to other nodes. It returns the maximum dot if the picker should not treat runs above the horizon
+// separately, as on a nearly full volume.
 func (t *Tree) sliceHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {
@@ -459,10 +462,9 @@ func (t *Tree) sliceHorizon(slice int, runs []*run) vclock.Dot {
 	return low
 }
 
-// estimatePurgeable estimates the records of a table that a merge of its whole slice
-// would drop: none before the horizon is past the table, and none in a table
-// that came out of such a merge, which has dropped what it could, until the horizon
-// is past what that kept.
+// estimatePurgeable estimates how many records of f a compaction of its whole slice would drop. It returns 0 until
+// the GC horizon has passed the table. For a table that such a compaction wrote, it returns 0 until the horizon
+// passes f.firstUnpurged, so that the compaction is not repeated in vain.
 func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
 	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasHorizonPassed(f.firstUnpurged)) || f.mayHaveStrays() {
 		return 0
@@ -481,7 +483,7 @@ func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
 	return min(n, f.Count)
 }
 
-// hasHorizonPassed reports whether the horizon is past what a merge kept for it.
+// hasHorizonPassed reports whether the GC horizon has reached the record a.
 func (t *Tree) hasHorizonPassed(a unpurgedRecord) bool {
 	return !a.dot.IsZero() && !t.o.Horizon(a.token).Less(a.dot)
 }

@@ -11,12 +11,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A writeWaiter is what a synchronous writer waits on. It is reused.
+// A writeWaiter lets a blocking write wait for its commit. Waiters are pooled.
 type writeWaiter struct {
 	batch [1]Record
 	err   error
 	ready chan struct{} // capacity 1, never closed
-	done  func(error)   // complete, bound once
+	done  func(error)   // the complete method, bound once to avoid allocations
 	park  *wal.Parker
 }
 
@@ -26,15 +26,15 @@ func newWaiter() any {
 	return w
 }
 
-// complete runs where the group is committed; there is room in the channel.
+// complete delivers the result of the write. It runs on the committing goroutine and never blocks.
 func (w *writeWaiter) complete(err error) {
 	w.err = err
 	w.ready <- struct{}{}
 }
 
-// Put writes a value under the tree's own clock. On return it is visible, and
-// durable as Options.Sync says. Key and value are copied. After an
-// ErrUncertain the outcome is unknown; after any other error nothing was written.
+// Put writes a value with a timestamp from the tree's clock. On return the value is visible, and durable according
+// to Options.Sync. Key and value are copied. After ErrUncertain the outcome is unknown. After any other error,
+// nothing was written.
 func (t *Tree) Put(key, value []byte) error {
 	return t.write(Record{Kind: Value, Key: key, Value: value})
 }
@@ -44,8 +44,8 @@ func (t *Tree) Delete(key []byte) error {
 	return t.write(Record{Kind: Tombstone, Key: key})
 }
 
-// write stamps r and applies it. The key may hold a newer dot, from Apply or from before the clock
-// was set back. That would hide the write, so it is repeated with a stamp above that dot.
+// write assigns a timestamp to r and applies it. The key may already have a newer dot, from Apply or from before
+// the clock was set back. That would hide the write, so it is retried with a higher timestamp.
 func (t *Tree) write(r Record) error {
 	w := t.waiters.Get().(*writeWaiter)
 	r.Token = base.Token(r.Key)
@@ -53,7 +53,7 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeAbove(newer.Stamp, &r, w)
 		if err != nil {
-			// An earlier attempt is in the tree, and what it met may only have seemed newer.
+			// The earlier attempt was stored and may be visible, since Newer can be a false positive.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -62,7 +62,7 @@ func (t *Tree) write(r Record) error {
 	return err
 }
 
-// writeAbove applies r with a new stamp, which is above the given one, and gives its Newer.
+// writeAbove applies r with a new timestamp greater than above, and returns the resulting Record.Newer.
 func (t *Tree) writeAbove(above uint64, r *Record, w *writeWaiter) (newer vclock.Dot, err error) {
 	stamp, err := t.clock.Next(above)
 	if err != nil {
@@ -75,16 +75,16 @@ func (t *Tree) writeAbove(above uint64, r *Record, w *writeWaiter) (newer vclock
 	return w.batch[0].Newer, err
 }
 
-// Apply joins records that carry their dots, in any order, any number of times.
-// On return they are visible, and durable as Options.Sync says. Keys and values
-// are copied; a token is taken as it is. The records are brought into normal form in place: bounds of
-// causal ones are computed, and a causal one that is what a plain write makes
-// becomes that. Newer is set as Record describes. Errors are as for Put, and
-// hold for the whole batch.
+// Apply merges records that already have dots into the tree. Records may be applied in any order and any number of
+// times. On return they are visible, and durable according to Options.Sync. Keys and values are copied, and tokens
+// are not checked against keys. Errors are as for Put and apply to the whole batch.
+//
+// Apply modifies the batch. It computes Min and Max of causal records, converts a causal record that is equivalent
+// to one plain write into a plain record, and sets Newer as described at Record.
 func (t *Tree) Apply(batch []Record) error { return t.applyBatch(batch, false) }
 
-// ApplySync is Apply, durable on return under every policy. By then every batch that was submitted before
-// it has been told its outcome.
+// ApplySync is like Apply, but the batch is durable on return under every sync policy. By then, all batches
+// submitted earlier have completed.
 func (t *Tree) ApplySync(batch []Record) error { return t.applyBatch(batch, true) }
 
 func (t *Tree) applyBatch(batch []Record, sync bool) error {
@@ -94,11 +94,10 @@ func (t *Tree) applyBatch(batch []Record, sync bool) error {
 	return err
 }
 
-// Submit is Apply without waiting: done gets the outcome, once, on the goroutine
-// that commits the group, the log's or that of a lone writer, and must not block. Keys
-// and values are copied before Submit returns; batch itself must stay as it is until done
-// is called. Submit never blocks: what it refuses (ErrClosed, ErrOverloaded, ErrReadOnly,
-// an invalid record) it refuses by calling done itself, before it returns.
+// Submit is a non-blocking Apply. It calls done exactly once with the result, on the committing goroutine, which
+// may be another writer's. The callback must not block. Keys and values are copied before Submit returns, but the
+// batch slice must not be changed until done is called. If the batch is refused outright (ErrClosed, ErrOverloaded,
+// ErrReadOnly or an invalid record), Submit calls done before it returns.
 func (t *Tree) Submit(batch []Record, done func(error)) {
 	size, err := t.validateBatch(batch)
 	if err != nil {
@@ -116,9 +115,9 @@ func (t *Tree) Submit(batch []Record, done func(error)) {
 	t.pacing.unpaced.Add(int64(size))
 }
 
-// SubmitHere is like Submit, but may call done on the caller's goroutine: under a lazy
-// policy it does so before returning. If the log is lagging it behaves like Submit,
-// which gives back-pressure to callers that wait for done.
+// SubmitHere is like Submit, but under SyncEvery and SyncNever it usually applies the batch and calls done before
+// returning. If the log is lagging, it behaves like Submit, which gives back-pressure to callers that wait for
+// done.
 func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 	tried, err := t.TryApply(batch)
 	if tried {
@@ -128,8 +127,8 @@ func (t *Tree) SubmitHere(batch []Record, done func(error)) {
 	}
 }
 
-// TryApply is Apply if that need not wait: under a lazy policy, while the log keeps up, and if no
-// table has to be read for Record.Exact. Otherwise it does nothing and reports false.
+// TryApply applies the batch only if that needs no waiting: the policy is SyncEvery or SyncNever, the log is
+// keeping up, and Record.Exact requires no table read. Otherwise it does nothing and returns false.
 func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 	if !t.o.Sync.async || !t.queue.IsUnderHalfFull() || t.mayReadTables(batch) {
 		return false, nil
@@ -148,10 +147,11 @@ func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 	return true, nil
 }
 
-// Spare reports whether less than half of Options.LogBufferBytes waits for the log.
+// Spare reports whether the buffer of the write-ahead log is less than half full.
 func (t *Tree) Spare() bool { return t.queue.IsUnderHalfFull() }
 
-// apply writes a batch and waits on w as far as the policy asks for.
+// apply validates, throttles and writes a batch. It waits for durability if the sync argument or the sync policy
+// requires it.
 func (t *Tree) apply(batch []Record, sync bool, w *writeWaiter) error {
 	size, err := t.validateBatch(batch)
 	if err != nil {
@@ -187,8 +187,8 @@ func (t *Tree) applyDurably(e wal.Entry, w *writeWaiter) error {
 	}
 }
 
-// enqueue appends e to the log's buffer, and reports whether its writer has to commit it. Under a lazy
-// policy it never has, since that commit may wait for space on behalf of others.
+// enqueue appends e to the WAL buffer and reports whether the caller must commit it. Under an asynchronous sync
+// policy the caller never commits, since a commit may block until there is disk space for other writers' records.
 func (t *Tree) enqueue(e wal.Entry) (leads bool, err error) {
 	if t.o.Sync.async {
 		return false, t.queue.Append(e)
@@ -202,10 +202,11 @@ func (t *Tree) waitForBuffer(w *writeWaiter) {
 	t.queue.WaitNotFull(w.park)
 }
 
-// commitAsLeader commits a group in the place of logLoop, which saves a lone writer two context switches.
+// commitAsLeader commits a group on the writer's goroutine instead of logLoop, which saves a lone writer two
+// context switches.
 //
-// A callback of the user may panic, and the writer may recover from that. Nobody knows then how far
-// the group came, so all writing ends, and the group's other writers get ErrUncertain.
+// A user callback may panic during the commit, and the writer may recover. The state of the group is then unknown,
+// so the tree becomes read-only and the group's other writers get ErrUncertain.
 func (t *Tree) commitAsLeader() {
 	returned := false
 	defer func() {
@@ -219,8 +220,8 @@ func (t *Tree) commitAsLeader() {
 	returned = true
 }
 
-// validateBatch verifies a batch, brings it into normal form, and gives its size in the
-// log.
+// validateBatch validates and normalizes a batch, checks that there is disk space for it, and returns its size in
+// the WAL.
 func (t *Tree) validateBatch(batch []Record) (size int, err error) {
 	for i := range batch {
 		r := &batch[i]
@@ -235,7 +236,7 @@ func (t *Tree) validateBatch(batch []Record) (size int, err error) {
 	return size, t.checkHeadroom(batch)
 }
 
-// validateRecord verifies one record, and brings it into normal form.
+// validateRecord validates one record and normalizes it in place.
 func (t *Tree) validateRecord(r *Record) error {
 	r.Newer = vclock.Dot{}
 	switch {
@@ -259,11 +260,11 @@ func (t *Tree) validateRecord(r *Record) error {
 	return nil
 }
 
-// findNewerDot gives Record.Newer for r, which has just been joined into the active memtable. That has held the
-// dot inActive above r's own, or zero.
+// findNewerDot computes Record.Newer for r, which has just been merged into the active memtable. inActive is the
+// newer dot found in that memtable, or zero.
 //
-// Memtables are asked for the key. A table is only asked for its highest dot, which may be another key's,
-// unless r wants an exact answer. What was lost, or cannot be read, counts as held in either case.
+// Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
+// used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.
 func (v *version) findNewerDot(t *Tree, r *Record, inActive vclock.Dot) vclock.Dot {
 	inMemory := higherDot(inActive, v.newerInImmutable(r))
 	bound := v.newerBoundFromTables(t, r)
@@ -286,7 +287,7 @@ func higherDot(a, b vclock.Dot) vclock.Dot {
 	return a
 }
 
-// dotIfNewer gives d if it is above r's dot, and otherwise zero.
+// dotIfNewer returns d if it is above r.Max, and the zero dot otherwise.
 func dotIfNewer(d vclock.Dot, r *Record) vclock.Dot {
 	if r.Max.Less(d) {
 		return d
@@ -306,7 +307,7 @@ func (v *version) newerInImmutable(r *Record) (newer vclock.Dot) {
 	return newer
 }
 
-// newerBoundFromDamage is the highest dot above r's that a damaged range may have had of its key.
+// newerBoundFromDamage returns the highest dot above r.Max that a damaged range may have held for r's key, or zero.
 func (v *version) newerBoundFromDamage(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
 		d := &v.damaged[i]
@@ -318,8 +319,8 @@ func (v *version) newerBoundFromDamage(r *Record) (bound vclock.Dot) {
 	return bound
 }
 
-// newerBoundFromTables is the highest dot of the first table that may hold r's key with a dot above r's, or zero.
-// It reads no file.
+// newerBoundFromTables returns the highest dot of the first table that may hold a newer version of r's key, or
+// zero. It does no I/O.
 func (v *version) newerBoundFromTables(t *Tree, r *Record) vclock.Dot {
 	if worst.Bounds && (r.Token^r.Max.Stamp>>16)&1 == 1 && r.Token < FirstSystemToken {
 		return vclock.Dot{Stamp: r.Max.Stamp + 1, Actor: LocalActor}
@@ -343,20 +344,21 @@ func (v *version) newerBoundFromTables(t *Tree, r *Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// newerInTables looks the key of the plain record r up in the tables that have dots above r's. It gives
-// bound if one of them cannot be read.
+// newerInTables searches the tables for a newer version of the plain record r and returns its dot, or zero. It
+// returns bound if a table cannot be read.
 func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	// The whole log waits for this answer, and its writer has mostly just read the key. But the cache is believed only if
-	// it has nothing newer, since under a lazy policy that may be a write which came after r.
+	// Try the cache first, since all commits wait for this lookup and the writer has usually just read the key.
+	// Trust the cache only if it has nothing newer. Under an asynchronous sync policy, a newer entry may be a write
+	// that came after r.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
 		return vclock.Dot{}
 	}
-	// With r counted as found, the lookup ends at the first table that is older.
+	// Seed the result with r, so that the search stops at the first older table.
 	l.r = *r
 	l.found = true
 	if l.searchTables(t, v, r.Token, r.Key) != nil {
@@ -365,9 +367,9 @@ func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot
 	return dotIfNewer(l.r.Max, r)
 }
 
-// supersedingDot gives the dot above the causal record r that takes the place of r's newest write: the key's
-// floor, or a later dot of the same actor. Other actors' dots stand beside it. It gives bound if the key
-// cannot be read.
+// supersedingDot returns the dot that supersedes the newest write of the causal record r, or zero. That is either
+// the floor of the key's version vector or a later dot of the same actor. Writes of other actors are concurrent and
+// do not count. It returns bound if the key cannot be read.
 func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
@@ -393,7 +395,7 @@ func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Do
 	return dotIfNewer(covering, r)
 }
 
-// mayReadTables reports whether a file may have to be read to tell Newer of some record in a batch.
+// mayReadTables reports whether computing Record.Newer for the batch may require a table read.
 func (t *Tree) mayReadTables(batch []Record) bool {
 	if len(batch) == 0 {
 		return false

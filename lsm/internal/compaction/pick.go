@@ -1,18 +1,17 @@
-// Package compaction decides which tables are merged: lazy levelling in token
-// slices, as a pure function of what the runs are.
+// Package compaction chooses which runs of tables to compact. It implements lazy levelling within each slice (token
+// range), as a pure function of the runs' sizes.
 //
 //	level 0   [] [] []      flushed, one run each          \
 //	level 1   [==] [==]     merged from Width of level 0    > tiered
 //	level 2   [========]    merged from Width of level 1   /
 //	Bottom    [===================================]          one run
 //
-// A run is a sequence of tables of one slice that do not overlap. Writes cost
-// what tiering costs, log_Width(bottom / flush) times, and once the bottom,
-// divided by how much is collected above it before (Share). Space that is
-// waste is bounded by what lies above the bottom.
+// A run is a sequence of non-overlapping tables in one slice. Each byte is rewritten log_Width(bottom size / flush
+// size) times in the tiered levels. The bottom run is rewritten whenever the upper runs reach the fraction Share of
+// its size. Overwritten data is thus limited by the size of the upper runs.
 //
-// Joins are commutative: any runs of a slice may be merged, at any time, also
-// while others of the slice are.
+// Merging records is commutative, so any runs of a slice may be compacted together, even while its other runs are
+// being compacted.
 package compaction
 
 import (
@@ -23,68 +22,68 @@ import (
 )
 
 const (
-	// Width is how many runs of one level become one of the next.
+	// Width is the number of runs of one level that are compacted into one run of the next level.
 	Width = 6
-	// MaxWaitingRuns is how many runs of one level may wait for the bottom of their slice to be
-	// merged, if that is soon.
+	// MaxWaitingRuns is how many runs a slice may have while its upper levels are left uncompacted because a bottom
+	// compaction is imminent.
 	MaxWaitingRuns = 3 * Width
-	// MaxLevel0Inputs is how many runs of level 0 are merged at once, since each takes a buffer. Only
-	// the recovery of a log that was too large for the memory leaves more.
+	// MaxLevel0Inputs limits the level 0 runs in one compaction, since each needs a read buffer. Only the recovery
+	// of a WAL that did not fit in memory creates that many.
 	MaxLevel0Inputs = 48
-	// FirstRuns is how many runs become the bottom of a slice that has none.
+	// FirstRuns is the number of runs at which a slice gets its first bottom run.
 	FirstRuns = 4
-	// Share is the part of the bottom that one slice collects above it before
-	// both are merged, when all slices are filled alike: see bottom.
+	// Share is the size of a slice's upper runs, relative to its bottom run, at which they are compacted into it.
+	// It assumes evenly filled slices (see pickBottomSlice).
 	Share = 0.8
-	// ColdShare replaces Share where the bottoms lie on another volume. It leaves a tenth of
-	// all bytes above them.
+	// ColdShare replaces Share if bottom runs are written to the cold volume. It keeps about a tenth of all bytes
+	// in upper runs.
 	ColdShare = 0.15
-	// PurgeShare is the part of a slice's bytes that must be droppable for
-	// that alone to be a reason to merge it.
+	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a slice.
 	PurgeShare = 0.25
-	// BusyShare bounds what Tolerated gives.
+	// BusyShare is the largest share of garbage tolerated under write load.
 	BusyShare = 0.5
 
-	// IdleShare is what replaces Share while nobody writes: then waste is
-	// collected early, when it costs nobody anything.
+	// IdleShare replaces Share while there are no writes, when compacting early slows nobody down.
 	IdleShare = 0.1
 
-	// Bottom is the level of the lowest run. A slice has one, or two after an Import.
+	// Bottom is the lowest level. A slice has one bottom run, or two after an Import.
 	Bottom = manifest.MaxLevel
 )
 
-// A Run is what Pick knows of a run.
+// A Run describes a sorted run to Pick.
 type Run struct {
 	Level     uint8
 	Bytes     uint64
 	Records   uint64
-	Purgeable uint64 // records that a merge of the whole slice can drop
-	Unproven  uint64 // bytes of tables with records above the horizon: see keptApartFunc
-	Busy      bool   // a compaction reads it: leave it
-	Wasteful  bool   // a merge of the whole slice is worth it, whatever Purgeable says
+	Purgeable uint64 // records that a compaction of the whole slice can drop
+	Unproven  uint64 // bytes of tables with records above the GC horizon
+	Busy      bool   // the run is being compacted and must not be picked
+	Wasteful  bool   // sampling found enough garbage to compact the whole slice
 }
 
-// A Job is a compaction: runs of one slice, as indices, and the level of the
-// run that they become.
+// A Job describes a compaction: a slice, the indices of its input runs, and the output level.
 type Job struct {
 	Slice int
 	Runs  []int
 	Level uint8
 }
 
-// PickOptions are what Pick has to heed beside the runs.
+// PickOptions are the inputs of Pick other than the runs.
 type PickOptions struct {
-	Resting   bool                 // nobody writes
-	NoBottoms bool                 // merge no bottom: such merges are long, and small ones must not wait for them
-	Held      func(slice int) bool // slices to leave alone; nil: none
-	// Slack is how many bytes, in a few runs, may lie above the bottoms however small these are.
-	// Without it a small tree is written anew for every flush or two.
+	// Idle is set while there are no writes.
+	Resting bool
+	// NoBottoms excludes bottom compactions, which are long and must not hold up small ones.
+	NoBottoms bool
+	// Held, if not nil, reports whether a slice must be skipped.
+	Held func(slice int) bool
+	// Slack is how many bytes may accumulate in a few upper runs, however small the bottom runs are. Without it, a
+	// small tree would be rewritten after every flush or two.
 	Slack uint64
-	// Cold says that the bottoms are written to another volume, and that little is to lie above them.
+	// Cold is set if bottom runs are written to the cold volume. The upper runs are then kept smaller.
 	Cold bool
 }
 
-// upperShare is the part of its bottom that a slice collects.
+// upperShare returns the ratio of upper runs to bottom run at which a slice is compacted.
 func (c PickOptions) upperShare() float64 {
 	if c.Cold {
 		return ColdShare
@@ -92,11 +91,10 @@ func (c PickOptions) upperShare() float64 {
 	return Share
 }
 
-// limitScale is the factor for all limits that follow from Share.
+// limitScale returns the factor by which the Cold option shrinks the limits derived from Share.
 func (c PickOptions) limitScale() float64 { return c.upperShare() / Share }
 
-// Pick gives the most urgent compaction of the slices, not ok when there is
-// none.
+// Pick returns the most urgent compaction, or false if none is due.
 func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 	isEligible := func(s int) bool { return c.Held == nil || !c.Held(s) }
 	if j, ok := pickExcessLevel0(slices, isEligible); ok {
@@ -120,8 +118,7 @@ func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 	return pickTier(slices, c, isEligible)
 }
 
-// Debt is the sum of the bytes that the compactions would read that Pick asks
-// for now.
+// Debt returns the total input size of all compactions that are currently due.
 func Debt(slices [][]Run, c PickOptions) uint64 {
 	left := make([][]Run, len(slices))
 	for s := range slices {
@@ -140,23 +137,23 @@ func Debt(slices [][]Run, c PickOptions) uint64 {
 	}
 }
 
-// Where Pressure begins and ends.
+// These thresholds define the range over which Pressure rises from 0 to 1.
 const (
-	softRuns  = 0.4 // of the runs that a slice may have
-	softWaste = 0.7 // bytes above the bottoms by those of the bottoms
+	softRuns  = 0.4 // fraction of maxRuns at which pressure starts
+	softWaste = 0.7 // ratio of upper to bottom bytes at which pressure starts
 	hardWaste = 1.1
 )
 
-// Pressure says how far compactions have fallen behind: from 0 or less, where
-// nothing has to be done about it, to 1, where no more may come. Most is the
-// number of runs of a slice at which that is so. The slack never counts as waste.
+// Pressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1 (maximum). It
+// reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.Slack, are too large relative to the
+// bottom runs.
 func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
 	runCount := 0
 	for _, runs := range all {
 		runCount = max(runCount, len(runs))
 		if !slices.ContainsFunc(runs, func(r Run) bool { return r.Level == Bottom }) {
-			continue // its runs are no waste beside the bottoms of others
+			continue // A slice without a bottom run would distort the ratio.
 		}
 		for _, r := range runs {
 			if r.Level == Bottom {
@@ -175,7 +172,7 @@ func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	return min(p, 1)
 }
 
-// pickExcessLevel0 chooses MaxLevel0Inputs runs of level 0 in a slice that has more.
+// pickExcessLevel0 picks MaxLevel0Inputs level 0 runs from a slice that has more than that.
 func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	for s, runs := range slices {
 		if len(runs) <= MaxLevel0Inputs || !isEligible(s) {
@@ -194,7 +191,8 @@ func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	return Job{}, false
 }
 
-// bottomJob merges all that is neither busy nor kept apart into the bottom.
+// bottomJob returns a job that compacts slice s into the bottom level. It omits busy runs and those excluded by
+// keptApartFunc.
 func bottomJob(s int, runs []Run, c PickOptions) Job {
 	j := Job{Slice: s, Level: Bottom}
 	apart := keptApartFunc(runs, c)
@@ -206,14 +204,14 @@ func bottomJob(s int, runs []Run, c PickOptions) Job {
 	return j
 }
 
-// ToleratedGarbageShare is the part of a slice's bytes that may be garbage while writers are at work. What
-// lies above the bottom may have overwritten as much there, which is the price of merging seldom.
+// ToleratedGarbageShare returns the share of a slice's bytes that may be garbage under write load. It allows for
+// each byte in the upper runs having overwritten a byte in the bottom run, which is the price of compacting rarely.
 func ToleratedGarbageShare(all, bottom uint64) float64 {
 	return min(PurgeShare+float64(all-bottom)/float64(max(all, 1)), BusyShare)
 }
 
-// purgeableShare reports whether so many bytes can go that it is worth a merge, and their share. The
-// records of one run count alike.
+// purgeableShare returns the share of a slice's bytes that can be purged, and whether that justifies a compaction.
+// It assumes that the records of a run have equal sizes.
 func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 	var all, gone float64
 	wasteful := false
@@ -232,11 +230,11 @@ func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 	return share, wasteful || (gone > 0 && share >= PurgeShare)
 }
 
-// A sliceSummary is a slice as bottom sees it.
+// A sliceSummary holds the sizes by which pickBottomSlice compares slices.
 type sliceSummary struct {
-	above, bottom uint64 // bytes; above: that are neither busy nor kept apart
-	runs          int    // above
-	busy          bool   // the bottom, or any run where there is no bottom
+	above, bottom uint64 // bytes in the eligible upper runs, and in the bottom run
+	runs          int    // number of eligible upper runs
+	busy          bool   // the bottom run is busy, or any run if there is no bottom
 }
 
 func summarizeSlice(runs []Run, c PickOptions) sliceSummary {
@@ -267,13 +265,12 @@ func (s sliceSummary) upperToBottomRatio() float64 {
 	return float64(s.above) / float64(max(s.bottom, 1))
 }
 
-// pickBottomSlice chooses the slice whose bottom is to be merged with what is above it.
+// pickBottomSlice chooses the slice whose upper runs should be compacted into its bottom run.
 //
-// The sum over the slices decides when, the ratio of a slice which one. So the
-// slices take turns, with equal intervals, each when it has collected Share of
-// its bottom, and the waste of the whole tree hardly varies: of n slices the
-// ratios are then Share/n, 2 Share/n, ... Share, Share (n+1)/2n in the mean. A
-// slice that fills faster than the others is merged at a ratio of 1, once the slack is used up.
+// The total over all slices decides when to compact, and each slice's ratio of upper to bottom bytes decides which.
+// The slices thus take turns at equal intervals, and the tree's space overhead hardly varies. With n slices, the
+// ratios settle at Share/n, 2*Share/n, ..., Share, with a mean of Share*(n+1)/(2n). A slice that fills faster than
+// the others is compacted at a ratio of 1, once c.Slack is used up.
 func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
 	best := 0.0
@@ -304,9 +301,8 @@ func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (
 	return at, n > 0 && above >= c.upperShare()*(n+1)/(2*n)*below && best >= c.upperShare()/4
 }
 
-// isBottomDueSoon reports whether the bottom of a slice is about to be merged: before as much comes
-// above it as the chosen runs hold. To merge these now would write them once more for
-// hardly anything.
+// isBottomDueSoon reports whether the slice's bottom compaction will be due before it grows by the size of the
+// chosen runs. Compacting those runs now would then be wasted work.
 func isBottomDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	var above, now, bottom uint64
 	for _, r := range runs {
@@ -322,8 +318,8 @@ func isBottomDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	return bottom > 0 && float64(above+now) >= c.upperShare()*float64(bottom)
 }
 
-// pickTier chooses Width runs of one level to become one of the next: those of the
-// slice that has most runs, and of the lowest level there.
+// pickTier picks runs of one upper level to compact into the next level. It prefers the slice with the most runs,
+// and there the first level that has Width runs.
 func pickTier(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
 	bestRunCount := 0
@@ -352,21 +348,23 @@ func pickTier(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bo
 	return best, bestRunCount > 0
 }
 
-// Replicas compare what lies above their horizon, and skip only whole tables. A merge spreads a few
-// such records over all that it writes. If the horizon then stands still, since a replica is away,
-// the next comparison reads what is stored instead of what was written. So runs with unproven
-// records are merged only with each other, until the horizon has passed them or they are large.
+// Anti-entropy compares the records above the GC horizon, called unproven here, and can skip only tables that have
+// none. A compaction spreads a few such records over all of its output. If the horizon then stalls because a
+// replica is down, the next comparison must read all stored data instead of only recent writes. Runs with unproven
+// records are therefore compacted only with each other, until the horizon passes them or they grow large.
 
 const (
-	// UnprovenShare is the part of a bottom up to which unproven runs are kept apart. Together with
-	// what the picker leaves above the bottoms it stays below the beginning of Pressure.
+	// Runs with records above the GC horizon are compacted separately until they reach UnprovenShare of the bottom
+	// run's size. The value is low enough that these extra runs do not cause write throttling.
 	UnprovenShare = 0.25
-	// fewRuns is how many runs a slice may have while a level waits for Width of one kind.
+	// A slice with at most fewRuns runs postpones a tiered compaction until Width runs are on the same side of the
+	// GC horizon.
 	fewRuns = 2 * Width
 )
 
-// keptApartFunc gives a function that tells which runs of a slice stay out of merges with the others.
-// None does in a wasteful slice: its garbage may be what these runs have replaced.
+// keptApartFunc returns a predicate for the upper runs that must be compacted separately because they have records
+// above the GC horizon. No run is kept apart in a Wasteful slice, since those runs may be needed to remove its
+// garbage.
 func keptApartFunc(runs []Run, c PickOptions) func(Run) bool {
 	var unproven, bottom uint64
 	wasteful := false
@@ -385,8 +383,8 @@ func keptApartFunc(runs []Run, c PickOptions) func(Run) bool {
 	return func(r Run) bool { return r.Level != Bottom && r.Unproven > 0 }
 }
 
-// largerHorizonClass narrows the chosen runs of a level to those of the kind that it has most of, proven or
-// unproven. It gives none if these are fewer than Width, and the slice can wait for more.
+// largerHorizonClass splits the chosen runs by keptApartFunc and returns the larger class. It returns nil if that
+// class has fewer than Width runs and the slice can afford to wait.
 func largerHorizonClass(runs []Run, chosen []int, c PickOptions) []int {
 	apart := keptApartFunc(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
@@ -400,23 +398,21 @@ func largerHorizonClass(runs []Run, chosen []int, c PickOptions) []int {
 }
 
 const (
-	// bottomBits is the part of the mean bits a key that the filter of a bottom
-	// gets, and bitsPerHalving what a filter gets more for each time that its run
-	// is half as large: 1/ln 2, so that its false positives halve as well.
-	bottomBits     = 0.87
+	// bottomBits is the bottom run's filter bits per key, as a fraction of the mean.
+	bottomBits = 0.87
+	// bitsPerHalving is the extra bits per key for each halving of a run's size. It halves the false positive rate
+	// as well.
 	bitsPerHalving = 1 / math.Ln2
-	// maxBitsFactor bounds a filter, as a multiple of the mean.
+	// maxBitsFactor limits a filter's bits per key, as a multiple of the mean.
 	maxBitsFactor = 1.8
 )
 
-// FilterBits gives the bits a key for the filter of a run, for a mean of bits
-// over all runs (Dayan, Athanassoulis, Idreos: Monkey, SIGMOD 2017, section 4).
+// FilterBits returns the Bloom filter bits per key for a run, given the mean bits over all runs, the run's size,
+// and the size of its slice's bottom run (0 if there is none).
 //
-// A read of an absent key asks every run. The sum of their false positives is
-// lowest, for given memory, when the rate of each is proportional to its size:
-// what the bottom loses by a bit less for each of its many keys, the few keys above
-// it gain many times over. Bytes are those of the run, bottom those of the slice's
-// bottom, 0 if there is none.
+// A read of an absent key queries every run. For a given amount of memory, total false positives are lowest when
+// each run's rate is proportional to its size (Dayan, Athanassoulis, Idreos: Monkey, SIGMOD 2017, section 4). One
+// bit less for each key of the bottom run pays for many more bits in the small upper runs.
 func FilterBits(bits float64, level uint8, bytes, bottom uint64) float64 {
 	switch {
 	case bits <= 0 || (bottom == 0 && level != Bottom):
