@@ -56,7 +56,8 @@ func callerOf(id transport.Identity) *access.Caller {
 
 // authorize returns an error unless the caller has every permission that the request needs.
 func authorize(q *wire.Request) error {
-	caller, name := q.Caller, q.Op.String()
+	caller := q.Caller
+	name := q.Op.String()
 	switch {
 	case name == "":
 		return errs.Invalidf("operation %d is none for clients; the node may be older than the client", q.Op)

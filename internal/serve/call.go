@@ -15,9 +15,11 @@ import (
 )
 
 const (
-	// A call ends one part in marginDivisor before its client's deadline, and at most maxMargin, so
-	// that the client learns which owners were late.
-	marginDivisor, maxMargin = 20, 50 * time.Millisecond
+	// marginDivisor makes a call end early by 1/marginDivisor of its remaining time, so that the client receives the
+	// error that names the slow owners before it times out.
+	marginDivisor = 20
+	// maxMargin limits how long before the client's deadline a call ends.
+	maxMargin = 50 * time.Millisecond
 	// replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 	replyRetryInterval = time.Millisecond
 	// maxPooledBufferBytes is the capacity of the largest reply buffer that is reused.

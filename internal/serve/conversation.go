@@ -52,7 +52,10 @@ func (c *call) startConversation() {
 	if _, taken := c.conn.conversations.LoadOrStore(c.q.Number, t); taken {
 		cancel()
 		c.refuse(wire.ErrMalformed)
-	} else if !c.start(func(*call) { t.end(t.runSteps(ctx)) }) {
+		return
+	}
+	started := c.start(func(*call) { t.end(t.runSteps(ctx)) })
+	if !started {
 		cancel()
 		c.conn.conversations.Delete(c.q.Number)
 	}
@@ -107,7 +110,8 @@ func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err
 	select {
 	case t.unanswered = <-t.steps:
 	case <-ctx.Done():
-		t.unanswered, err = nil, run.ContextErr(ctx)
+		t.unanswered = nil
+		err = run.ContextErr(ctx)
 	case <-time.After(conversationIdleTimeout):
 		t.unanswered = nil
 		err = errCallAbandoned

@@ -13,12 +13,18 @@ import (
 // room). Before that, each read reserves an estimate from its connection's budget, so that little is read in vain
 // for a slow client. The estimate per key is the size of the largest value that the connection has read recently.
 const (
-	// maxReadBytes bounds the values in the node, maxReadBytesPerConn what is reserved for one
-	// connection, and windowBytes for one call.
-	maxReadBytes, maxReadBytesPerConn, windowBytes = 128 << 20, 32 << 20, 8 << 20
-	// A connection begins with initialSizeEstimate. Each reply with smaller values lowers the guess by one
-	// part in estimateDecayDivisor, down to minSizeEstimate.
-	initialSizeEstimate, minSizeEstimate, estimateDecayDivisor = 1 << 20, 64 << 10, 16
+	// maxReadBytes limits the total size of the values that all clients' reads hold in memory.
+	maxReadBytes = 128 << 20
+	// maxReadBytesPerConn limits the memory reserved for the reads of one connection.
+	maxReadBytesPerConn = 32 << 20
+	// windowBytes limits the memory reserved for one read call.
+	windowBytes = 8 << 20
+	// initialSizeEstimate is the value size that is assumed for a new connection.
+	initialSizeEstimate = 1 << 20
+	// minSizeEstimate is the lower limit of a connection's value size estimate.
+	minSizeEstimate = 64 << 10
+	// estimateDecayDivisor makes each reply with smaller values lower the size estimate by 1/estimateDecayDivisor.
+	estimateDecayDivisor = 16
 	// maxUnsentBytes limits the total size of the read replies that are waiting for full send queues, across all
 	// connections.
 	maxUnsentBytes = 64 << 20
@@ -93,7 +99,8 @@ func (c *call) estimatedReadBytes() int64 {
 func (c *conn) noteValueSize(size int) {
 	for {
 		old := c.sizeEstimate.Load()
-		if next := max(int64(size), old-old/estimateDecayDivisor, minSizeEstimate); next == old || c.sizeEstimate.CompareAndSwap(old, next) {
+		next := max(int64(size), old-old/estimateDecayDivisor, minSizeEstimate)
+		if next == old || c.sizeEstimate.CompareAndSwap(old, next) {
 			return
 		}
 	}
@@ -106,7 +113,9 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	// Leave out q.Key, which Request.Keys would return as an additional key.
 	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}}
 	defer c.values.Hurry(false)
-	for rest, alone, kept := q.Entries, false, 0; len(rest) > 0; c.values.Keep(kept) {
+	alone := false // whether to read the next key by itself
+	kept := 0      // total size of the results so far
+	for rest := q.Entries; len(rest) > 0; c.values.Keep(kept) {
 		n := min(len(rest), int(max(c.reserved/c.conn.sizeEstimate.Load(), 1)))
 		if alone {
 			n = 1
@@ -124,7 +133,7 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 		for i := range results {
 			size := results[i].Item.Size()
 			largest = max(largest, size)
-			kept = kept + size
+			kept += size
 		}
 		c.conn.noteValueSize(largest)
 		added := page.Add(results)

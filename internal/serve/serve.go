@@ -23,12 +23,15 @@ import (
 )
 
 const (
-	// maxRunning bounds the calls of all clients, and maxRunningPerConn those of one connection,
-	// which include some that the client has given up.
-	maxRunning, maxRunningPerConn = coord.MaxInFlight / 2, 5 * wire.MaxCalls
-	// maxRequestBytes bounds the running requests and the values of updates. Other requests up to
-	// smallBytes are taken beyond it.
-	maxRequestBytes, smallBytes = 128 << 20, 1 << 10
+	// maxRunning limits the concurrent calls of all clients.
+	maxRunning = coord.MaxInFlight / 2
+	// maxRunningPerConn limits the concurrent calls of one connection. It exceeds the client's own limit, because
+	// calls that the client has abandoned may still be running.
+	maxRunningPerConn = 5 * wire.MaxCalls
+	// maxRequestBytes limits the total size of running requests, including the values that Updates hold.
+	maxRequestBytes = 128 << 20
+	// smallBytes is the size up to which a request other than an Update is accepted even beyond maxRequestBytes.
+	smallBytes = 1 << 10
 	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
 	entryBytes = 128
 )
@@ -92,7 +95,8 @@ type conn struct {
 func New(life *run.Lifecycle, cl *cluster.Cluster, node Node, judge *access.Judge) *Server {
 	s := &Server{life: life, cluster: cl, node: node, judge: judge, calls: run.NewGate(), closing: make(chan struct{})}
 	s.clock = newUptimeClock(node.Layout(nil).Node)
-	s.readBudget, s.unsentBudget = room.NewBudget(buffers.Bound(maxReadBytes)), room.NewBudget(buffers.Bound(maxUnsentBytes))
+	s.readBudget = room.NewBudget(buffers.Bound(maxReadBytes))
+	s.unsentBudget = room.NewBudget(buffers.Bound(maxUnsentBytes))
 	cl.ServeClients(s)
 	return s
 }
@@ -153,7 +157,14 @@ func (s *Server) Handle(r *transport.Request) {
 			}
 		}
 	}
-	c := &call{server: s, conn: from, responder: r.Responder, q: q, deadline: r.Deadline, size: int64(len(r.Body) + entryBytes*len(q.Entries))}
+	c := &call{
+		server:    s,
+		conn:      from,
+		responder: r.Responder,
+		q:         q,
+		deadline:  r.Deadline,
+		size:      int64(len(r.Body) + entryBytes*len(q.Entries)),
+	}
 	switch {
 	case err != nil:
 		c.refuse(err)

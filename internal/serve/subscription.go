@@ -70,10 +70,18 @@ func (c *call) subscribe() {
 	first, _, err := wire.DecodeSteps(c.q.Value)
 	s := c.conn.subscription.Load()
 	if c.q.Op == wire.Subscribe && err == nil && first && (s == nil || s.number < c.q.Number) {
-		next := &subscription{server: c.server, caller: c.conn.caller, number: c.q.Number, replaced: make(chan struct{}), calls: make(chan *call, 2),
-			news: run.NewSignal(), watches: map[uint64]*servedWatch{}}
+		next := &subscription{
+			server:   c.server,
+			caller:   c.conn.caller,
+			number:   c.q.Number,
+			replaced: make(chan struct{}),
+			calls:    make(chan *call, 2),
+			news:     run.NewSignal(),
+			watches:  map[uint64]*servedWatch{},
+		}
 		next.calls <- c
-		if !c.start(next.serve) {
+		started := c.start(next.serve)
+		if !started {
 			return
 		}
 		c.conn.subscription.Store(next)
@@ -146,7 +154,8 @@ func (s *subscription) serve(first *call) {
 // subscription should end.
 func (s *subscription) handleCall(c *call) bool {
 	if c.q.Op == wire.Listen && s.listener == nil {
-		s.listener, s.listenedAt = c, run.Now()
+		s.listener = c
+		s.listenedAt = run.Now()
 		return true
 	}
 	_, steps, err := wire.DecodeSteps(c.q.Value)
@@ -215,7 +224,8 @@ func (s *subscription) wake(w *servedWatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !w.woken {
-		w.woken, s.mu.woken = true, append(s.mu.woken, w)
+		w.woken = true
+		s.mu.woken = append(s.mu.woken, w)
 	}
 	s.news.Set()
 }
@@ -265,13 +275,17 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.News, ok
 	for bytesLeft > 0 && len(w.changes) > 0 {
 		if state := w.changes.Pop(); state != nil {
 			it := s.server.node.Watched(state)
-			n.States, bytesLeft = append(n.States, wire.State{Hash: state.Hash, Deadline: state.Deadline, Item: it}), bytesLeft-it.Size()
+			n.States = append(n.States, wire.State{Hash: state.Hash, Deadline: state.Deadline, Item: it})
+			bytesLeft -= it.Size()
 		}
 	}
 	n.Whole = w.news.Whole
 	n.More = len(w.changes) > 0
 	if !n.More {
-		n.CaughtUp, n.Stale, n.Err, n.AsOf = w.news.CaughtUp, w.news.Stale != nil, s.caller.Conceal(w.news.Stale), w.news.AsOf.Sub(s.listenedAt)
+		n.CaughtUp = w.news.CaughtUp
+		n.Stale = w.news.Stale != nil
+		n.Err = s.caller.Conceal(w.news.Stale)
+		n.AsOf = w.news.AsOf.Sub(s.listenedAt)
 		w.changes = nil
 	}
 	return n, true

@@ -85,7 +85,8 @@ func (es *entrySet) add(e *entry, listed bool) {
 	if es.byKey == nil {
 		es.byKey = map[string]*entry{}
 	}
-	es.byKey[e.key], es.others = e, append(es.others, e)
+	es.byKey[e.key] = e
+	es.others = append(es.others, e)
 }
 
 // all returns the entries in a new slice.
@@ -137,7 +138,8 @@ func (s *tokenOrderedList[T]) find(key string) *T {
 		token := ring.Token(key)
 		found := false
 		if token <= s.last {
-			i, found = slices.BinarySearchFunc(s.items, token, func(item T, token uint64) int { return cmp.Compare(ring.Token(item.itemKey()), token) })
+			compareToken := func(item T, token uint64) int { return cmp.Compare(ring.Token(item.itemKey()), token) }
+			i, found = slices.BinarySearchFunc(s.items, token, compareToken)
 		}
 		if !found || s.items[i].itemKey() != key {
 			return nil
@@ -171,7 +173,8 @@ type expiryHeap []*expiryItem
 // at one tick.
 func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 	for len(h.mu.expiring) > 0 {
-		first, at := h.mu.expiring[0], h.cluster.AgreedTime()
+		first := h.mu.expiring[0]
+		at := h.cluster.AgreedTime()
 		left := time.UnixMilli(first.expires).Sub(at)
 		if left > 0 {
 			return min(left, tick)

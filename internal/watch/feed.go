@@ -9,20 +9,28 @@ import (
 )
 
 const (
-	// A watcher may lag behind by minLogLength changes before it has to compare all keys, or by one for
-	// each logLengthDivisor keys if that is more: a large state takes long to tell, and changes meanwhile.
-	minLogLength, logLengthDivisor = 4096, 4
+	// minLogLength is how many changes a watcher may fall behind before it needs a full snapshot. Small feeds allow
+	// fewer: see logChangeLocked.
+	minLogLength = 4096
+	// logLengthDivisor lets a large feed log one change per logLengthDivisor keys. A large snapshot takes long to
+	// deliver, and more changes accumulate in the meantime.
+	logLengthDivisor = 4
 	// deadKeyRetention is how long a key without a value is remembered after it was last reported. Reports of the
 	// same delete from other owners then cause no further read.
 	deadKeyRetention = 3 * time.Second
-	// About so much memory is taken by a feed, and by an entry beside its key and value.
-	feedBytes, entryBytes = 600, 350
+	// feedBytes is the approximate memory used by an empty feed.
+	feedBytes = 600
+	// entryBytes is the approximate memory used by an entry, excluding its key and value.
+	entryBytes = 350
 	// evictionFactor is how many times larger than a growing feed another feed must be to be evicted in its place.
 	evictionFactor = 2
-	// After a change a feed leaves its watchers alone for notifyPausePerWatcher for each of them, if that comes
-	// to minNotifyPause, and for a tick at most. notifyPausePerWatcher is about what it costs to tell a watcher over
-	// the network, so the watchers of a feed that rests take about one processor at most.
-	notifyPausePerWatcher, minNotifyPause = 25 * time.Microsecond, 5 * time.Millisecond
+	// notifyPausePerWatcher is how long a feed pauses its notifications after a change, per watcher and up to one
+	// tick in total. It is about the cost of notifying a watcher over the network, which limits a busy feed to about
+	// one CPU.
+	notifyPausePerWatcher = 25 * time.Microsecond
+	// minNotifyPause is the shortest pause between notifications. A feed with too few watchers to reach it does not
+	// pause.
+	minNotifyPause = 5 * time.Millisecond
 )
 
 // A feed is this node's cache of the keys that match a watch filter. It is guarded by Hub.mu.
@@ -85,7 +93,8 @@ func (h *Hub) findOrAddFeedLocked(s feedKey, now instant) *feed {
 		return f
 	}
 	f := &feed{feedKey: s, hub: h, id: h.nextSerialLocked(), began: now}
-	h.mu.feeds[s], h.mu.all = f, append(h.mu.all, f)
+	h.mu.feeds[s] = f
+	h.mu.all = append(h.mu.all, f)
 	if len(h.mu.all) == 1 {
 		h.alarm.Set()
 	}
@@ -123,7 +132,8 @@ func (f *feed) endLocked(err error) {
 // keys, and if necessary ends this feed or a much larger feed.
 func (f *feed) chargeMemoryLocked(n int64) {
 	h := f.hub
-	f.bytes, h.mu.bytes = f.bytes+n, h.mu.bytes+n
+	f.bytes += n
+	h.mu.bytes += n
 	if n <= 0 || h.mu.bytes <= h.maxBytes {
 		return
 	}
@@ -162,7 +172,8 @@ func (f *feed) expectedBytesLocked() int64 {
 
 // tooLargeError returns the error for a feed that needs the given number of bytes and does not fit into memory.
 func (h *Hub) tooLargeError(bytes int64) error {
-	return wording.Errorf("%w: the watches of this node may hold %d bytes of keys and values together, and this one needs about %d or more; watch fewer keys, or raise {Options.WatchBytes|--watch-bytes}",
+	return wording.Errorf("%w: the watches of this node may hold %d bytes of keys and values together, and this one needs about %d or more; "+
+		"watch fewer keys, or raise {Options.WatchBytes|--watch-bytes}",
 		errs.Overloaded, h.maxBytes, bytes)
 }
 

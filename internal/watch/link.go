@@ -13,8 +13,10 @@ import (
 )
 
 const (
-	// A link rests between its requests for minLinkPause to maxLinkPause, so that one reply stands for many changes.
-	minLinkPause, maxLinkPause = time.Millisecond, 20 * time.Millisecond
+	// minLinkPause is the shortest pause between a busy link's requests. Pausing lets one reply cover many changes.
+	minLinkPause = time.Millisecond
+	// maxLinkPause is the longest pause between a busy link's requests.
+	maxLinkPause = 20 * time.Millisecond
 	// minRetryBackoff is the shortest pause between failed requests. The pause doubles up to one tick.
 	minRetryBackoff = 10 * time.Millisecond
 )

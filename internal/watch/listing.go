@@ -24,9 +24,12 @@ const (
 	maxSmallListers = 128
 	// smallFeedBytes is the size up to which a feed counts as small.
 	smallFeedBytes = 16 << 10
-	// A listing that has failed goes on at the first tick after relistAfter. An owner that cannot report is listed
-	// again after that time, or after relistFactor times as long as the listing took.
-	relistAfter, relistFactor = 900 * time.Millisecond, 10
+	// relistAfter is the minimum delay before a failed listing resumes, or before an owner without support for links
+	// is scanned again.
+	relistAfter = 900 * time.Millisecond
+	// relistFactor limits the cost of polling an owner without support for links. The interval between scans is at
+	// least relistFactor times the duration of a scan.
+	relistFactor = 10
 	// unreadMemoryDivisor provides backpressure: a listing pauses while its feed's unread keys use more than
 	// 1/unreadMemoryDivisor of the hub's memory limit.
 	unreadMemoryDivisor = 16
@@ -36,9 +39,11 @@ const (
 type feedSource struct {
 	feed *feed
 	link *link
-	// confirmed says that the owner reports for the feed, and listed that a listing has begun and
-	// ended since. Only then has nothing slipped between the two (rule: watch-listed).
-	confirmed, listed bool
+	// confirmed is set once the owner has acknowledged the feed's filter and reports its changes.
+	confirmed bool
+	// listed is set once a listing that began after the confirmation has finished. Only then is every write either
+	// listed or reported (rule: watch-listed).
+	listed bool
 	// listing is set while a listing of the owner is queued or running.
 	listing bool
 	// listedAt is a time up to which the feed knows of every write that the owner stored, even without the current
@@ -269,7 +274,8 @@ func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
 	for h := f.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
-			s.busyAt, s.link.busyAt = now, now
+			s.busyAt = now
+			s.link.busyAt = now
 		}
 		h.mu.busyAt = now
 		if int64(len(f.unread)) <= min(maxReadKeys, h.maxBytes/unreadMemoryDivisor/entryBytes) || f.ended != nil || h.life.Stopped() {
@@ -296,7 +302,9 @@ func (f *feed) resumeListingsLocked() {
 // read if the record is older than the cached state, because the owners may have lost that state, and the feed must
 // show what reads return.
 func (s *feedSource) noteListedRecordLocked(r *replica.KeyRecord, now instant) *entry {
-	f, key, history := s.feed, string(r.Key), historyOf(r.Record)
+	f := s.feed
+	key := string(r.Key)
+	history := historyOf(r.Record)
 	e := f.entries.find(key)
 	if e == nil {
 		e = f.addEntryLocked(key, true)
@@ -353,7 +361,8 @@ func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now i
 	for _, e := range listed {
 		e.listedIn = serial
 	}
-	s.feed.rereadMissingLocked(serial, s.listedAt, now, func(key string) bool { return s.holdsPartition(v, v.Ring.Partition(ring.Token(key))) })
+	held := func(key string) bool { return s.holdsPartition(v, v.Ring.Partition(ring.Token(key))) }
+	s.feed.rereadMissingLocked(serial, s.listedAt, now, held)
 }
 
 // rereadMissingLocked schedules reads of the live or queued keys that the listing with the given serial number did

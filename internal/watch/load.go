@@ -18,9 +18,11 @@ import (
 )
 
 const (
-	// loadPageTimeout is how long a load waits for a page. The owners are then listed each by itself, so that one
-	// which hangs holds up nobody. For lateOwnerPenalty no further load waits for that owner.
-	loadPageTimeout, lateOwnerPenalty = 2 * tick, 10 * tick
+	// loadPageTimeout is how long an initial load waits for a page. After a timeout each owner is scanned
+	// separately, so that a hung owner does not delay the others.
+	loadPageTimeout = 2 * tick
+	// lateOwnerPenalty is how long initial loads are skipped if they would involve an owner that has timed out.
+	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
 	// largeLoadKeys is the size of an initial load above which scanning the remaining owners is delayed by one
@@ -69,7 +71,14 @@ func (f *feed) maybeStartLoadLocked(latest *link) {
 		return
 	}
 	lo, hi := f.tokenRange()
-	l := &initialLoad{feed: f, view: f.hub.mu.view, plan: f.plan, serial: f.hub.nextSerialLocked(), sources: f.sources, size: newSizeForecast(f.Key, lo, hi)}
+	l := &initialLoad{
+		feed:    f,
+		view:    f.hub.mu.view,
+		plan:    f.plan,
+		serial:  f.hub.nextSerialLocked(),
+		sources: f.sources,
+		size:    newSizeForecast(f.Key, lo, hi),
+	}
 	for i := range f.sources {
 		s := &f.sources[i]
 		s.listing = true
@@ -217,7 +226,9 @@ func (l *initialLoad) requestPages(holders []*feedSource, q replica.ScanRequest)
 
 // awaitPages waits for every holder's page, and truncates the pages so that they all cover the same key range. It
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
-func (l *initialLoad) awaitPages(holders []*feedSource, asked []chan pageResult, after []byte) (pages []owner.Listed, last []byte, err error) {
+func (l *initialLoad) awaitPages(
+	holders []*feedSource, asked []chan pageResult, after []byte,
+) (pages []owner.Listed, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
 		a, err := run.Wait(l.feed.hub.life.Context(), until, done)
@@ -287,7 +298,7 @@ func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, at
 			if !adopts {
 				e = holders[i].noteListedRecordLocked(&p.Records[0], now)
 			}
-			having = having + 1
+			having++
 			p.Records = p.Records[1:]
 		}
 		if having == len(pages) {
@@ -351,9 +362,11 @@ func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.Listed, error) {
 }
 
 const (
-	// A forecast needs minSampleKeys keys, and counts no more than maxSampleBytes of each, so that a few
-	// large values do not decide it. Its standard error is then about 6 %.
-	minSampleKeys, maxSampleBytes = 512, 1 << 10
+	// minSampleKeys is the number of keys that a size forecast needs. With maxSampleBytes, it gives a standard error
+	// of about 6%.
+	minSampleKeys = 512
+	// maxSampleBytes caps the size that one key adds to a forecast, so that a few large values do not dominate it.
+	maxSampleBytes = 1 << 10
 	// forecastMargin is the factor by which a size forecast must exceed the hub's memory limit to end a feed early.
 	forecastMargin = 1.5
 )
@@ -381,8 +394,8 @@ func (c *sizeForecast) addPage(records []replica.KeyRecord, reached uint64, now 
 		if (!c.ofGroup && inGroup(r.Key)) || r.Deleted() || r.Gone(stamp) {
 			continue
 		}
-		c.keys = c.keys + 1
-		c.size = c.size + entryBytes + min(len(r.Key)+len(r.Value), maxSampleBytes)
+		c.keys++
+		c.size += entryBytes + min(len(r.Key)+len(r.Value), maxSampleBytes)
 	}
 }
 
@@ -406,7 +419,8 @@ func (s *feedSource) applyForecastLocked(bytes int64) {
 	f := s.feed
 	s.expectedBytes = bytes
 	tooMuch := func(s *feedSource) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
-	if len(f.sources) > 0 && tooMuch(s) && slices.ContainsFunc(f.plan.quorums, func(q readQuorum) bool { return q.isMetBy(f.sources, tooMuch) }) {
+	quorumAgrees := func(q readQuorum) bool { return q.isMetBy(f.sources, tooMuch) }
+	if len(f.sources) > 0 && tooMuch(s) && slices.ContainsFunc(f.plan.quorums, quorumAgrees) {
 		f.endLocked(f.hub.tooLargeError(bytes))
 	}
 }

@@ -69,7 +69,8 @@ func newQuorumPlan(v *cluster.View, s planScope) *quorumPlan {
 			q.owners = append(q.owners, slices.Index(pl.owners, t.UID))
 		}
 		if name := fmt.Sprint(q); !known[name] {
-			known[name], pl.quorums = true, append(pl.quorums, q)
+			known[name] = true
+			pl.quorums = append(pl.quorums, q)
 		}
 	}
 	return pl
@@ -193,7 +194,8 @@ func (f *feed) isLoadingLocked(now instant) bool {
 	for i := range f.sources {
 		working = working || busy(&f.sources[i])
 	}
-	return working && len(f.sources) > 0 && f.readErr == nil && !slices.ContainsFunc(f.plan.quorums, func(q readQuorum) bool { return !q.isMetBy(f.sources, healthy) })
+	unmet := func(q readQuorum) bool { return !q.isMetBy(f.sources, healthy) }
+	return working && len(f.sources) > 0 && f.readErr == nil && !slices.ContainsFunc(f.plan.quorums, unmet)
 }
 
 // staleCauseLocked returns an error that explains why the feed is stale.

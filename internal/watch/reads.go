@@ -18,9 +18,11 @@ import (
 )
 
 const (
-	// A feed reads up to maxReadKeys keys and maxReadBytes at a time. That is a page of a scan, so the
-	// reads of a first state keep pace with its listings.
-	maxReadKeys, maxReadBytes = owner.PageRecords, owner.PageBytes
+	// maxReadKeys is the maximum number of keys that a feed reads at a time. It equals a scan page, so that reads
+	// keep pace with listings.
+	maxReadKeys = owner.PageRecords
+	// maxReadBytes limits the estimated size of the keys and values that a feed reads at a time.
+	maxReadBytes = owner.PageBytes
 	// smallBatchKeys is the number of keys that are read at a time if the values are large or of unknown size.
 	smallBatchKeys = 128
 	maxWeight      = maxReadBytes / smallBatchKeys
@@ -85,7 +87,7 @@ func (f *feed) markDirtyLocked(e *entry, history *vclock.History, since, now ins
 		f.dirty[e] = g
 	}
 	g.since = max(min(since, g.since), e.readAt)
-	e.reports = e.reports + 1
+	e.reports++
 	f.quietUntil = 0
 	if history == nil {
 		g.mustRead = true
@@ -97,7 +99,8 @@ func (f *feed) markDirtyLocked(e *entry, history *vclock.History, since, now ins
 
 func (f *feed) queueReadLocked(e *entry) {
 	if !e.queued {
-		e.queued, f.unread = true, append(f.unread, e)
+		e.queued = true
+		f.unread = append(f.unread, e)
 	}
 	if !f.reading {
 		f.reading = f.hub.startTask(f.readQueuedKeys)
@@ -184,7 +187,8 @@ type readBatch struct {
 func newReadBatch(entries []*entry) readBatch {
 	b := readBatch{entries, make([]string, len(entries)), make([]uint32, len(entries)), make([]error, len(entries))}
 	for i, e := range entries {
-		b.keys[i], b.reports[i] = e.key, e.reports
+		b.keys[i] = e.key
+		b.reports[i] = e.reports
 	}
 	return b
 }
@@ -204,7 +208,8 @@ func (f *feed) storeStateLocked(e *entry, r Read) (changed bool) {
 		s.Deadline = expiredAt(old, r)
 	}
 	e.state.Store(s)
-	if f.hub.mu.expiring.set(f, e, expires) {
+	expiresFirst := f.hub.mu.expiring.set(f, e, expires)
+	if expiresFirst {
 		f.hub.alarm.Set()
 	}
 	if s.Hash == 0 {

@@ -19,8 +19,11 @@ import (
 const (
 	// linkIdleTimeout is how long an owner keeps a link that sends no requests. After a link is dropped, the
 	// watching node scans the owner again.
-	linkIdleTimeout                    = 30 * time.Second
-	maxWaitingReports, maxWaitingBytes = 1 << 16, 16 << 20
+	linkIdleTimeout = 30 * time.Second
+	// maxWaitingReports is the number of unsent reports above which an owner drops a link.
+	maxWaitingReports = 1 << 16
+	// maxWaitingBytes is the total key size of unsent reports above which an owner drops a link.
+	maxWaitingBytes = 16 << 20
 	// maxMessageBytes limits the total size of the keys in one link request or reply. The last key may exceed it.
 	maxMessageBytes = 512 << 10
 )
@@ -148,7 +151,8 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (
 func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedLink {
 	l := &servedLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), feeds: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
-	if !o.startTask(func() { o.serveLink(l) }) {
+	started := o.startTask(func() { o.serveLink(l) })
+	if !started {
 		return nil
 	}
 	o.mu.links[l.id] = l
@@ -166,7 +170,8 @@ func (o *reporter) observeRecord(rec lsm.Record) {
 	if len(matched) == 0 || rec.Token > store.LastToken {
 		return
 	}
-	key, history := string(rec.Key), historyOf(store.Record(rec))
+	key := string(rec.Key)
+	history := historyOf(store.Record(rec))
 	for _, s := range matched {
 		s.link.mu.Lock()
 		s.link.addReportLocked(wire.Report{Feed: s.feed, Key: key, History: history})
@@ -203,7 +208,7 @@ func (l *servedLink) addReportLocked(r wire.Report) {
 		}
 		l.mu.indexOf[reportKey{r.Feed, r.Key}] = len(l.mu.waiting)
 		l.mu.waiting = append(l.mu.waiting, r)
-		l.mu.bytes = l.mu.bytes + len(r.Key)
+		l.mu.bytes += len(r.Key)
 	}
 }
 
@@ -240,7 +245,8 @@ func (o *reporter) serveLink(l *servedLink) {
 func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	asked, next = l.mu.pending, l.mu.lastRequestAt.Add(linkIdleTimeout)
+	asked = l.mu.pending
+	next = l.mu.lastRequestAt.Add(linkIdleTimeout)
 	switch {
 	case l.mu.overflow:
 		return nil, p, now

@@ -74,8 +74,10 @@ type Teller[T any] struct {
 	dead int
 	// snapshots counts the full snapshots that were compared with the delivered keys.
 	snapshots uint32
-	// sum is that of all told hashes and of empty, which stands for the filter.
-	sum, empty uint64
+	// sum is the cursor as a number: the hashes of all delivered states, added to the field empty.
+	sum uint64
+	// empty is the value of sum when no key has been delivered. It is a hash of the filter.
+	empty uint64
 	// resumeCursor is the cursor that the consumer started from. The first full snapshot clears it.
 	resumeCursor string
 }
@@ -119,8 +121,11 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 		e.Cursor = t.cursor()
 		return yield(e)
 	}
-	if n.Whole && t.resumeCursor != "" && !t.resumeFromCursor(n.States) && !emit(Event[T]{Kind: Reset}) {
-		return false
+	if n.Whole && t.resumeCursor != "" {
+		resumed := t.resumeFromCursor(n.States)
+		if !resumed && !emit(Event[T]{Kind: Reset}) {
+			return false
+		}
 	}
 	mayLack := n.Whole && !t.Blank()
 	if mayLack {

@@ -130,10 +130,20 @@ func (r *decoder) readError() error {
 func (r *decoder) readQuorumFailure() *coord.Failure {
 	e := &coord.Failure{}
 	r.readFlags(&e.Unknown)
-	e.Level, e.Op, e.Key, e.Kind, e.Cause = coord.Level(r.readByte()), r.readString(), r.readString(), r.readPlainError(r.readByte()), r.readPlainError(r.readByte())
-	e.Required, e.Received, e.Alive = int(r.readNumber()), int(r.readNumber()), int(r.readNumber())
+	e.Level = coord.Level(r.readByte())
+	e.Op = r.readString()
+	e.Key = r.readString()
+	e.Kind = r.readPlainError(r.readByte())
+	e.Cause = r.readPlainError(r.readByte())
+	e.Required = int(r.readNumber())
+	e.Received = int(r.readNumber())
+	e.Alive = int(r.readNumber())
 	for range r.readCount(replica.ManyKeys) {
-		e.Replicas = append(e.Replicas, coord.ReplicaError{Node: r.readString(), Err: r.readPlainError(r.readByte()), Took: time.Duration(r.readNumber())})
+		e.Replicas = append(e.Replicas, coord.ReplicaError{
+			Node: r.readString(),
+			Err:  r.readPlainError(r.readByte()),
+			Took: time.Duration(r.readNumber()),
+		})
 	}
 	return e
 }

@@ -134,7 +134,8 @@ func (r *decoder) readHistory() vclock.History {
 }
 
 func (r *decoder) readVersion(v *vclock.Version) {
-	v.Past, v.Own = r.readHistory(), r.readDot()
+	v.Past = r.readHistory()
+	v.Own = r.readDot()
 	if !v.Own.IsZero() && v.Past.Contains(v.Own) {
 		r.fail()
 	}

@@ -36,8 +36,14 @@ type Step struct {
 //	watch | flags 1 | as of, zigzag | error | count | (hash | deadline | item)*
 type News struct {
 	Watch uint64
-	// More says that the next news go on with the states. Only the last of them has a proof.
-	Whole, More, CaughtUp, Stale bool
+	// Whole is true if the states belong to a full snapshot.
+	Whole bool
+	// More is true if the states continue in the next News. Only the last part sets CaughtUp, Stale and AsOf.
+	More bool
+	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
+	CaughtUp bool
+	// Stale is true if the node cannot prove that the watch is current.
+	Stale bool
 	// AsOf is the time up to which the watch is current, relative to the arrival of the Listen request. It is
 	// usually negative.
 	AsOf time.Duration
@@ -73,7 +79,8 @@ func DecodeSteps(b []byte) (first bool, steps []Step, err error) {
 		s := Step{Watch: r.readNumber()}
 		r.readFlags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
 		if s.Begin {
-			s.Level, s.Key = coord.Level(r.readByte()), r.readString()
+			s.Level = coord.Level(r.readByte())
+			s.Key = r.readString()
 		}
 		steps = append(steps, s)
 	}
@@ -99,7 +106,8 @@ func DecodeNews(b []byte) (all []News, err error) {
 		n := News{Watch: r.readNumber()}
 		r.readFlags(&n.Whole, &n.More, &n.CaughtUp, &n.Stale)
 		zigzag := r.readNumber()
-		n.AsOf, n.Err = time.Duration(zigzag>>1)^-time.Duration(zigzag&1), r.readError()
+		n.AsOf = time.Duration(zigzag>>1) ^ -time.Duration(zigzag&1)
+		n.Err = r.readError()
 		count := r.readCount(len(r.b))
 		n.States = slices.Grow(n.States, min(count, UsualStates))
 		for ; count > 0 && r.err == nil; count-- {

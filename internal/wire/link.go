@@ -33,11 +33,13 @@ type LinkID struct{ Node, Serial uint64 }
 type LinkRequest struct {
 	To, Epoch uint64
 	Link      LinkID
-	// Number rises with each request. After is that of the last one whose reply was taken in.
-	// While it is 0 the owner opens a link that it does not know.
-	Number, After uint64
-	Wait          time.Duration
-	Changes       []FilterChange
+	// Number increases with each request on the link.
+	Number uint64
+	// After is the Number of the last request whose reply was processed. The owner opens an unknown link only if
+	// After is 0.
+	After   uint64
+	Wait    time.Duration
+	Changes []FilterChange
 }
 
 // A FilterChange asks an owner to start or stop reporting changes of the keys that match a filter.
@@ -52,9 +54,12 @@ type FilterChange struct {
 //
 //	flags 1 | held | count | (feed | key | history)*
 type LinkReply struct {
-	// Gone says that the owner does not know the link, More that it has left reports out, and
-	// Skipped that a report stands for several changes.
-	Gone, More, Skipped bool
+	// Gone is true if the owner does not know the link or has dropped it.
+	Gone bool
+	// More is true if some reports did not fit into this reply.
+	More bool
+	// Skipped is true if several changes of a key were merged into one report.
+	Skipped bool
 	// Held is how long the owner had the request before it collected the reports.
 	Held    time.Duration
 	Reports []Report
@@ -81,7 +86,14 @@ func (q *LinkRequest) Append(b []byte) []byte {
 // DecodeLinkRequest is the reverse of Append.
 func DecodeLinkRequest(b []byte) (LinkRequest, error) {
 	r := decoder{b: b}
-	q := LinkRequest{To: r.readNumber(), Epoch: r.readNumber(), Link: LinkID{r.readNumber(), r.readNumber()}, Number: r.readNumber(), After: r.readNumber(), Wait: r.readDuration()}
+	q := LinkRequest{
+		To:     r.readNumber(),
+		Epoch:  r.readNumber(),
+		Link:   LinkID{r.readNumber(), r.readNumber()},
+		Number: r.readNumber(),
+		After:  r.readNumber(),
+		Wait:   r.readDuration(),
+	}
 	for n := r.readCount(LinkEntries); n > 0 && r.err == nil; n-- {
 		c := FilterChange{Feed: r.readNumber()}
 		r.readFlags(&c.Prefix, &c.End)

@@ -17,8 +17,14 @@ import (
 // maxSessionDots limits the total number of individual dots (session.KeyHistory.Own) in one message.
 const maxSessionDots = 1 << 18
 
-// The shortest encodings bound how many entries and results a message can have, whatever it claims.
-const minEntryBytes, minResultBytes = 5, 10
+const (
+	// minEntryBytes is the size of the shortest encoded Entry. It limits how many entries are allocated for a
+	// message, whatever count the message claims.
+	minEntryBytes = 5
+	// minResultBytes is the size of the shortest encoded Result. It limits how many results are allocated for a
+	// message.
+	minResultBytes = 10
+)
 
 // A Request is a message from a client to a node. All operations share this type, and each uses only some of the
 // fields. The encoding is:
@@ -201,7 +207,10 @@ func (e *Entry) append(b []byte) []byte {
 func (r *decoder) readEntry(e *Entry) {
 	var more bool
 	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
-	e.Level, e.TTL, e.Key, e.Value = coord.Level(r.readByte()), time.Duration(r.readNumber()), r.readString(), r.readBytes()
+	e.Level = coord.Level(r.readByte())
+	e.TTL = time.Duration(r.readNumber())
+	e.Key = r.readString()
+	e.Value = r.readBytes()
 	if e.Replaces {
 		r.readVersion(&e.Seen)
 	}
@@ -230,12 +239,14 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	r := decoder{b: b}
 	r.readResult(&p.Result)
 	r.readFlags(&p.More)
-	p.Number, p.Body = r.readNumber(), r.readBytes()
+	p.Number = r.readNumber()
+	p.Body = r.readBytes()
 	p.Results = NewResults(r.readCount(len(b) / minResultBytes))
 	for i := 0; i < len(p.Results) && r.err == nil; i++ {
 		r.readResult(&p.Results[i])
 	}
-	p.Session, p.Reading = r.readSession(), time.Duration(r.readNumber())
+	p.Session = r.readSession()
+	p.Reading = time.Duration(r.readNumber())
 	return p, r.err
 }
 
@@ -301,7 +312,8 @@ func (r *decoder) readItem(it *Item, maxSiblings int) {
 	r.readFlags(&it.Found, &sameAsFirstSibling, &it.Conflicted)
 	it.Key = r.readString()
 	r.readVersion(&it.Version)
-	it.Modified, it.Expires = int64(r.readNumber()), int64(r.readNumber())
+	it.Modified = int64(r.readNumber())
+	it.Expires = int64(r.readNumber())
 	for n := r.readCount(maxSiblings); n > 0 && r.err == nil; n-- {
 		it.Siblings = append(it.Siblings, Item{})
 		r.readItem(&it.Siblings[len(it.Siblings)-1], 0)
@@ -348,7 +360,7 @@ func (r *decoder) readSession() *session.Excerpt {
 			k.Own = append(k.Own, r.readDot())
 		}
 		e.Keys = append(e.Keys, k)
-		dotsLeft = dotsLeft - len(k.Own)
+		dotsLeft -= len(k.Own)
 	}
 	return e
 }

@@ -81,7 +81,8 @@ func (l *Locks) acquireOrEnqueue(key string, deadline time.Time) (*keyLock, *loc
 	k := l.mu.locks[key]
 	if k == nil {
 		k = l.allocateLocked()
-		k.key, k.acquiredAt = key, run.Now()
+		k.key = key
+		k.acquiredAt = run.Now()
 		l.mu.locks[key] = k
 		return k, nil, nil
 	}

@@ -9,13 +9,17 @@ import (
 )
 
 const (
-	// maxPooledArenaBytes is the largest Memory that is used again. It holds a full page of small values, and its message.
-	// maxPooledSmallArenaBytes is the same for those of NewSmallMemory.
-	maxPooledArenaBytes, maxPooledSmallArenaBytes = 4 * PageBytes, 256 << 10
+	// maxPooledArenaBytes is the size of the largest Arena that is reused. It fits a full page of small values and
+	// its encoding.
+	maxPooledArenaBytes = 4 * PageBytes
+	// maxPooledSmallArenaBytes is the size of the largest Arena that NewSmallArena reuses.
+	maxPooledSmallArenaBytes = 256 << 10
 	// entryBytes is the approximate size of one element of Arena.Records or Arena.Answers.
 	entryBytes = 96
-	// Keys and values up to maxChunkedBytes share chunks, of which the first has firstChunkBytes.
-	maxChunkedBytes, firstChunkBytes = 512, 4 << 10
+	// maxChunkedBytes is the size of the largest key or value that is copied into an Arena's shared chunk.
+	maxChunkedBytes = 512
+	// firstChunkBytes is the size of an Arena's first chunk. Each further chunk is twice as large.
+	firstChunkBytes = 4 << 10
 )
 
 // An Arena holds the buffers for a request or reply with many records, at the owner or at the coordinator. Arenas

@@ -25,10 +25,12 @@ type Owner struct {
 	store   *store.Store
 	cluster *cluster.Cluster
 	replies *transport.Flusher
-	// promiseMade and waited wake the loops of prepare.go.
-	promiseMade, leaseAwaited run.Signal
-	replyBudget               *room.Budget
-	released                  recentReleases
+	// promiseMade wakes the loop that drops obsolete Paxos promises.
+	promiseMade run.Signal
+	// leaseAwaited wakes the loop that ends expired leases.
+	leaseAwaited run.Signal
+	replyBudget  *room.Budget
+	released     recentReleases
 }
 
 // New creates an Owner and registers its request handlers with cl. The replies flusher belongs to the WAL
@@ -36,7 +38,8 @@ type Owner struct {
 // network write.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, replies *transport.Flusher) *Owner {
 	o := &Owner{life: life, store: st, cluster: cl, replies: replies, replyBudget: room.NewBudget(maxPendingReplyBytes)}
-	o.promiseMade, o.leaseAwaited = run.NewSignal(), run.NewSignal()
+	o.promiseMade = run.NewSignal()
+	o.leaseAwaited = run.NewSignal()
 	cl.Handle(replica.OpWrite, o.serveWrite)
 	cl.Handle(replica.OpCausal, o.serveWrite)
 	cl.Handle(replica.OpWriteMany, o.serveWriteMany)

@@ -58,7 +58,9 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 // readFromOtherOwners reads key from its other live owners, and merges their records until suffices returns true or
 // no owner is left. It asks the next owner after each answer, or after cluster.HedgeAfter without an answer. ok is
 // true if an owner returned a valid answer, or if there was no owner to ask.
-func (o *Owner) readFromOtherOwners(v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time) (rec replica.Record, ok bool) {
+func (o *Owner) readFromOtherOwners(
+	v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time,
+) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
 	for asked, answered := 0, 0; answered < len(others) && !o.life.Stopped(); {
@@ -66,10 +68,11 @@ func (o *Owner) readFromOtherOwners(v *cluster.View, key []byte, suffices func(r
 		if asked < len(others) {
 			to := others[asked].Node
 			q := replica.Request{To: to.UID, Epoch: v.Number, Stamp: o.store.Clock.Now(), Key: key}
-			if err := o.cluster.Send(to, replica.OpRead, q.AppendRead(nil), nil, deadline, func(a cluster.Answer) { answers <- a }); err != nil {
+			deliver := func(a cluster.Answer) { answers <- a }
+			if err := o.cluster.Send(to, replica.OpRead, q.AppendRead(nil), nil, deadline, deliver); err != nil {
 				answers <- cluster.Answer{Err: err}
 			}
-			asked = asked + 1
+			asked++
 			until = run.Now().Add(cluster.HedgeAfter)
 		}
 		a, err := run.Wait(o.life.Context(), until, answers)

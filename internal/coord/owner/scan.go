@@ -27,9 +27,13 @@ const (
 	// maxUnabridgedBytes limits the total size of a page's values before Abridge truncates them, because read
 	// repair may have to read and write the full values.
 	maxUnabridgedBytes = 16 * PageBytes
-	// A page reads the clock after each clockCheckBytes of records, which is less than a block of the disk. A small record may
-	// hide a large older one that was read as well, so it also does after clockCheckRecords, and at each tombstone.
-	clockCheckBytes, clockCheckRecords = 2 << 10, 8
+	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
+	// block.
+	clockCheckBytes = 2 << 10
+	// clockCheckRecords is the maximum number of records between deadline checks. Counting bytes is not enough,
+	// because a small record may hide a large older version that was also read. For the same reason, every tombstone
+	// triggers a check.
+	clockCheckRecords = 8
 )
 
 // pageTimeBudget is how long ScanPage keeps reading after its first record. The time is extended if the first
@@ -150,6 +154,7 @@ func (m *Memory) appendRecord(rec *lsm.Record, detail Detail) *replica.KeyRecord
 	if detail != Values {
 		kept.Record = detail.Abridge(kept.Record)
 	}
-	kept.Key, kept.Value = m.Clone(rec.Key), m.Clone(kept.Value)
+	kept.Key = m.Clone(rec.Key)
+	kept.Value = m.Clone(kept.Value)
 	return kept
 }

@@ -13,8 +13,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// The limits of the siblings of one key, which the root package documents.
-const MaxSiblings, MaxSiblingBytes = 100, 1 << 20
+const (
+	// MaxSiblings is the maximum number of siblings of one key. The root package documents both limits.
+	MaxSiblings = 100
+	// MaxSiblingBytes is the maximum total size of one key's siblings.
+	MaxSiblingBytes = 1 << 20
+)
 
 // Replace adds value to set and removes the siblings that the version seen covers.
 //
@@ -61,7 +65,8 @@ func checkSiblingLimits(set vclock.Set) error {
 	if n < 2 || withinLimits {
 		return nil
 	}
-	return wording.Errorf("%w: %d with %d bytes; at most %d with %d bytes may stand beside each other: read the key, merge them, and put the result with {Replaces|--replaces}",
+	return wording.Errorf("%w: %d with %d bytes; at most %d with %d bytes may stand beside each other: "+
+		"read the key, merge them, and put the result with {Replaces|--replaces}",
 		errs.TooManySiblings, n, size, MaxSiblings, MaxSiblingBytes)
 }
 
