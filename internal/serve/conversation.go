@@ -23,7 +23,7 @@ const (
 
 var (
 	errStopped       = errors.New("kvstore: the client has ended the call")
-	errCallAbandoned = fmt.Errorf("%w: the node has given the call up, as it is closing or has waited too long", errs.NotReady)
+	errCallAbandoned = fmt.Errorf("%w: the node has abandoned the call because it is closing or has waited too long", errs.NotReady)
 )
 
 // A conversation is a multi-step call: an Update or an admin operation. Every reply except the last has More set,

@@ -38,7 +38,7 @@ const (
 
 var (
 	errClosing = fmt.Errorf("%w: the node is closing", errs.NotReady)
-	errBusy    = fmt.Errorf("%w: the node has as many calls of clients as it takes; try again later, with fewer calls at a time", errs.Overloaded)
+	errBusy    = fmt.Errorf("%w: the node is at its limit of client calls; try again later, with fewer calls at a time", errs.Overloaded)
 )
 
 // A Node executes the requests of clients.

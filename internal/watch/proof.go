@@ -220,5 +220,5 @@ func (f *feed) staleCauseLocked(now instant) error {
 	if silent == nil {
 		return fmt.Errorf("%w: the changed keys have not all been read yet", errs.Unavailable)
 	}
-	return fmt.Errorf("%w: too few owners tell of their changes (%s)", errs.Unavailable, strings.Join(silent, "; "))
+	return fmt.Errorf("%w: too few owners are reporting their changes (%s)", errs.Unavailable, strings.Join(silent, "; "))
 }

@@ -96,7 +96,7 @@ func (k deliveredKey) itemKey() string { return k.key }
 // NewDiffer creates the Differ for a watch. If cursor is not empty, the watch resumes from it.
 func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
 	if _, err := strconv.ParseUint(cursor, 16, 64); cursor != "" && err != nil {
-		return nil, errs.Invalidf("%.40q is not the cursor of a watch; give that of an event, or none", cursor)
+		return nil, errs.Invalidf("%.40q is not the cursor of a watch; pass the cursor of an event, or none", cursor)
 	}
 	empty := run.Mix(ring.Token(filter.Key))
 	return &Teller[T]{others: map[string]*deliveredKey{}, sum: empty, empty: empty, resumeCursor: cursor}, nil

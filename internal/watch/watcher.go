@@ -201,7 +201,7 @@ func (w *Watcher) hasNewsLocked(now instant) bool {
 func FilterOf(key, prefix, scanCursor string) (wire.Filter, error) {
 	switch {
 	case scanCursor != "":
-		return wire.Filter{}, errs.Invalidf("a watch cannot go on from the cursor of a scan; give that of an event")
+		return wire.Filter{}, errs.Invalidf("a watch cannot resume from the cursor of a scan; pass the cursor of an event")
 	case key != "" && prefix != "":
 		return wire.Filter{}, errs.Invalidf("watch a key, a group or a prefix, not several")
 	case key != "":
