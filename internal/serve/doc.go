@@ -1,5 +1,5 @@
 // Package serve is the server side of client connections. It limits the resources that clients use, runs their
-// calls, and refuses new calls when the node closes. The Node interface implements the calls themselves.
+// calls, and refuses new calls when the node closes. A Node executes the calls themselves.
 //
 //	accepting requests, draining       serve.go
 //	authentication and authorization   access.go

@@ -29,7 +29,7 @@ const (
 // A Request is a message from a client to a node. All operations share this type, and each uses only some of the
 // fields. The encoding is:
 //
-//	entry | number | count | entries | session | deadline | wishes, if a scan has any
+//	entry | number | count | entries | session | deadline | ScanOptions, if a scan has any
 type Request struct {
 	// Op is sent in the transport's frame, not in the message body.
 	Op Op
