@@ -17,16 +17,16 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// errOutbid says that a ballot has failed, and that a higher one may do better.
-var errOutbid = errors.New("other calls of the key came in between")
+// errPreempted says that a ballot has failed, and that a higher one may do better.
+var errPreempted = errors.New("other calls of the key came in between")
 
-// spareVoterAfter is how long a prepare waits for its majority before it asks another owner as well.
-const spareVoterAfter = 10 * time.Millisecond
+// hedgePrepareAfter is how long a prepare waits for its majority before it asks another owner as well.
+const hedgePrepareAfter = 10 * time.Millisecond
 
-// leaseTrips is for how many round trips a ballot holds its key, beyond the time that its calls may take. The lease
+// leaseRoundTrips is for how many round trips a ballot holds its key, beyond the time that its calls may take. The lease
 // begins at each owner by itself. The record comes a round trip later at the earliest, and later still if the
 // prepare has to wait behind other ballots at another owner. A ballot that is outbid then leaves its calls in doubt.
-const leaseTrips = 3
+const leaseRoundTrips = 3
 
 // A ballot is one attempt to have a record chosen, at the owners of one epoch.
 type ballot struct {
@@ -39,19 +39,19 @@ type ballot struct {
 
 	// refusedBy is the promise that has stood against the prepare, or 0.
 	refusedBy uint64
-	// overtaken says of a record that was not chosen that nobody can have seen it: see paxos.Proposal.Overtaken.
-	overtaken bool
+	// supersededUnseen says of a record that was not chosen that nobody can have seen it: see paxos.Proposal.Overtaken.
+	supersededUnseen bool
 
-	view    *cluster.View
-	targets []cluster.Target
-	need    replica.Need
-	space   targetRoom
+	view      *cluster.View
+	targets   []cluster.Target
+	need      replica.Need
+	targetBuf targetBuffer
 }
 
 // prepare asks a majority of the owners to promise the ballot. Unless it fails, accept or release must
-// follow. The error is errOutbid, errDisputed or that of the call f.
+// follow. The error is errPreempted, errPossiblyPurged or that of the call f.
 func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.Found, error) {
-	if err := c.chooseVoters(ctx, b, f, deadline); err != nil {
+	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
 		return paxos.Found{}, err
 	}
 	call := c.reads.Get()
@@ -59,63 +59,63 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		return paxos.Found{}, f.Because(errTooManyReads)
 	}
 	call.prepared = b.Prepare
-	call.prepared.Lease = min(b.Lease+leaseTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
+	call.prepared.Lease = min(b.Lease+leaseRoundTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
 	call.prepare = &call.prepared
 	call.asksAll = b.asksAll
 	promises := b.need
 	if b.waitsForAll {
-		promises = withAllThatAreUp(b.need, b.targets)
+		promises = requireAllLiveTargets(b.need, b.targets)
 	}
 	out := call.read(ctx, b.view, b.targets, promises, false, f, run.Now(), deadline)
 	set, err := out.Set()
-	promised := out.Verdict == replica.Done && err == nil && !out.dispute
+	promised := out.Verdict == replica.Done && err == nil && !out.possiblyPurged
 	if promised {
-		holders := holdersNeeded(b.targets, Quorum, b.need, out.settled)
+		holders := holdersNeeded(b.targets, Quorum, b.need, out.behindHorizon)
 		found := paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
 		if invariants.Enabled {
 			c.checkFindsChosen(b.Key, &found)
 		}
 		return found, nil
 	}
-	c.release(b)
+	c.releaseBallot(b)
 	b.refusedBy = out.promised
 	switch {
-	case out.lacksRoom > 0:
-		err = room.Of(ctx).Wait(ctx, deadline, out.lacksRoom)
-	case out.dispute:
-		return paxos.Found{}, errDisputed
-	case out.damaged:
+	case out.neededMemory > 0:
+		err = room.Of(ctx).Wait(ctx, deadline, out.neededMemory)
+	case out.possiblyPurged:
+		return paxos.Found{}, errPossiblyPurged
+	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
 		// After a crash of all nodes their blanket promises lie a moment ahead of the time, and they promise nothing below.
-	case err == nil && out.promised == 0 && !out.returned:
-		err = c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict)
+	case err == nil && out.promised == 0 && !out.ownerReconnected:
+		err = c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
-	return paxos.Found{}, c.outbidUnless(ctx, f, deadline, err)
+	return paxos.Found{}, c.failureOrPreempted(ctx, f, deadline, err)
 }
 
-// findLowWrites adds to what a seal has found the writes that it would supersede unseen, if an owner that was
+// mergeLowLevelWrites adds to what a seal has found the writes that it would supersede unseen, if an owner that was
 // not among its majority has any. That takes a promise, perhaps a blanket one, well above the record, which has pushed
 // the ballot up (rule: low-seal).
-func (c *Coordinator) findLowWrites(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
+func (c *Coordinator) mergeLowLevelWrites(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
-	if gap < spareVoterAfter || len(live) <= replica.Majority(len(b.targets)) {
+	if gap < hedgePrepareAfter || len(live) <= replica.Majority(len(b.targets)) {
 		return
 	}
 	call := c.reads.Get()
 	if call == nil {
 		return
 	}
-	until := run.Earlier(deadline, run.Now().Add(patienceFor(live)))
+	until := run.Earlier(deadline, run.Now().Add(hedgeDelay(live)))
 	out := call.read(ctx, b.view, live, replica.Need{Count: len(live)}, false, &Failure{Key: b.Key}, run.Now(), until)
-	if set, err := out.Set(); err == nil && !out.dispute && out.Dot.Stamp < b.Ballot {
+	if set, err := out.Set(); err == nil && !out.possiblyPurged && out.Dot.Stamp < b.Ballot {
 		found.Set = vclock.Join(found.Set, set)
 	}
 }
 
-// chooseVoters finds the owners of the key, and fails if fewer than a majority are up.
-func (c *Coordinator) chooseVoters(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (err error) {
+// chooseAcceptors finds the owners of the key, and fails if fewer than a majority are up.
+func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (err error) {
 	if f.Unknown {
 		b.view, err = c.cluster.FinishingView()
 	} else {
@@ -134,12 +134,12 @@ func (c *Coordinator) chooseVoters(ctx context.Context, b *ballot, f *Failure, d
 	if f.Level != Quorum && f.Level != Strong {
 		majority = &Failure{Op: f.Op, Key: f.Key, Level: Quorum, Unknown: f.Unknown}
 	}
-	b.targets, b.need, err = choose(b.view, b.view.Ring.Partition(b.Token), majority, b.space[:0])
+	b.targets, b.need, err = chooseTargets(b.view, b.view.Ring.Partition(b.Token), majority, b.targetBuf[:0])
 	return err
 }
 
-// unlessNewerEpoch gives why a phase has failed, or nil if it may succeed in the next epoch.
-func (c *Coordinator) unlessNewerEpoch(ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict) error {
+// followEpochOrFail gives why a phase has failed, or nil if it may succeed in the next epoch.
+func (c *Coordinator) followEpochOrFail(ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
 		return c.cluster.FollowEpoch(ctx, newest, deadline)
 	}
@@ -151,20 +151,20 @@ func (c *Coordinator) unlessNewerEpoch(ctx context.Context, b *ballot, f *Failur
 	return WaitError(ctx, v)
 }
 
-// outbidUnless gives the error of the call f if err or its deadline has ended it, and else errOutbid.
-func (c *Coordinator) outbidUnless(ctx context.Context, f *Failure, deadline time.Time, err error) error {
+// failureOrPreempted gives the error of the call f if err or its deadline has ended it, and else errPreempted.
+func (c *Coordinator) failureOrPreempted(ctx context.Context, f *Failure, deadline time.Time, err error) error {
 	if err == nil && !hasTime(ctx, deadline) {
-		f.Cause = errOutbid
+		f.Cause = errPreempted
 		err = WaitError(ctx, replica.Pending)
 	}
 	if err != nil {
 		return f.Because(err)
 	}
-	return errOutbid
+	return errPreempted
 }
 
-// release tells the owners that no record will come under the ballot. It does not wait for them.
-func (c *Coordinator) release(b *ballot) {
+// releaseBallot tells the owners that no record will come under the ballot. It does not wait for them.
+func (c *Coordinator) releaseBallot(b *ballot) {
 	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: bytesOf(b.Key)}
 	for _, t := range b.targets {
 		if t.Local() {
@@ -177,11 +177,11 @@ func (c *Coordinator) release(b *ballot) {
 }
 
 // accept sends the record of a ballot that was promised, and succeeds if it is chosen. Otherwise it gives
-// errOutbid or a cause for f, and f.Unknown says whether an owner may have the record.
+// errPreempted or a cause for f, and f.Unknown says whether an owner may have the record.
 func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
-		c.release(b)
+		c.releaseBallot(b)
 		return errTooManyWrites
 	}
 	if invariants.Enabled {
@@ -191,28 +191,28 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
 		if invariants.Enabled {
-			c.shadowChosen(b, set)
+			c.noteGhostChosen(b, set)
 		}
 		return nil
 	}
-	b.overtaken = out.overtaken
-	if out.outbid || out.returned {
-		return errOutbid
+	b.supersededUnseen = out.supersededUnseen
+	if out.preempted || out.ownerReconnected {
+		return errPreempted
 	}
-	return cmp.Or(c.unlessNewerEpoch(ctx, b, f, deadline, out.epoch, out.Verdict), errOutbid)
+	return cmp.Or(c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
 }
 
-// spread brings a record that is chosen to as many owners as the level of the call f asks for, if that
+// replicateBeyondMajority brings a record that is chosen to as many owners as the level of the call f asks for, if that
 // is more than a majority.
-func (c *Coordinator) spread(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
+func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {
 		return nil
 	}
-	return c.copyTo(ctx, f, set, deadline)
+	return c.replicateChosen(ctx, f, set, deadline)
 }
 
-// copyTo brings a record that is chosen to as many owners as the level of the call f asks for.
-func (c *Coordinator) copyTo(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
+// replicateChosen brings a record that is chosen to as many owners as the level of the call f asks for.
+func (c *Coordinator) replicateChosen(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
 		return f.Because(errTooManyWrites)

@@ -12,15 +12,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Once a batch has lasted batchTime, or its calls have written batchBytes, its remaining calls wait for the next one, unless
-// they are in doubt. batchTime must stay well below firstLease, or batches would outlast their lease and be retried.
-const batchTime, batchBytes = firstLease / 4, 4 << 20
+// Once a batch has lasted maxBatchTime, or its calls have written maxBatchBytes, its remaining calls wait for the next one, unless
+// they are in doubt. maxBatchTime must stay well below initialLease, or batches would outlast their lease and be retried.
+const maxBatchTime, maxBatchBytes = initialLease / 4, 4 << 20
 
 // A batch is one ballot that is promised, and the calls that share it. It goes through three steps, and
 // strongCall.advance picks the next one:
 //
 //  1. beginBatch takes the calls that wait, and has a majority promise a ballot.
-//  2. decideIn lets each call decide in turn, on what those before it have made. Nothing has left this node so far.
+//  2. decideInBatch lets each call decide in turn, on what those before it have made. Nothing has left this node so far.
 //  3. endBatch sends the last value, or a seal, or releases the ballot. If that is chosen, all the calls end.
 //     Otherwise they stay in the queue for the next batch, and those that have written are in doubt.
 //
@@ -28,40 +28,40 @@ const batchTime, batchBytes = firstLease / 4, 4 << 20
 // Whoever has the queue's turn owns the batch, but for the fields that the lock of the queues guards.
 type batch struct {
 	ballot
-	low   bool        // its ballot is as low as the owners allow
-	leads bool        // its ballot is ahead of the time
-	reads bool        // none of its calls can write
-	found paxos.Found // what the owners have shown with their promises
-	began time.Time   // when it was promised, by run.Now
-	now   time.Time   // by which its calls judge expiry
+	isLowBallot  bool        // its ballot is as low as the owners allow
+	aheadOfClock bool        // its ballot is ahead of the time
+	readOnly     bool        // none of its calls can write
+	found        paxos.Found // what the owners have shown with their promises
+	began        time.Time   // when it was promised, by run.Now
+	now          time.Time   // by which its calls judge expiry
 
-	// The calls were all waiting before the prepare was sent: see nextBatch. calls[:next] have had their turn.
+	// The calls were all waiting before the prepare was sent: see appendBatchCalls. calls[:next] have had their turn.
 	calls   []*strongCall
 	next    int
 	oneCall [1]*strongCall // memory for calls
 
 	// These sum up what the calls have decided.
-	draft   paxos.Draft // what the next call sees
-	last    *vclock.Set // the batch's last write, as its author has it
-	bytes   int         // of all values that were written
-	writers int         // the calls whose own writes are in the draft
-	expire  bool        // a call was shown the delete of an expired value, which is to be sent
-	replace *vclock.Set // is to be sealed instead of what was found, or nil
+	pending   paxos.Draft // what the next call sees
+	lastWrite *vclock.Set // the batch's last write, as its author has it
+	bytes     int         // of all values that were written
+	writers   int         // the calls whose own writes are in the draft
+	expire    bool        // a call was shown the delete of an expired value, which is to be sent
+	replace   *vclock.Set // is to be sealed instead of what was found, or nil
 
-	// insists says that the batch goes on although a call leaves whose write it has: see leaveLocked.
-	insists bool
-	// void says that the batch must not be sent, and sent that it has been. The lock of the queues guards them.
-	void, sent bool
+	// uncancellable says that the batch goes on although a call leaves whose write it has: see leaveQueueLocked.
+	uncancellable bool
+	// cancelled says that the batch must not be sent, and sent that it has been. The lock of the queues guards them.
+	cancelled, sent bool
 }
 
-// advance does the next step of the queue's work. The call has the turn.
-func (c *strongCall) advance() error {
-	if err := c.fault; err != nil {
-		c.fault = nil
-		return c.own(err)
+// advanceQueue does the next step of the queue's work. The call has the turn.
+func (c *strongCall) advanceQueue() error {
+	if err := c.phaseErr; err != nil {
+		c.phaseErr = nil
+		return c.adoptPhaseError(err)
 	}
-	if c.refusal != nil {
-		return c.refusal
+	if c.decideErr != nil {
+		return c.decideErr
 	}
 	q := c.queue
 	b := q.batch
@@ -69,102 +69,102 @@ func (c *strongCall) advance() error {
 		return c.runPhase(&batch{})
 	}
 	c.coord.queues.Lock()
-	next := b.nextLocked()
+	next := b.nextCallLocked()
 	if next != nil && next != c && next.runsFunction {
-		q.handOverLocked(next)
+		q.giveTurnLocked(next)
 	}
 	c.coord.queues.Unlock()
 	switch {
 	case next == nil:
 		return c.runPhase(b)
 	case next == c:
-		return c.decideIn(b)
+		return c.decideInBatch(b)
 	case !next.runsFunction:
-		next.decideAsleep(b)
+		next.decideWithoutWaking(b)
 	}
 	return nil
 }
 
-// decideAsleep is decideIn for a call that waits, on the goroutine of the call that has the turn. All other
+// decideWithoutWaking is decideInBatch for a call that waits, on the goroutine of the call that has the turn. All other
 // ballots of the key wait meanwhile, and waking the call would take longer than its decision.
-func (c *strongCall) decideAsleep(b *batch) {
-	c.staying.Lock()
-	defer c.staying.Unlock()
+func (c *strongCall) decideWithoutWaking(b *batch) {
+	c.leaveMu.Lock()
+	defer c.leaveMu.Unlock()
 	if c.queue == nil { // It has left just now.
 		return
 	}
-	c.refusal = c.decideIn(b)
-	if c.refusal != nil {
+	c.decideErr = c.decideInBatch(b)
+	if c.decideErr != nil {
 		c.coord.queues.Lock()
-		c.queue.handOverLocked(c)
+		c.queue.giveTurnLocked(c)
 		c.coord.queues.Unlock()
 	}
 }
 
 // beginBatch has a ballot promised for the calls of the next batch.
-func (p *phase) beginBatch(b *batch) error {
+func (p *ballotPhase) beginBatch(b *batch) error {
 	q := p.queue
 	if err := p.backOff(); err != nil {
 		return err
 	}
-	b.calls = p.nextBatch(b.oneCall[:0])
+	b.calls = p.appendBatchCalls(b.oneCall[:0])
 	if len(b.calls) == 0 { // all have left
 		return nil
 	}
 	p.chooseBallot(b)
 	asked := p.coord.cluster.AgreedTime()
 	err := p.getPromises(b)
-	if err == errOutbid {
-		p.noteOutbid(b)
+	if err == errPreempted {
+		p.notePreempted(b)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if b.low && !b.found.Chosen {
-		p.coord.findLowWrites(p.ctx, &b.ballot, &b.found, p.deadline)
+	if b.isLowBallot && !b.found.Chosen {
+		p.coord.mergeLowLevelWrites(p.ctx, &b.ballot, &b.found, p.deadline)
 	}
-	b.insists = q.voided
+	b.uncancellable = q.hadCancelledBatch
 	b.began, b.now = run.Now(), p.coord.cluster.AgreedTime()
 	if err := p.coord.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
-		p.coord.release(&b.ballot)
+		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
 	// A plain write may have replaced the siblings before one of them expired (rule: sibling-expiry). Reads see to that themselves.
-	if !b.reads && siblings.ThinsOut(b.found.Set, asked, b.now) {
-		p.coord.release(&b.ballot)
+	if !b.readOnly && siblings.ThinsOut(b.found.Set, asked, b.now) {
+		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
 	// Each call needs a stamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
 	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
-	b.draft = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
+	b.pending = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
 	p.coord.queues.Lock()
 	q.batch = b
 	p.coord.queues.Unlock()
 	return nil
 }
 
-// nextBatch appends the first call of the queue, and those that can share a ballot with it. It must precede the prepare,
+// appendBatchCalls appends the first call of the queue, and those that can share a ballot with it. It must precede the prepare,
 // and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot stages why:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
 //  3. The caller of that put begins an Update. In this batch it would be shown the old value.
-func (p *phase) nextBatch(calls []*strongCall) []*strongCall {
+func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
 	p.queue.reorderLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
-		if (c.settles == nil) != (first.settles == nil) { // See strongCall.settles.
+		if (c.causalRecord == nil) != (first.causalRecord == nil) { // See strongCall.settles.
 			continue
 		}
 		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
 			continue
 		}
 		// A call with a longer lease has a slow function, which would keep the others waiting.
-		slow := c.lease != firstLease || (c.leaseIn(p.queue) != firstLease && !anyInDoubt(p.queue.calls))
+		slow := c.lease != initialLease || (c.leaseIn(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
 		}
@@ -174,12 +174,12 @@ func (p *phase) nextBatch(calls []*strongCall) []*strongCall {
 	return calls
 }
 
-// nextLocked gives the call that is to decide next, or nil if the batch is to end. A full batch still takes the
-// calls that are in doubt, which would otherwise lose their receipts: see sendWritesLocked.
-func (b *batch) nextLocked() *strongCall {
-	for ; b.next < len(b.calls) && !b.void; b.next++ {
+// nextCallLocked gives the call that is to decide next, or nil if the batch is to end. A full batch still takes the
+// calls that are in doubt, which would otherwise lose their receipts: see markWritesSentLocked.
+func (b *batch) nextCallLocked() *strongCall {
+	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
-		full := b.next > 0 && (b.bytes > batchBytes || run.Since(b.began) > batchTime)
+		full := b.next > 0 && (b.bytes > maxBatchBytes || run.Since(b.began) > maxBatchTime)
 		if c.queue != nil && (!full || c.proposal.InDoubt()) {
 			return c
 		}
@@ -187,14 +187,14 @@ func (b *batch) nextLocked() *strongCall {
 	return nil
 }
 
-// decideIn makes the call's decision a part of the batch.
-func (c *strongCall) decideIn(b *batch) error {
+// decideInBatch makes the call's decision a part of the batch.
+func (c *strongCall) decideInBatch(b *batch) error {
 	b.next++
-	b.draft.Next(len(b.calls) - b.next)
-	d, err := c.resolve(b)
+	b.pending.Next(len(b.calls) - b.next)
+	d, err := c.decideUnlessApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.InDoubt() {
-		err = c.coord.checkRoom(b.targets, b.need, &c.failure)
+		err = c.coord.checkFreeSpace(b.targets, b.need, &c.failure)
 	}
 	switch {
 	case err != nil:
@@ -204,8 +204,8 @@ func (c *strongCall) decideIn(b *batch) error {
 	case c.queue == nil: // Its function was slow, and the others have gone on.
 		return nil
 	}
-	c.decided = b
-	c.out.held = b.draft.Set
+	c.decidedIn = b
+	c.out.held = b.pending.Set
 	c.out.horizon = b.found.Horizon
 	c.out.at = b.now
 	c.out.answer = d.answer
@@ -224,21 +224,21 @@ func (c *strongCall) decideIn(b *batch) error {
 		b.writers++
 	case d.renew != nil:
 		b.write(*d.renew)
-	case d.expire && b.draft.Wrote():
+	case d.expire && b.pending.Wrote():
 		c.out.held = *b.write(deletion)
 	case d.expire:
 		b.expire, c.out.held = true, b.found.Expire()
 	case d.replace != nil:
 		b.replace = d.replace
-		b.draft.Set = *d.replace
+		b.pending.Set = *d.replace
 	}
 	return nil
 }
 
 // write makes v the value that the next calls see, and gives the record as its author has it.
 func (b *batch) write(v paxos.Value) *vclock.Set {
-	set := b.draft.Write(v)
-	b.last = &set
+	set := b.pending.Write(v)
+	b.lastWrite = &set
 	b.bytes = b.bytes + len(v.Value)
-	return b.last
+	return b.lastWrite
 }

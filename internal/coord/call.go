@@ -24,19 +24,19 @@ type call struct {
 	mu       sync.Mutex // guards what follows, and what the embedding type says
 	waiting  bool       // the coordinator waits for answers
 	deadline time.Time
-	// returned says that the wait was ended for another attempt: see endIfReturnedLocked.
-	returned bool
+	// ownerReconnected says that the wait was ended for another attempt: see wakeIfOwnerReconnectedLocked.
+	ownerReconnected bool
 }
 
-// endIfReturnedLocked ends the wait of an undecided call that began at start, if an owner that it could not reach is
+// wakeIfOwnerReconnectedLocked ends the wait of an undecided call that began at start, if an owner that it could not reach is
 // connected again. The owners that it still waits for may hang, and the next attempt can do without them.
-func (c *call) endIfReturnedLocked(answers []Answer, start, now time.Time) {
+func (c *call) wakeIfOwnerReconnectedLocked(answers []Answer, start, now time.Time) {
 	for i, a := range answers {
 		t := &c.targets[i]
 		wasAway := (t.Down && a.Err == errs.Down) || a.Err == errs.Disconnected
 		isBack := wasAway && t.StandIn == nil && !t.Local() && !t.OffLimits && t.Peer.Up()
-		if isBack && now.Sub(start) > patienceFor(c.targets) {
-			c.returned = true
+		if isBack && now.Sub(start) > hedgeDelay(c.targets) {
+			c.ownerReconnected = true
 			c.wakeLocked()
 		}
 	}
@@ -69,9 +69,9 @@ func (c *call) awaitAndLock(done <-chan struct{}) {
 	}
 }
 
-// tickEvery is the resolution of deadlines and of spare reads. The odd nanoseconds keep it
+// watchdogInterval is the resolution of deadlines and of spare reads. The odd nanoseconds keep it
 // apart from the transport's sweeps: a simulation cannot order two timers of one instant.
-const tickEvery = 25*time.Millisecond + 19*time.Nanosecond
+const watchdogInterval = 25*time.Millisecond + 19*time.Nanosecond
 
 // A watchdog looks at all calls in flight now and then, which spares each a timer. The
 // transport ends remote requests by itself, but a disk that hangs says nothing.
@@ -87,8 +87,8 @@ func (s *watchdog) wake() {
 	}
 }
 
-func (c *Coordinator) tick() {
-	for s := &c.watchdog; c.life.Pause(tickEvery); {
+func (c *Coordinator) runWatchdog() {
+	for s := &c.watchdog; c.life.Pause(watchdogInterval); {
 		now := run.Now()
 		for _, w := range c.writes.All() {
 			w.mu.Lock()
@@ -96,12 +96,12 @@ func (c *Coordinator) tick() {
 				w.wakeLocked()
 			}
 			if w.waiting && w.tally.Verdict() == replica.Pending {
-				w.endIfReturnedLocked(w.tally.answers, w.tally.start, now)
+				w.wakeIfOwnerReconnectedLocked(w.tally.answers, w.tally.start, now)
 			}
 			w.mu.Unlock()
 		}
 		for _, r := range c.reads.All() {
-			r.tick(now)
+			r.checkTimeouts(now)
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.Inside() > 0 { // they may have seen the watchdog awake

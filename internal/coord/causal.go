@@ -20,8 +20,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A result is what a causal write, or a forwarded call, has made.
-type result struct {
+// A callResult is what a causal write, or a forwarded call, has made.
+type callResult struct {
 	// version is what the author of a write has seen afterwards.
 	version vclock.Version
 	// Found joins what the owners that answered hold. Of a mutation it is what that made.
@@ -33,10 +33,10 @@ type result struct {
 func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, error) {
 	if w.Op == OpDelete && !w.Replaces {
 		got, err := c.ReadBase(ctx, w.Key, &w.Options)
-		set, bad := got.Set()
-		err = cmp.Or(err, bad)
+		set, decodeErr := got.Set()
+		err = cmp.Or(err, decodeErr)
 		if err != nil || !got.Found() {
-			return vclock.Version{}, asPartOf(OpDelete, err)
+			return vclock.Version{}, withOpName(OpDelete, err)
 		}
 		w.Seen = vclock.Version{Past: set.History}
 	}
@@ -47,55 +47,55 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 // routeCausal finds an owner to coordinate w: this node if it is one, else another. Updates and
 // mutations go to the first healthy owner from everywhere, so that they have an order as long
 // as nothing fails. At a local level only the owners in this data centre are asked.
-func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (result, error) {
+func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, error) {
 	f := w.failure()
-	v, deadline, err := c.begin(ctx)
+	v, deadline, err := c.beginCall(ctx)
 	for range MaxAttempts {
 		if err != nil {
-			return result{}, f.Because(err)
+			return callResult{}, f.Because(err)
 		}
 		p := v.Partition(bytesOf(w.Key))
-		targets, _, failed := choose(v, p, &f, nil)
+		targets, _, failed := chooseTargets(v, p, &f, nil)
 		if failed != nil {
-			return result{}, failed
+			return callResult{}, failed
 		}
-		if w.Level.local() {
-			targets = slices.DeleteFunc(targets, far)
+		if w.Level.isLocal() {
+			targets = slices.DeleteFunc(targets, isInOtherCentre)
 		}
 		if defences.CausalOwners {
-			targets = slices.DeleteFunc(targets, incoming)
+			targets = slices.DeleteFunc(targets, isIncoming)
 		}
-		if w.sole || w.Mutation != nil {
-			inRingOrder(v, p, targets)
+		if w.failOnUnseen || w.Mutation != nil {
+			sortInRingOrder(v, p, targets)
 		}
-		healthyFirst(targets)
-		out, epoch, failed := c.delegate(ctx, v, targets, w, &f, deadline)
+		sortHealthyFirst(targets)
+		out, epoch, failed := c.tryCoordinators(ctx, v, targets, w, &f, deadline)
 		if failed != errAllRefused {
 			return out, failed
 		}
 		epoch = max(epoch, c.store.Place().Number)
 		if epoch <= v.Number {
-			return result{}, f.Because(cmp.Or(c.cluster.CheckStamps(), errs.Partial))
+			return callResult{}, f.Because(cmp.Or(c.cluster.CheckStamps(), errs.Partial))
 		}
-		v, err = c.catchUp(ctx, epoch, deadline)
+		v, err = c.viewAtEpoch(ctx, epoch, deadline)
 	}
-	return result{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
+	return callResult{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
 }
 
 // coordinateCausal carries out a causal write at this node, an owner.
-func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (result, error) {
+func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (callResult, error) {
 	if c.cluster.CheckStamps() != nil {
-		return result{}, refusal{errs.ClockSkew}
+		return callResult{}, refusal{errs.ClockSkew}
 	}
 	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
-		return result{}, refusal{errs.NotOwner}
+		return callResult{}, refusal{errs.NotOwner}
 	}
-	if w.Mutation != nil && c.pathOf(w) == ballotPath { // version 0.3.0 forwards these
+	if w.Mutation != nil && c.writePathOf(w) == ballotPath { // version 0.3.0 forwards these
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // it was encoded just now
-		return result{vclock.Version{Past: set.History}, Found{Record: made}}, err
+		return callResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
 	}
-	if !w.sole && w.Mutation == nil {
+	if !w.failOnUnseen && w.Mutation == nil {
 		return c.storeCausal(ctx, v, *w, deadline)
 	}
 	who := w.from
@@ -103,7 +103,7 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 		who += " mutation" // or it would give up the place of its node's Update
 	}
 	if err := c.precedence.Await(ctx, w.Key, who, deadline); err != nil {
-		return result{}, w.failure().Because(err)
+		return callResult{}, w.failure().Because(err)
 	}
 	out, err := c.storeCausal(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
@@ -115,16 +115,16 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 }
 
 // storeCausal syncs a causal write in the local log, and then sends it to the other owners.
-func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (result, error) {
+func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (callResult, error) {
 	f := w.failure()
 	p := v.Partition(bytesOf(w.Key))
-	targets, need, err := choose(v, p, &f, nil)
+	targets, need, err := chooseTargets(v, p, &f, nil)
 	addsValue := w.Op != OpDelete && w.Mutation == nil // A mutation may leave only a tombstone.
 	if err == nil && v.AnyFull && addsValue {
-		err = c.checkRoom(targets, need, &f)
+		err = c.checkFreeSpace(targets, need, &f)
 	}
 	if err != nil {
-		return result{}, err
+		return callResult{}, err
 	}
 	w.above = vclock.Dot{}
 	shadowed := false        // A plain write has hidden the last attempt.
@@ -132,7 +132,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 	for attempt := 0; ; attempt++ {
 		call := c.writes.Get() // first, so that an overloaded node stores nothing
 		if call == nil {
-			return result{}, f.Because(errTooManyWrites)
+			return callResult{}, f.Because(errTooManyWrites)
 		}
 		step, err := c.applyCausal(ctx, v, &w, &f, deadline)
 		if err != nil {
@@ -146,104 +146,104 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			case !isRefusal || f.Unknown:
 				err = f.Because(err)
 			}
-			return result{}, err
+			return callResult{}, err
 		}
 		f.Unknown = true // until enough others have it too
-		call.ownOpen = c.store.Ballots.Doubts(step.drops, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
-		beside, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
-		votedBesideBallot := err == nil && w.ordered(v) && c.metBallot(w.Key, &step, beside)
-		if err == errOutbid || votedBesideBallot {
-			out, again, err := c.settleCausal(ctx, &w, &step, deadline)
+		call.localContested = c.store.Ballots.Doubts(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
+		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
+		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsBallot(w.Key, &step, ownersHold)
+		if err == errPreempted || votedBesideBallot {
+			out, again, err := c.resolveCausalWithBallot(ctx, &w, &step, deadline)
 			if err != nil || !again {
 				return out, err
 			}
 			if attempt == MaxAttempts {
-				return result{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row", errs.Timeout, MaxAttempts))
+				return callResult{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row", errs.Timeout, MaxAttempts))
 			}
 			w.Seen = step.version
-			w.base = out.Record
+			w.priorRead = out.Record
 			w.above = out.Dot
 			shadowed = false
 			continue
 		}
 		if err != nil {
-			return result{}, err
+			return callResult{}, err
 		}
-		held, err := replica.Join(step.record, beside)
-		set, bad := held.Set()
-		err = cmp.Or(err, bad)
+		held, err := replica.Join(step.record, ownersHold)
+		set, decodeErr := held.Set()
+		err = cmp.Or(err, decodeErr)
 		visible := set.Floor.Less(step.dot)
 		switch {
 		case err != nil:
-			return result{}, f.Because(err)
+			return callResult{}, f.Because(err)
 		case visible && step.renews: // The caller is told the value as its own change has left it.
-			return result{step.version, Found{Record: first}}, nil
+			return callResult{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
 				held = step.record // the others may hold the next change already
 			}
-			return result{step.version, Found{Record: held}}, nil
+			return callResult{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.At(p).Promised:
 			// The clock has jumped, and the floor may be of an owner that retired this actor.
-			return result{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
+			return callResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
 			// It was stamped above all that the owners held at its first attempt. What hides it
 			// has come since, and may as well count as the later write.
-			return result{step.version, Found{Record: step.record}}, nil
+			return callResult{step.version, Found{Record: step.record}}, nil
 		}
 		// A plain write that this node had not heard of hides this one. The next attempt goes
 		// above it and supersedes the first (rule: not-shadowed).
 		c.Counts.Restamps.Add(1)
 		w.Seen = step.version
-		w.base = held
+		w.priorRead = held
 		w.above = set.Max()
-		w.hidden = step.dot
+		w.supersededDot = step.dot
 		shadowed = true
 		first = step.record
 	}
 }
 
-// ordered reports whether a causal write needs a majority of its owners, and so is in one order with strong calls.
-func (w *Write) ordered(v *cluster.View) bool {
+// needsMajority reports whether a causal write needs a majority of its owners, and so is in one order with strong calls.
+func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
 // replicate sends a causal record that is synced here to the other owners, or a write-back to all,
 // again in each newer epoch that it meets. It gives what they hold beside it, and uses up call.
-func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time) (beside replica.Record, err error) {
-	var room targetRoom
-	for ownOpen := call.ownOpen; call != nil; call = c.writes.Get() {
-		targets, need, err := choose(v, v.Partition(q.Key), f, room[:0])
+func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time) (ownersHold replica.Record, err error) {
+	var targetBuf targetBuffer
+	for localContested := call.localContested; call != nil; call = c.writes.Get() {
+		targets, need, err := chooseTargets(v, v.Partition(q.Key), f, targetBuf[:0])
 		if err != nil {
-			call.ownOpen = false
+			call.localContested = false
 			c.writes.Put(call)
-			return beside, err
+			return ownersHold, err
 		}
-		call.ownOpen = ownOpen
+		call.localContested = localContested
 		switch out := call.send(ctx, v, q, targets, need, f, deadline); {
 		case out.Verdict == replica.Done:
-			return out.beside, nil
-		case out.outbid:
-			return beside, errOutbid
-		case out.epoch > v.Number, out.returned:
-			v, err = c.catchUp(ctx, out.epoch, deadline)
+			return out.ownersHold, nil
+		case out.preempted:
+			return ownersHold, errPreempted
+		case out.epoch > v.Number, out.ownerReconnected:
+			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
 		default:
 			err = WaitError(ctx, out.Verdict)
 		}
 		if err != nil {
-			return beside, f.Because(err)
+			return ownersHold, f.Because(err)
 		}
 	}
-	return beside, f.Because(errTooManyWrites)
+	return ownersHold, f.Because(errTooManyWrites)
 }
 
-// A causalStep is one attempt of a causal write at its coordinator.
-type causalStep struct {
-	drops   uint64 // see paxos.Acceptor.Drops
-	horizon uint64 // that was recorded when the local copy was read
-	dot     vclock.Dot
-	version vclock.Version
-	record  replica.Record
+// A causalAttempt is one attempt of a causal write at its coordinator.
+type causalAttempt struct {
+	forgetCount uint64 // see paxos.Acceptor.Drops
+	horizon     uint64 // that was recorded when the local copy was read
+	dot         vclock.Dot
+	version     vclock.Version
+	record      replica.Record
 	// tookOver says that it may have taken over the counts of ended actors, which is right
 	// only until the next promise.
 	tookOver bool
@@ -253,8 +253,8 @@ type causalStep struct {
 
 // applyCausal gives w a dot, joins it with the local copy, and returns when that is synced. An
 // error leaves nothing behind, unless it sets f.Unknown.
-func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (step causalStep, err error) {
-	c.awaitBallot(ctx, v, w, deadline) // before the lock, so that writes wait side by side
+func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (step causalAttempt, err error) {
+	c.awaitBallotLease(ctx, v, w, deadline) // before the lock, so that writes wait side by side
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
@@ -262,16 +262,16 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 			return step, err
 		}
 	}
-	step, err = c.nextCausal(ctx, v, w, deadline)
+	step, err = c.buildCausalRecord(ctx, v, w, deadline)
 	if err != nil {
 		unlock()
 		return step, err
 	}
 	synced := make(chan error, 1)
 	// Like an exchanged record it was made from a complete owner's copy, so its old siblings
-	// need nobody to vouch for them. stillValid holds the new dot against the promise.
+	// need nobody to vouch for them. isAttemptStillValid holds the new dot against the promise.
 	local := &store.Write{Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}}, Epoch: v.Number, Origin: store.Local, Source: replica.Exchanged}
-	local.Valid = func(p int) bool { return c.stillValid(v, p, &step) }
+	local.Valid = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
 	local.Done = func(err error) {
 		unlock() // not before the log has answered, which may be after the caller has left
 		synced <- cmp.Or(err, errs.FromStatus(local.Answers[0].Status))
@@ -291,13 +291,13 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 		f.Unknown = true
 		return step, cmp.Or(err, failed)
 	default:
-		return step, refused(failed)
+		return step, asRefusal(failed)
 	}
 }
 
-// stillValid reports whether nothing that a step was made from has changed. If the horizon has
+// isAttemptStillValid reports whether nothing that a step was made from has changed. If the horizon has
 // moved, what it read may have been deleted and purged since.
-func (c *Coordinator) stillValid(v *cluster.View, p int, step *causalStep) bool {
+func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAttempt) bool {
 	h := c.store.Horizons.At(p)
 	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
 	takeOverLapsed := step.tookOver && h.Promised != step.horizon
@@ -308,20 +308,20 @@ func (c *Coordinator) stillValid(v *cluster.View, p int, step *causalStep) bool 
 	return sameActor && v.Number == c.store.Place().Number
 }
 
-// nextCausal makes the record of a causal write from the local copy. The key is locked.
-func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (step causalStep, err error) {
+// buildCausalRecord makes the record of a causal write from the local copy. The key is locked.
+func (c *Coordinator) buildCausalRecord(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (step causalAttempt, err error) {
 	if c.cluster.Expired(deadline) {
 		return step, errs.Timeout
 	}
-	step.drops = c.store.Ballots.Drops()
+	step.forgetCount = c.store.Ballots.Drops()
 	step.horizon = c.store.Horizons.At(v.Partition(bytesOf(w.Key))).Recorded
 	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
-		return step, refused(err)
+		return step, asRefusal(err)
 	}
 	if s := c.store.WriteAdmission(); s != replica.OK || v.Number != c.store.Place().Number {
 		return step, refusal{cmp.Or(errs.FromStatus(s), errs.Stale)}
 	}
-	set, err := c.readOwn(ctx, w.Key, deadline)
+	set, err := c.readLocalCopy(ctx, w.Key, deadline)
 	if err != nil {
 		return step, err
 	}
@@ -330,22 +330,22 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
 	if w.Mutation != nil {
-		return c.nextMutation(ctx, v, w, set, step, deadline)
+		return c.buildMutationRecord(ctx, v, w, set, step, deadline)
 	}
 	now := c.cluster.AgreedTime()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
-	if w.sole && slices.ContainsFunc(paxos.WithoutSeen(set, seen).Siblings, unseen) {
+	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeen(set, seen).Siblings, unseen) {
 		return step, &Conflict{Key: w.Key, Held: replica.FromSet(set)}
 	}
-	step.dot, err = c.causalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
+	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
 	if err != nil {
 		return step, err
 	}
 	if !defences.KeepUnseen {
 		seen = vclock.Version{Past: set.History}
 	}
-	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiry(&w.Options), Value: w.Value}
+	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryDeadline(&w.Options), Value: w.Value}
 	slowestClock := run.Earlier(now, vclock.StampTime(step.dot.Stamp)).Add(-c.life.MaxClockOffset)
 	set, step.version, err = siblings.Replace(set, seen, value, now, slowestClock)
 	if err == nil {
@@ -354,31 +354,31 @@ func (c *Coordinator) nextCausal(ctx context.Context, v *cluster.View, w *Write,
 	return step, err
 }
 
-// awaitBallot has a write wait briefly while a ballot holds its key here, so that it does not overtake that.
+// awaitBallotLease has a write wait briefly while a ballot holds its key here, so that it does not overtake that.
 //
 // A write below a majority waits for the whole lease. The ballot may seal a value which the write replaces, and the
 // seal would then stand beside it. A write at a majority takes it away afterwards.
-func (c *Coordinator) awaitBallot(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
+func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
-	if replaces && !w.ordered(v) {
+	if replaces && !w.needsMajority(v) {
 		c.owner.AwaitLease(ctx, bytesOf(w.Key), deadline)
 	}
 	c.owner.AwaitFree(ctx, bytesOf(w.Key), deadline)
 }
 
-// causalDot issues the dot of a causal write. It must be called after the local copy was read:
+// newCausalDot issues the dot of a causal write. It must be called after the local copy was read:
 // a node that lost records replaces its actor before anybody can read what is left.
-func (c *Coordinator) causalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
-	stamp, err := c.stamp(ctx, above, deadline)
+func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
+	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
-		return vclock.Dot{}, refused(err)
+		return vclock.Dot{}, asRefusal(err)
 	}
 	return vclock.Dot{Stamp: stamp, Actor: c.store.Self.CausalActor()}, nil
 }
 
-// readOwn reads the local copy, and waits for the disk no longer than the caller does. A
+// readLocalCopy reads the local copy, and waits for the disk no longer than the caller does. A
 // damaged copy is a refusal: another owner must coordinate.
-func (c *Coordinator) readOwn(ctx context.Context, key string, deadline time.Time) (vclock.Set, error) {
+func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline time.Time) (vclock.Set, error) {
 	if got, ok := c.getLocal(context.Background(), key, nil); ok {
 		return got.Set()
 	}
@@ -393,19 +393,19 @@ func (c *Coordinator) readOwn(ctx context.Context, key string, deadline time.Tim
 		read <- errs.Overloaded
 	}
 	if failed, err := run.Wait(ctx, deadline, read); err != nil || failed != nil {
-		return vclock.Set{}, refused(cmp.Or(err, failed))
+		return vclock.Set{}, asRefusal(cmp.Or(err, failed))
 	}
 	return own.Set()
 }
 
-// metBallot reports whether a causal write that has its votes must be settled all the same. beside is what the
+// causalWriteNeedsBallot reports whether a causal write that has its votes must be settled all the same. beside is what the
 // owners hold. That is so if they have met a ballot which its coordinator had not, or if a write hides
 // it that may have followed a strong one which has seen it.
-func (c *Coordinator) metBallot(key string, step *causalStep, beside replica.Record) bool {
-	if !beside.Found() {
+func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ownersHold replica.Record) bool {
+	if !ownersHold.Found() {
 		return false
 	}
-	theirs, _ := beside.Set() // both have been decoded before
+	theirs, _ := ownersHold.Set() // both have been decoded before
 	own, _ := step.record.Set()
 	if paxos.HasMissedBallot(own, theirs) {
 		return true
@@ -414,50 +414,50 @@ func (c *Coordinator) metBallot(key string, step *causalStep, beside replica.Rec
 	return hidden && c.store.Ballots.MayObject(ring.Token(key), step.dot, true)
 }
 
-// settleCausal goes on with a causal write that has met a ballot. A ballot of its own gets the write
+// resolveCausalWithBallot goes on with a causal write that has met a ballot. A ballot of its own gets the write
 // chosen, and leaves the lower ones no chance: their values would supersede it unseen, or bring back what
 // it has replaced.
 //
 // If one of them has superseded it already, again says that it must be made anew above the result.
-func (c *Coordinator) settleCausal(ctx context.Context, w *Write, step *causalStep, deadline time.Time) (made result, again bool, err error) {
+func (c *Coordinator) resolveCausalWithBallot(ctx context.Context, w *Write, step *causalAttempt, deadline time.Time) (made callResult, again bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp
 	own, err := step.record.Set()
-	call.settles = &own
+	call.causalRecord = &own
 	if w.Mutation != nil { // The cluster has begun to take ballots just now, and the change must not count twice.
-		err = errFateUnknown
+		err = errOutcomeUnknown
 	}
 	if err != nil {
 		return made, false, call.failure.Because(err)
 	}
 	var standing bool // the write is part of what the key holds, and was not superseded unseen
-	call.decide = func(f *paxos.Found, _ time.Time) (decision, error) {
+	call.decide = func(f *paxos.Found, _ time.Time) (callDecision, error) {
 		standing = f.Floor.Less(step.dot)
 		if standing && f.MayHaveReplaced(step.dot) {
-			return decision{}, call.failure.Because(errFateUnknown)
+			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
 		if standing && f.HasLost(step.dot) {
 			again = true
-			return decision{}, nil
+			return callDecision{}, nil
 		}
 		if standing {
 			joined := f.Including(own, w.Seen)
 			again = false
-			return decision{replace: &joined}, nil
+			return callDecision{replace: &joined}, nil
 		}
 		touched := len(paxos.WithoutSeen(f.Set, w.Seen).Siblings) < len(f.Siblings) // a Touch has kept what it replaced
 		if !touched && f.MayHaveSeen(step.dot) {
-			return decision{}, call.failure.Because(errFateUnknown)
+			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
 		again = !f.BuiltOn(step.dot) || touched
-		return decision{}, nil
+		return callDecision{}, nil
 	}
 	out, err := call.run()
 	made.version = step.version
 	made.Record = step.record
 	if again || standing {
-		made.Record = foundAt(out.chosen, 0).Record
+		made.Record = foundFromSet(out.chosen, 0).Record
 	}
 	return made, again, err
 }

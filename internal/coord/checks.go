@@ -21,15 +21,15 @@ type clusterKey struct {
 
 // These are the keys of the shadow.
 type (
-	// recordSent is the fact that some proposer has sent a record under a ballot.
-	recordSent struct {
+	// ghostRecordSent is the fact that some proposer has sent a record under a ballot.
+	ghostRecordSent struct {
 		clusterKey
 		ballot uint64
 	}
-	// lastChosen names the highest ballot that a proposer has seen chosen.
-	lastChosen clusterKey
-	// builtOn is the fact that a record was chosen which began with a plain write.
-	builtOn struct {
+	// ghostLastChosen names the highest ballot that a proposer has seen chosen.
+	ghostLastChosen clusterKey
+	// ghostParentWrite is the fact that a record was chosen which began with a plain write.
+	ghostParentWrite struct {
 		clusterKey
 		write vclock.Dot
 	}
@@ -41,34 +41,34 @@ func (c *Coordinator) clusterKey(key string) clusterKey {
 
 // checkOneRecord checks that a ballot has one record, whichever nodes have proposed it (I6).
 func (c *Coordinator) checkOneRecord(b *ballot) {
-	if shadow := invariants.CurrentGhostState(); shadow != nil {
-		_, again := shadow.LoadOrStore(recordSent{c.clusterKey(b.Key), b.Ballot}, nil)
+	if ghost := invariants.CurrentGhostState(); ghost != nil {
+		_, again := ghost.LoadOrStore(ghostRecordSent{c.clusterKey(b.Key), b.Ballot}, nil)
 		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
 	}
 }
 
-// shadowChosen takes in that the record of a ballot is chosen.
-func (c *Coordinator) shadowChosen(b *ballot, set vclock.Set) {
-	shadow := invariants.CurrentGhostState()
-	if shadow == nil {
+// noteGhostChosen takes in that the record of a ballot is chosen.
+func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
+	ghost := invariants.CurrentGhostState()
+	if ghost == nil {
 		return
 	}
 	key := c.clusterKey(b.Key)
 	record := replica.FromSet(set)
-	shadow.Note(builtOn{key, paxos.BaseOf(&record)})
-	if last, ok := shadow.Load(lastChosen(key)); !ok || last.(uint64) < b.Ballot {
-		shadow.Store(lastChosen(key), b.Ballot)
+	ghost.Note(ghostParentWrite{key, paxos.BaseOf(&record)})
+	if last, ok := ghost.Load(ghostLastChosen(key)); !ok || last.(uint64) < b.Ballot {
+		ghost.Store(ghostLastChosen(key), b.Ballot)
 	}
 }
 
 // checkFindsChosen checks what all of Paxos is for: a ballot that a majority has promised finds the record of each lower
 // one that was chosen, or what has superseded it (I11). A lazy SyncPolicy may lose that record in a crash.
 func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
-	shadow := invariants.CurrentGhostState()
-	if shadow == nil || c.store.SyncsAsynchronously() {
+	ghost := invariants.CurrentGhostState()
+	if ghost == nil || c.store.SyncsAsynchronously() {
 		return
 	}
-	kept, _ := shadow.Load(lastChosen(c.clusterKey(key)))
+	kept, _ := ghost.Load(ghostLastChosen(c.clusterKey(key)))
 	chosen, _ := kept.(uint64)
 	if found.Horizon < chosen && chosen < found.Ballot {
 		invariants.Check(found.Contains(paxos.Dot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen", found.Ballot, key, found.History, chosen)
@@ -77,17 +77,17 @@ func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
 
 // checkNotBuiltOn checks that a plain write at a majority, which a ballot has superseded, has not taken effect when it gets a new dot.
 func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
-	shadow := invariants.CurrentGhostState()
+	ghost := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.failure().sloppy
-	if shadow != nil && atMajority && newer.Strong() {
-		used := shadow.Has(builtOn{c.clusterKey(w.Key), w.sent.Dot})
+	if ghost != nil && atMajority && newer.Strong() {
+		used := ghost.Has(ghostParentWrite{c.clusterKey(w.Key), w.sent.Dot})
 		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it", w.sent.Dot, w.Key)
 	}
 }
 
-// checkNotFound checks that a call which takes its earlier writes for lost is not looking at the record of one. It goes by
+// checkOwnWriteAbsent checks that a call which takes its earlier writes for lost is not looking at the record of one. It goes by
 // the dots, whereas the call has gone by the receipts.
-func (c *strongCall) checkNotFound(found *paxos.Found) {
+func (c *strongCall) checkOwnWriteAbsent(found *paxos.Found) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writtenUnder(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {
 		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)
@@ -95,14 +95,14 @@ func (c *strongCall) checkNotFound(found *paxos.Found) {
 }
 
 // checkWritersLocked checks that no write goes out whose caller has been told that it was not applied.
-func (b *batch) checkWritersLocked(q *queue) {
+func (b *batch) checkWritersLocked(q *keyQueue) {
 	waiting := 0
 	for _, call := range q.calls {
-		if call.decided == b && call.out.wrote != nil {
+		if call.decidedIn == b && call.out.wrote != nil {
 			waiting++
 		}
 	}
-	if waiting < b.writers && !b.insists {
+	if waiting < b.writers && !b.uncancellable {
 		invariants.Check(false, "known-outcome", "%d writes of %q go out, but only %d of their calls wait", b.writers, b.Key, waiting)
 	}
 }
@@ -121,8 +121,8 @@ func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
 	}
 }
 
-// checkAnswer checks that a read does not answer with a digest, which says only whether records are equal.
-func checkAnswer(key string, got *Found) {
+// checkNotDigest checks that a read does not answer with a digest, which says only whether records are equal.
+func checkNotDigest(key string, got *Found) {
 	if got.Digest {
 		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)
 	}

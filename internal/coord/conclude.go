@@ -11,16 +11,16 @@ import (
 )
 
 // endBatch has the decisions of a batch chosen, or gives the batch up.
-func (p *phase) endBatch(b *batch) error {
+func (p *ballotPhase) endBatch(b *batch) error {
 	q := p.queue
-	record, step := p.conclude(b)
+	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
 	failure.Unknown = false // From here on it says whether an owner may have this record.
 	var err error
 	if step.Sends() {
 		err = p.sendRecord(b, record, &failure)
 	} else {
-		p.coord.release(&b.ballot)
+		p.coord.releaseBallot(&b.ballot)
 	}
 
 	p.coord.queues.Lock()
@@ -30,12 +30,12 @@ func (p *phase) endBatch(b *batch) error {
 	case step.Retries():
 		return nil
 	case err == nil:
-		q.retries = retries{}
+		q.retryState = retryState{}
 		b.endCallsLocked(q, record)
 		return nil
 	}
 	b.noteNotChosenLocked(q, failure.Unknown)
-	if err == errOutbid {
+	if err == errPreempted {
 		return nil
 	}
 	failure.Unknown = p.failure.Unknown // What may have been stored need not be this call's write.
@@ -43,29 +43,29 @@ func (p *phase) endBatch(b *batch) error {
 }
 
 // sendRecord has the record of a batch chosen. Its error and f are those of accept.
-func (p *phase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
+func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	sent := run.Now()
-	err := p.coord.accept(p.ctx, &b.ballot, b.toSend(record), f, p.deadline)
+	err := p.coord.accept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
 	switch err {
 	case nil:
-		p.trim(b, record)
-	case errOutbid: // The lease may have been too short.
-		p.noteOutbid(b)
+		p.removeReplacedSiblings(b, record)
+	case errPreempted: // The lease may have been too short.
+		p.notePreempted(b)
 		p.queue.lengthenLease(b)
 		p.queue.noteLostAccept(run.Since(sent))
 	}
 	return err
 }
 
-// conclude decides how a batch goes on, and gives what the key holds if it is chosen. The writes of its calls
+// chooseBatchStep decides how a batch goes on, and gives what the key holds if it is chosen. The writes of its calls
 // are in doubt from now on, if they are to be sent. It decides that under the lock of the queues, so a call that
 // leaves either makes the batch void or knows that it is sent.
-func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
+func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
 		b.found.Replace(*b.replace)
 	}
-	if b.draft.Wrote() {
-		*b.last = b.draft.Record()
+	if b.pending.Wrote() {
+		*b.lastWrite = b.pending.Record()
 	}
 	q := p.queue
 	found := b.found
@@ -80,8 +80,8 @@ func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 		if invariants.Enabled {
 			b.checkWritersLocked(q)
 		}
-		b.sendWritesLocked(q)
-		record = *b.last
+		b.markWritesSentLocked(q)
+		record = *b.lastWrite
 	case paxos.BatchSendExpiry:
 		record = found.Expire()
 	case paxos.BatchSendSeal:
@@ -92,10 +92,10 @@ func (p *phase) conclude(b *batch) (record vclock.Set, step paxos.BatchStep) {
 }
 
 // factsLocked sums up a batch, and the calls of the queue that have decided in it.
-func (b *batch) factsLocked(q *queue) paxos.BatchFacts {
+func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
-		Writes:   b.draft.Wrote(),
-		Low:      b.low,
+		Writes:   b.pending.Wrote(),
+		Low:      b.isLowBallot,
 		Lapsed:   run.Since(b.began) > b.Lease,
 		Settled:  !b.expire && b.replace == nil,
 		Sealable: b.found.Sealable(),
@@ -103,10 +103,10 @@ func (b *batch) factsLocked(q *queue) paxos.BatchFacts {
 	}
 	var inDoubt, someLate, someAwait bool
 	for _, call := range q.calls {
-		if call.decided != b {
+		if call.decidedIn != b {
 			continue
 		}
-		facts.Settled = facts.Settled && call.proposal.NeedsNoSeal(&b.found, call.final)
+		facts.Settled = facts.Settled && call.proposal.NeedsNoSeal(&b.found, call.absenceIsFinal)
 		inDoubt = inDoubt || call.proposal.InDoubt()
 		if run.Since(call.deadline) > 0 {
 			someLate = true
@@ -115,12 +115,12 @@ func (b *batch) factsLocked(q *queue) paxos.BatchFacts {
 		}
 	}
 	// No write is sent after its call's deadline (rule: not-late), unless the batch insists for the sake of the others.
-	facts.Void = b.void || !someAwait || (someLate && !b.insists)
-	facts.MaySealLow = !inDoubt && b.replace == nil && q.lows < maxLowBallots && defences.LowSeals
+	facts.Void = b.cancelled || !someAwait || (someLate && !b.uncancellable)
+	facts.MaySealLow = !inDoubt && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
-// sendWritesLocked notes that the batch's record goes out. A header has only the last receipt of each node
+// markWritesSentLocked notes that the batch's record goes out. A header has only the last receipt of each node
 // (rule: receipts). TestCallThatSitsOutABatchLosesItsReceipt stages what follows from that:
 //
 //  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised more. So X is in doubt.
@@ -129,11 +129,11 @@ func (b *batch) factsLocked(q *queue) paxos.BatchFacts {
 //
 // If X has taken part in ballot 20 it has found its receipt in time, and the receipt 20 stands for it from now on. Otherwise
 // it is interrupted, and so takes a later receipt of this node for an unknown outcome.
-func (b *batch) sendWritesLocked(q *queue) {
+func (b *batch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {
 		switch {
-		case call.decided != b:
+		case call.decidedIn != b:
 			call.proposal.Interrupt()
 		case call.out.wrote != nil:
 			call.noteSent(b.Ballot)
@@ -141,13 +141,13 @@ func (b *batch) sendWritesLocked(q *queue) {
 	}
 }
 
-// toSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much
+// recordToSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much
 // (rule: replace-when-chosen). TestSimLosingBallotKeepsLowWrites stages why they stay:
 //
 //  1. A change at One is acknowledged, and only owner A has it.
 //  2. Ballot 10 finds it at A, and takes it into its record. That reaches only A, where it would replace the change.
 //  3. B and C choose ballot 20, which has seen neither. It supersedes the record of ballot 10, and the change would be gone.
-func (b *batch) toSend(record vclock.Set) vclock.Set {
+func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 	whole := b.found.Beside(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
 		return record
@@ -155,11 +155,11 @@ func (b *batch) toSend(record vclock.Set) vclock.Set {
 	return whole
 }
 
-// trim takes the siblings away that a record has left beside it, now that it is chosen. If that fails they
+// removeReplacedSiblings takes the siblings away that a record has left beside it, now that it is chosen. If that fails they
 // stay like those of writes at a low level that the ballot has missed.
-func (p *phase) trim(b *batch, record vclock.Set) {
-	if len(b.toSend(record).Siblings) > len(record.Siblings) {
-		_ = p.coord.copyTo(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
+func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
+	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
+		_ = p.coord.replicateChosen(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
 	}
 }
 
@@ -175,13 +175,13 @@ func (p *phase) trim(b *batch, record vclock.Set) {
 //  4. The next ballot finds the put. No majority can have shown the Update's value, so the Update runs again.
 //
 // Without a majority of such objections the value may have been read before the put came, and the outcome is unknown.
-func (b *batch) noteNotChosenLocked(q *queue, mayBeStored bool) {
+func (b *batch) noteNotChosenLocked(q *keyQueue, mayBeStored bool) {
 	// On a causal value the overtaking write may be causal too. That leaves the record beside itself, where it can
 	// still be seen (TestOvertakenWriteIsLostOnlyOnAPlainValue).
-	neverSeen := b.overtaken && (len(b.found.Siblings) == 0 || b.found.IsPlain())
+	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
-		tookPart := call.queue == q && call.decided == b
-		if !tookPart || call.out.wrote == nil || !b.draft.Wrote() {
+		tookPart := call.queue == q && call.decidedIn == b
+		if !tookPart || call.out.wrote == nil || !b.pending.Wrote() {
 			continue
 		}
 		if neverSeen {
@@ -193,17 +193,17 @@ func (b *batch) noteNotChosenLocked(q *queue, mayBeStored bool) {
 
 // endCallsLocked ends the calls of a batch that is chosen. Each leaves the queue when it wakes up, and the next batch
 // begins after the last has: see queue.nextLocked.
-func (b *batch) endCallsLocked(q *queue, record vclock.Set) {
+func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
-		if call.queue != q || call.decided != b {
+		if call.queue != q || call.decidedIn != b {
 			continue
 		}
 		if call.out.postponed {
 			// None of the call's writes can take effect any more, so it begins anew.
 			call.proposal = paxos.Proposal{Node: call.proposal.Node}
 			call.written = nil
-			call.decided = nil
+			call.decidedIn = nil
 			continue
 		}
 		if invariants.Enabled {
@@ -216,6 +216,6 @@ func (b *batch) endCallsLocked(q *queue, record vclock.Set) {
 		}
 	}
 	if active != nil && active.ended {
-		active.leaveLocked()
+		active.leaveQueueLocked()
 	}
 }

@@ -17,16 +17,16 @@ import (
 const ownNode = 7
 
 // sendWrite has one of the calls of a queue write on what a ballot has found, and gives the batch when it is sent.
-func sendWrite(q *queue, c *strongCall, ballot uint64, found vclock.Set) *batch {
+func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *batch {
 	b := &batch{calls: []*strongCall{c}, found: paxos.Found{Ballot: ballot, Set: found}}
-	b.Ballot, b.draft = ballot, paxos.NewDraft(b.found, ownNode, 0)
-	c.decided, c.out.wrote = b, b.write(paxos.Value{})
-	b.sendWritesLocked(q)
+	b.Ballot, b.pending = ballot, paxos.NewDraft(b.found, ownNode, 0)
+	c.decidedIn, c.out.wrote = b, b.write(paxos.Value{})
+	b.markWritesSentLocked(q)
 	return b
 }
 
-func queueOf(calls int) *queue {
-	q := new(queue)
+func queueOf(calls int) *keyQueue {
+	q := new(keyQueue)
 	for range calls {
 		q.calls = append(q.calls, &strongCall{queue: q, proposal: paxos.Proposal{Node: ownNode}})
 	}
@@ -42,9 +42,9 @@ func fateOf(c *strongCall, found vclock.Set) paxos.Fate {
 // takes the place of that one's. The first call must not conclude that its write is lost.
 func TestCallThatSitsOutABatchLosesItsReceipt(t *testing.T) {
 	q := queueOf(2)
-	first := *sendWrite(q, q.calls[0], 1000, vclock.Set{}).last
+	first := *sendWrite(q, q.calls[0], 1000, vclock.Set{}).lastWrite
 	require.Equal(t, paxos.Applied, fateOf(q.calls[0], first))
-	second := *sendWrite(q, q.calls[1], 2000, first).last
+	second := *sendWrite(q, q.calls[1], 2000, first).lastWrite
 	require.Equal(t, paxos.Unknown, fateOf(q.calls[0], second))
 	require.Equal(t, paxos.Applied, fateOf(q.calls[1], second))
 }
@@ -65,7 +65,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 	} {
 		q := queueOf(1)
 		b := sendWrite(q, q.calls[0], 1000, c.found)
-		b.overtaken = c.overtaken
+		b.supersededUnseen = c.overtaken
 		b.noteNotChosenLocked(q, true)
 		require.Equal(t, c.want, fateOf(q.calls[0], put), name)
 		require.True(t, q.calls[0].failure.Unknown, name)
@@ -73,12 +73,12 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 }
 
 // openBatch gives a queue whose calls all share a ballot that is promised. The first one has the turn, and each decides so.
-func openBatch(decisions ...func() error) *queue {
+func openBatch(decisions ...func() error) *keyQueue {
 	coordinator, q := new(Coordinator), queueOf(len(decisions))
 	for i, c := range q.calls {
 		c.coord, c.turn = coordinator, run.NewSignal()
 		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
-		c.decide = func(*paxos.Found, time.Time) (decision, error) { return decision{}, decisions[i]() }
+		c.decide = func(*paxos.Found, time.Time) (callDecision, error) { return callDecision{}, decisions[i]() }
 	}
 	// The batch never becomes too old for further calls.
 	q.batch = &batch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}
@@ -92,41 +92,41 @@ func TestCallIsWokenOnlyForItsFunction(t *testing.T) {
 	q := openBatch(agrees, agrees, agrees)
 	q.calls[2].runsFunction = true
 	for range q.calls {
-		require.NoError(t, q.calls[0].advance())
+		require.NoError(t, q.calls[0].advanceQueue())
 	}
-	require.Same(t, q.batch, q.calls[1].decided)
+	require.Same(t, q.batch, q.calls[1].decidedIn)
 	require.Empty(t, q.calls[1].turn)
-	require.Nil(t, q.calls[2].decided)
+	require.Nil(t, q.calls[2].decidedIn)
 	require.Same(t, q.calls[2], q.active)
 }
 
 func TestRefusalEndsOnlyItsOwnCall(t *testing.T) {
-	q := openBatch(agrees, func() error { return errFateUnknown }, agrees)
+	q := openBatch(agrees, func() error { return errOutcomeUnknown }, agrees)
 	first, refused, last := q.calls[0], q.calls[1], q.calls[2]
-	require.NoError(t, first.advance())
-	require.NoError(t, first.advance())
-	require.Equal(t, errFateUnknown, refused.takePart())
+	require.NoError(t, first.advanceQueue())
+	require.NoError(t, first.advanceQueue())
+	require.Equal(t, errOutcomeUnknown, refused.runInQueue())
 	require.Same(t, first, q.active)
-	require.NoError(t, first.advance())
-	require.Same(t, q.batch, last.decided)
+	require.NoError(t, first.advanceQueue())
+	require.Same(t, q.batch, last.decidedIn)
 }
 
 // TestCallStaysWhileAnotherDecidesForIt: the decision reads the value that the caller has given, who may change it after the call.
 func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
-	var q *queue
+	var q *keyQueue
 	q = openBatch(agrees, func() error {
-		mayLeave := q.calls[1].staying.TryLock()
+		mayLeave := q.calls[1].leaveMu.TryLock()
 		require.False(t, mayLeave)
 		return nil
 	}, func() error {
 		t.Error("a call that has left has decided")
 		return nil
 	})
-	q.calls[1].decideAsleep(q.batch)
+	q.calls[1].decideWithoutWaking(q.batch)
 
 	gone := q.calls[2]
-	gone.leave()
-	gone.decideAsleep(q.batch)
+	gone.leaveQueue()
+	gone.decideWithoutWaking(q.batch)
 }
 
 // TestNextBatchAwaitsEndedCalls: a call that has missed a batch gets the turn when the last call of that batch has left,
@@ -140,13 +140,13 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 		waiting := q.calls[0]
 		b.calls = slices.Clone(q.calls[1:])
 		for _, c := range b.calls {
-			c.decided = b
+			c.decidedIn = b
 		}
 		b.endCallsLocked(q, vclock.Set{})
-		(&phase{coord: coordinator, queue: q}).handBack(b, nil)
+		(&ballotPhase{coord: coordinator, queue: q}).returnTurnToQueue(b, nil)
 		for _, i := range order {
 			require.True(t, q.active.ended)
-			b.calls[i].leave()
+			b.calls[i].leaveQueue()
 		}
 		require.Same(t, waiting, q.active)
 	}

@@ -26,35 +26,35 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	if err != nil {
 		return vclock.Version{}, w.failure().Because(err)
 	}
-	if refusal := c.refusedByRead(ctx, &w); refusal != nil {
+	if refusal := c.precheckCondition(ctx, &w); refusal != nil {
 		return vclock.Version{}, refusal
 	}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.blind = !w.IfAbsent && !w.IfUnchanged
-	call.decide = func(f *paxos.Found, now time.Time) (decision, error) { return decidePut(&w, f.Set, now), nil }
+	call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) { return decidePut(&w, f.Set, now), nil }
 	out, err := call.run()
 	switch {
 	case err != nil:
 		return vclock.Version{}, err
 	case out.answer == errs.Conflict:
-		return vclock.Version{}, &Conflict{Key: w.Key, Held: noteShown(ctx, w.Key, out.held), At: out.at}
+		return vclock.Version{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
-		noteShown(ctx, w.Key, out.held)
+		noteReadInSession(ctx, w.Key, out.held)
 		return vclock.Version{}, out.answer
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// noteShown has the session of ctx remember what a call has found that writes nothing, since its caller is told of that.
-func noteShown(ctx context.Context, key string, held vclock.Set) replica.Record {
-	record := foundAt(held, 0).Record
+// noteReadInSession has the session of ctx remember what a call has found that writes nothing, since its caller is told of that.
+func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
+	record := foundFromSet(held, 0).Record
 	session.NoteRecord(ctx, key, record)
 	return record
 }
 
-// seemsRefused reports whether the condition of a put or a delete does not hold for this node's copy.
-func (c *Coordinator) seemsRefused(w *Write) (refused bool) {
+// conditionFailsLocally reports whether the condition of a put or a delete does not hold for this node's copy.
+func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	key, v := []byte(w.Key), c.cluster.View()
 	if !w.IfAbsent && !w.IfUnchanged {
 		return false
@@ -73,17 +73,17 @@ func (c *Coordinator) seemsRefused(w *Write) (refused bool) {
 	return refused
 }
 
-// refusedByRead gives the answer to a write whose condition does not hold, if this node's copy says so
+// precheckCondition gives the answer to a write whose condition does not hold, if this node's copy says so
 // and a read confirms it. So waiting for a lock takes no ballots from its holder.
-func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
-	if !c.seemsRefused(w) {
-		return c.bringSession(ctx, w)
+func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
+	if !c.conditionFailsLocally(w) {
+		return c.replicateSessionWrites(ctx, w)
 	}
 	asked := c.cluster.AgreedTime()
 	got, err := c.Read(ctx, w.Key, Strong)
-	set, bad := got.Set()
-	if err != nil || bad != nil {
-		return c.bringSession(ctx, w)
+	set, decodeErr := got.Set()
+	if err != nil || decodeErr != nil {
+		return c.replicateSessionWrites(ctx, w)
 	}
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
@@ -96,22 +96,22 @@ func (c *Coordinator) refusedByRead(ctx context.Context, w *Write) error {
 	return err
 }
 
-// bringSession brings what a session has seen of a key to a majority, where a ballot finds it. If it cannot, a
+// replicateSessionWrites brings what a session has seen of a key to a majority, where a ballot finds it. If it cannot, a
 // condition must not be judged. It reads at Quorum, since a Strong read would seal a key without a record.
-func (c *Coordinator) bringSession(ctx context.Context, w *Write) error {
+func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
 	if !session.HasSeen(ctx, w.Key) {
 		return nil
 	}
 	_, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil && w.Conditional() {
-		return w.failure().Because(kindOf(err))
+		return w.failure().Because(failureKind(err))
 	}
 	return nil
 }
 
-// gatherFromAll lets a call at All see what a read at All would, such as a write at One. A ballot asks only a
+// readRepairIfLevelAll lets a call at All see what a read at All would, such as a write at One. A ballot asks only a
 // majority, so a read brings there what any owner holds.
-func (c *Coordinator) gatherFromAll(ctx context.Context, w *Write) error {
+func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error {
 	if w.Level != All {
 		return nil
 	}
@@ -126,16 +126,16 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 		return errs.NotFound
 	case w.Touch && len(alive) > 1 && !isMergeable(alive),
 		w.IfAbsent && len(alive) > 0,
-		w.IfUnchanged && !unchanged(w.Seen, set, alive):
+		w.IfUnchanged && !isCurrentVersion(w.Seen, set, alive):
 		return errs.Conflict
 	}
 	return nil
 }
 
-// unchanged reports whether v is a version of what the key holds: it has seen the newest write and all
+// isCurrentVersion reports whether v is a version of what the key holds: it has seen the newest write and all
 // values, and nothing that the key has not. To ask for equal versions would be too strict, since a
 // causal write does not return the same one as the next read. An expired value matches nothing.
-func unchanged(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
+func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
 	}
@@ -154,10 +154,10 @@ func unchanged(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	return !unseen(newest) && !slices.ContainsFunc(alive, unseen) && set.Contains(v.Max())
 }
 
-func decidePut(w *Write, set vclock.Set, now time.Time) decision {
+func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	alive := siblings.Alive(set, now)
 	if err := checkCondition(w, set, alive); err != nil {
-		return withoutWrite(set, now, err)
+		return decideWithoutWrite(set, now, err)
 	}
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.Deadline(now)}}
 	switch {
@@ -174,13 +174,13 @@ func decidePut(w *Write, set vclock.Set, now time.Time) decision {
 	case w.KeepTTL && len(alive) > 0:
 		value.Deadline = siblings.LastDeadline(alive)
 	}
-	return decision{write: &value}
+	return callDecision{write: &value}
 }
 
-// withoutWrite is the decision of a call that ends with an answer and writes nothing of its own. If the
+// decideWithoutWrite is the decision of a call that ends with an answer and writes nothing of its own. If the
 // value has expired it is deleted first, or a node with a slower clock would find it again.
-func withoutWrite(set vclock.Set, now time.Time, answer error) decision {
-	return decision{answer: answer, expire: siblings.AllExpired(set, now)}
+func decideWithoutWrite(set vclock.Set, now time.Time, answer error) callDecision {
+	return callDecision{answer: answer, expire: siblings.AllExpired(set, now)}
 }
 
 // isMergeable reports whether the values are counters, sets or maps of one kind.

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A confirmation counts the owners that have confirmed the expiry of one key. Its sets have a bit for each target.
-type confirmation struct {
+// A expiryConfirmation counts the owners that have confirmed the expiry of one key. Its sets have a bit for each target.
+type expiryConfirmation struct {
 	index              int // of the key in the call
 	targets            []cluster.Target
 	need               replica.Need
@@ -22,8 +22,8 @@ type confirmation struct {
 	answered           uint64 // the owners that have raised their watermark and looked at their copy
 }
 
-// note counts the answer of target i.
-func (k *confirmation) note(i int, status replica.Status) {
+// noteAnswer counts the answer of target i.
+func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
 	answered := status == replica.OK || status == replica.Behind || status == replica.Superseded
 	if answered {
 		k.answered |= 1 << i
@@ -36,8 +36,8 @@ func (k *confirmation) note(i int, status replica.Status) {
 	}
 }
 
-// pending reports whether further answers can still confirm the expiry.
-func (k confirmation) pending() bool {
+// isPending reports whether further answers can still confirm the expiry.
+func (k expiryConfirmation) isPending() bool {
 	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
 }
 
@@ -54,28 +54,28 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 		return expired
 	}
 	now := c.cluster.AgreedTime().UnixMilli() // One wrong clock must not raise the watermark (rule: agreed-expiry).
-	confirmations := make([]confirmation, 0, len(expired))
-	var all shares
+	confirmations := make([]expiryConfirmation, 0, len(expired))
+	var all ownerBatches
 	for _, i := range expired {
 		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.FinalDeadline(&got[i].Record)}
-		targets, need, err := choose(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
+		targets, need, err := chooseTargets(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
 		if err != nil || record.Deadline == 0 || record.Deadline > now {
 			left = append(left, i)
 			continue
 		}
-		k := confirmation{index: i, targets: targets, need: need}
+		k := expiryConfirmation{index: i, targets: targets, need: need}
 		for j, t := range targets {
-			if t.Down || all.of(t.Node, 0).keyBytes+len(keys[i]) > replica.ManyBytes {
-				k.note(j, replica.NotReady)
+			if t.Down || all.findOrAdd(t.Node, 0).keyBytes+len(keys[i]) > replica.ManyBytes {
+				k.noteAnswer(j, replica.NotReady)
 				continue
 			}
-			all.of(t.Node, 0).add(slot{len(confirmations), j}, keys[i], record)
+			all.findOrAdd(t.Node, 0).add(keySlot{len(confirmations), j}, keys[i], record)
 		}
 		confirmations = append(confirmations, k)
 	}
-	answered := make(chan *share, len(all))
-	c.sendShares(v, owner.OpConfirmExpiry, all, answered, deadline)
-	awaitConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.patience()<<attempt)))
+	answered := make(chan *ownerBatch, len(all))
+	c.sendOwnerBatches(v, owner.OpConfirmExpiry, all, answered, deadline)
+	awaitConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.hedgeDelay()<<attempt)))
 	for _, k := range confirmations {
 		if !k.need.Met(k.confirmed) {
 			left = append(left, k.index)
@@ -85,13 +85,13 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 }
 
 // awaitConfirmations counts the owners' answers until all keys are decided or the deadline has passed.
-func awaitConfirmations(ctx context.Context, confirmations []confirmation, answered <-chan *share, deadline time.Time) {
+func awaitConfirmations(ctx context.Context, confirmations []expiryConfirmation, answered <-chan *ownerBatch, deadline time.Time) {
 	began := run.Now()
-	lacksAnswers := func(k confirmation) bool { return k.pending() && !k.need.Met(k.answered) }
-	for slices.ContainsFunc(confirmations, confirmation.pending) {
+	lacksAnswers := func(k expiryConfirmation) bool { return k.isPending() && !k.need.Met(k.answered) }
+	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
 		if !slices.ContainsFunc(confirmations, lacksAnswers) {
 			// A majority has answered and disagrees. The other owners may hang, and the read can do without them.
-			deadline = run.Earlier(deadline, run.Now().Add(spareVoterAfter+run.Since(began)))
+			deadline = run.Earlier(deadline, run.Now().Add(hedgePrepareAfter+run.Since(began)))
 		}
 		s, err := run.Wait(ctx, deadline, answered)
 		if err != nil {
@@ -102,7 +102,7 @@ func awaitConfirmations(ctx context.Context, confirmations []confirmation, answe
 			if s.failed.err == nil {
 				status = s.reply.Answers[n].Status
 			}
-			confirmations[at.key].note(at.target, status)
+			confirmations[at.key].noteAnswer(at.target, status)
 		}
 		s.free()
 	}

@@ -23,9 +23,9 @@ const (
 	// MaxAttempts bounds how often one call is sent: again under a higher stamp, in a newer
 	// epoch, or for a second look.
 	MaxAttempts = 16
-	// keepValueBytes is the largest buffer that a pooled call keeps. Pools never shrink, so
+	// maxRetainedValueBytes is the largest buffer that a pooled call keeps. Pools never shrink, so
 	// this bounds what a burst leaves behind.
-	keepValueBytes = 4 << 10
+	maxRetainedValueBytes = 4 << 10
 )
 
 var (
@@ -56,26 +56,26 @@ type Coordinator struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	writes   *run.Pool[writeCall]
-	reads    *run.Pool[readCall]
-	watchdog watchdog
-	backlog  backlog
-	sealRoom sealRoom
+	writes     *run.Pool[writeCall]
+	reads      *run.Pool[readCall]
+	watchdog   watchdog
+	backlog    replicationBacklog
+	noOpBudget noOpBudget
 	// forwarded has workers of its own, so that calls which wait for other nodes do not use
 	// up those that reads need.
 	forwarded *run.Workers
 	// updating is held by a causal Update from its read to its write, and applying by a causal write
 	// from its local read to its sync. updating is taken first.
 	updating, applying keylock.Locks
-	queues             queues
-	draws              atomic.Uint64
+	queues             keyQueues
+	randomCounter      atomic.Uint64
 	precedence         keylock.Precedence
 }
 
 // New registers the handler of forwarded calls.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
-	c.queues.byKey = map[string]*queue{}
+	c.queues.byKey = map[string]*keyQueue{}
 	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.alarm = run.NewSignal()
 	st.Throttle.SetReadCounter(c.Reads)
@@ -84,7 +84,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 }
 
 // Start begins to watch the deadlines of calls.
-func (c *Coordinator) Start() { c.life.Go(c.tick) }
+func (c *Coordinator) Start() { c.life.Go(c.runWatchdog) }
 
 // Close waits for the forwarded calls. No more requests may arrive.
 func (c *Coordinator) Close() { c.forwarded.Wait() }
@@ -95,8 +95,8 @@ func (c *Coordinator) Owner() *owner.Owner { return c.owner }
 // Reads counts those that this node has coordinated or answered.
 func (c *Coordinator) Reads() uint64 { return c.Counts.Gets.Load() + c.owner.Counts.Reads.Load() }
 
-// begin gives the view and the deadline of a call.
-func (c *Coordinator) begin(ctx context.Context) (*cluster.View, time.Time, error) {
+// beginCall gives the view and the deadline of a call.
+func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
 		return nil, deadline, err
@@ -105,8 +105,8 @@ func (c *Coordinator) begin(ctx context.Context) (*cluster.View, time.Time, erro
 	return v, deadline, err
 }
 
-// catchUp gives the view for another attempt, once this node knows an epoch.
-func (c *Coordinator) catchUp(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
+// viewAtEpoch gives the view for another attempt, once this node knows an epoch.
+func (c *Coordinator) viewAtEpoch(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
 	if err := c.cluster.FollowEpoch(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}

@@ -17,21 +17,21 @@ const (
 	Packed Packing = true
 )
 
-// A copier copies the keys and values of a result out of memory that will be used again.
-type copier struct {
+// A resultCopier copies the keys and values of a result out of memory that will be used again.
+type resultCopier struct {
 	packing Packing
 	keys    strings.Builder
 	values  owner.Memory // is never freed
 }
 
-// expect makes room for keys of so many bytes together.
-func (c *copier) expect(keyBytes int) {
+// reserveKeyBytes makes room for keys of so many bytes together.
+func (c *resultCopier) reserveKeyBytes(keyBytes int) {
 	if c.packing == Packed {
 		c.keys.Grow(keyBytes)
 	}
 }
 
-func (c *copier) key(key []byte) string {
+func (c *resultCopier) copyKey(key []byte) string {
 	if c.packing == Apart {
 		return string(key)
 	}
@@ -40,7 +40,7 @@ func (c *copier) key(key []byte) string {
 	return c.keys.String()[from:]
 }
 
-func (c *copier) value(value []byte) []byte {
+func (c *resultCopier) copyValue(value []byte) []byte {
 	if c.packing == Apart {
 		return store.CloneValue(value)
 	}

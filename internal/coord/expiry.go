@@ -37,7 +37,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	set, _ := rec.Set() // The read has decoded it.
-	return len(siblings.Alive(set, c.oldestCall())) > 0
+	return len(siblings.Alive(set, c.oldestCallStart())) > 0
 }
 
 // HasJustThinnedOut reports whether a read at the level, which has found a value in rec, must call ReadAgain (rule:
@@ -55,7 +55,7 @@ func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Re
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.ThinsOut(set, c.oldestCall(), c.cluster.Time()) && c.asksMajority(key, level)
+	return siblings.ThinsOut(set, c.oldestCallStart(), c.cluster.Time()) && c.asksMajority(key, level)
 }
 
 // DeadlineAfter returns the deadline for the work that follows a read of one key.
@@ -75,8 +75,8 @@ func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (F
 	return got, err
 }
 
-// oldestCall is the earliest time, by any clock, at which a call that is still under way can have begun.
-func (c *Coordinator) oldestCall() time.Time {
+// oldestCallStart is the earliest time, by any clock, at which a call that is still under way can have begun.
+func (c *Coordinator) oldestCallStart() time.Time {
 	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
 
@@ -96,9 +96,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		call.reads = !read.Causal // The delete of a plain value can take a low ballot, but a causal one is a write.
-		call.blind = true         // The caller learns nothing of the expired value, so a later write may overtake the delete.
-		call.decide = func(f *paxos.Found, now time.Time) (decision, error) { return deleteIfExpired(f, now), nil }
+		call.readOnly = !read.Causal // The delete of a plain value can take a low ballot, but a causal one is a write.
+		call.blind = true            // The caller learns nothing of the expired value, so a later write may overtake the delete.
+		call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
 		return call
 	})
 	if err != nil {
@@ -109,13 +109,13 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	return got, nil
 }
 
-// deleteIfExpired is withoutWrite, but deletes a causal value by a causal write, which leaves the siblings and changes
+// deleteIfExpired is decideWithoutWrite, but deletes a causal value by a causal write, which leaves the siblings and changes
 // that the ballot has not found. It does not if the value hides siblings that it has taken in. Those would stay beside
 // the tombstone until that is chosen, and count again (rule: replace-when-chosen).
-func deleteIfExpired(f *paxos.Found, now time.Time) decision {
-	d := withoutWrite(f.Set, now, nil)
+func deleteIfExpired(f *paxos.Found, now time.Time) callDecision {
+	d := decideWithoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HidesSome(f.Set) {
-		return decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
+		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d
 }

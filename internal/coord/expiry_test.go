@@ -39,6 +39,6 @@ func TestExpiryBesideADeleteChangesTheKey(t *testing.T) {
 	set, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("v"), Deadline: 1000})
 	set, _ = set.Replace(vclock.Version{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 2, Actor: 3}, Tombstone: true})
 	seen := vclock.Version{Past: set.History}
-	require.True(t, unchanged(seen, set, siblings.Alive(set, time.UnixMilli(999))))
-	require.False(t, unchanged(seen, set, siblings.Alive(set, time.UnixMilli(1000))))
+	require.True(t, isCurrentVersion(seen, set, siblings.Alive(set, time.UnixMilli(999))))
+	require.False(t, isCurrentVersion(seen, set, siblings.Alive(set, time.UnixMilli(1000))))
 }

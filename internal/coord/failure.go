@@ -63,7 +63,7 @@ func (e *Failure) Error() string {
 	default:
 		fmt.Fprintf(&b, "%v: scan behind %s at %v: ", e.Kind, group.Quote(e.Key), level)
 	}
-	mayBeStored := e.Unknown && !e.reads()
+	mayBeStored := e.Unknown && !e.isRead()
 	switch {
 	case e.Required == 0 && len(e.Replicas) > 0:
 		b.WriteString("handed to another member, no usable answer came")
@@ -83,7 +83,7 @@ func (e *Failure) Error() string {
 		}
 	}
 	switch {
-	case e.reads():
+	case e.isRead():
 		b.WriteString("; outcome: nothing was read")
 	case e.Unknown:
 		b.WriteString("; outcome: unknown")
@@ -93,8 +93,8 @@ func (e *Failure) Error() string {
 	return b.String()
 }
 
-// reads reports whether the request stored nothing for its caller.
-func (e *Failure) reads() bool { return e.Op == OpGet || e.Op == OpScan }
+// isRead reports whether the request stored nothing for its caller.
+func (e *Failure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
 
 // Unwrap gives the kind of failure.
 func (e *Failure) Unwrap() error { return e.Kind }
@@ -109,9 +109,9 @@ func (e Failure) Because(cause error) error {
 		e.Kind = errs.Partial
 		e.Cause = cause
 	case !e.Unknown && cause == errs.Partial:
-		if shared := e.sharedRefusal(); shared != nil {
+		if shared := e.commonReplicaError(); shared != nil {
 			e.Kind = shared
-		} else if !e.reads() {
+		} else if !e.isRead() {
 			e.Kind = errs.Unavailable
 		}
 	case errors.Is(cause, errs.ClockSkew) && len(e.Replicas) > 0: // nor has another member coordinated it
@@ -123,12 +123,12 @@ func (e Failure) Because(cause error) error {
 	return &e
 }
 
-// sharedRefusal is the kind of error that every failed replica gave, if there is one. Damaged
+// commonReplicaError is the kind of error that every failed replica gave, if there is one. Damaged
 // copies are a loss only if there are no others, as there may be in another data centre.
-func (e *Failure) sharedRefusal() error {
+func (e *Failure) commonReplicaError() error {
 	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
 	allDamaged := len(e.Replicas) > 0 && !slices.ContainsFunc(e.Replicas, undamaged)
-	if allDamaged && !e.Level.local() {
+	if allDamaged && !e.Level.isLocal() {
 		return errs.DataLoss
 	}
 	for _, kind := range []error{errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.NoSpace, errs.ReadOnly, errs.Invalid} {
@@ -171,8 +171,8 @@ func WaitError(ctx context.Context, v replica.Verdict) error {
 	return errs.Timeout
 }
 
-// asPartOf gives the failure of a read or a write the name of the call that it was made for.
-func asPartOf(op string, err error) error {
+// withOpName gives the failure of a read or a write the name of the call that it was made for.
+func withOpName(op string, err error) error {
 	if f, ok := err.(*Failure); ok {
 		f.Op = op
 	}
@@ -199,16 +199,16 @@ type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
 
-// refused makes err a refusal, unless it is the caller's time that is over.
-func refused(err error) error {
+// asRefusal makes err a refusal, unless it is the caller's time that is over.
+func asRefusal(err error) error {
 	if errs.Is(err, errs.Timeout, context.Canceled) {
 		return err
 	}
 	return refusal{err}
 }
 
-// kindOf gives why a step of a call has failed, for the call's own Failure.
-func kindOf(err error) error {
+// failureKind gives why a step of a call has failed, for the call's own Failure.
+func failureKind(err error) error {
 	if f, ok := err.(*Failure); ok {
 		return f.Kind
 	}

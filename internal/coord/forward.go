@@ -22,26 +22,26 @@ import (
 // A call is forwarded in one hop: a causal write to an owner, and any call to a member with a
 // good clock while this node's is wrong (rule: handed-over).
 
-// maxHandOvers bounds the members that are asked to stand in for a wrong clock.
-const maxHandOvers = 16
+// maxSkewForwardTargets bounds the members that are asked to stand in for a wrong clock.
+const maxSkewForwardTargets = 16
 
 var errAllRefused = errors.New("no member coordinates the call")
 
-func (c *Coordinator) mustReadElsewhere() bool {
+func (c *Coordinator) mustForwardReads() bool {
 	return c.cluster.CheckWallClock() != nil && defences.HandOver
 }
 
-func (c *Coordinator) mustWriteElsewhere() bool {
+func (c *Coordinator) mustForwardWrites() bool {
 	return c.cluster.CheckStamps() != nil && defences.HandOver
 }
 
-// handOver has another member coordinate a plain write or, with OpGet, a read. It prefers near
+// forwardOnClockSkew has another member coordinate a plain write or, with OpGet, a read. It prefers near
 // members, and among them the key's owners. At a local level it asks no others.
-func (c *Coordinator) handOver(ctx context.Context, w Write) (result, error) {
+func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResult, error) {
 	f := w.failure()
-	v, deadline, err := c.begin(ctx)
+	v, deadline, err := c.beginCall(ctx)
 	if err != nil {
-		return result{}, f.Because(err)
+		return callResult{}, f.Because(err)
 	}
 	order := slices.Clone(v.Ring.Owners(v.Partition(bytesOf(w.Key))))
 	for i := range int32(len(v.Nodes)) {
@@ -51,25 +51,25 @@ func (c *Coordinator) handOver(ctx context.Context, w Write) (result, error) {
 	}
 	var up []cluster.Target
 	for _, i := range order {
-		if t := v.Nodes[i].Target(); !t.Local() && !t.Down && (t.Near || !w.Level.local()) {
+		if t := v.Nodes[i].Target(); !t.Local() && !t.Down && (t.Near || !w.Level.isLocal()) {
 			up = append(up, t)
 		}
 	}
 	slices.SortStableFunc(up, func(a, b cluster.Target) int { return cmp.Compare(a.Rank(), b.Rank()) })
-	healthyFirst(up)
-	out, _, err := c.delegate(ctx, v, up[:min(len(up), maxHandOvers)], &w, &f, deadline)
+	sortHealthyFirst(up)
+	out, _, err := c.tryCoordinators(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
 	if err == errAllRefused {
 		err = f.Because(cmp.Or(c.cluster.CheckStamps(), errs.ClockSkew))
 	}
 	return out, err
 }
 
-// delegate offers a call to the candidates in turn until one takes it. If none does it gives
+// tryCoordinators offers a call to the candidates in turn until one takes it. If none does it gives
 // errAllRefused, with their reasons in f, and the newest epoch that they named.
 //
 // A write stays with one coordinator while its outcome is open, or it could be applied twice.
 // So candidates that hang come last (rule: one-coordinator).
-func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time) (out result, epoch uint64, err error) {
+func (c *Coordinator) tryCoordinators(ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time) (out callResult, epoch uint64, err error) {
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
@@ -97,17 +97,17 @@ func (c *Coordinator) delegate(ctx context.Context, v *cluster.View, candidates 
 		}
 		f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: no.error, Took: run.Since(began)})
 	}
-	return result{}, epoch, errAllRefused
+	return callResult{}, epoch, errAllRefused
 }
 
-// request is w as a message. writeOf is the reverse.
-func (w *Write) request() *replica.ForwardRequest {
+// forwardRequest is w as a message. writeFromRequest is the reverse.
+func (w *Write) forwardRequest() *replica.ForwardRequest {
 	q := &replica.ForwardRequest{
 		Level:     uint8(w.Level),
 		Get:       w.Op == OpGet,
 		Plain:     w.Op != OpGet && !w.Causal,
 		Tombstone: w.Op == OpDelete,
-		Sole:      w.sole,
+		Sole:      w.failOnUnseen,
 		Sloppy:    w.Sloppy,
 		TTL:       w.TTL,
 		Seen:      w.Seen,
@@ -119,15 +119,15 @@ func (w *Write) request() *replica.ForwardRequest {
 	}
 	if w.Mutation != nil {
 		q.Mutation = w.Mutation.Append(nil)
-		q.Base = w.base
+		q.Base = w.priorRead
 	}
 	return q
 }
 
 // forward has another member coordinate w, and raises *epoch to that of its answer.
-func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time) (result, error) {
+func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time) (callResult, error) {
 	f := w.failure()
-	q := w.request()
+	q := w.forwardRequest()
 	q.To = to.UID
 	q.Epoch = v.Number
 	q.Stamp = c.store.Clock.SendStamp()
@@ -136,53 +136,53 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 	}
 	head, err := q.AppendHead(nil)
 	if err != nil {
-		return result{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
+		return callResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
 	answer := c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline)
 	var a cluster.Answer
-	if f.reads() {
+	if f.isRead() {
 		a, err = c.awaitForwardedRead(ctx, to, answer)
 	} else {
-		a, err = c.awaitForward(ctx, to, answer, w.stuck)
+		a, err = c.awaitForwardedWrite(ctx, to, answer, w.onOwnerHang)
 	}
 	*epoch = max(*epoch, a.Epoch)
 	// A read whose answer was lost may go to another member, if there is time.
-	mustEnd := a.Unsure && (!f.reads() || a.Err == errs.Timeout)
+	mustEnd := a.Unsure && (!f.isRead() || a.Err == errs.Timeout)
 	switch {
 	case err != nil, mustEnd:
-		f.Unknown = !f.reads()
+		f.Unknown = !f.isRead()
 		f.Replicas = []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
-		return result{}, f.Because(cmp.Or(err, a.Err))
+		return callResult{}, f.Because(cmp.Or(err, a.Err))
 	case a.Err == errs.Timeout: // The time was over before the call was sent.
-		return result{}, f.Because(a.Err)
+		return callResult{}, f.Because(a.Err)
 	case a.Err != nil:
-		return result{}, refusal{a.Err}
+		return callResult{}, refusal{a.Err}
 	}
 	p, err := replica.DecodeForwardReply(a.Body)
-	f.Unknown = !f.reads() && (err != nil || p.Unknown)
+	f.Unknown = !f.isRead() && (err != nil || p.Unknown)
 	if err != nil {
-		return result{}, f.Because(err)
+		return callResult{}, f.Because(err)
 	}
 	_ = c.store.Clock.ObserveRecord(&p.Held) // it is true even if too far ahead, and not stored here
 	if p.Fault != replica.NoFault {
-		return result{}, faultError(&p, &f, to.ID)
+		return callResult{}, errorFromForwardReply(&p, &f, to.ID)
 	}
-	if !f.reads() {
+	if !f.isRead() {
 		to.Health.NoteWrite()
 	}
-	return result{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
+	return callResult{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
 }
 
-// awaitForward waits for an answer. If the member is found to hang meanwhile it calls stuck,
+// awaitForwardedWrite waits for an answer. If the member is found to hang meanwhile it calls stuck,
 // unless that is nil, and waits on.
-func (c *Coordinator) awaitForward(ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer, stuck func()) (cluster.Answer, error) {
-	for look := run.Now(); stuck != nil && ctx.Err() == nil; {
-		look = look.Add(cluster.HangsAfter)
-		if a, err := run.Wait(ctx, look, answer); err == nil {
+func (c *Coordinator) awaitForwardedWrite(ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer, onHang func()) (cluster.Answer, error) {
+	for nextCheck := run.Now(); onHang != nil && ctx.Err() == nil; {
+		nextCheck = nextCheck.Add(cluster.HangsAfter)
+		if a, err := run.Wait(ctx, nextCheck, answer); err == nil {
 			return a, nil
 		} else if ctx.Err() == nil && c.cluster.Hangs(ctx, to) {
-			stuck()
+			onHang()
 			break
 		}
 	}
@@ -204,8 +204,8 @@ func (c *Coordinator) awaitForwardedRead(ctx context.Context, to *cluster.Node, 
 	}
 }
 
-// faultError is what the failure of another coordinator means to the caller.
-func faultError(p *replica.ForwardReply, f *Failure, node string) error {
+// errorFromForwardReply is what the failure of another coordinator means to the caller.
+func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) error {
 	if p.Fault == replica.FaultConflict {
 		return &Conflict{Key: f.Key, Held: p.Held, Unknown: f.Unknown}
 	}
@@ -227,10 +227,10 @@ func faultError(p *replica.ForwardReply, f *Failure, node string) error {
 // MaxForwarded bounds the calls that this node coordinates for others at a time.
 const MaxForwarded = 256
 
-// writeOf is the call in a message. It shares the message's memory.
-func writeOf(q *replica.ForwardRequest) (w Write, err error) {
+// writeFromRequest is the call in a message. It shares the message's memory.
+func writeFromRequest(q *replica.ForwardRequest) (w Write, err error) {
 	w = Write{Op: OpPut, Key: string(q.Key), Value: q.Value, Options: Options{Level: Level(q.Level), TTL: q.TTL, Sloppy: q.Sloppy, Seen: q.Seen},
-		Causal: !q.Get && !q.Plain, above: q.Seen.Max(), sole: q.Sole, base: q.Base}
+		Causal: !q.Get && !q.Plain, above: q.Seen.Max(), failOnUnseen: q.Sole, priorRead: q.Base}
 	switch {
 	case len(q.Value) > store.MaxValueBytes || len(q.Base.Value) > store.MaxRecordBytes:
 		err = replica.ErrTooLarge
@@ -249,7 +249,7 @@ func writeOf(q *replica.ForwardRequest) (w Write, err error) {
 // serveForward coordinates a call for another node. It never forwards it again.
 func (c *Coordinator) serveForward(r cluster.Request) {
 	q, malformed := replica.DecodeForward(bytes.Clone(r.Body))
-	w, err := writeOf(&q)
+	w, err := writeFromRequest(&q)
 	err = cmp.Or(malformed, err)
 	w.from = r.From
 	var v *cluster.View
@@ -268,7 +268,7 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	case q.Stamp != 0 && c.cluster.Expired(r.Deadline):
 		r.Answer(replica.Overloaded)
 	default:
-		started := c.forwarded.Run(func() { c.coordinateFor(r, v, &w) })
+		started := c.forwarded.Run(func() { c.coordinateForwarded(r, v, &w) })
 		if !started {
 			r.Answer(replica.Overloaded)
 		}
@@ -284,14 +284,14 @@ func (c *Coordinator) sendersDeadline(sent uint64, deadline time.Time) time.Time
 	return deadline.Add(-c.store.Clock.Age(sent))
 }
 
-func (c *Coordinator) coordinateFor(r cluster.Request, v *cluster.View, w *Write) {
+func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w *Write) {
 	if !c.life.Calls.Enter() {
 		r.Answer(replica.NotReady)
 		return
 	}
 	defer c.life.Calls.Leave()
 	c.Counts.ServedForwards.Add(1)
-	var out result
+	var out callResult
 	var err error
 	if w.Causal {
 		out, err = c.coordinateCausal(c.life.Context(), v, w, r.Deadline)
@@ -299,7 +299,7 @@ func (c *Coordinator) coordinateFor(r cluster.Request, v *cluster.View, w *Write
 		ctx, cancel := context.WithDeadline(c.life.Context(), r.Deadline)
 		defer cancel()
 		if w.Op == OpGet {
-			out.Found, err = c.getHere(ctx, w.Key, w.Level)
+			out.Found, err = c.coordinateRead(ctx, w.Key, w.Level)
 		} else {
 			out.version, err = c.putPlain(ctx, w)
 		}
@@ -307,7 +307,7 @@ func (c *Coordinator) coordinateFor(r cluster.Request, v *cluster.View, w *Write
 	c.answerForward(r, out, err)
 }
 
-func (c *Coordinator) answerForward(r cluster.Request, out result, err error) {
+func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error) {
 	p := replica.ForwardReply{Reply: c.store.Head(replica.OK), Version: out.version, Held: out.Record}
 	if !out.Found.Found() { // Released versions take any horizon for that of an absent key.
 		p.Dot.Stamp = out.horizon

@@ -18,35 +18,35 @@ import (
 // is none it takes a ballot, whose seal a full volume accepts. That comes second, since it uses the room that is kept
 // for deletes (rule: refused-write-back).
 
-// loneCopies is what a read knows of records that the other owners have refused.
-type loneCopies struct {
-	holders dispute // by UID; the next attempt leaves them out
-	needed  bool    // an attempt without them has failed
+// unrepairableCopies is what a read knows of records that the other owners have refused.
+type unrepairableCopies struct {
+	holders ownerUIDs // by UID; the next attempt leaves them out
+	needed  bool      // an attempt without them has failed
 }
 
-// avoid notes the owners that hold a refused record, and reports whether another attempt can do without them.
-func (l *loneCopies) avoid(targets []cluster.Target, need replica.Need, holders uint64) bool {
-	known := among(targets, l.holders)
+// tryExcludeHolders notes the owners that hold a refused record, and reports whether another attempt can do without them.
+func (l *unrepairableCopies) tryExcludeHolders(targets []cluster.Target, need replica.Need, holders uint64) bool {
+	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holders)
 	someAreNew := holders&^known != 0
-	if someAreNew && !l.needed && l.holders.shunned(targets, need) != nil {
+	if someAreNew && !l.needed && l.holders.excludeIfPossible(targets, need) != nil {
 		return true
 	}
 	l.holders = nil
 	return false
 }
 
-// A detour is one attempt of a read without the full owners, of which one lacks the record. The owners with room mostly have
+// A fullOwnerBypass is one attempt of a read without the full owners, of which one lacks the record. The owners with room mostly have
 // it, and a write-back could wait for their syncs at every read.
-type detour struct {
-	full  dispute // by UID; nil unless the next attempt is that one
+type fullOwnerBypass struct {
+	full  ownerUIDs // by UID; nil unless the next attempt is that one
 	taken bool
 }
 
-// take reports whether the next attempt is the detour. That needs enough owners with room.
-func (d *detour) take(targets []cluster.Target, need replica.Need, holders uint64) bool {
-	full := where(targets, func(t cluster.Target) bool { return t.Full })
-	if d.taken || full&^holders == 0 || !need.Possible(full|betterAvoided(targets, need), len(targets)) {
+// tryBegin reports whether the next attempt is the detour. That needs enough owners with room.
+func (d *fullOwnerBypass) tryBegin(targets []cluster.Target, need replica.Need, holders uint64) bool {
+	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
+	if d.taken || full&^holders == 0 || !need.Possible(full|targetsToAvoid(targets, need), len(targets)) {
 		return false
 	}
 	d.full = uidsOf(targets, full)
@@ -54,53 +54,53 @@ func (d *detour) take(targets []cluster.Target, need replica.Need, holders uint6
 	return true
 }
 
-// end follows each attempt, and reports whether that was the detour.
-func (d *detour) end() bool {
+// finishAttempt follows each attempt, and reports whether that was the detour.
+func (d *fullOwnerBypass) finishAttempt() bool {
 	was := d.full != nil
 	d.full = nil
 	return was
 }
 
-// isRefusal reports whether a write-back has failed because owners take no values.
-func isRefusal(err error, f *Failure) bool {
+// isReadRepairRefused reports whether a write-back has failed because owners take no values.
+func isReadRepairRefused(err error, f *Failure) bool {
 	refuses := func(r ReplicaError) bool { return errs.Is(r.Err, errs.NoSpace, errs.ReadOnly) }
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 
-// sealIfFull ends a read whose write-back was refused with a ballot, if that can help. Otherwise it gives the refusal.
-func (c *Coordinator) sealIfFull(f *Failure, out *readResult, refusal error) (readStep, error) {
+// fallBackToNoOpIfFull ends a read whose write-back was refused with a ballot, if that can help. Otherwise it gives the refusal.
+func (c *Coordinator) fallBackToNoOpIfFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
 		return stepFail, refusal
 	}
-	limit := leastSealBytes + min(int64(c.store.Engine().Metrics().HotBytes)/sealShare, mostSealBytes)
-	allowed := c.sealRoom.take(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+sealOverhead), limit)
+	limit := minNoOpBudget + min(int64(c.store.Engine().Metrics().HotBytes)/noOpBudgetDivisor, maxExtraNoOpBudget)
+	allowed := c.noOpBudget.trySpend(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+noOpOverheadBytes), limit)
 	if !allowed {
 		return stepFail, refusal
 	}
 	// A level above a majority has promised what any one owner holds, which the ballot's majority may lack.
-	out.mustBeSealed = f.Level != Quorum && f.Level != Strong
+	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }
 
 const (
-	// While volumes are full, one node's reads seal leastSealBytes, and one part in sealShare of what it stores, up to
-	// mostSealBytes. An engine keeps about a twentieth of its tables free for deletes.
-	leastSealBytes, sealShare, mostSealBytes = 128 << 10, 256, 32 << 20
-	// sealOverhead is about what a seal takes beside its key and value.
-	sealOverhead = 100
+	// While volumes are full, one node's reads seal minNoOpBudget, and one part in noOpBudgetDivisor of what it stores, up to
+	// maxExtraNoOpBudget. An engine keeps about a twentieth of its tables free for deletes.
+	minNoOpBudget, noOpBudgetDivisor, maxExtraNoOpBudget = 128 << 10, 256, 32 << 20
+	// noOpOverheadBytes is about what a seal takes beside its key and value.
+	noOpOverheadBytes = 100
 )
 
-// A sealRoom counts the seals that reads have put on full volumes. If an owner is down and a full one has missed
+// A noOpBudget counts the seals that reads have put on full volumes. If an owner is down and a full one has missed
 // much, reads would otherwise copy all of that to it, until it could not log the deletes that make room.
-type sealRoom struct {
+type noOpBudget struct {
 	sync.Mutex
 	fullSince time.Time // see cluster.View
 	bytes     int64
 }
 
-// take counts a seal, unless the limit has been reached since the volumes became full.
-func (r *sealRoom) take(fullSince time.Time, bytes, limit int64) bool {
+// trySpend counts a seal, unless the limit has been reached since the volumes became full.
+func (r *noOpBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()
 	if !fullSince.Equal(r.fullSince) {
@@ -114,8 +114,8 @@ func (r *sealRoom) take(fullSince time.Time, bytes, limit int64) bool {
 	return true
 }
 
-// withAllThatAreUp gives a need that takes the answer of each target that is up, beside what need takes.
-func withAllThatAreUp(need replica.Need, targets []cluster.Target) replica.Need {
+// requireAllLiveTargets gives a need that takes the answer of each target that is up, beside what need takes.
+func requireAllLiveTargets(need replica.Need, targets []cluster.Target) replica.Need {
 	var all, up uint64
 	for i, t := range targets {
 		all |= 1 << i
@@ -130,8 +130,8 @@ func withAllThatAreUp(need replica.Need, targets []cluster.Target) replica.Need 
 	return replica.Need{Groups: append(groups, replica.Group{Of: up, Count: bits.OnesCount64(up)})}
 }
 
-// includes reports whether a record adds nothing to a set.
-func includes(set vclock.Set, record replica.Record) bool {
+// includesRecord reports whether a record adds nothing to a set.
+func includesRecord(set vclock.Set, record replica.Record) bool {
 	other, err := record.Set()
 	return err == nil && vclock.Join(set, other).Equal(set)
 }

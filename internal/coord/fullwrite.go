@@ -6,9 +6,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// checkRoom fails if so many owners have said that they are full that a value cannot reach its level. The others
+// checkFreeSpace fails if so many owners have said that they are full that a value cannot reach its level. The others
 // would store it, which would leave its outcome unknown, and give reads a record that they cannot write back.
-func (c *Coordinator) checkRoom(targets []cluster.Target, need replica.Need, f *Failure) error {
+func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *Failure) error {
 	// A write that was sent goes on, since the owners that have it may still make its level.
 	if f.Unknown {
 		return nil
@@ -16,7 +16,7 @@ func (c *Coordinator) checkRoom(targets []cluster.Target, need replica.Need, f *
 	var unable uint64
 	var reasons []ReplicaError
 	for i, t := range targets {
-		if err := c.whyNoValue(t); err != nil {
+		if err := c.predictPutError(t); err != nil {
 			unable |= 1 << i
 			reasons = append(reasons, ReplicaError{Node: t.ID, Err: err})
 		}
@@ -30,8 +30,8 @@ func (c *Coordinator) checkRoom(targets []cluster.Target, need replica.Need, f *
 	return failure.Because(errs.Partial)
 }
 
-// whyNoValue gives the error that a value would meet at a target, as far as this node knows.
-func (c *Coordinator) whyNoValue(t cluster.Target) error {
+// predictPutError gives the error that a value would meet at a target, as far as this node knows.
+func (c *Coordinator) predictPutError(t cluster.Target) error {
 	switch {
 	case t.StandIn != nil:
 		return nil

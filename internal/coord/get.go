@@ -31,8 +31,8 @@ type Found struct {
 	deadline time.Time
 }
 
-// found copies a record out of memory that will be used again.
-func found(rec replica.Record, horizon uint64) Found {
+// cloneFound copies a record out of memory that will be used again.
+func cloneFound(rec replica.Record, horizon uint64) Found {
 	if !rec.Found() {
 		return Found{horizon: horizon}
 	}
@@ -40,12 +40,12 @@ func found(rec replica.Record, horizon uint64) Found {
 	return Found{Record: rec, horizon: horizon}
 }
 
-// foundAt is the result of a read that has found set, or nothing behind a horizon. It has its own memory.
-func foundAt(set vclock.Set, horizon uint64) Found {
+// foundFromSet is the result of a read that has found set, or nothing behind a horizon. It has its own memory.
+func foundFromSet(set vclock.Set, horizon uint64) Found {
 	if len(set.Siblings) == 0 {
 		return Found{horizon: horizon}
 	}
-	return found(replica.FromSet(set), 0)
+	return cloneFound(replica.FromSet(set), 0)
 }
 
 // RoomFor is the memory that a record takes at its reader, who may merge its siblings.
@@ -85,51 +85,51 @@ func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.N
 		return out.Found, nil
 	case len(f.Replicas) > 0 && f.Replicas[0].Err != nil:
 		return Found{}, f.Replicas[0].Err
-	case out.damaged:
+	case out.allDamaged:
 		return Found{}, errs.Damaged
 	}
 	return Found{}, errs.NoAnswer
 }
 
 func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, error) {
-	if c.mustReadElsewhere() {
-		deadline, _ := c.life.Deadline(ctx) // handOver judges the context.
-		out, err := c.handOver(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
+	if c.mustForwardReads() {
+		deadline, _ := c.life.Deadline(ctx) // forwardOnClockSkew judges the context.
+		out, err := c.forwardOnClockSkew(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
 		out.Found.deadline = deadline
 		return out.Found, err
 	}
-	return c.getHere(ctx, key, level)
+	return c.coordinateRead(ctx, key, level)
 }
 
-// A reading is a read at this node between its attempts.
-type reading struct {
+// A readProgress is a read at this node between its attempts.
+type readProgress struct {
 	failure  Failure
 	deadline time.Time
 	// The owners, by UID, that hold a disputed value, and those that were not firm.
-	witnesses, unfirmOwners dispute
-	recorded                uint64 // a horizon that was recorded before this attempt began
-	whole                   bool   // digests will not do
-	looks                   int
-	overwritten             int // how many attempts have found a write that may be made again
-	lastOverwritten         vclock.Dot
-	firmSearch              firmSearch
-	lone                    loneCopies
-	detour                  detour
+	disputedHolders, contestedOwners ownerUIDs
+	knownHorizon                     uint64 // a horizon that was recorded before this attempt began
+	noDigests                        bool   // digests will not do
+	polls                            int
+	overwritten                      int // how many attempts have found a write that may be made again
+	lastOverwritten                  vclock.Dot
+	search                           uncontestedSearch
+	unrepairable                     unrepairableCopies
+	bypass                           fullOwnerBypass
 }
 
-// getHere coordinates a read on this node.
-func (c *Coordinator) getHere(ctx context.Context, key string, level Level) (Found, error) {
+// coordinateRead coordinates a read on this node.
+func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Level) (Found, error) {
 	if got, ok := c.getFromMemory(ctx, key, level); ok && ctx.Err() == nil {
 		return got, nil
 	}
-	r := reading{failure: Failure{Op: OpGet, Key: key, Level: level}}
+	r := readProgress{failure: Failure{Op: OpGet, Key: key, Level: level}}
 	got, err := c.getFromOwners(ctx, &r)
 	got.deadline = r.deadline
 	return got, err
 }
 
 // getFromOwners makes the attempts of a read.
-func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, error) {
+func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found, error) {
 	key := r.failure.Key
 	level := r.failure.Level
 	token := ring.Token(key)
@@ -138,8 +138,8 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 	f := &r.failure
 	var err error
 	r.deadline, err = c.life.DeadlineAt(ctx, start)
-	var space targetRoom
-	for attempt := 0; attempt < MaxAttempts+r.looks+r.overwritten; attempt++ {
+	var targetBuf targetBuffer
+	for attempt := 0; attempt < MaxAttempts+r.polls+r.overwritten; attempt++ {
 		var v *cluster.View
 		waited := attempt > 0 || c.store.JoinFence.Raised()
 		if err == nil {
@@ -152,7 +152,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 			start = run.Now()
 		}
 		f.stranded = c.Stranded(level)
-		targets, need, failed := choose(v, v.Ring.Partition(token), f, space[:0])
+		targets, need, failed := chooseTargets(v, v.Ring.Partition(token), f, targetBuf[:0])
 		if failed != nil {
 			return Found{}, failed
 		}
@@ -171,17 +171,17 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 		if call == nil {
 			return Found{}, f.Because(errTooManyReads)
 		}
-		out := r.ask(ctx, call, v, targets, need, start)
+		out := r.askOwners(ctx, call, v, targets, need, start)
 		var step readStep
-		step, err = c.follow(ctx, r, v, targets, need, &out)
+		step, err = c.handleReadResult(ctx, r, v, targets, need, &out)
 		switch {
 		case err == nil && step == stepAnswer:
 			if invariants.Enabled {
-				checkAnswer(key, &out.Found)
+				checkNotDigest(key, &out.Found)
 			}
 			return out.Found, nil
 		case err == nil && step == stepBallot:
-			return c.settle(ctx, key, level, &out, r.deadline)
+			return c.resolveReadWithBallot(ctx, key, level, &out, r.deadline)
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
 		if err != nil && epoch > v.Number && hasTime(ctx, r.deadline) {
@@ -191,104 +191,104 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *reading) (Found, err
 	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row", errs.Timeout, MaxAttempts)))
 }
 
-// ask is one attempt.
-func (r *reading) ask(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
-	call.shunned = r.witnesses.shunned(targets, need)
-	if r.lone.holders != nil {
-		call.shunned = append(call.shunned, r.lone.holders.shunned(targets, need)...)
+// askOwners is one attempt.
+func (r *readProgress) askOwners(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
+	call.excluded = r.disputedHolders.excludeIfPossible(targets, need)
+	if r.unrepairable.holders != nil {
+		call.excluded = append(call.excluded, r.unrepairable.holders.excludeIfPossible(targets, need)...)
 	}
 	until := r.deadline
-	if r.firmSearch == askedOthers {
-		call.shunned = append(call.shunned, r.unfirmOwners.shunned(targets, need)...)
+	if r.search == askedOthers {
+		call.excluded = append(call.excluded, r.contestedOwners.excludeIfPossible(targets, need)...)
 	}
-	if r.detour.full != nil {
-		call.shunned = append(call.shunned, r.detour.full.shunned(targets, need)...)
+	if r.bypass.full != nil {
+		call.excluded = append(call.excluded, r.bypass.full.excludeIfPossible(targets, need)...)
 	}
-	if r.firmSearch == askedOthers || r.detour.full != nil { // The others may hang, and the read can do without them.
-		call.dispensable = true
-		until = run.Earlier(until, run.Now().Add(patienceForOthers(targets, need, r.deadline)))
+	if r.search == askedOthers || r.bypass.full != nil { // The others may hang, and the read can do without them.
+		call.optional = true
+		until = run.Earlier(until, run.Now().Add(optionalReadTimeout(targets, need, r.deadline)))
 	}
-	digests := !r.whole && len(targets) <= replica.MaxDigests
+	digests := !r.noDigests && len(targets) <= replica.MaxDigests
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
-// follow decides what comes after an attempt, and does that unless it ends the read.
-func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult) (readStep, error) {
+// handleReadResult decides what comes after an attempt, and does that unless it ends the read.
+func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult) (readStep, error) {
 	f := &r.failure
-	wasDetour := r.detour.end()
-	if wasDetour && out.Verdict != replica.Done && out.lacksRoom == 0 && hasTime(ctx, r.deadline) {
-		return stepAgain, nil
+	wasBypass := r.bypass.finishAttempt()
+	if wasBypass && out.Verdict != replica.Done && out.neededMemory == 0 && hasTime(ctx, r.deadline) {
+		return stepRetry, nil
 	}
 	var holders replica.Need
 	if out.Verdict == replica.Done {
-		holders = holdersNeeded(targets, f.Level, need, out.settled || f.stranded)
+		holders = holdersNeeded(targets, f.Level, need, out.behindHorizon || f.stranded)
 	}
-	facts, err := c.factsOf(r, targets, need, holders, out)
+	facts, err := c.collectReadFacts(r, targets, need, holders, out)
 	if err != nil {
 		return stepFail, err
 	}
-	step := facts.next()
+	step := facts.nextStep()
 	if step == stepAnswer {
 		needsWriteBack := !holders.Met(out.holders) && out.Record.Found()
-		asksOthers := needsWriteBack && r.lone.holders == nil && r.detour.take(targets, need, out.holders)
+		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.tryBegin(targets, need, out.holders)
 		if asksOthers {
-			return stepAgain, nil
+			return stepRetry, nil
 		}
 		var again bool
-		again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
+		again, err = c.readRepair(ctx, v, targets, holders, out, f, r.deadline)
 		switch {
 		case err == errOverwritten: // no ballot ends that, since it would hold up all writers of the key
-			step = stepAgain
+			step = stepRetry
 			err = r.noteOverwritten(ctx, targets, out)
-		case err == errOutbid:
+		case err == errPreempted:
 			step = stepBallot
 		case again:
-			step = stepAgain
-		case err != nil && isRefusal(err, f):
-			avoided := r.lone.avoid(targets, need, out.holders)
+			step = stepRetry
+		case err != nil && isReadRepairRefused(err, f):
+			avoided := r.unrepairable.tryExcludeHolders(targets, need, out.holders)
 			if avoided {
-				return stepAgain, nil
+				return stepRetry, nil
 			}
-			return c.sealIfFull(f, out, err)
+			return c.fallBackToNoOpIfFull(f, out, err)
 		}
 	}
 	switch step {
 	case stepFail:
-		if r.lone.holders != nil && hasTime(ctx, r.deadline) {
-			r.lone = loneCopies{needed: true}
-			return stepAgain, nil
+		if r.unrepairable.holders != nil && hasTime(ctx, r.deadline) {
+			r.unrepairable = unrepairableCopies{needed: true}
+			return stepRetry, nil
 		}
 		err = WaitError(ctx, out.Verdict)
-		if out.damaged && !f.Level.local() {
+		if out.allDamaged && !f.Level.isLocal() {
 			err = errs.DataLoss
 		}
-	case stepAwaitRoom:
-		err = room.Of(ctx).Wait(ctx, r.deadline, out.lacksRoom)
-	case stepAgain:
-		r.recorded = max(r.recorded, out.horizon)
-	case stepWhole:
-		r.whole = true
-	case stepOthers:
-		r.firmSearch = askedOthers
-		r.unfirmOwners = uidsOf(targets, out.open)
-		r.whole = true
-	case stepLook:
-		err = r.pause(ctx, facts.agreed || !facts.enough)
+	case stepAwaitMemory:
+		err = room.Of(ctx).Wait(ctx, r.deadline, out.neededMemory)
+	case stepRetry:
+		r.knownHorizon = max(r.knownHorizon, out.horizon)
+	case stepRetryWithoutDigests:
+		r.noDigests = true
+	case stepAskOthers:
+		r.search = askedOthers
+		r.contestedOwners = uidsOf(targets, out.contested)
+		r.noDigests = true
+	case stepPoll:
+		err = r.pauseBeforePoll(ctx, facts.agreed || !facts.levelMet)
 	case stepBallot:
 		err = nil
 		// The read may have found a part at owners outside the ballot's majority, so it brings that to them first.
 		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
-			out.unsettled = true
+			out.needsBallot = true
 			var again bool
-			again, err = c.writeBack(ctx, v, targets, holders, out, f, r.deadline)
+			again, err = c.readRepair(ctx, v, targets, holders, out, f, r.deadline)
 			if again {
-				step = stepAgain
-			} else if isRefusal(err, f) {
-				return c.sealIfFull(f, out, err)
+				step = stepRetry
+			} else if isReadRepairRefused(err, f) {
+				return c.fallBackToNoOpIfFull(f, out, err)
 			}
 		}
 	}
-	if err == errOutbid {
+	if err == errPreempted {
 		err = nil
 	}
 	return step, err
@@ -296,9 +296,9 @@ func (c *Coordinator) follow(ctx context.Context, r *reading, v *cluster.View, t
 
 // noteOverwritten prepares the attempt after one whose record was overwritten, and fails if there is no time for
 // it. If the last one found the same record, the owners that have the newer one are not among those asked first.
-func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
+func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
-		r.firmSearch, r.unfirmOwners = askedOthers, uidsOf(targets, ^(out.holders|among(targets, out.objectors)))
+		r.search, r.contestedOwners = askedOthers, uidsOf(targets, ^(out.holders|maskOfUIDs(targets, out.repairResponders)))
 		_ = run.Pause(ctx, time.Millisecond) // the context is judged below
 	}
 	r.overwritten++
@@ -310,56 +310,56 @@ func (r *reading) noteOverwritten(ctx context.Context, targets []cluster.Target,
 	return WaitError(ctx, replica.Pending)
 }
 
-// pause waits before the next look. The first ones follow at once, since an accept is quick. sameDoubt says that the
+// pauseBeforePoll waits before the next look. The first ones follow at once, since an accept is quick. sameDoubt says that the
 // attempt has found no sign of another record, which may be firm at any owner.
-func (r *reading) pause(ctx context.Context, sameDoubt bool) error {
-	r.looks++
-	r.firmSearch = notSearched
-	r.unfirmOwners = nil
+func (r *readProgress) pauseBeforePoll(ctx context.Context, sameDoubt bool) error {
+	r.polls++
+	r.search = notSearched
+	r.contestedOwners = nil
 	if sameDoubt {
-		r.firmSearch = othersNoHelp
+		r.search = othersNoHelp
 	}
-	if r.looks <= 2 {
+	if r.polls <= 2 {
 		return run.ContextErr(ctx)
 	}
-	return run.Pause(ctx, time.Millisecond<<(r.looks-3))
+	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// factsOf sums up an attempt, and notes the witnesses of a disputed value.
-func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holders replica.Need, out *readResult) (facts readFacts, err error) {
+// collectReadFacts sums up an attempt, and notes the witnesses of a disputed value.
+func (c *Coordinator) collectReadFacts(r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult) (facts readFacts, err error) {
 	facts = readFacts{
-		strong:     r.failure.Level == Strong,
-		lacksRoom:  out.lacksRoom > 0,
-		enough:     out.Verdict == replica.Done,
-		returned:   out.returned,
-		unclear:    out.unclear && defences.Digests,
-		agreed:     out.agreed && out.open != 0,
-		looks:      r.looks,
-		firmSearch: r.firmSearch,
+		strong:           r.failure.Level == Strong,
+		lacksMemory:      out.neededMemory > 0,
+		levelMet:         out.Verdict == replica.Done,
+		ownerReconnected: out.ownerReconnected,
+		digestMismatch:   out.digestMismatch && defences.Digests,
+		agreed:           out.agreed && out.contested != 0,
+		polls:            r.polls,
+		search:           r.search,
 	}
-	if !facts.enough {
+	if !facts.levelMet {
 		return facts, nil
 	}
-	if facts.unclear {
+	if facts.digestMismatch {
 		c.Counts.DigestMisses.Add(1)
 		return facts, nil
 	}
 	atMajority := !holders.None()
-	newHorizon := out.horizon > r.recorded
-	facts.spans = out.spans && newHorizon && atMajority && c.store.Place().Strong()
-	if out.dispute && !facts.spans {
-		facts.disputed, err = r.witnesses.add(targets, out.holders, holders, &r.failure)
-		r.whole = true
+	newHorizon := out.horizon > r.knownHorizon
+	facts.spansRound = out.spansRound && newHorizon && atMajority && c.store.Place().Strong()
+	if out.possiblyPurged && !facts.spansRound {
+		facts.possiblyPurged, err = r.disputedHolders.addDisputedHolders(targets, out.holders, holders, &r.failure)
+		r.noDigests = true
 	}
-	mayLoseToBallot := atMajority && (out.open != 0 || paxos.Proposed(&out.Record))
-	facts.needsFirm = facts.strong || mayLoseToBallot
-	if facts.needsFirm {
+	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.Proposed(&out.Record))
+	facts.mustBeChosen = facts.strong || mayLoseToBallot
+	if facts.mustBeChosen {
 		facts.chosen = c.isChosen(targets, holders, out)
-		facts.others = need.Possible(out.open|betterAvoided(targets, need), len(targets))
+		facts.canAskOthers = need.Possible(out.contested|targetsToAvoid(targets, need), len(targets))
 	}
 	if facts.strong && (out.Causal || out.Deadline != 0) {
-		set, bad := out.Set()
-		facts.expired = bad != nil || siblings.AllExpired(set, c.cluster.AgreedTime())
+		set, decodeErr := out.Set()
+		facts.expired = decodeErr != nil || siblings.AllExpired(set, c.cluster.AgreedTime())
 	}
 	return facts, err
 }
@@ -368,12 +368,12 @@ func (c *Coordinator) factsOf(r *reading, targets []cluster.Target, need, holder
 // ballot succeeds without a majority of the old ones. If the read took long, an owner may have
 // forgotten the record since, and healed without it.
 func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, read *readResult) bool {
-	before, _ := sides(targets)
-	firm := read.holders &^ (read.open & before)
+	before, _ := oldAndNewOwners(targets)
+	uncontested := read.holders &^ (read.contested & before)
 	if !defences.Firm {
-		firm = read.holders
+		uncontested = read.holders
 	}
-	return holders.Met(firm) && (run.Since(read.start) < c.store.Damage.MinRecoveryDelay() || !defences.SlowRead)
+	return holders.Met(uncontested) && (run.Since(read.start) < c.store.Damage.MinRecoveryDelay() || !defences.SlowRead)
 }
 
 // getFromMemory answers a read that needs only this node's memory. It never blocks, and reads
@@ -415,7 +415,7 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeContested() && room.Take(ctx, RoomFor(&own.Record))
 		if ok {
-			got = found(own.Record, own.Horizon.Stamp)
+			got = cloneFound(own.Record, own.Horizon.Stamp)
 		}
 	}
 	inMemory := c.store.Peek(bytesOf(key), take)
@@ -426,9 +426,9 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.
 	return got, ok && err == nil
 }
 
-// levelIn is the level at which a call for the key must be made: the one asked for, or Quorum if
+// levelForSession is the level at which a call for the key must be made: the one asked for, or Quorum if
 // that is higher and the session has no room for the key. s may be nil.
-func (c *Coordinator) levelIn(s *session.Session, key string, level Level) Level {
+func (c *Coordinator) levelForSession(s *session.Session, key string, level Level) Level {
 	v := c.cluster.View()
 	if s.HasRoom(key) || v == nil {
 		return level
@@ -447,7 +447,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 	if s == nil {
 		return c.get(ctx, key, level)
 	}
-	for _, l := range [...]Level{c.levelIn(s, key, level), Quorum, All} {
+	for _, l := range [...]Level{c.levelForSession(s, key, level), Quorum, All} {
 		got, err := c.get(ctx, key, l)
 		if err != nil {
 			return got, err
@@ -470,7 +470,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 // Peek is a Get that never waits, for callers in another process. It is ok if the level needs only this node's copy, and that
 // is in memory. Siblings are left to Get, since merging them may take long.
 func (c *Coordinator) Peek(key string, level Level) (got Found, ok bool) {
-	if c.mustReadElsewhere() {
+	if c.mustForwardReads() {
 		return Found{}, false
 	}
 	got, ok = c.getFromMemory(context.Background(), key, level)

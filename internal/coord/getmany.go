@@ -30,8 +30,8 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 // ReadMany reads the keys at the indexes in todo as GetMany does, but as part of a call that is already counted.
 func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found, failed []error) {
 	oneByOne := level == Strong || session.Of(ctx) != nil || len(todo) <= 1
-	if !oneByOne && !c.mustReadElsewhere() && !c.Stranded(level) {
-		todo = c.getTogether(ctx, keys, level, packing, todo, got)
+	if !oneByOne && !c.mustForwardReads() && !c.Stranded(level) {
+		todo = c.getBatched(ctx, keys, level, packing, todo, got)
 	}
 	claim := room.Of(ctx)
 	run.ForEachParallel(OneByOne, todo, func(i int) {
@@ -58,12 +58,12 @@ type readPlan struct {
 // planRead gives nil if the keys of partition p must be read one by one.
 func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 	plan := &readPlan{partition: p}
-	targets, need, err := choose(v, p, &Failure{Op: OpGet, Level: level}, plan.space[:0])
+	targets, need, err := chooseTargets(v, p, &Failure{Op: OpGet, Level: level}, plan.space[:0])
 	countsByCentre := len(need.Groups) > 0 && !v.Moving(p)
 	if err != nil || countsByCentre {
 		return nil
 	}
-	plan.first = askedAtFirst(targets, need, v.Moving(p), now)
+	plan.first = planInitialTargets(targets, need, v.Moving(p), now)
 	plan.targets, plan.need, plan.holders = targets, need, holdersNeeded(targets, level, need, false)
 	return plan
 }
@@ -83,8 +83,8 @@ type keyRead struct {
 
 var keyReadSlices run.SlicePool[keyRead]
 
-// answer notes what target i holds. A stripped copy has another deadline than a whole one of the same write.
-func (k *keyRead) answer(i int, rec *replica.Record) {
+// noteAnswer notes what target i holds. A stripped copy has another deadline than a whole one of the same write.
+func (k *keyRead) noteAnswer(i int, rec *replica.Record) {
 	k.answered |= 1 << i
 	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
 		k.differ = true
@@ -94,7 +94,7 @@ func (k *keyRead) answer(i int, rec *replica.Record) {
 	}
 }
 
-func (k *keyRead) pending() bool {
+func (k *keyRead) isPending() bool {
 	return !k.need.Met(k.answered) && k.need.Possible(k.failed, len(k.targets))
 }
 
@@ -107,47 +107,47 @@ func (k *keyRead) needsNoRepair() bool {
 }
 
 // copyTo gives the answer of a read that needsNoRepair.
-func (k *keyRead) copyTo(got *Found, c *copier) {
+func (k *keyRead) copyTo(got *Found, c *resultCopier) {
 	if !k.record.Found() {
 		return
 	}
 	got.Record = *k.record
 	isCopy := k.own && !owner.Shares(got.Value)
 	if !isCopy {
-		got.Value = c.value(got.Value)
+		got.Value = c.copyValue(got.Value)
 	}
 }
 
 // A readGroup is keys that are read together.
 type readGroup struct {
-	coord *Coordinator
-	view  *cluster.View
-	keys  []string // of the call
-	reads []keyRead
-	back  shares // those that have come back
+	coord    *Coordinator
+	view     *cluster.View
+	keys     []string // of the call
+	reads    []keyRead
+	answered ownerBatches // those that have come back
 }
 
 // free ends the use of the reads, and of the answers.
 func (g *readGroup) free() {
 	keyReadSlices.Put(g.reads)
-	for _, s := range g.back {
+	for _, s := range g.answered {
 		s.free()
 	}
 }
 
 // askNext adds the n-th read to the share of its next owner if that has room. A new share expects so many keys.
-func (g *readGroup) askNext(n int, all *shares, expected int) {
+func (g *readGroup) askNext(n int, all *ownerBatches, expected int) {
 	k := &g.reads[n]
-	if s, key := all.of(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
-		s.expect(expected)
-		s.add(slot{n, k.asked}, key, replica.Record{})
+	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
+		s.reserveKeys(expected)
+		s.add(keySlot{n, k.asked}, key, replica.Record{})
 	}
 	k.asked++
 }
 
-// getTogether reads keys with one message to each owner. It gives those that must be read one
+// getBatched reads keys with one message to each owner. It gives those that must be read one
 // by one, to repair a difference or to learn the reason of a failure.
-func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found) (left []int) {
+func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.Readable(ctx, level, deadline)
 	if ended != nil || err != nil {
@@ -155,7 +155,7 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	}
 	g := readGroup{coord: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
 	defer g.free()
-	var first shares
+	var first ownerBatches
 	start := run.Now()
 	expected := len(todo) * len(v.Holders(0)) / len(v.Nodes)
 	var plan *readPlan
@@ -172,11 +172,11 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 			g.askNext(len(g.reads)-1, &first, expected)
 		}
 	}
-	if lacksRoom := g.collect(ctx, first, deadline); lacksRoom > 0 {
-		_ = room.Of(ctx).Wait(ctx, deadline, lacksRoom) // the reads that follow tell of a failure
+	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
+		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory) // the reads that follow tell of a failure
 		return todo
 	}
-	copies := copier{packing: packing}
+	copies := resultCopier{packing: packing}
 	for n := range g.reads {
 		if k := &g.reads[n]; k.needsNoRepair() {
 			k.copyTo(&got[k.index], &copies)
@@ -187,72 +187,72 @@ func (c *Coordinator) getTogether(ctx context.Context, keys []string, level Leve
 	return left
 }
 
-// pending reports whether any read waits for an answer.
-func (g *readGroup) pending() bool {
+// isPending reports whether any read waits for an answer.
+func (g *readGroup) isPending() bool {
 	for n := range g.reads {
-		if g.reads[n].pending() {
+		if g.reads[n].isPending() {
 			return true
 		}
 	}
 	return false
 }
 
-// leftOut reports whether an owner had no room for a value. A caller who counts its room does better
+// isValueOmitted reports whether an owner had no room for a value. A caller who counts its room does better
 // to ask for fewer keys than to have them all read one by one.
-func leftOut(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
+func isValueOmitted(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
-// collect sends the shares and counts what comes back in time. After each HedgeAfter it
+// collectAnswers sends the shares and counts what comes back in time. After each HedgeAfter it
 // asks one more owner of every key that is still open, and counts the time against the first owners that are
 // silent, as a single read does. It ends at an answer that the caller has no room for, and gives its size.
-func (g *readGroup) collect(ctx context.Context, first shares, deadline time.Time) (lacksRoom int) {
-	answered := make(chan *share, (1+replica.MaxOwners)*len(g.view.Nodes)) // all that may be asked
-	g.coord.sendShares(g.view, replica.OpReadMany, first, answered, deadline)
-	spareAt := run.Now().Add(first.patience())
+func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, deadline time.Time) (neededMemory int) {
+	answered := make(chan *ownerBatch, (1+replica.MaxOwners)*len(g.view.Nodes)) // all that may be asked
+	g.coord.sendOwnerBatches(g.view, replica.OpReadMany, first, answered, deadline)
+	hedgeAt := run.Now().Add(first.hedgeDelay())
 	silent := slices.Clone(first)
-	for outstanding := len(first); outstanding > 0 && g.pending(); {
-		s, err := run.Wait(ctx, run.Earlier(spareAt, deadline), answered)
+	for outstanding := len(first); outstanding > 0 && g.isPending(); {
+		s, err := run.Wait(ctx, run.Earlier(hedgeAt, deadline), answered)
 		if err == nil {
 			outstanding--
-			g.back = append(g.back, s)
-			silent = slices.DeleteFunc(silent, func(other *share) bool { return other == s })
-			lacksRoom = g.countShare(ctx, s)
-			if lacksRoom > 0 {
-				return lacksRoom
+			g.answered = append(g.answered, s)
+			silent = slices.DeleteFunc(silent, func(other *ownerBatch) bool { return other == s })
+			neededMemory = g.countBatchReply(ctx, s)
+			if neededMemory > 0 {
+				return neededMemory
 			}
 			continue
 		}
-		if ctx.Err() != nil || !spareAt.Before(deadline) {
+		if ctx.Err() != nil || !hedgeAt.Before(deadline) {
 			return 0
 		}
 		for _, s := range silent {
 			s.to.NoteRead(run.Now(), run.Since(s.sent))
 		}
-		var spares shares
+		var spares ownerBatches
 		for n := range g.reads {
-			if k := &g.reads[n]; k.pending() && k.asked < len(k.targets) {
+			if k := &g.reads[n]; k.isPending() && k.asked < len(k.targets) {
 				g.askNext(n, &spares, 0)
 			}
 		}
 		g.coord.Counts.SpareReads.Add(uint64(len(spares)))
-		g.coord.sendShares(g.view, replica.OpReadMany, spares, answered, deadline)
-		outstanding, spareAt = outstanding+len(spares), run.Now().Add(spares.patience())
+		g.coord.sendOwnerBatches(g.view, replica.OpReadMany, spares, answered, deadline)
+		outstanding, hedgeAt = outstanding+len(spares), run.Now().Add(spares.hedgeDelay())
 	}
 	return 0
 }
 
-// countShare counts an owner's answer for each key of its share. If the caller has no room for the values it
+// countBatchReply counts an owner's answer for each key of its share. If the caller has no room for the values it
 // counts nothing, and gives their size.
-func (g *readGroup) countShare(ctx context.Context, s *share) (lacksRoom int) {
-	size := s.room()
+func (g *readGroup) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
+	size := s.replyMemory()
 	fits := room.Take(ctx, size)
-	if !fits || (slices.ContainsFunc(s.reply.Answers, leftOut) && room.Of(ctx).Hurried()) {
+	if !fits || (slices.ContainsFunc(s.reply.Answers, isValueOmitted) && room.Of(ctx).Hurried()) {
 		return max(size, 1)
 	}
 	for n, at := range s.slots {
 		k := &g.reads[at.key]
 		answered := s.failed.err == nil && s.reply.Answers[n].Status == replica.OK
 		if answered && g.coord.store.Clock.ObserveRecord(&s.reply.Answers[n].Record) == nil {
-			k.answer(at.target, &s.reply.Answers[n].Record)
+			k.noteAnswer(at.target, &s.reply.Answers[n].Record)
 		} else {
 			k.failed |= 1 << at.target
 		}

@@ -87,10 +87,10 @@ func TestJointNeed(t *testing.T) {
 	for _, m := range allMoves() {
 		all, old, next := m.old|m.next, m.targets(m.old), m.targets(m.next)
 		for _, level := range allLevels {
-			before, _ := level.need(old)
-			after, _ := level.need(next)
+			before, _ := level.requiredAnswers(old)
+			after, _ := level.requiredAnswers(next)
 			for _, op := range []string{OpGet, OpPut} {
-				targets, need, err := chooseJoint(&Failure{Op: op, Level: level}, m.targets(all))
+				targets, need, err := chooseJointTargets(&Failure{Op: op, Level: level}, m.targets(all))
 				if possible := m.enough(level, m.old, all) && m.enough(level, m.next, all); possible != (err == nil) {
 					t.Fatalf("%b, %s at %v: %v", m, op, level, err)
 				} else if !possible {
@@ -122,7 +122,7 @@ func TestJointNeed(t *testing.T) {
 func TestJointHolders(t *testing.T) {
 	for _, m := range allMoves() {
 		for _, level := range []Level{Quorum, All, EachQuorum} {
-			targets, need, err := chooseJoint(&Failure{Op: OpGet, Level: level}, m.targets(m.old|m.next))
+			targets, need, err := chooseJointTargets(&Failure{Op: OpGet, Level: level}, m.targets(m.old|m.next))
 			require.NoError(t, err)
 			for _, settled := range []bool{false, true} {
 				holders := holdersNeeded(targets, level, need, settled)

@@ -67,25 +67,25 @@ func (c Level) Required(owners int) (int, error) {
 	return need, nil
 }
 
-// need says which of the targets must answer.
-func (c Level) need(targets []cluster.Target) (need replica.Need, err error) {
-	if !c.byCentre() {
+// requiredAnswers says which of the targets must answer.
+func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err error) {
+	if !c.countsPerDataCentre() {
 		need.Count, err = c.Required(len(targets))
 		return need, err
 	}
-	need.Groups, err = c.groups(targets, 1<<len(targets)-1)
+	need.Groups, err = c.quorumGroups(targets, 1<<len(targets)-1)
 	return need, err
 }
 
-// groups is need for those of the targets that are in owners, a bit each.
-func (c Level) groups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
-	if !c.byCentre() {
+// quorumGroups is need for those of the targets that are in owners, a bit each.
+func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
+	if !c.countsPerDataCentre() {
 		n, err := c.Required(bits.OnesCount64(owners))
 		return []replica.Group{{Of: owners, Count: n}}, err
 	}
 	var centres []string
 	for i, t := range targets {
-		tooFar := c.local() && !t.Near
+		tooFar := c.isLocal() && !t.Near
 		if owners>>i&1 == 0 || tooFar {
 			continue
 		}
@@ -115,12 +115,12 @@ func (c Level) Majority(owners int) bool {
 	return c == Quorum || c == All || c == EachQuorum || c == Strong
 }
 
-// local reports whether only owners in the own data centre count.
-func (c Level) local() bool { return c == LocalOne || c == LocalQuorum }
+// isLocal reports whether only owners in the own data centre count.
+func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
-// overlooksBlankets reports whether a read at the level takes a record that only a blanket promise speaks against. It would
+// ignoresRangePromises reports whether a read at the level takes a record that only a blanket promise speaks against. It would
 // otherwise need a ballot after a crash, and so fail while the other data centres are out of reach.
-func (c Level) overlooksBlankets() bool { return c.local() }
+func (c Level) ignoresRangePromises() bool { return c.isLocal() }
 
-// byCentre reports whether owners are counted within data centres.
-func (c Level) byCentre() bool { return c.local() || c == EachQuorum }
+// countsPerDataCentre reports whether owners are counted within data centres.
+func (c Level) countsPerDataCentre() bool { return c.isLocal() || c == EachQuorum }

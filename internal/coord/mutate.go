@@ -34,12 +34,12 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record,
 	if err != nil && !errs.Is(err, errs.WrongType, errs.Overflow, errs.ValueTooLarge) {
 		c.Counts.FailedWrites.Add(1)
 	}
-	return made, asPartOf(OpUpdate, err)
+	return made, withOpName(OpUpdate, err)
 }
 
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (made replica.Record, err error) {
-	w.Level = c.levelIn(session.Of(ctx), w.Key, w.Level)
-	proposes := c.pathOf(w) == ballotPath
+	w.Level = c.levelForSession(session.Of(ctx), w.Key, w.Level)
+	proposes := c.writePathOf(w) == ballotPath
 	// A ballot reads a majority. A read before it brings there what the session or a higher level has seen.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
@@ -47,16 +47,16 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
 		c.probeFirstOwner(w.Key)
-		w.base, err = c.ReadBase(ctx, w.Key, &w.Options)
+		w.priorRead, err = c.ReadBase(ctx, w.Key, &w.Options)
 	}
 	if err == nil && proposes && w.Reports {
-		err = c.gatherFromAll(ctx, w)
+		err = c.readRepairIfLevelAll(ctx, w)
 	}
 	switch {
 	case err != nil:
 		return made, err
 	case !proposes:
-		return c.MutateCausal(ctx, *w, w.base)
+		return c.MutateCausal(ctx, *w, w.priorRead)
 	}
 	return c.mutateStrong(ctx, w, deadline)
 }
@@ -66,41 +66,41 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.Reports
-	change := strongChange{Mutation: w.Mutation}
-	call.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return change.confirm(call, f, now) }
+	change := strongMutation{Mutation: w.Mutation}
+	call.confirm = func(f *paxos.Found, now time.Time) (callDecision, error) { return change.confirm(call, f, now) }
 	defer change.value.release()
 	strictType := w.StrictType // The function does not refer to w, which can then stay on its caller's stack.
-	call.decide = func(f *paxos.Found, now time.Time) (decision, error) {
+	call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) {
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
-		memory := change.value.memoryFor(bytesIn(f.Siblings))
-		next, err := c.mutated((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
+		memory := change.value.memoryFor(totalValueBytes(f.Siblings))
+		next, err := c.mutatedValue((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			if above > lastUsableStamp {
 				return vclock.Dot{}, nil, errs.FromCRDT(own.Key, crdt.ErrMalformed)
 			}
-			return change.issue(f, above), nil, nil
+			return change.issueDot(f, above), nil, nil
 		})
 		// An expired value has to be superseded, or a node with a slower clock could still build on it.
 		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
 		switch {
 		case err != nil, removesNothing:
-			return decision{answer: err}, nil
+			return callDecision{answer: err}, nil
 		case next.Tombstone && siblings.HidesSome(f.Set):
 			return deleteIfExpired(f, now), nil
 		}
 		*memory = next.Value
 		next.Dot = vclock.Dot{}
-		return decision{write: &paxos.Value{Sibling: next, Causal: true}}, nil
+		return callDecision{write: &paxos.Value{Sibling: next, Causal: true}}, nil
 	}
 	out, err := call.run()
 	if err == nil && out.answer != nil {
-		noteShown(ctx, w.Key, out.held)
+		noteReadInSession(ctx, w.Key, out.held)
 	}
 	err = cmp.Or(err, out.answer)
 	if err != nil {
 		return replica.Record{}, err
 	}
 	if out.wrote == nil {
-		return noteShown(ctx, w.Key, out.held), nil
+		return noteReadInSession(ctx, w.Key, out.held), nil
 	}
 	session.Of(ctx).Note(w.Key, vclock.Version{Past: out.wrote.History})
 	if !w.Reports {
@@ -113,11 +113,11 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 // dot, from all that it holds and from base, which a read has found. So one owner's changes are in
 // sequence, as package crdt requires, and states that were changed apart are siblings until the next
 // change merges them.
-func (c *Coordinator) MutateCausal(ctx context.Context, w Write, base replica.Record) (replica.Record, error) {
+func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead replica.Record) (replica.Record, error) {
 	w.Op = OpUpdate
 	w.Causal = true
-	w.base = base
-	if set, err := base.Set(); err == nil && w.StrictType && isEmptyPut(set, c.cluster.AgreedTime()) {
+	w.priorRead = priorRead
+	if set, err := priorRead.Set(); err == nil && w.StrictType && isEmptyPut(set, c.cluster.AgreedTime()) {
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed) // the message has no room for StrictType
 	}
 	out, err := c.routeCausal(ctx, &w)
@@ -133,23 +133,23 @@ func isEmptyPut(set vclock.Set, now time.Time) bool {
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
-// nextMutation is the end of nextCausal for a mutation; own is the local copy.
-func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalStep, deadline time.Time) (causalStep, error) {
+// buildMutationRecord is the end of buildCausalRecord for a mutation; own is the local copy.
+func (c *Coordinator) buildMutationRecord(ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time) (causalAttempt, error) {
 	// What this node lacks behind its horizon was deleted and purged. An owner that was read
 	// at a low level may not have known that.
-	read := w.base
+	read := w.priorRead
 	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
 	if err == nil && purged && defences.ForgottenBase {
 		read, err = replica.Join(read, deletes)
 	}
-	base, bad := read.Set()
-	err = cmp.Or(err, bad)
+	readSet, decodeErr := read.Set()
+	err = cmp.Or(err, decodeErr)
 	if err != nil {
 		return step, errs.Invalidf("what was read of key %s: %v", group.Quote(w.Key), err)
 	}
-	set := vclock.Join(own, base)
+	set := vclock.Join(own, readSet)
 	issue := func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
-		dot, err := c.causalDot(ctx, max(w.above.Stamp, above), deadline)
+		dot, err := c.newCausalDot(ctx, max(w.above.Stamp, above), deadline)
 		if err != nil {
 			return dot, nil, err
 		}
@@ -157,16 +157,16 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 		return dot, c.endedActors(v, v.Partition(bytesOf(w.Key)), &step), nil
 	}
 	now := c.cluster.AgreedTime()
-	if !w.hidden.IsZero() {
-		step.renews, err = wasCarried(siblings.Alive(set, now), w.hidden)
+	if !w.supersededDot.IsZero() {
+		step.renews, err = isIncludedInLaterChange(siblings.Alive(set, now), w.supersededDot)
 	}
 	var next vclock.Sibling
 	switch {
 	case err != nil:
 	case step.renews:
-		next, err = renewed(w, set, now, issue)
+		next, err = renewMutationDot(w, set, now, issue)
 	default:
-		next, err = c.mutated(nil, w, set, now, issue)
+		next, err = c.mutatedValue(nil, w, set, now, issue)
 	}
 	if err != nil {
 		return step, err
@@ -176,10 +176,10 @@ func (c *Coordinator) nextMutation(ctx context.Context, v *cluster.View, w *Writ
 	return step, nil
 }
 
-// wasCarried reports whether a later change has built on the attempt with the dot d, which a plain write has superseded.
-// A change carries the whole value, so it has then brought that attempt past the plain write. The error is errFateUnknown
+// isIncludedInLaterChange reports whether a later change has built on the attempt with the dot d, which a plain write has superseded.
+// A change carries the whole value, so it has then brought that attempt past the plain write. The error is errOutcomeUnknown
 // if a value has seen the plain write's floor, and so no longer tells.
-func wasCarried(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
+func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // any other value has seen nothing
 		switch seen := state.Context(); {
@@ -187,29 +187,29 @@ func wasCarried(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) 
 		case seen.Floor.Less(d):
 			carried = true
 		default:
-			return false, errFateUnknown
+			return false, errOutcomeUnknown
 		}
 	}
 	return carried, nil
 }
 
-// An issuer gives a change a dot above a stamp, and may tell which actors have ended: see endedActors.
-type issuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
+// An dotIssuer gives a change a dot above a stamp, and may tell which actors have ended: see endedActors.
+type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
-// renewed is mutated for a change whose hidden attempt was carried. It must not be made again, but it cannot be
+// renewMutationDot is mutated for a change whose hidden attempt was carried. It must not be made again, but it cannot be
 // acknowledged as it is: its carrier may be at this node alone, and any state that has seen the floor would remove it.
-func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
+func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.Alive(set, now)
 	state, err := siblings.MergeStates(alive)
 	if err != nil {
-		return vclock.Sibling{}, errFateUnknown
+		return vclock.Sibling{}, errOutcomeUnknown
 	}
 	dot, _, err := issue(max(set.Max().Stamp, state.Context().Max().Stamp))
 	if err != nil {
 		return vclock.Sibling{}, err
 	}
-	if dot.Actor != w.hidden.Actor { // The node has lost data, so its former actor's total may be another by now.
-		return vclock.Sibling{}, errFateUnknown
+	if dot.Actor != w.supersededDot.Actor { // The node has lost data, so its former actor's total may be another by now.
+		return vclock.Sibling{}, errOutcomeUnknown
 	}
 	// The new dot claims all hidden attempts of this actor. If the state descends from one above the floor it has them
 	// all, and is to tell them so. Otherwise it is shown the floor, after which it tells nothing.
@@ -217,14 +217,14 @@ func renewed(w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibl
 	if !hasAll {
 		state = state.See(set.History)
 	}
-	state, _ = state.Renew(*w.Mutation, []vclock.Dot{w.hidden}, dot)
+	state, _ = state.Renew(*w.Mutation, []vclock.Dot{w.supersededDot}, dot)
 	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}, nil
 }
 
-// mutated gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
+// mutatedValue gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
 // without a value gives a tombstone, and one that empties the value a delete that keeps the empty state.
 // The value is appended to dst.
-func (c *Coordinator) mutated(dst []byte, w *Write, set vclock.Set, now time.Time, issue issuer) (vclock.Sibling, error) {
+func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	if w.StrictType && isEmptyPut(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
@@ -259,7 +259,7 @@ func (c *Coordinator) mutated(dst []byte, w *Write, set vclock.Set, now time.Tim
 
 // applyMutation is mutated without the limits and the deadline. seen is the history of the key. If the value is
 // an empty set or map, the result has Tombstone set as well.
-func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
 			return applyToEncodedSet(dst, w, before, seen, issue)
@@ -287,7 +287,7 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 }
 
 // applyToEncodedSet is applyMutation for a set that has nothing to merge with, and so need not be decoded.
-func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	dot, _, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
 		return vclock.Sibling{}, err
@@ -302,7 +302,7 @@ func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock
 }
 
 // applyToEncodedCounter is applyMutation for a counter that has nothing to merge with, and so need not be decoded.
-func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, seen vclock.History, issue issuer) (vclock.Sibling, error) {
+func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	dot, ended, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
 		return vclock.Sibling{}, err
@@ -332,7 +332,7 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 //
 // Only one owner may do so under each horizon. It is the first owner of one of the data
 // centres, since changes go through these.
-func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalStep) func(vclock.Dot) bool {
+func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
 	if v.Moving(p) {
 		return nil
 	}

@@ -9,16 +9,16 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A phase is the prepare or the accept of a batch, while it waits for the owners.
+// A ballotPhase is the prepare or the accept of a batch, while it waits for the owners.
 //
 // A batch belongs to none of its calls (rule: shared-batch). TestSimBusyKeyRecoversFromAPause stages why:
 //
 //  1. Owners B and C stand still for a while, and the calls at A queue up.
 //  2. When they go on, the oldest call has less than a round trip left. A prepare under its deadline is given up.
 //  3. By then the next call is as old. So every prepare is given up, and the queue never gets shorter.
-type phase struct {
+type ballotPhase struct {
 	coord    *Coordinator
-	queue    *queue
+	queue    *keyQueue
 	ctx      context.Context
 	deadline time.Time
 	failure  *Failure
@@ -31,11 +31,11 @@ func (c *strongCall) runPhase(b *batch) error {
 	c.coord.queues.Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
 		c.coord.queues.Unlock()
-		alone := phase{c.coord, q, c.ctx, c.deadline, &c.failure}
-		return alone.carryOut(b)
+		alone := ballotPhase{c.coord, q, c.ctx, c.deadline, &c.failure}
+		return alone.run(b)
 	}
 	ctx, cancel := context.WithCancel(c.coord.life.Context())
-	p := &phase{c.coord, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
+	p := &ballotPhase{c.coord, q, ctx, c.deadline, &Failure{Op: c.failure.Op, Key: q.key, Level: Quorum}}
 	for _, call := range q.calls {
 		p.failure.Unknown = p.failure.Unknown || call.failure.Unknown
 		if call.deadline.After(p.deadline) {
@@ -48,43 +48,43 @@ func (c *strongCall) runPhase(b *batch) error {
 
 	c.coord.life.Go(func() {
 		defer cancel()
-		p.handBack(b, p.carryOut(b))
+		p.returnTurnToQueue(b, p.run(b))
 	})
 	return nil
 }
 
-// carryOut ends the batch if it is the queue's open one, and otherwise begins it.
-func (p *phase) carryOut(b *batch) error {
+// run ends the batch if it is the queue's open one, and otherwise begins it.
+func (p *ballotPhase) run(b *batch) error {
 	if p.queue.batch == b {
 		return p.endBatch(b)
 	}
 	return p.beginBatch(b)
 }
 
-// handBack gives the turn to the next call. If the phase has failed, that call ends with its error, and
+// returnTurnToQueue gives the turn to the next call. If the phase has failed, that call ends with its error, and
 // the others try again. Time is not up for a call that is still there.
-func (p *phase) handBack(b *batch, err error) {
+func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	q := p.queue
 	p.coord.queues.Lock()
 	q.cancel = nil
 	abandoned := q.batch
 	if len(q.calls) > 0 {
 		abandoned = nil
-		first := q.nextLocked()
+		first := q.nextActiveLocked()
 		if slices.Contains(b.calls, first) && !errs.Is(err, errs.Timeout) {
-			first.fault = err
+			first.phaseErr = err
 		}
-		q.handOverLocked(first)
+		q.giveTurnLocked(first)
 	}
 	p.coord.queues.Unlock()
 	if abandoned != nil {
-		p.coord.release(&abandoned.ballot)
+		p.coord.releaseBallot(&abandoned.ballot)
 	}
 }
 
-// own makes the error of a phase that was shared the call's own.
-func (c *strongCall) own(err error) error {
-	if err == errDisputed {
+// adoptPhaseError makes the error of a phase that was shared the call's own.
+func (c *strongCall) adoptPhaseError(err error) error {
+	if err == errPossiblyPurged {
 		return err
 	}
 	shared, ok := err.(*Failure)

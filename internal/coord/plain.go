@@ -23,22 +23,22 @@ type plainWrite struct {
 	remakes int
 
 	// These begin anew with each dot.
-	sent      replica.Record // zero until it is stamped
-	metBallot bool           // a ballot has stood against it
-	usage     *usage         // what the owners have told of it, or nil
-	held      vclock.Set     // what the key held at the last inquiry
+	sent          replica.Record // zero until it is stamped
+	metBallot     bool           // a ballot has stood against it
+	parentReports *parentReports // what the owners have told of it, or nil
+	held          vclock.Set     // what the key held at the last inquiry
 
-	// heard are the owners, by UID, that have answered an earlier attempt in the epoch heardIn. The
+	// heard are the owners, by UID, that have answered an earlier attempt in the epoch heardEpoch. The
 	// write is stamped above all that they held then, or concurrent with it. What supersedes it there now
 	// has come since the call began, and needs no order with it (rule: superseded).
-	heard   []uint64
-	heardIn uint64
+	heard      []uint64
+	heardEpoch uint64
 }
 
 // putPlain sends a plain write until it is acknowledged under one dot.
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
 	f := w.failure()
-	v, deadline, err := c.begin(ctx)
+	v, deadline, err := c.beginCall(ctx)
 	if w.tried && errs.Is(err, errs.NotReady) { // It began in a batch.
 		v, err = c.cluster.FinishingView()
 	}
@@ -47,28 +47,28 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			return none, f.Because(err)
 		}
 		if w.state == paxos.Inquiring {
-			step, failed := c.inquire(ctx, w, &f)
+			step, failed := c.readWriteOutcome(ctx, w, &f)
 			if failed != nil {
 				return none, failed
 			}
 			if step.Ends() {
-				return c.endPlain(ctx, w, step, &f, deadline)
+				return c.finishPlainWrite(ctx, w, step, &f, deadline)
 			}
-			c.takeStep(w, step)
+			c.applyWriteStep(w, step)
 		}
 
 		out, failed := c.sendPlain(ctx, v, w, &f, deadline)
 		if failed != nil {
 			return none, failed
 		}
-		step := c.afterSend(w, &out, v.Number, out.epoch > v.Number || out.returned)
+		step := c.stepAfterSend(w, &out, v.Number, out.epoch > v.Number || out.ownerReconnected)
 		switch {
 		case step == paxos.WriteFail:
 			return none, f.Because(WaitError(ctx, out.Verdict))
 		case step.Ends():
-			return c.endPlain(ctx, w, step, &f, deadline)
+			return c.finishPlainWrite(ctx, w, step, &f, deadline)
 		case step == paxos.WriteFollowEpoch:
-			v, err = c.catchUp(ctx, out.epoch, deadline)
+			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
 		default:
 			v, err = c.cluster.FinishingView()
 		}
@@ -78,19 +78,19 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 
 // sendPlain is one attempt at the owners. It fails only if nothing could be sent.
 func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (out writeResult, err error) {
-	var room targetRoom
-	targets, need, err := choose(v, v.Partition(bytesOf(w.Key)), f, room[:0])
+	var targetBuf targetBuffer
+	targets, need, err := chooseTargets(v, v.Partition(bytesOf(w.Key)), f, targetBuf[:0])
 	if err == nil && v.AnyFull && w.Op != OpDelete {
-		err = c.checkRoom(targets, need, f)
+		err = c.checkFreeSpace(targets, need, f)
 	}
 	if err != nil {
 		return out, err
 	}
 	var heard uint64
-	if w.heardIn == v.Number {
-		heard = among(targets, w.heard)
+	if w.heardEpoch == v.Number {
+		heard = maskOfUIDs(targets, w.heard)
 	}
-	if err := c.stampPlain(ctx, w, finalityOf(heedsBallots(f, targets), need.Met(heard)), deadline); err != nil {
+	if err := c.stampPlain(ctx, w, chooseRetryClass(respectsBallots(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.Because(err)
 	}
 	call := c.writes.Get()
@@ -104,7 +104,7 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 		heard = math.MaxUint64
 	}
 	call.heard = heard
-	call.earlier = w.usage
+	call.earlier = w.parentReports
 	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
 	out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, f, targets)
 	return out, nil
@@ -113,40 +113,40 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 // hasBallotAbove reports whether this node has promised a ballot above a write that is ordered with strong
 // calls. Its own answer to the write may be from before that ballot, which may have been built on the write.
 func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Target) bool {
-	return heedsBallots(f, targets) && c.store.Ballots.Contests(ring.Token(w.Key), w.sent.Dot)
+	return respectsBallots(f, targets) && c.store.Ballots.Contests(ring.Token(w.Key), w.sent.Dot)
 }
 
-// afterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
-func (c *Coordinator) afterSend(w *Write, out *writeResult, epoch uint64, otherOwners bool) paxos.WriteStep {
-	w.usage = out.usage
+// stepAfterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
+func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, otherOwners bool) paxos.WriteStep {
+	w.parentReports = out.parentReports
 	facts := w.facts()
 	facts.Verdict = out.Verdict
 	facts.OtherOwners = otherOwners
-	facts.Outbid = out.outbid
+	facts.Outbid = out.preempted
 	facts.BallotAbove = out.ballotAbove
 	facts.InOrder = out.inOrder
-	facts.InDoubt = out.inDoubt
+	facts.InDoubt = out.mayHaveBeenRead
 
 	step := facts.Next()
 	switch step {
 	case paxos.WriteRestamp:
-		c.restamp(w, out.newer, out.heard, epoch)
+		c.resetForNewTimestamp(w, out.newer, out.heard, epoch)
 	case paxos.WriteResend:
 		w.noteHeard(out.heard, epoch)
 	case paxos.WriteInquire:
-		w.metBallot = w.metBallot || out.outbid || out.ballotAbove
+		w.metBallot = w.metBallot || out.preempted || out.ballotAbove
 	}
-	c.takeStep(w, step)
+	c.applyWriteStep(w, step)
 	return step
 }
 
-// inquire reads the key, to find out what has become of a write that a ballot has outbid, or that a silent owner
+// readWriteOutcome reads the key, to find out what has become of a write that a ballot has outbid, or that a silent owner
 // may have. If it were simply stamped again, the release of a lock could remove the next holder too.
-func (c *Coordinator) inquire(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
+func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil {
-		return paxos.WriteFail, f.Because(kindOf(err))
+		return paxos.WriteFail, f.Because(failureKind(err))
 	}
 	w.held, err = got.Set()
 	if err != nil {
@@ -163,21 +163,21 @@ func (c *Coordinator) inquire(ctx context.Context, w *Write, f *Failure) (paxos.
 // facts gives what the write knows from its attempts so far.
 func (w *plainWrite) facts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.remakes}
-	if w.usage != nil {
-		facts.Use = w.usage.verdict
+	if w.parentReports != nil {
+		facts.Use = w.parentReports.verdict
 	}
 	return facts
 }
 
-// takeStep puts a write into the state that a step leads to.
-func (c *Coordinator) takeStep(w *Write, step paxos.WriteStep) {
+// applyWriteStep puts a write into the state that a step leads to.
+func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 	switch step {
 	case paxos.WriteResend, paxos.WriteRestamp:
 		w.state = paxos.Sending
 	case paxos.WriteRemake:
 		w.state = paxos.Sending
 		w.remakes++
-		c.restamp(w, w.held.Max(), nil, w.heardIn)
+		c.resetForNewTimestamp(w, w.held.Max(), nil, w.heardEpoch)
 	case paxos.WriteInquire:
 		w.state = paxos.Inquiring
 	case paxos.WriteTrace:
@@ -185,17 +185,17 @@ func (c *Coordinator) takeStep(w *Write, step paxos.WriteStep) {
 	}
 }
 
-// endPlain ends a call whose write has been acknowledged, or has met a ballot.
-func (c *Coordinator) endPlain(ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time) (vclock.Version, error) {
+// finishPlainWrite ends a call whose write has been acknowledged, or has met a ballot.
+func (c *Coordinator) finishPlainWrite(ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time) (vclock.Version, error) {
 	switch step {
 	case paxos.WriteAcknowledge:
 		return PlainVersion(w.sent.Dot), nil
 	case paxos.WriteSpread:
-		return PlainVersion(w.sent.Dot), c.spread(ctx, f, w.held, deadline)
+		return PlainVersion(w.sent.Dot), c.replicateBeyondMajority(ctx, f, w.held, deadline)
 	case paxos.WritePropose:
 		return c.proposePlain(ctx, w, f, deadline)
 	}
-	return vclock.Version{}, f.Because(errFateUnknown)
+	return vclock.Version{}, f.Because(errOutcomeUnknown)
 }
 
 // proposePlain makes a plain write under a ballot above what has superseded it.
@@ -205,7 +205,7 @@ func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, de
 	call.failure.Unknown = f.Unknown
 	call.above = w.held.Max().Stamp
 	call.blind = true
-	call.decide = func(*paxos.Found, time.Time) (decision, error) { return decision{write: &value}, nil }
+	call.decide = func(*paxos.Found, time.Time) (callDecision, error) { return callDecision{write: &value}, nil }
 	out, err := call.run()
 	if err != nil {
 		return vclock.Version{}, err
@@ -216,9 +216,9 @@ func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, de
 // PlainVersion is the version of a plain write, which has seen all that is stamped below it.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// finalityOf is that of a write which is stamped now. heardEnough says that as many owners as its level needs
+// chooseRetryClass is that of a write which is stamped now. heardEnough says that as many owners as its level needs
 // have told what it must be above.
-func finalityOf(atMajority, heardEnough bool) paxos.Finality {
+func chooseRetryClass(atMajority, heardEnough bool) paxos.Finality {
 	switch {
 	case !atMajority:
 		return paxos.Low
@@ -229,21 +229,21 @@ func finalityOf(atMajority, heardEnough bool) paxos.Finality {
 }
 
 // stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
-func (c *Coordinator) stampPlain(ctx context.Context, w *Write, finality paxos.Finality, deadline time.Time) error {
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.Finality, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}
-	stamp, err := c.stamp(ctx, w.above.Stamp, deadline)
+	stamp, err := c.newTimestamp(ctx, w.above.Stamp, deadline)
 	if err == nil {
-		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(finality)}
-		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiry(&w.Options), Value: w.Value}
+		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(class)}
+		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryDeadline(&w.Options), Value: w.Value}
 	}
 	return err
 }
 
-// restamp has the next attempt go above the newest write that the owners in heard hold in an epoch.
+// resetForNewTimestamp has the next attempt go above the newest write that the owners in heard hold in an epoch.
 // One of them is new each time, so a write is not overtaken for ever (rule: superseded).
-func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
+func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
 	if invariants.Enabled {
 		c.checkNotBuiltOn(w, newer)
 	}
@@ -252,14 +252,14 @@ func (c *Coordinator) restamp(w *Write, newer vclock.Dot, heard []uint64, epoch 
 	w.above = newer
 	w.sent = replica.Record{}
 	w.metBallot = false
-	w.usage = nil
+	w.parentReports = nil
 	w.held = vclock.Set{}
 }
 
 func (w *plainWrite) noteHeard(heard []uint64, epoch uint64) {
-	if w.heardIn != epoch {
+	if w.heardEpoch != epoch {
 		w.heard = nil
-		w.heardIn = epoch
+		w.heardEpoch = epoch
 	}
 	for _, uid := range heard {
 		if !slices.Contains(w.heard, uid) {

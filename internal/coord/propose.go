@@ -14,11 +14,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-var errFateUnknown = errors.New("another kind of write has replaced it on its way")
+var errOutcomeUnknown = errors.New("another kind of write has replaced it on its way")
 
-// A decision is what a call does with what it has found. The zero decision only makes sure that
+// A callDecision is what a call does with what it has found. The zero decision only makes sure that
 // this is chosen.
-type decision struct {
+type callDecision struct {
 	// write takes the place of all that was found.
 	write *paxos.Value
 	// renew is like write, for a call whose own write has taken effect.
@@ -42,23 +42,23 @@ type strongCall struct {
 
 	// decide is asked in each batch, unless an earlier batch's write has taken effect. It judges expiry
 	// by now. An error of its own ends the call without a ballot, with an unknown outcome if a write is in doubt. It must not
-	// be errDisputed, after which a call begins again.
-	decide func(f *paxos.Found, now time.Time) (decision, error)
+	// be errPossiblyPurged, after which a call begins again.
+	decide func(f *paxos.Found, now time.Time) (callDecision, error)
 	// confirm, if not nil, is asked in its place if one has.
-	confirm func(f *paxos.Found, now time.Time) (decision, error)
+	confirm func(f *paxos.Found, now time.Time) (callDecision, error)
 	// runsFunction says that decide runs a function of the caller's. Otherwise decide and confirm must not
 	// block, and may run on the goroutine of another call.
 	runsFunction bool
 	// blind says that the caller learns nothing of the value that the call replaces. So if a plain write
 	// has wiped out what became of the call, it can count as made just before that write.
 	blind bool
-	// reads says that decide never writes.
-	reads bool
+	// readOnly says that decide never writes.
+	readOnly bool
 	// settles, if not nil, is the record of a causal write, which decide may have sealed along with what was found.
 	// Only other such calls can follow that, so they share their batches with no others.
-	settles *vclock.Set
-	// final says that a write which the call does not find must never appear, as a Strong get promises.
-	final bool
+	causalRecord *vclock.Set
+	// absenceIsFinal says that a write which the call does not find must never appear, as a Strong get promises.
+	absenceIsFinal bool
 	// waitsForAll says that every owner that is up has to promise, since a majority may lack what the call must find.
 	waitsForAll bool
 	// above is a stamp that its ballots must be above.
@@ -73,27 +73,27 @@ type strongCall struct {
 	// turn is set when it has the turn or has ended. It is nil until the call first has to wait, and the lock of the
 	// queues guards that.
 	turn run.Signal
-	// staying keeps the call in its queue while another one decides for it, which uses the caller's memory. It is
+	// leaveMu keeps the call in its queue while another one decides for it, which uses the caller's memory. It is
 	// taken before the lock of the queues.
-	staying sync.Mutex
+	leaveMu sync.Mutex
 
 	// The rest belongs to the call while it has the turn or is not in the queue. Otherwise the call that
 	// has the turn may change it, with the lock of the queues or with staying.
 
-	failure Failure
-	queue   *queue // nil while it is not in it
-	batched bool   // it has been part of a batch
-	fault   error  // of a phase that was shared, which has ended the call
-	refusal error  // of a decision that was made for it, which has ended the call
-	decided *batch // the last one in which it has
-	out     outcome
-	// revivable says that an earlier write of the call is not in what the batch has found, but that a higher
+	failure   Failure
+	queue     *keyQueue // nil while it is not in it
+	batched   bool      // it has been part of a batch
+	phaseErr  error     // of a phase that was shared, which has ended the call
+	decideErr error     // of a decision that was made for it, which has ended the call
+	decidedIn *batch    // the last one in which it has
+	out       callOutcome
+	// writeMayResurface says that an earlier write of the call is not in what the batch has found, but that a higher
 	// ballot may still find it and have it chosen.
-	revivable bool
-	ended     bool // out is chosen
-	proposal  paxos.Proposal
-	written   []sentWrite
-	oneWrite  [1]sentWrite // memory for written
+	writeMayResurface bool
+	ended             bool // out is chosen
+	proposal          paxos.Proposal
+	written           []sentWrite
+	oneWrite          [1]sentWrite // memory for written
 }
 
 // A sentWrite is a call's write, as its author has it, and the ballot under which it has gone out.
@@ -102,8 +102,8 @@ type sentWrite struct {
 	*vclock.Set
 }
 
-// An outcome is how a call ends if the batch in which it has decided is chosen.
-type outcome struct {
+// An callOutcome is how a call ends if the batch in which it has decided is chosen.
+type callOutcome struct {
 	// held is what the call has seen, and chosen what the key holds after the batch. The calls of a batch
 	// share their memory. horizon is as in paxos.Found.
 	held, chosen vclock.Set
@@ -117,23 +117,23 @@ type outcome struct {
 }
 
 func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level Level, deadline time.Time) *strongCall {
-	return &strongCall{coord: c, ctx: ctx, deadline: deadline, lease: firstLease,
+	return &strongCall{coord: c, ctx: ctx, deadline: deadline, lease: initialLease,
 		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
 }
 
 // run takes part in batches until one ends the call, and then sees to the call's level.
-func (c *strongCall) run() (outcome, error) {
+func (c *strongCall) run() (callOutcome, error) {
 	if err := c.checkLevel(); err != nil {
-		return outcome{}, err
+		return callOutcome{}, err
 	}
-	if err := c.takePart(); err != nil {
-		return outcome{}, err
+	if err := c.runInQueue(); err != nil {
+		return callOutcome{}, err
 	}
 	if c.out.answer != nil {
 		return c.out, nil
 	}
 	c.failure.Unknown = c.failure.Unknown || c.out.wrote != nil
-	return c.out, c.coord.spread(c.ctx, &c.failure, c.out.chosen, c.deadline)
+	return c.out, c.coord.replicateBeyondMajority(c.ctx, &c.failure, c.out.chosen, c.deadline)
 }
 
 // checkLevel fails if too few owners are up for a level above a majority, before anything is written.
@@ -142,21 +142,21 @@ func (c *strongCall) checkLevel() error {
 	if f.Level == Quorum || f.Level == Strong || v == nil {
 		return nil
 	}
-	var space targetRoom
-	_, _, err := choose(v, v.Partition(bytesOf(f.Key)), f, space[:0])
+	var targetBuf targetBuffer
+	_, _, err := chooseTargets(v, v.Partition(bytesOf(f.Key)), f, targetBuf[:0])
 	return err
 }
 
-// takePart is the call's time in the queue.
-func (c *strongCall) takePart() error {
-	defer c.leave() // also if the caller's function panics
+// runInQueue is the call's time in the queue.
+func (c *strongCall) runInQueue() error {
+	defer c.leaveQueue() // also if the caller's function panics
 	for {
 		ended, err := c.awaitTurn()
 		if err == nil && !ended {
-			err = c.advance()
+			err = c.advanceQueue()
 		}
-		if err == errDisputed {
-			err = c.resolveDispute()
+		if err == errPossiblyPurged {
+			err = c.resolvePossiblyPurged()
 		}
 		if err != nil || ended {
 			return err
@@ -164,36 +164,36 @@ func (c *strongCall) takePart() error {
 	}
 }
 
-// resolve decides what to do in a batch, unless what the batch has found includes an earlier write of
+// decideUnlessApplied decides what to do in a batch, unless what the batch has found includes an earlier write of
 // the call. That is then noted in the outcome (rule: receipts).
-func (c *strongCall) resolve(b *batch) (decision, error) {
-	c.out = outcome{}
+func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
+	c.out = callOutcome{}
 	// A record that adds anything could undo what an earlier call of the batch has decided. So it waits for the
 	// next batch, unless its call is the first.
-	if c.settles != nil && c != b.calls[0] && !vclock.Join(b.draft.Set, *c.settles).Equal(b.draft.Set) {
-		return decision{postpone: true}, nil
+	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
+		return callDecision{postpone: true}, nil
 	}
-	seen := &b.draft.Found
+	seen := &b.pending.Found
 	if c.runsFunction {
 		seen = new(*seen) // A slow function outlasts the batch.
 	}
-	switch fate, ballot := c.proposal.Fate(&b.found); {
-	case fate == paxos.Lost:
+	switch writeOutcome, ballot := c.proposal.Fate(&b.found); {
+	case writeOutcome == paxos.Lost:
 		if invariants.Enabled {
-			c.checkNotFound(&b.found)
+			c.checkOwnWriteAbsent(&b.found)
 		}
-		c.revivable = c.proposal.InDoubt() && !c.proposal.Settled(&b.found)
+		c.writeMayResurface = c.proposal.InDoubt() && !c.proposal.Settled(&b.found)
 		return c.decide(seen, b.now)
-	case fate == paxos.Applied && c.confirm != nil && defences.Renewal:
+	case writeOutcome == paxos.Applied && c.confirm != nil && defences.Renewal:
 		c.out.wrote = c.writtenUnder(ballot)
 		return c.confirm(seen, b.now)
-	case fate == paxos.Applied, fate == paxos.Overwritten && c.blind:
+	case writeOutcome == paxos.Applied, writeOutcome == paxos.Overwritten && c.blind:
 		c.out.wrote = c.writtenUnder(ballot)
-		return decision{}, nil
+		return callDecision{}, nil
 	}
 	c.failure.Replicas = nil
 	c.failure.Unknown = true
-	return decision{}, c.failure.Because(errFateUnknown)
+	return callDecision{}, c.failure.Because(errOutcomeUnknown)
 }
 
 // noteSent puts the call's write in doubt under a ballot.
@@ -215,13 +215,13 @@ func (c *strongCall) writtenUnder(ballot uint64) *vclock.Set {
 	return nil
 }
 
-// resolveDispute has a read find out whether a value was deleted, and repair. The call leaves the queue
+// resolvePossiblyPurged has a read find out whether a value was deleted, and repair. The call leaves the queue
 // for that, since the read may need a ballot itself.
-func (c *strongCall) resolveDispute() error {
-	c.leave()
-	_, err := c.coord.getHere(c.ctx, c.failure.Key, Quorum)
-	err = c.coord.outbidUnless(c.ctx, &c.failure, c.deadline, kindOf(err))
-	if err != errOutbid {
+func (c *strongCall) resolvePossiblyPurged() error {
+	c.leaveQueue()
+	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)
+	err = c.coord.failureOrPreempted(c.ctx, &c.failure, c.deadline, failureKind(err))
+	if err != errPreempted {
 		return err
 	}
 	return nil

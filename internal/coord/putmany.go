@@ -19,7 +19,7 @@ import (
 // Plain writes go together, and of several to one key only the last. Causal and sloppy ones go
 // one by one, in their order, and with them all others to the same key.
 func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
-	allSingly := session.Of(ctx) != nil || len(writes) == 1 || c.mustWriteElsewhere()
+	allSingly := session.Of(ctx) != nil || len(writes) == 1 || c.mustForwardWrites()
 	var sequences [][]int
 	sequence := map[string]int{}
 	last := make(map[string]int, len(writes)) // by key
@@ -28,7 +28,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 		if w := &writes[i]; failed[i] == nil {
 			last[w.Key] = i
 			valid++
-			singly := allSingly || w.Sloppy || c.pathOf(w) != plainPath
+			singly := allSingly || w.Sloppy || c.writePathOf(w) != plainPath
 			if _, known := sequence[w.Key]; singly && !known {
 				sequence[w.Key] = len(sequences)
 				sequences = append(sequences, nil)
@@ -42,16 +42,16 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 		switch n, singly := sequence[writes[i].Key]; {
 		case failed[i] != nil:
 		case singly:
-			c.count(&writes[i])
+			c.countWrite(&writes[i])
 			sequences[n] = append(sequences[n], i)
 		case distinct || last[writes[i].Key] == i:
-			c.count(&writes[i])
+			c.countWrite(&writes[i])
 			together = append(together, i)
 		default:
 			overwritten = append(overwritten, i)
 		}
 	}
-	for _, i := range c.putTogether(ctx, writes, together, failed) {
+	for _, i := range c.putBatched(ctx, writes, together, failed) {
 		sequences = append(sequences, []int{i})
 	}
 	run.ForEachParallel(OneByOne, sequences, func(sequence []int) {
@@ -78,7 +78,7 @@ type writeGroup struct {
 	coord       *Coordinator
 	start       time.Time
 	keys        []keyWrite
-	answered    chan *share
+	answered    chan *ownerBatch
 	outstanding int // shares
 	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
 	targets []cluster.Target
@@ -98,10 +98,10 @@ func (b *writeGroup) free() {
 	answerSlices.Put(b.answers)
 }
 
-// putTogether sends plain writes with one message to each owner. It gives those that must go
+// putBatched sends plain writes with one message to each owner. It gives those that must go
 // on one by one: superseded ones, and under the same dot those that met a newer epoch.
-func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
-	v, deadline, err := c.begin(ctx)
+func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
+	v, deadline, err := c.beginCall(ctx)
 	if len(todo) == 0 || err != nil || c.store.WriteAdmission() != replica.OK {
 		return todo // each finds out why
 	}
@@ -110,7 +110,7 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		c.Counts.FailedWrites.Add(1)
 	}
 	b := &writeGroup{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
-	var all shares
+	var all ownerBatches
 	owners := len(v.Holders(0))
 	b.targets, b.answers = targetSlices.Get(owners*len(todo)), answerSlices.Get(owners*len(todo))
 	expected := len(todo) * owners / len(v.Nodes)
@@ -122,31 +122,31 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 		k.failure = w.failure()
 		k.answers = b.answers[n*owners:][:0:owners]
 		var need replica.Need
-		k.targets, need, err = choose(v, v.Partition(bytesOf(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
+		k.targets, need, err = chooseTargets(v, v.Partition(bytesOf(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
 		if err == nil && v.AnyFull && w.Op != OpDelete {
-			err = c.checkRoom(k.targets, need, &k.failure)
+			err = c.checkFreeSpace(k.targets, need, &k.failure)
 		}
 		if err != nil {
 			fail(i, err)
 			continue
 		}
-		atMajority := heedsBallots(&k.failure, k.targets)
-		if err := c.stampPlain(ctx, w, finalityOf(atMajority, false), deadline); err != nil {
+		atMajority := respectsBallots(&k.failure, k.targets)
+		if err := c.stampPlain(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.Because(err))
 			continue
 		}
 		for j := range k.targets {
-			s := all.of(k.targets[j].Node, farOwners(k.targets[j].Node, k.targets))
-			s.expect(expected)
-			s.add(slot{n, j}, w.Key, w.sent)
+			s := all.findOrAdd(k.targets[j].Node, remoteOwnersID(k.targets[j].Node, k.targets))
+			s.reserveKeys(expected)
+			s.add(keySlot{n, j}, w.Key, w.sent)
 		}
 		k.reset(need, len(k.targets), b.start)
-		k.heedsBallots = atMajority
+		k.respectsBallots = atMajority
 		b.keys = b.keys[:n+1]
 	}
-	b.answered = make(chan *share, len(all))
+	b.answered = make(chan *ownerBatch, len(all))
 	b.outstanding = len(all)
-	c.sendShares(v, replica.OpWriteMany, all, b.answered, deadline)
+	c.sendOwnerBatches(v, replica.OpWriteMany, all, b.answered, deadline)
 	b.awaitVerdicts(ctx, deadline)
 	for n := range b.keys {
 		k := &b.keys[n]
@@ -155,13 +155,13 @@ func (c *Coordinator) putTogether(ctx context.Context, writes []Write, todo []in
 			k.acked = w.sent
 			continue
 		}
-		k.report(&k.failure, k.targets)
+		k.fillFailure(&k.failure, k.targets)
 		k.noteSilent(k.targets)
 		w.tried = k.failure.Unknown
 		out := k.result(k.targets)
 		out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets)
-		newerEpoch := k.decided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
-		switch c.afterSend(w, &out, v.Number, newerEpoch) {
+		newerEpoch := k.isDecided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
+		switch c.stepAfterSend(w, &out, v.Number, newerEpoch) {
 		case paxos.WriteFail:
 			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
 			continue
@@ -180,27 +180,27 @@ func (b *writeGroup) awaitVerdicts(ctx context.Context, deadline time.Time) {
 		var until time.Time
 		for n := range b.keys {
 			k := &b.keys[n]
-			open := !k.decided(k.targets)
-			if open && !k.outbid {
+			open := !k.isDecided(k.targets)
+			if open && !k.preempted {
 				until = deadline
 				break
 			}
-			if open || k.worthAWait(k.targets) {
-				until = run.Earlier(deadline, run.Now().Add(patienceFor(k.targets)))
+			if open || k.shouldAwaitMoreAnswers(k.targets) {
+				until = run.Earlier(deadline, run.Now().Add(hedgeDelay(k.targets)))
 			}
 		}
 		if until.IsZero() {
 			return
 		}
-		came := b.countNext(ctx, until)
+		came := b.awaitNextAnswer(ctx, until)
 		if !came {
 			return
 		}
 	}
 }
 
-// countNext waits for one more owner's answer and reports whether it came.
-func (b *writeGroup) countNext(ctx context.Context, until time.Time) bool {
+// awaitNextAnswer waits for one more owner's answer and reports whether it came.
+func (b *writeGroup) awaitNextAnswer(ctx context.Context, until time.Time) bool {
 	if b.outstanding == 0 {
 		return false
 	}
@@ -213,9 +213,9 @@ func (b *writeGroup) countNext(ctx context.Context, until time.Time) bool {
 	for n, at := range s.slots {
 		a := s.failed
 		if a.err == nil && defences.BatchStatus {
-			a = b.coord.ackOf(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
+			a = b.coord.newWriteReply(s.reply.Answers[n].Status, s.reply.Answers[n].Dot, s.reply.Epoch)
 		}
-		b.keys[at.key].noteAfter(took, at.target, a)
+		b.keys[at.key].noteTimedAnswer(took, at.target, a)
 	}
 	s.free()
 	return true
@@ -232,7 +232,7 @@ func (b *writeGroup) keepHints(deadline time.Time) {
 		defer b.free()
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {
-				b.coord.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.missed(k.targets))
+				b.coord.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.ownersNeedingHint(k.targets))
 			}
 		}
 	}
@@ -242,7 +242,7 @@ func (b *writeGroup) keepHints(deadline time.Time) {
 	}
 	started := b.coord.life.Workers.Run(func() {
 		// The transport ends every request at the deadline, but a disk that hangs does not.
-		for b.countNext(b.coord.life.Context(), deadline.Add(time.Second)) {
+		for b.awaitNextAnswer(b.coord.life.Context(), deadline.Add(time.Second)) {
 		}
 		keep()
 	})

@@ -15,18 +15,18 @@ import (
 
 var errQueueFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, keylock.MaxWaiters)
 
-var errShared = errors.New("no ballot that it has shared with other calls of the key was chosen")
+var errNoSharedBallotChosen = errors.New("no ballot that it has shared with other calls of the key was chosen")
 
-// queues are the calls of this node that need a ballot, by key.
-type queues struct {
+// keyQueues are the calls of this node that need a ballot, by key.
+type keyQueues struct {
 	sync.Mutex
-	byKey map[string]*queue
+	byKey map[string]*keyQueue
 }
 
-// A queue is the calls that need a ballot for one key, usually in the order of their arrival. One of them has
+// A keyQueue is the calls that need a ballot for one key, usually in the order of their arrival. One of them has
 // the turn: it begins a batch, or makes the next decision in it, or has the result sent. A caller's function
 // runs on that caller's goroutine, so its call is handed the turn. Any call may leave at any time.
-type queue struct {
+type keyQueue struct {
 	key string
 
 	// These are guarded by the lock of the queues.
@@ -37,30 +37,30 @@ type queue struct {
 	// hasRejoined says that a call has come back from a slow function since the queue was last reordered.
 	hasRejoined bool
 
-	runTime runTime // needs no lock
+	runTime runTimeEstimate // needs no lock
 
 	// The rest belongs to the active call.
 	lastPrepare time.Duration // how long it took, with its wait for the ballots of other nodes
-	retries
-	// busy says that the key has had a ballot since the queue began.
-	busy bool
+	retryState
+	// hasPrepared says that the key has had a ballot since the queue began.
+	hasPrepared bool
 
 	oneCall [1]*strongCall // memory for calls
 }
 
-// joinLocked puts the call at the end of its key's queue.
-func (c *strongCall) joinLocked() error {
+// joinQueueLocked puts the call at the end of its key's queue.
+func (c *strongCall) joinQueueLocked() error {
 	q := c.coord.queues.byKey[c.failure.Key]
 	switch {
 	case q == nil:
-		q = &queue{key: c.failure.Key, active: c}
+		q = &keyQueue{key: c.failure.Key, active: c}
 		q.calls = q.oneCall[:0]
 		c.coord.queues.byKey[c.failure.Key] = q
 	case len(q.calls) > keylock.MaxWaiters && c.overran == 0:
 		return errQueueFull
 	}
 	if c.overran > 0 {
-		q.runTime.note(c.overran)
+		q.runTime.observe(c.overran)
 		q.hasRejoined = true
 	}
 	q.calls = append(q.calls, c)
@@ -73,7 +73,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	for err == nil {
 		c.coord.queues.Lock()
 		if c.queue == nil && !c.ended {
-			err = c.joinLocked()
+			err = c.joinQueueLocked()
 		}
 		ended = c.ended
 		hasTurn := c.queue != nil && c.queue.active == c
@@ -88,48 +88,48 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 			_, err = run.Wait(c.ctx, c.deadline, c.turn)
 		}
 	}
-	c.leave()
+	c.leaveQueue()
 	if c.ended { // A batch has ended the call just before it left.
 		return true, nil
 	}
-	c.failure.Cause = errTurn
+	c.failure.Cause = errQueuedTooLong
 	if c.batched {
-		c.failure.Cause = errShared
+		c.failure.Cause = errNoSharedBallotChosen
 	}
 	return false, c.failure.Because(err)
 }
 
-// nextLocked gives the call that is to have the turn between two steps: the oldest, unless calls that have ended
+// nextActiveLocked gives the call that is to have the turn between two steps: the oldest, unless calls that have ended
 // are yet to wake up and leave. The queue must not be empty.
 //
 // So no batch begins beside such calls. Their callers often come back at once, and can then share the next ballot.
 // Otherwise they would just miss its prepare, and two halves of the callers would take turns
 // (TestNextBatchAwaitsEndedCalls).
-func (q *queue) nextLocked() *strongCall {
+func (q *keyQueue) nextActiveLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
 }
 
-// handOverLocked gives the turn to another call of the queue.
-func (q *queue) handOverLocked(to *strongCall) {
+// giveTurnLocked gives the turn to another call of the queue.
+func (q *keyQueue) giveTurnLocked(to *strongCall) {
 	q.active = to
 	to.turn.Set()
 }
 
-// leave takes the call out of its queue, if it is in it.
-func (c *strongCall) leave() {
-	c.staying.Lock()
+// leaveQueue takes the call out of its queue, if it is in it.
+func (c *strongCall) leaveQueue() {
+	c.leaveMu.Lock()
 	c.coord.queues.Lock()
-	abandoned := c.leaveLocked()
+	abandoned := c.leaveQueueLocked()
 	c.coord.queues.Unlock()
-	c.staying.Unlock()
+	c.leaveMu.Unlock()
 	if abandoned != nil && c.coord.life.Calls.Enter() {
-		c.coord.release(&abandoned.ballot)
+		c.coord.releaseBallot(&abandoned.ballot)
 		c.coord.life.Calls.Leave()
 	}
 }
 
-// leaveLocked takes the call out of its queue, and gives the open batch if nobody is left to end it.
+// leaveQueueLocked takes the call out of its queue, and gives the open batch if nobody is left to end it.
 //
 // A call may leave between its decision and the accept (rule: known-outcome). TestSimDeclineRestsOnWhatIsChosen stages this:
 //
@@ -139,18 +139,18 @@ func (c *strongCall) leave() {
 //
 // In a long queue some call runs out of time in every batch, so none would ever be sent. The batch after a void one
 // therefore insists: it is sent all the same, and X is told that its outcome is unknown (TestSimBusyKeyRecoversFromAPause).
-func (c *strongCall) leaveLocked() (abandoned *batch) {
+func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	q := c.queue
 	if q == nil {
 		return nil
 	}
 	b := q.batch
-	writeIsInBatch := b != nil && c.decided == b && c.out.wrote != nil
+	writeIsInBatch := b != nil && c.decidedIn == b && c.out.wrote != nil
 	if writeIsInBatch && !c.ended {
-		if b.sent || b.insists {
+		if b.sent || b.uncancellable {
 			c.failure.Unknown = true
 		} else {
-			b.void = true
+			b.cancelled = true
 		}
 	}
 	i := slices.Index(q.calls, c)
@@ -159,7 +159,7 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 	c.proposal.Interrupt()
 	if len(q.calls) > 0 {
 		if q.active == c {
-			q.handOverLocked(q.nextLocked())
+			q.giveTurnLocked(q.nextActiveLocked())
 		}
 		return nil
 	}
@@ -171,20 +171,20 @@ func (c *strongCall) leaveLocked() (abandoned *batch) {
 	return b
 }
 
-// runOutside runs a caller's function while the call has the turn. The function may be slow, hang, call
+// runUserFunction runs a caller's function while the call has the turn. The function may be slow, hang, call
 // the node for the same key, or close it. So it runs outside run.Lifecycle.Calls, and when the call's lease is
 // over the call leaves the queue, to join it again afterwards. No lease outlasts the call's deadline.
-func (c *strongCall) runOutside(function func()) {
+func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
 	lease := c.leaseIn(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() { // The function is unlikely to finish in time, so it must not hold up the others.
-		lease = firstLease
+		lease = initialLease
 	}
 	timer := time.AfterFunc(min(lease, remaining), func() {
-		c.leave()
+		c.leaveQueue()
 		close(left)
 	})
 	c.coord.life.Calls.Leave()
@@ -193,7 +193,7 @@ func (c *strongCall) runOutside(function func()) {
 		took := run.Since(began)
 		stopped := timer.Stop()
 		if stopped {
-			q.runTime.note(took)
+			q.runTime.observe(took)
 		} else {
 			<-left
 			c.overran = took

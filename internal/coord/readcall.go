@@ -23,14 +23,14 @@ import (
 // and then one more for each that fails or keeps it waiting.
 type readCall struct {
 	call
-	op     replica.Op
-	key    []byte          // of a string, so it never changes
-	asks   replica.Request // its flags say how firm the answers must be
-	joint  bool            // the partition is moving
-	sentIn uint64          // the epoch
-	until  time.Time       // the deadline of the requests
-	// shunned are owners, by UID, that the next read takes for failed without asking them.
-	shunned []uint64
+	op           replica.Op
+	key          []byte          // of a string, so it never changes
+	requestFlags replica.Request // its flags say how firm the answers must be
+	moving       bool            // the partition is moving
+	sentEpoch    uint64          // the epoch
+	until        time.Time       // the deadline of the requests
+	// excluded are owners, by UID, that the next read takes for failed without asking them.
+	excluded []uint64
 	// prepare makes the next read the first phase of a ballot.
 	prepare  *paxos.Prepare
 	prepared paxos.Prepare // memory for prepare
@@ -39,19 +39,19 @@ type readCall struct {
 	notePromise owner.Answer
 	// asksAll has the next read ask all targets at once.
 	asksAll bool
-	// dispensable says that the caller can do without the next read, which therefore waits for no owner that stands still.
-	dispensable bool
+	// optional says that the caller can do without the next read, which therefore waits for no owner that stands still.
+	optional bool
 
 	// Guarded by mu.
 	caller         context.Context // while it waits: its room.Claim counts the values
-	lacksRoom      int             // see readResult
+	neededMemory   int             // see readResult
 	state          replica.Read
-	start, spareAt time.Time
+	start, hedgeAt time.Time
 	first          int    // targets[:first] are asked at the start
 	asked          int    // targets[:asked] were asked
 	epoch          uint64 // the newest that a refusal named
 	horizon        uint64 // the highest that an old owner told
-	open           uint64 // a bit for each target whose answer is not firm
+	contested      uint64 // a bit for each target whose answer is not firm
 	promised       uint64 // the highest promise that stands against the prepare
 	answers        []Answer
 	records        []replica.Record // by target; the memory of their values is used again
@@ -61,26 +61,26 @@ type readCall struct {
 type readResult struct {
 	replica.Verdict
 	Found
-	start    time.Time
-	holders  uint64 // a bit for each target that is known to hold the record
-	open     uint64 // and for each whose answer is not firm
-	promised uint64 // the highest that stands against a prepare
-	agreed   bool   // all answers were the same
-	dispute  bool   // see replica.Read.Disputed
-	spans    bool   // see replica.Read.SpansRound
-	unclear  bool   // digests differed, so the record is not known
-	damaged  bool   // every copy is
-	settled  bool   // the record lies behind an old owner's horizon
-	returned bool   // see call.returned
-	epoch    uint64
-	// unsettled says that the record is not chosen, so that the read will end with a ballot.
-	unsettled bool
-	// mustBeSealed says that this ballot has to find the record where it is, since its write-back was refused.
-	mustBeSealed bool
-	// objectors are the owners, by UID, that have answered a write-back which was overwritten.
-	objectors []uint64
-	// lacksRoom is the size of a value for which the caller had no room. All else is then zero.
-	lacksRoom int
+	start            time.Time
+	holders          uint64 // a bit for each target that is known to hold the record
+	contested        uint64 // and for each whose answer is not firm
+	promised         uint64 // the highest that stands against a prepare
+	agreed           bool   // all answers were the same
+	possiblyPurged   bool   // see replica.Read.Disputed
+	spansRound       bool   // see replica.Read.SpansRound
+	digestMismatch   bool   // digests differed, so the record is not known
+	allDamaged       bool   // every copy is
+	behindHorizon    bool   // the record lies behind an old owner's horizon
+	ownerReconnected bool   // see call.returned
+	epoch            uint64
+	// needsBallot says that the record is not chosen, so that the read will end with a ballot.
+	needsBallot bool
+	// repairRefused says that this ballot has to find the record where it is, since its write-back was refused.
+	repairRefused bool
+	// repairResponders are the owners, by UID, that have answered a write-back which was overwritten.
+	repairResponders []uint64
+	// neededMemory is the size of a value for which the caller had no room. All else is then zero.
+	neededMemory int
 }
 
 func (c *Coordinator) newReadCall() *readCall {
@@ -96,23 +96,23 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.coord.watchdog.wake()
 	c.refs.Store(1)
 	c.op = replica.OpRead
-	spareAfter := cluster.HedgeAfter
+	hedgeAfter := cluster.HedgeAfter
 	if c.prepare != nil {
 		c.op = paxos.OpPrepare
-		spareAfter = spareVoterAfter
+		hedgeAfter = hedgePrepareAfter
 	}
 	if f.stranded {
 		c.op = replica.OpReadStranded
 	}
 	c.key = bytesOf(f.Key)
-	c.joint = v.Move != nil && v.Moving(v.Partition(c.key))
-	c.sentIn = v.Number
+	c.moving = v.Move != nil && v.Moving(v.Partition(c.key))
+	c.sentEpoch = v.Number
 	c.until = deadline
-	c.asks = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.overlooksBlankets()}
+	c.requestFlags = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.ignoresRangePromises()}
 
 	first := len(targets)
 	if !c.asksAll {
-		first = askedAtFirst(targets, need, c.joint, start)
+		first = planInitialTargets(targets, need, c.moving, start)
 	}
 	c.targets = append(c.targets[:0], targets...)
 	c.encodeRequests(first, digests, f.Level == Strong, start)
@@ -122,28 +122,28 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	c.caller = ctx
 	c.first = first
 	c.start = start
-	c.spareAt = start.Add(spareAfter + cluster.LongestRoundTrip(targets[:first]))
+	c.hedgeAt = start.Add(hedgeAfter + cluster.LongestRoundTrip(targets[:first]))
 	c.deadline = deadline
 	c.waiting = true
 	c.mu.Unlock()
 
 	local := -1 // This node is asked last, so that the others work meanwhile.
 	for range first {
-		i := c.next()
+		i := c.claimNextTarget()
 		if i >= 0 && targets[i].Local() {
 			local = i
 		} else {
-			c.ask(i)
+			c.askTarget(i)
 		}
 	}
-	c.ask(local)
+	c.askTarget(local)
 
 	c.awaitAndLock(ctx.Done())
 	c.caller = nil
-	defer c.dropLarge()
-	if n := c.lacksRoom; n > 0 {
+	defer c.dropLargeValues()
+	if n := c.neededMemory; n > 0 {
 		c.mu.Unlock()
-		return readResult{lacksRoom: n}
+		return readResult{neededMemory: n}
 	}
 	s := &c.state
 	// If a spare has had its turn, then the silent owners are not merely waiting for theirs.
@@ -152,19 +152,19 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	}
 	isClear := s.Settle()
 	out := readResult{
-		Verdict:  s.Verdict(),
-		start:    start,
-		holders:  s.HolderSet(),
-		open:     c.open,
-		promised: c.promised,
-		agreed:   s.Agreed(),
-		dispute:  s.Disputed() && defences.Disputed,
-		spans:    s.SpansRound() && defences.SpannedRound,
-		unclear:  !isClear,
-		damaged:  s.AllDamaged(),
-		settled:  s.Joined().Dot.Stamp <= c.horizon,
-		returned: c.returned,
-		epoch:    c.epoch,
+		Verdict:          s.Verdict(),
+		start:            start,
+		holders:          s.HolderSet(),
+		contested:        c.contested,
+		promised:         c.promised,
+		agreed:           s.Agreed(),
+		possiblyPurged:   s.Disputed() && defences.Disputed,
+		spansRound:       s.SpansRound() && defences.SpannedRound,
+		digestMismatch:   !isClear,
+		allDamaged:       s.AllDamaged(),
+		behindHorizon:    s.Joined().Dot.Stamp <= c.horizon,
+		ownerReconnected: c.ownerReconnected,
+		epoch:            c.epoch,
 	}
 	if out.Verdict == replica.Pending && !s.Possible() {
 		out.Verdict = replica.Impossible
@@ -182,10 +182,10 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		horizon = max(horizon, c.horizon)
 	}
 	c.mu.Unlock()
-	if len(joined.Value) > keepValueBytes { // dropLarge gives this memory up, so the caller can have it.
+	if len(joined.Value) > maxRetainedValueBytes { // dropLargeValues gives this memory up, so the caller can have it.
 		out.Found = Found{Record: joined, horizon: horizon}
 	} else {
-		out.Found = found(joined, horizon)
+		out.Found = cloneFound(joined, horizon)
 	}
 	return out
 }
@@ -206,7 +206,7 @@ func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult)
 // encodeRequests puts one request for each target into head, all of the same size. With digests only the
 // first owner and the spares are asked for the whole record.
 func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentIn, Stamp: c.coord.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.asks.Repair}
+	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID
@@ -222,12 +222,12 @@ func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time
 func (c *readCall) resetLocked(need replica.Need) {
 	n := len(c.targets)
 	c.state.Reset(need, n)
-	c.returned = false
-	c.lacksRoom = 0
+	c.ownerReconnected = false
+	c.neededMemory = 0
 	c.asked = 0
 	c.epoch = 0
 	c.horizon = 0
-	c.open = 0
+	c.contested = 0
 	c.promised = 0
 	c.records = slices.Grow(c.records[:0], n)[:n]
 	for i := range c.records {
@@ -237,8 +237,8 @@ func (c *readCall) resetLocked(need replica.Need) {
 	clear(c.answers)
 }
 
-// next claims the next target to ask, or returns -1.
-func (c *readCall) next() int {
+// claimNextTarget claims the next target to ask, or returns -1.
+func (c *readCall) claimNextTarget() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.waiting || c.asked == len(c.targets) {
@@ -250,28 +250,28 @@ func (c *readCall) next() int {
 
 // askMore asks the next target. During a move it asks all, since that one may be of the wrong side.
 func (c *readCall) askMore() {
-	for i := c.next(); i >= 0; i = c.next() {
-		c.ask(i)
-		if !c.joint {
+	for i := c.claimNextTarget(); i >= 0; i = c.claimNextTarget() {
+		c.askTarget(i)
+		if !c.moving {
 			return
 		}
 	}
 }
 
-// ask asks target i, unless that is -1, and does not block. It leads to one call of note.
-func (c *readCall) ask(i int) {
+// askTarget asks target i, unless that is -1, and does not block. It leads to one call of note.
+func (c *readCall) askTarget(i int) {
 	if i < 0 {
 		return
 	}
 	c.refs.Add(1)
 	switch t := &c.targets[i]; {
-	case slices.Contains(c.shunned, t.UID):
-		c.note(i, store.LocalRecord{}, 0, errDisputed)
+	case slices.Contains(c.excluded, t.UID):
+		c.noteAnswer(i, store.LocalRecord{}, 0, errPossiblyPurged)
 	case !t.Local():
 		size := len(c.head) / len(c.targets)
 		err := t.Peer.Call(c.op, c.until, c.head[i*size:(i+1)*size], nil, c, uint64(i))
 		if err != nil {
-			c.note(i, store.LocalRecord{}, 0, errs.FromSend(err))
+			c.noteAnswer(i, store.LocalRecord{}, 0, errs.FromSend(err))
 		}
 	case c.prepare != nil:
 		c.prepareLocally(i)
@@ -283,7 +283,7 @@ func (c *readCall) ask(i int) {
 // prepareLocally asks this node, which is target i, for its promise.
 func (c *readCall) prepareLocally(i int) {
 	c.self = i
-	c.coord.owner.Prepare(c.sentIn, *c.prepare, c.until, c.notePromise)
+	c.coord.owner.Prepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
 }
 
 // noteLocalPromise takes this node's answer to the prepare.
@@ -291,30 +291,30 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecor
 	if status != replica.OK {
 		held.Horizon = paxos.Dot(higher)
 	}
-	c.note(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
+	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
 // readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
 func (c *readCall) readLocally(i int) {
-	inMemory := c.coord.store.Peek(c.key, func(own store.LocalRecord) { c.note(i, own, 0, nil) })
+	inMemory := c.coord.store.Peek(c.key, func(own store.LocalRecord) { c.noteAnswer(i, own, 0, nil) })
 	if inMemory {
 		return
 	}
 	started := c.coord.store.Go(func() {
-		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.LocalRecord) { c.note(i, own, c.coord.store.Place().Number, nil) })
+		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.LocalRecord) { c.noteAnswer(i, own, c.coord.store.Place().Number, nil) })
 		if err != nil {
-			c.note(i, store.LocalRecord{}, c.coord.store.Place().Number, err)
+			c.noteAnswer(i, store.LocalRecord{}, c.coord.store.Place().Number, err)
 		}
 	})
 	if !started {
-		c.note(i, store.LocalRecord{}, 0, errs.Overloaded)
+		c.noteAnswer(i, store.LocalRecord{}, 0, errs.Overloaded)
 	}
 }
 
 // Complete takes the answer of another node. It must not block.
 func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.note(int(tag), store.LocalRecord{}, 0, errs.FromCall(err))
+		c.noteAnswer(int(tag), store.LocalRecord{}, 0, errs.FromCall(err))
 		return
 	}
 	p, err := replica.DecodeReadReply(c.coord.cluster.TakeWatermark(body))
@@ -322,12 +322,12 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)
 	}
-	c.note(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
+	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
 }
 
-// note counts the answer of target i, asks another one if it failed, and drops its reference.
+// noteAnswer counts the answer of target i, asks another one if it failed, and drops its reference.
 // With Superseded, held.Horizon is the promise that stands against the prepare.
-func (c *readCall) note(i int, held store.LocalRecord, epoch uint64, err error) {
+func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
 	} else if err == errs.Superseded {
@@ -335,8 +335,8 @@ func (c *readCall) note(i int, held store.LocalRecord, epoch uint64, err error) 
 	}
 	c.mu.Lock()
 	// Another owner has left out the doubts that the request does not ask for. Those of this node go here.
-	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.asks)) {
-		c.open |= 1 << i
+	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.requestFlags)) {
+		c.contested |= 1 << i
 	}
 	if err == errs.Superseded {
 		c.promised = max(c.promised, held.Horizon.Stamp)
@@ -344,17 +344,17 @@ func (c *readCall) note(i int, held store.LocalRecord, epoch uint64, err error) 
 	took := run.Since(c.start)
 	c.answers[i] = Answer{true, err, took}
 	// The time says nothing of an owner that was asked late, or at which a prepare has waited for its turn.
-	waitedForTurn := c.prepare != nil && took >= spareVoterAfter+c.targets[i].RoundTrip()
+	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[i].RoundTrip()
 	if err == nil && i < c.first && !waitedForTurn {
 		c.targets[i].NoteRead(c.start.Add(took), took)
 	}
 	switch {
 	case !c.waiting: // the coordinator may be using the joined value
 	case err == nil && !room.Take(c.caller, RoomFor(&held.Record)):
-		c.lacksRoom = RoomFor(&held.Record)
+		c.neededMemory = RoomFor(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
-		held.Value = c.copyLocked(i, held.Value)
+		held.Value = c.copyValueLocked(i, held.Value)
 		c.records[i] = held.Record
 		c.state.Answer(i, held.Record)
 		if !c.targets[i].Incoming {
@@ -380,23 +380,23 @@ func (c *readCall) note(i int, held store.LocalRecord, epoch uint64, err error) 
 	c.release()
 }
 
-// copyLocked copies the value that target i has lent. Owners that agree on a large value share one copy, since
-// its memory is not used again: see dropLarge.
-func (c *readCall) copyLocked(i int, value []byte) []byte {
-	if len(value) > keepValueBytes && bytes.Equal(value, c.state.Joined().Value) {
+// copyValueLocked copies the value that target i has lent. Owners that agree on a large value share one copy, since
+// its memory is not used again: see dropLargeValues.
+func (c *readCall) copyValueLocked(i int, value []byte) []byte {
+	if len(value) > maxRetainedValueBytes && bytes.Equal(value, c.state.Joined().Value) {
 		return c.state.Joined().Value
 	}
 	return append(c.records[i].Value, value...)
 }
 
-// tick ends the wait at the deadline, and before that asks a spare owner when it is time.
-func (c *readCall) tick(now time.Time) {
+// checkTimeouts ends the wait at the deadline, and before that asks a spare owner when it is time.
+func (c *readCall) checkTimeouts(now time.Time) {
 	c.mu.Lock()
 	if now.After(c.deadline) {
 		c.wakeLocked()
 	}
 	if c.waiting {
-		c.endIfReturnedLocked(c.answers, c.start, now)
+		c.wakeIfOwnerReconnectedLocked(c.answers, c.start, now)
 	}
 	if !c.waiting {
 		c.mu.Unlock()
@@ -404,18 +404,18 @@ func (c *readCall) tick(now time.Time) {
 	}
 	c.refs.Add(1) // The coordinator waits, so it still holds one.
 	defer c.release()
-	spare := now.After(c.spareAt) && c.asked < len(c.targets) && defences.SpareReads
-	if spare && c.prepare == nil { // a prepare may only be waiting for its turn
-		c.spareAt = now.Add(patienceFor(c.targets[:c.asked+1]))
+	hedge := now.After(c.hedgeAt) && c.asked < len(c.targets) && defences.SpareReads
+	if hedge && c.prepare == nil { // a prepare may only be waiting for its turn
+		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
 		c.noteSilentLocked(now)
 	}
 	var awaited []*cluster.Node
-	if !c.state.Possible() || (c.dispensable && now.After(c.spareAt)) {
+	if !c.state.Possible() || (c.optional && now.After(c.hedgeAt)) {
 		awaited = c.unansweredLocked()
 	}
 	c.mu.Unlock()
-	if spare {
+	if hedge {
 		c.askMore()
 	}
 	c.endIfSilent(awaited)
@@ -453,11 +453,11 @@ func (c *readCall) noteSilentLocked(now time.Time) {
 	}
 }
 
-// dropLarge lets large values go when the coordinator leaves: a slow owner may keep the call for long.
+// dropLargeValues lets large values go when the coordinator leaves: a slow owner may keep the call for long.
 // Answers no longer touch the values then.
-func (c *readCall) dropLarge() {
+func (c *readCall) dropLargeValues() {
 	for i := range c.records {
-		if cap(c.records[i].Value) > keepValueBytes {
+		if cap(c.records[i].Value) > maxRetainedValueBytes {
 			c.mu.Lock()
 			c.records[i], c.state = replica.Record{}, replica.Read{}
 			c.mu.Unlock()
@@ -471,10 +471,10 @@ func (c *readCall) release() {
 		return
 	}
 	c.key = nil
-	c.shunned = nil
+	c.excluded = nil
 	c.prepare = nil
 	c.prepared.Key = ""
 	c.asksAll = false
-	c.dispensable = false
+	c.optional = false
 	c.coord.reads.Put(c)
 }

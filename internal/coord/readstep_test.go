@@ -11,27 +11,27 @@ func TestReadDecision(t *testing.T) {
 		facts readFacts
 		want  readStep
 	}{
-		"a plain value":                        {readFacts{enough: true}, stepAnswer},
-		"no room for the value":                {readFacts{lacksRoom: true}, stepAwaitRoom},
+		"a plain value":                        {readFacts{levelMet: true}, stepAnswer},
+		"no room for the value":                {readFacts{lacksMemory: true}, stepAwaitMemory},
 		"too few answers":                      {readFacts{}, stepFail},
-		"digests differ":                       {readFacts{enough: true, unclear: true}, stepWhole},
-		"nothing, under two horizons":          {readFacts{enough: true, spans: true, disputed: true}, stepAgain},
-		"a value that another owner purged":    {readFacts{enough: true, disputed: true}, stepWhole},
-		"a chosen value":                       {readFacts{enough: true, needsFirm: true, chosen: true}, stepAnswer},
-		"one that has expired":                 {readFacts{enough: true, needsFirm: true, chosen: true, expired: true}, stepAnswer},
-		"one that has expired, at Strong":      {readFacts{enough: true, needsFirm: true, chosen: true, expired: true, strong: true}, stepBallot},
-		"an accept is under way":               {readFacts{enough: true, needsFirm: true}, stepLook},
-		"the owners go on differing":           {readFacts{enough: true, needsFirm: true, looks: maxLooks}, stepBallot},
-		"one owner is not firm":                {readFacts{enough: true, needsFirm: true, agreed: true, others: true}, stepOthers},
-		"and there is no other":                {readFacts{enough: true, needsFirm: true, agreed: true}, stepLook},
-		"and there is no other, at Strong":     {readFacts{enough: true, needsFirm: true, agreed: true, strong: true}, stepBallot},
-		"and the other is silent":              {readFacts{firmSearch: askedOthers}, stepLook},
-		"and the other is silent, at Strong":   {readFacts{firmSearch: askedOthers, strong: true}, stepBallot},
-		"and the other is not firm either":     {readFacts{enough: true, needsFirm: true, agreed: true, others: true, firmSearch: askedOthers}, stepLook},
-		"which is not asked again":             {readFacts{enough: true, needsFirm: true, agreed: true, others: true, firmSearch: othersNoHelp}, stepLook},
-		"a promise or a floor that stays":      {readFacts{enough: true, needsFirm: true, agreed: true, firmSearch: othersNoHelp, looks: maxLooks}, stepBallot},
-		"the majority is gone in the meantime": {readFacts{firmSearch: othersNoHelp}, stepFail},
+		"digests differ":                       {readFacts{levelMet: true, digestMismatch: true}, stepRetryWithoutDigests},
+		"nothing, under two horizons":          {readFacts{levelMet: true, spansRound: true, possiblyPurged: true}, stepRetry},
+		"a value that another owner purged":    {readFacts{levelMet: true, possiblyPurged: true}, stepRetryWithoutDigests},
+		"a chosen value":                       {readFacts{levelMet: true, mustBeChosen: true, chosen: true}, stepAnswer},
+		"one that has expired":                 {readFacts{levelMet: true, mustBeChosen: true, chosen: true, expired: true}, stepAnswer},
+		"one that has expired, at Strong":      {readFacts{levelMet: true, mustBeChosen: true, chosen: true, expired: true, strong: true}, stepBallot},
+		"an accept is under way":               {readFacts{levelMet: true, mustBeChosen: true}, stepPoll},
+		"the owners go on differing":           {readFacts{levelMet: true, mustBeChosen: true, polls: maxReadPolls}, stepBallot},
+		"one owner is not firm":                {readFacts{levelMet: true, mustBeChosen: true, agreed: true, canAskOthers: true}, stepAskOthers},
+		"and there is no other":                {readFacts{levelMet: true, mustBeChosen: true, agreed: true}, stepPoll},
+		"and there is no other, at Strong":     {readFacts{levelMet: true, mustBeChosen: true, agreed: true, strong: true}, stepBallot},
+		"and the other is silent":              {readFacts{search: askedOthers}, stepPoll},
+		"and the other is silent, at Strong":   {readFacts{search: askedOthers, strong: true}, stepBallot},
+		"and the other is not firm either":     {readFacts{levelMet: true, mustBeChosen: true, agreed: true, canAskOthers: true, search: askedOthers}, stepPoll},
+		"which is not asked again":             {readFacts{levelMet: true, mustBeChosen: true, agreed: true, canAskOthers: true, search: othersNoHelp}, stepPoll},
+		"a promise or a floor that stays":      {readFacts{levelMet: true, mustBeChosen: true, agreed: true, search: othersNoHelp, polls: maxReadPolls}, stepBallot},
+		"the majority is gone in the meantime": {readFacts{search: othersNoHelp}, stepFail},
 	} {
-		require.Equal(t, c.want, c.facts.next(), name)
+		require.Equal(t, c.want, c.facts.nextStep(), name)
 	}
 }

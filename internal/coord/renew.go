@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A strongChange is a change of a counter, set or map on its way through the ballots of its key.
+// A strongMutation is a change of a counter, set or map on its way through the ballots of its key.
 //
 // A change whose own ballot was not chosen is given a new dot before it is acknowledged (rule: renewed-dot).
 // TestSimChangeOutlastsALostBallot stages why:
@@ -21,39 +21,39 @@ import (
 //     one actor, so the context of that change claims the dot 10.
 //  3. Ballot 30 finds the record of ballot 10 at A, and is chosen. So the element has taken effect.
 //  4. A merge with C's change would take the element under the dot 10 for removed.
-type strongChange struct {
+type strongMutation struct {
 	*crdt.Mutation              // nil while a Step has added nothing
 	dots           []vclock.Dot // that it has had in its batches
-	value          buffer       // for what it makes of the key's value, which paxos.Draft.Write copies
+	value          valueBuffer  // for what it makes of the key's value, which paxos.Draft.Write copies
 }
 
 // lastUsableStamp is the highest that leaves a change room for its dots. No clock reaches it, but a Put may store
 // bytes that read as a counter with any stamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// issue gives the change its dot in the batch that has found f, above a stamp.
-func (c *strongChange) issue(f *paxos.Found, above uint64) vclock.Dot {
+// issueDot gives the change its dot in the batch that has found f, above a stamp.
+func (c *strongMutation) issueDot(f *paxos.Found, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
 }
 
-// adopt makes the change out of the value that the function of a Step has made of the siblings alive, and returns
+// adoptScriptValue makes the change out of the value that the function of a Step has made of the siblings alive, and returns
 // the value to write. That function knows no ballot, so it makes its dots up. They follow the key's version, and a change
 // at a low level may claim them by a seal or a lost ballot. So they give way to the dot of this batch.
-func (c *strongChange) adopt(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) adoptScriptValue(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
 		return value
 	}
-	known := seenBy(alive)
+	known := mergedContext(alive)
 	if known.Contains(newest) {
 		return value
 	}
 	m, madeUp := state.AddedByBallots(known)
 	state = state.See(f.History)
-	dot := c.issue(f, newest.Stamp-1)
+	dot := c.issueDot(f, newest.Stamp-1)
 	if len(madeUp) == 0 {
 		return state.See(vclock.History{}.Add(dot)).Append(nil)
 	}
@@ -62,8 +62,8 @@ func (c *strongChange) adopt(f *paxos.Found, alive []vclock.Sibling, value []byt
 	return state.Append(nil)
 }
 
-// seenBy joins the contexts of the values that are counters, sets or maps, also if these are of different kinds.
-func seenBy(alive []vclock.Sibling) (seen vclock.History) {
+// mergedContext joins the contexts of the values that are counters, sets or maps, also if these are of different kinds.
+func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // Any other value has seen nothing.
 		seen = seen.Join(state.Context())
@@ -72,8 +72,8 @@ func seenBy(alive []vclock.Sibling) (seen vclock.History) {
 }
 
 // confirm is strongCall.confirm for a call that makes the change.
-func (c *strongChange) confirm(call *strongCall, f *paxos.Found, now time.Time) (decision, error) {
-	d, err := c.renew(f, now, call.out.wrote.Max())
+func (c *strongMutation) confirm(call *strongCall, f *paxos.Found, now time.Time) (callDecision, error) {
+	d, err := c.renewDot(f, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
 		return d, call.failure.Because(err)
@@ -81,23 +81,23 @@ func (c *strongChange) confirm(call *strongCall, f *paxos.Found, now time.Time) 
 	return d, nil
 }
 
-// renew decides for a change whose receipt is in f. applied is the dot of the record with which it has taken effect.
-// The error is errFateUnknown if a merge may have taken the change away since.
-func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) (decision, error) {
+// renewDot decides for a change whose receipt is in f. applied is the dot of the record with which it has taken effect.
+// The error is errOutcomeUnknown if a merge may have taken the change away since.
+func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.leavesItem() {
-		return decision{}, nil
+		return callDecision{}, nil
 	}
 	alive := siblings.Alive(f.Set, now)
 	state, wrongType := siblings.MergeStates(alive)
 	old := c.dots
-	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issue(f, state.Context().Max().Stamp))
+	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueDot(f, state.Context().Max().Stamp))
 	switch {
 	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptied): // A delete or an expiry ends all items.
-		return decision{}, nil
+		return callDecision{}, nil
 	case !found && f.HasMergedSince(applied):
-		return decision{}, errFateUnknown
+		return callDecision{}, errOutcomeUnknown
 	case wrongType != nil, state.Kind() == 0: // Another value has replaced it.
-		return decision{}, nil
+		return callDecision{}, nil
 	}
 	// A single value keeps its version, since callers see no change, and their conditions must still hold. A merge with
 	// a change at a low level may now show more, and so gets a new one.
@@ -105,11 +105,11 @@ func (c *strongChange) renew(f *paxos.Found, now time.Time, applied vclock.Dot) 
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
 	}
-	return decision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
+	return callDecision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 
 // leavesItem reports whether the change leaves anything under its dot.
-func (c *strongChange) leavesItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
+func (c *strongMutation) leavesItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
 
 // addsItem reports whether a mutation adds a count, an element or a value. A removal does not.
 func addsItem(m *crdt.Mutation) bool {

@@ -44,19 +44,19 @@ func TestRenewedChange(t *testing.T) {
 		for how, record := range map[string]vclock.Set{"alone": alone, "followed by its like": proposed(alone, m, first+1)} {
 			t.Run(name+" "+how, func(t *testing.T) {
 				sealed := (&paxos.Found{Ballot: seal, Set: record}).Seal()
-				renew := func(found vclock.Set) (decision, error) {
-					change := strongChange{Mutation: &m, dots: []vclock.Dot{paxos.Dot(first)}}
-					return change.renew(&paxos.Found{Ballot: retry, Set: found}, now, paxos.Dot(first))
+				renew := func(found vclock.Set) (callDecision, error) {
+					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.Dot(first)}}
+					return change.renewDot(&paxos.Found{Ballot: retry, Set: found}, now, paxos.Dot(first))
 				}
 
 				_, err := renew(vclock.Join(sealed, onLost))
-				require.Equal(t, errFateUnknown, err, "the merge has taken it away already")
+				require.Equal(t, errOutcomeUnknown, err, "the merge has taken it away already")
 
 				merged := vclock.Join(sealed, onLost)
 				removal := crdt.Mutation{Kind: crdt.MapKind, Field: other.Field, Remove: true}
 				empty := changed(merged, removal, vclock.Dot{Stamp: seal + 1, Actor: 1})
 				_, err = renew(merged.Write(merged.History, paxos.DeleteKeeping(empty.Dot, empty.Value)))
-				require.Equal(t, errFateUnknown, err, "the removal of another field has emptied the map after that merge")
+				require.Equal(t, errOutcomeUnknown, err, "the removal of another field has emptied the map after that merge")
 
 				lateDelete := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: first - 1, Actor: 2}, Tombstone: true})
 				_, err = renew(vclock.Join(sealed, lateDelete))

@@ -7,17 +7,17 @@ import (
 )
 
 func TestQueueDecidesAgainOnceIfTheKeyHasChanged(t *testing.T) {
-	queue := retries{onlySeals: true, released: 1000}
+	queue := retryState{onlyNoOp: true, released: 1000}
 	queue.noteRefusal(900)
-	require.True(t, queue.onlySeals, "an old promise changes nothing for the calls")
+	require.True(t, queue.onlyNoOp, "an old promise changes nothing for the calls")
 	queue.noteRefusal(1000)
-	require.True(t, queue.onlySeals, "nor does the queue's own ballot")
+	require.True(t, queue.onlyNoOp, "nor does the queue's own ballot")
 	require.EqualValues(t, 900, queue.lowAbove)
 
 	queue.noteRefusal(1100)
-	require.False(t, queue.onlySeals)
+	require.False(t, queue.onlyNoOp)
 
-	queue.onlySeals, queue.released = true, 1200
+	queue.onlyNoOp, queue.released = true, 1200
 	queue.noteRefusal(1300)
-	require.True(t, queue.onlySeals, "calls that still write nothing keep to their low ballots")
+	require.True(t, queue.onlyNoOp, "calls that still write nothing keep to their low ballots")
 }

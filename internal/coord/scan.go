@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// maxSpan bounds the partitions of one page.
-	maxSpan = 512
+	// maxPagePartitions bounds the partitions of one page.
+	maxPagePartitions = 512
 	// pageCopies are the pages of two owners, and what is joined of them.
 	pageCopies = 3
 	// firstPageWait is how long a scan waits for a page, which may be a megabyte, before it
@@ -73,7 +73,7 @@ type Query struct {
 
 // NewScan begins a scan.
 func (c *Coordinator) NewScan(level Level, q Query) *Scan {
-	s := &Scan{coord: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxSpan, wait: firstPageWait}
+	s := &Scan{coord: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxPagePartitions, wait: firstPageWait}
 	s.prefix = q.Prefix + q.NamePrefix
 	s.name = q.NamePrefix
 	s.strikes = map[uint64]int{}
@@ -105,7 +105,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 	if s.lo > s.end { // it was to go on behind its group
 		return nil, false, nil
 	}
-	records, more, err = s.page(ctx, f, deadline)
+	records, more, err = s.readPage(ctx, f, deadline)
 	s.short = false
 	if s.name != "" {
 		records = slices.DeleteFunc(records, func(r Scanned) bool { return !group.NameHasPrefix(r.Key, s.name) })
@@ -118,7 +118,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 	return records, more, err
 }
 
-func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
+func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
 	failed := map[uint64]error{} // by UID: these are not asked for this page again
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.coord.Readable(ctx, s.level, deadline)
@@ -127,7 +127,7 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 			return nil, false, f.Because(err)
 		}
 		p := v.Ring.Partition(s.lo)
-		chosen, spare, tooFew := s.choose(v, p, failed, &f)
+		chosen, spare, tooFew := s.chooseOwners(v, p, failed, &f)
 		switch {
 		case tooFew != nil && len(failed) > 0 && s.span > 1:
 			s.span = 1 // perhaps they failed because of a later partition
@@ -146,10 +146,10 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		if spare && defences.SpareReads {
 			until = run.Earlier(deadline, start.Add(s.wait))
 		}
-		s.ask(v, []*tokenRange{tr}, nil, deadline)
-		pages, answers := tr.await(ctx, until)
+		s.requestPages(v, []*tokenRange{tr}, nil, deadline)
+		pages, answers := tr.awaitPages(ctx, until)
 		if len(pages) < len(chosen) {
-			tr.shorten(answers)
+			tr.shrinkPages(answers)
 			f.Received, f.Replicas = len(pages), ReplicaErrors(chosen, answers, start)
 			if !hasTime(ctx, deadline) {
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
@@ -161,14 +161,14 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 					continue
 				}
 			}
-			s.blame(chosen, answers, failed)
+			s.noteFailedOwners(chosen, answers, failed)
 			continue
 		}
 		if tooFew != nil {
 			return nil, false, tooFew
 		}
-		filled := s.shareOf(pages)
-		records, last, err := s.merge(ctx, tr, pages)
+		filled := s.pageFraction(pages)
+		records, last, err := s.mergeAndRepair(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
 			continue // it was found just now, and the next pages will end before it
 		} else if err != nil {
@@ -178,7 +178,7 @@ func (s *Scan) page(ctx context.Context, f Failure, deadline time.Time) (records
 		if last == nil {
 			records = s.readAhead(ctx, records, tr.lo, filled, start, deadline)
 		}
-		s.span = min(2*s.span, maxSpan)
+		s.span = min(2*s.span, maxPagePartitions)
 		return records, s.lo <= s.end, nil
 	}
 	return nil, false, f.Because(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
@@ -193,9 +193,9 @@ func (s *Scan) advance(hi uint64, last []byte) {
 	}
 }
 
-// blame notes who gave no page: those that failed are not asked for it again, unless they only have to be
+// noteFailedOwners notes who gave no page: those that failed are not asked for it again, unless they only have to be
 // asked for whole values.
-func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint64]error) {
+func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {
 		if !a.Done {
@@ -217,13 +217,13 @@ func (s *Scan) blame(chosen []cluster.Target, answers []Answer, failed map[uint6
 	}
 }
 
-// choose gives the owners of partition p to ask: no more than the level needs, those with the
+// chooseOwners gives the owners of partition p to ask: no more than the level needs, those with the
 // fewest strikes and stalls and with room, in an order that is the same for partitions with the same owners. spare says
 // that there are others. If too few are left and all the rest are damaged it gives those that
 // are left along with the error, since it matters whether any of them has a good copy.
-func (s *Scan) choose(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
+func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
 	f.stranded = s.coord.Stranded(f.Level)
-	targets, need, err := choose(v, p, f, nil)
+	targets, need, err := chooseTargets(v, p, f, nil)
 	if err != nil {
 		return nil, false, err
 	}
@@ -282,7 +282,7 @@ func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Tar
 	first := v.Ring.Partition(lo)
 	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
-		other, _, err := s.choose(v, p, failed, &f)
+		other, _, err := s.chooseOwners(v, p, failed, &f)
 		return err == nil && slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID && a.Incoming == b.Incoming })
 	}
 	end = min(end, v.Ring.Partition(s.end)+1)
@@ -305,15 +305,15 @@ func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 // once. Tokens are hashes, so what it has read predicts how many will fit.
 
 const (
-	// aheadGrowth is how many times as many tokens as it has read a page asks for at once.
-	aheadGrowth = 32
-	// aheadFill is the share of a page that it aims at. The rest allows for a wrong prediction.
-	aheadFill = 0.75
-	// aheadBytes bounds the answers that it holds at once. Further ones are dropped.
-	aheadBytes = pageCopies * owner.PageBytes
+	// readAheadGrowth is how many times as many tokens as it has read a page asks for at once.
+	readAheadGrowth = 32
+	// readAheadFill is the share of a page that it aims at. The rest allows for a wrong prediction.
+	readAheadFill = 0.75
+	// readAheadBytes bounds the answers that it holds at once. Further ones are dropped.
+	readAheadBytes = pageCopies * owner.PageBytes
 	// An owner does not tell how many keys it has passed over for a prefix. So that the work of a page stays
 	// bounded, a range with any key counts as this share of a page at least.
-	prefixedShare = 1.0 / 64
+	minPrefixedFraction = 1.0 / 64
 )
 
 // readAhead adds further ranges to the records of a page, whose first range had the tokens from first
@@ -321,25 +321,25 @@ const (
 func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, filled float64, began, deadline time.Time) []Scanned {
 	// The first range has shown how long owners take. The page has to arrive well before its deadline.
 	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
-	for s.lo <= s.end && filled < aheadFill && run.Now().Before(end) {
+	for s.lo <= s.end && filled < readAheadFill && run.Now().Before(end) {
 		v := s.coord.cluster.View()
-		reach := float64(s.lo-first) * min(aheadGrowth, (aheadFill-filled)/filled)
-		wave := s.planAhead(v, v.Ring.Partition(first)+s.span, reach)
+		reach := float64(s.lo-first) * min(readAheadGrowth, (readAheadFill-filled)/filled)
+		wave := s.planReadAhead(v, v.Ring.Partition(first)+s.span, reach)
 		if len(wave) == 0 {
 			break
 		}
 		budget := new(atomic.Int64)
-		budget.Store(aheadBytes)
+		budget.Store(readAheadBytes)
 		defer budget.Store(0) // local reads that have not begun are given up
-		s.ask(v, wave, budget, deadline)
+		s.requestPages(v, wave, budget, deadline)
 		until := run.Earlier(end, run.Now().Add(wait))
 		for _, tr := range wave {
-			pages, _ := tr.await(ctx, until)
+			pages, _ := tr.awaitPages(ctx, until)
 			if len(pages) < len(tr.owners) || filled >= 1 || !run.Now().Before(end) {
 				return records
 			}
-			filled += s.shareOf(pages)
-			got, last, err := s.merge(ctx, tr, pages)
+			filled += s.pageFraction(pages)
+			got, last, err := s.mergeAndRepair(ctx, tr, pages)
 			if err != nil {
 				return records
 			}
@@ -354,11 +354,11 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 	return records
 }
 
-// planAhead gives the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
-func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*tokenRange) {
+// planReadAhead gives the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
+func (s *Scan) planReadAhead(v *cluster.View, end int, reach float64) (wave []*tokenRange) {
 	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < end; {
 		f := Failure{Op: OpScan, Level: s.level}
-		chosen, _, err := s.choose(v, v.Ring.Partition(lo), nil, &f)
+		chosen, _, err := s.chooseOwners(v, v.Ring.Partition(lo), nil, &f)
 		if err != nil {
 			break
 		}
@@ -372,12 +372,12 @@ func (s *Scan) planAhead(v *cluster.View, end int, reach float64) (wave []*token
 	return wave
 }
 
-// shareOf is the share of a page that the owners' answers for one range fill.
-func (s *Scan) shareOf(pages []page) (share float64) {
+// pageFraction is the share of a page that the owners' answers for one range fill.
+func (s *Scan) pageFraction(pages []page) (share float64) {
 	for _, p := range pages {
-		share = max(share, float64(p.bytes)/float64(p.most), float64(len(p.Records))/owner.PageRecords)
+		share = max(share, float64(p.bytes)/float64(p.maxBytes), float64(len(p.Records))/owner.PageRecords)
 		if s.prefix != "" && len(p.Last) > 0 {
-			share = max(share, prefixedShare)
+			share = max(share, minPrefixedFraction)
 		}
 	}
 	return share

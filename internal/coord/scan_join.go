@@ -20,9 +20,9 @@ var scannedSlices run.SlicePool[Scanned]
 // FreePage ends the use of the slice that Scan.Page has given. The keys and values stay the caller's.
 func FreePage(records []Scanned) { scannedSlices.Put(records) }
 
-// join takes the records from the owners' pages up to the key last, or all if that is nil, and joins those of
+// mergePages takes the records from the owners' pages up to the key last, or all if that is nil, and joins those of
 // each key. differ has the indexes of those on which the owners do not agree.
-func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int) {
+func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ []int) {
 	var horizon uint64 // new owners may lack what lies behind it: see holdersNeeded
 	for _, p := range pages {
 		if !p.incoming {
@@ -32,13 +32,13 @@ func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int)
 	var r replica.Read
 	var joined replica.Record
 	records = scannedSlices.Get(len(pages[0].Records))[:0]
-	copies := copier{packing: s.packing}
-	copies.expect(pages[0].keyBytes)
+	copies := resultCopier{packing: s.packing}
+	copies.reserveKeyBytes(pages[0].keyBytes)
 	for {
 		var key []byte
 		var rec *replica.Record
 		agreed := true
-		if common := takeCommon(pages); common != nil { // A key that all pages have cannot lie behind last.
+		if common := popCommonRecord(pages); common != nil { // A key that all pages have cannot lie behind last.
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
@@ -49,7 +49,7 @@ func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int)
 			if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
 				return records, differ
 			}
-			agreed = s.takeJoined(&r, key, pages, horizon)
+			agreed = s.popAndMergeKey(&r, key, pages, horizon)
 			joined = r.Joined()
 			rec = &joined
 		}
@@ -58,13 +58,13 @@ func (s *Scan) join(pages []page, last []byte) (records []Scanned, differ []int)
 		}
 		records = append(records, Scanned{Record: *rec})
 		added := &records[len(records)-1]
-		added.Key, added.Value = copies.key(key), copies.value(rec.Value)
+		added.Key, added.Value = copies.copyKey(key), copies.copyValue(rec.Value)
 	}
 }
 
-// takeCommon takes the first record from all pages if it is the same plain one in each, as it mostly is. Otherwise it
+// popCommonRecord takes the first record from all pages if it is the same plain one in each, as it mostly is. Otherwise it
 // gives nil.
-func takeCommon(pages []page) *replica.KeyRecord {
+func popCommonRecord(pages []page) *replica.KeyRecord {
 	if len(pages[0].Records) == 0 || pages[0].Records[0].Causal {
 		return nil
 	}
@@ -84,9 +84,9 @@ func takeCommon(pages []page) *replica.KeyRecord {
 	return first
 }
 
-// takeJoined takes the records of a key from the pages that begin with it, and joins them in r. It reports whether the
+// popAndMergeKey takes the records of a key from the pages that begin with it, and joins them in r. It reports whether the
 // owners agree, of which new ones need not have what lies behind the horizon.
-func (s *Scan) takeJoined(r *replica.Read, key []byte, pages []page, horizon uint64) (agreed bool) {
+func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon uint64) (agreed bool) {
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {
 		if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {

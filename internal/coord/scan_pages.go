@@ -25,13 +25,13 @@ type page struct {
 	replica.ScanReply
 	memory   *owner.Memory // of the records; merge frees it
 	incoming bool          // see cluster.Target
-	most     int           // the bytes that were asked for
+	maxBytes int           // the bytes that were asked for
 	keyBytes int           // of the keys
 	bytes    int           // of the keys and values
 }
 
-// measure sets the page's sizes.
-func (p *page) measure() {
+// computeSizes sets the page's sizes.
+func (p *page) computeSizes() {
 	for i := range p.Records {
 		p.keyBytes += len(p.Records[i].Key)
 		p.bytes += len(p.Records[i].Key) + len(p.Records[i].Value)
@@ -53,28 +53,28 @@ type pageReply struct {
 	err  error
 }
 
-// ask asks the owners of each range for its page. If budget is not nil, answers are dropped once they
+// requestPages asks the owners of each range for its page. If budget is not nil, answers are dropped once they
 // have used up its bytes.
-func (s *Scan) ask(v *cluster.View, stretches []*tokenRange, budget *atomic.Int64, deadline time.Time) {
+func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomic.Int64, deadline time.Time) {
 	spent := func() bool { return budget != nil && budget.Load() <= 0 }
 	var local []func(refused bool)
-	for _, tr := range stretches {
+	for _, tr := range ranges {
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
-		tr.step = s.stepFor(tr.owners)
+		tr.step = s.pageSizeStep(tr.owners)
 		// The shortest page decides how much of the others is used, so either all are short or none is.
 		s.short = s.short && s.allSendShortPages(tr.owners)
 		form := owner.Form{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.coord.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
-			memory := pageMemory(len(stretches))
+			memory := pageMemory(len(ranges))
 			done := func(got replica.ScanReply, err error) {
-				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, most: form.Bytes()}
-				p.measure()
+				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.Bytes()}
+				p.computeSizes()
 				if err == nil && p.bytes <= smallPageBytes {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
 				}
-				if err == nil && got.More && !advances(&q, got.Last) {
+				if err == nil && got.More && !pageMakesProgress(&q, got.Last) {
 					err = replica.ErrMalformed // the same page would be asked for without end
 				}
 				if budget != nil && budget.Add(-int64(p.bytes)) < 0 {
@@ -122,9 +122,9 @@ func pageMemory(ranges int) *owner.Memory {
 	return owner.NewMemory()
 }
 
-// stepFor gives the step at which a page is short enough for all owners. If one of them can only send full pages, all
+// pageSizeStep gives the step at which a page is short enough for all owners. If one of them can only send full pages, all
 // do, since the shortest page decides how much of the others is used.
-func (s *Scan) stepFor(owners []cluster.Target) (step pace.Step) {
+func (s *Scan) pageSizeStep(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.older[t.UID] || s.coord.Stranded(s.level) {
 			return 0
@@ -146,7 +146,7 @@ func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
 // send asks another node for a page, which it puts into m. Somebody waits for the listing of a group as for any call, so
 // only a scan of all keys counts as bulk.
 func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error)) {
-	op, msg := s.request(to, q, form)
+	op, msg := s.encodeRequest(to, q, form)
 	answered := func(a cluster.Answer) {
 		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil { // it has no handler
 			a.Err = errs.Older
@@ -166,8 +166,8 @@ func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, f
 	}
 }
 
-// request gives the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
-func (s *Scan) request(to *cluster.Node, q *replica.ScanRequest, form owner.Form) (replica.Op, []byte) {
+// encodeRequest gives the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
+func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.Form) (replica.Op, []byte) {
 	switch {
 	case s.coord.Stranded(s.level):
 		return replica.OpScanStranded, q.Append(nil)
@@ -177,8 +177,8 @@ func (s *Scan) request(to *cluster.Node, q *replica.ScanRequest, form owner.Form
 	return owner.OpScanKeys, q.Append(form.Append(nil))
 }
 
-// await waits for the owners until the given time. It gives the pages that came, and what each owner did.
-func (tr *tokenRange) await(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
+// awaitPages waits for the owners until the given time. It gives the pages that came, and what each owner did.
+func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
 	answers = make([]Answer, len(tr.owners))
 	for range tr.owners {
 		r, err := run.Wait(ctx, until, tr.replies)
@@ -193,9 +193,9 @@ func (tr *tokenRange) await(ctx context.Context, until time.Time) (pages []page,
 	return pages, answers
 }
 
-// shorten has the next pages of the other owners be shorter, in later scans too. A link may be too thin to carry a full
+// shrinkPages has the next pages of the other owners be shorter, in later scans too. A link may be too thin to carry a full
 // page in the time of a call, or a disk too slow to repair it. With answers, only the owners that are late are meant.
-func (tr *tokenRange) shorten(answers []Answer) {
+func (tr *tokenRange) shrinkPages(answers []Answer) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
 	}
@@ -207,44 +207,44 @@ func (tr *tokenRange) shorten(answers []Answer) {
 	}
 }
 
-// noteFull lets pages grow again, if this one was full and twice its size would come well within firstPageWait.
-func (tr *tokenRange) noteFull() {
+// noteFullPage lets pages grow again, if this one was full and twice its size would come well within firstPageWait.
+func (tr *tokenRange) noteFullPage() {
 	usual := 2 * firstPageWait >> tr.step // An allowance doubles the time with each step, but that wait stays.
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
 	}
 }
 
-// advances reports whether a page that ends with the key last has gone on from where q
+// pageMakesProgress reports whether a page that ends with the key last has gone on from where q
 // begins, and not beyond its end.
-func advances(q *replica.ScanRequest, last []byte) bool {
+func pageMakesProgress(q *replica.ScanRequest, last []byte) bool {
 	token := lsm.Token(last)
 	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || store.CompareKeys(last, q.After) > 0)
 }
 
-// merge joins the owners' pages up to the key last, where the shortest one ends; nil if all are
+// mergeAndRepair joins the owners' pages up to the key last, where the shortest one ends; nil if all are
 // whole. A key on which the owners differ is read again, which repairs it. The records of pages may be
 // abridged, so nothing is ever repaired from them. The result ends before a key whose read has run out of time.
-func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records []Scanned, last []byte, err error) {
+func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page) (records []Scanned, last []byte, err error) {
 	for _, p := range pages {
 		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
 			last = bytes.Clone(p.Last)
 		}
 	}
-	records, differ := s.join(pages, last)
+	records, differ := s.mergePages(pages, last)
 	for _, p := range pages {
 		p.memory.Free()
 	}
 	good, err := s.readAgain(ctx, records, differ)
 	switch {
 	case errors.Is(err, errs.Timeout):
-		tr.shorten(nil)
+		tr.shrinkPages(nil)
 		if good > 0 {
 			clear(records[good:]) // for FreePage
 			return records[:good], []byte(records[good-1].Key), nil
 		}
 	case err == nil && last != nil && !s.short:
-		tr.noteFull()
+		tr.noteFullPage()
 	}
 	if err != nil {
 		return nil, nil, err
@@ -254,19 +254,19 @@ func (s *Scan) merge(ctx context.Context, tr *tokenRange, pages []page) (records
 
 // readAgain replaces some of the records by what a read gives. The reads run side by side, so that their repairs share
 // syncs. It gives the error of the first that has failed, and how many records precede the first that was not replaced.
-func (s *Scan) readAgain(ctx context.Context, records []Scanned, some []int) (good int, err error) {
-	if len(some) == 0 {
+func (s *Scan) readAgain(ctx context.Context, records []Scanned, indexes []int) (good int, err error) {
+	if len(indexes) == 0 {
 		return len(records), nil
 	}
 	var failed atomic.Pointer[error]
 	replaced := make([]bool, len(records))
-	run.ForEachParallel(OneByOne, some, func(i int) {
+	run.ForEachParallel(OneByOne, indexes, func(i int) {
 		if failed.Load() != nil {
 			return
 		}
 		got, err := s.coord.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
-			got = found(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
+			got = cloneFound(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}
 		records[i].Record = got.Record
 		replaced[i] = err == nil
@@ -274,7 +274,7 @@ func (s *Scan) readAgain(ctx context.Context, records []Scanned, some []int) (go
 			failed.CompareAndSwap(nil, &err)
 		}
 	})
-	for _, i := range some {
+	for _, i := range indexes {
 		if !replaced[i] {
 			return i, *failed.Load()
 		}

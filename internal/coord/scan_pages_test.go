@@ -13,8 +13,8 @@ import (
 // no page.
 func TestScanAdvances(t *testing.T) {
 	token := ring.Token("key")
-	require.True(t, advances(&replica.ScanRequest{Lo: token, Hi: token}, []byte("key")))
-	require.False(t, advances(&replica.ScanRequest{Lo: token, Hi: token, After: []byte("key")}, []byte("key")))
-	require.False(t, advances(&replica.ScanRequest{Lo: token + 1, Hi: token + 9}, []byte("key")))
-	require.False(t, advances(&replica.ScanRequest{Hi: token - 1}, []byte("key")))
+	require.True(t, pageMakesProgress(&replica.ScanRequest{Lo: token, Hi: token}, []byte("key")))
+	require.False(t, pageMakesProgress(&replica.ScanRequest{Lo: token, Hi: token, After: []byte("key")}, []byte("key")))
+	require.False(t, pageMakesProgress(&replica.ScanRequest{Lo: token + 1, Hi: token + 9}, []byte("key")))
+	require.False(t, pageMakesProgress(&replica.ScanRequest{Hi: token - 1}, []byte("key")))
 }

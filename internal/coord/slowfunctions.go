@@ -10,32 +10,34 @@ import (
 )
 
 // reorderAbove is the run time of functions from which a queue no longer serves its calls in the order of their arrival.
-const reorderAbove = batchTime / 5
+const reorderAbove = maxBatchTime / 5
 
 // maxSharedLease limits the lease that a function gets because earlier ones were slow.
 const maxSharedLease = 4 * time.Second
 
-// A runTime estimates how long the functions of a key's Updates take. It follows a slower run at once.
-type runTime struct{ nanos atomic.Int64 }
+// A runTimeEstimate estimates how long the functions of a key's Updates take. It follows a slower run at once.
+type runTimeEstimate struct{ nanos atomic.Int64 }
 
-func (r *runTime) load() time.Duration { return time.Duration(r.nanos.Load()) }
+func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
 
-// note records the time of a function that has returned.
-func (r *runTime) note(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
+// observe records the time of a function that has returned.
+func (r *runTimeEstimate) observe(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
 
 // lease returns how long the next function is worth waiting for, before it is assumed to hang.
-func (r *runTime) lease() time.Duration { return min(max(2*r.load(), firstLease), maxSharedLease) }
+func (r *runTimeEstimate) lease() time.Duration {
+	return min(max(2*r.load(), initialLease), maxSharedLease)
+}
 
 // reorderLocked sorts a queue with slow functions, so that the key's time goes to the calls that can still succeed.
 // First come the calls that have a result, which the next write would invalidate. Last come those with too little time
 // left, since in an overloaded queue every call would otherwise get its turn too late.
-func (q *queue) reorderLocked() {
+func (q *keyQueue) reorderLocked() {
 	took := q.runTime.load()
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// A call that is in doubt must stay in front, or it could lose its receipt: see sendWritesLocked.
-	if anyInDoubt(q.calls) {
+	// A call that is in doubt must stay in front, or it could lose its receipt: see markWritesSentLocked.
+	if anyHasSentWrite(q.calls) {
 		return
 	}
 	q.hasRejoined = false
@@ -43,7 +45,7 @@ func (q *queue) reorderLocked() {
 	needed := run.Now().Add(2 * (q.lastPrepare + took))
 	rank := func(c *strongCall) int {
 		switch {
-		case c.lease > firstLease: // Its function has run, and was slow.
+		case c.lease > initialLease: // Its function has run, and was slow.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime
@@ -59,13 +61,13 @@ func (q *queue) reorderLocked() {
 }
 
 // leaseIn returns how long the call may keep the other calls of its queue waiting.
-func (c *strongCall) leaseIn(q *queue) time.Duration {
+func (c *strongCall) leaseIn(q *keyQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}
 	return max(c.lease, q.runTime.lease())
 }
 
-func anyInDoubt(calls []*strongCall) bool {
+func anyHasSentWrite(calls []*strongCall) bool {
 	return slices.ContainsFunc(calls, func(c *strongCall) bool { return c.proposal.InDoubt() })
 }

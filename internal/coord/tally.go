@@ -34,29 +34,29 @@ func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) 
 	return out
 }
 
-// An ack is what one owner said to a write.
-type ack struct {
-	err    error      // nil if it has the write
-	unsure bool       // it may have the write in spite of err
-	newer  vclock.Dot // what it holds, if err is Superseded
-	use    paxos.Use  // what it knows of the write then
-	epoch  uint64     // that it knows
-	open   bool       // it has a causal write, but beside an open promise
+// An writeReply is what one owner said to a write.
+type writeReply struct {
+	err          error      // nil if it has the write
+	unsure       bool       // it may have the write in spite of err
+	newer        vclock.Dot // what it holds, if err is Superseded
+	parentStatus paxos.Use  // what it knows of the write then
+	epoch        uint64     // that it knows
+	contested    bool       // it has a causal write, but beside an open promise
 	// overwritten says that a newer write came before a write-back, whose own call may thus make it again.
 	overwritten bool
 }
 
-// ackOf reads an owner's reply. It is the one place that takes the paxos.Use out of an objection's stamp.
-func (c *Coordinator) ackOf(status replica.Status, newer vclock.Dot, epoch uint64) ack {
+// newWriteReply reads an owner's reply. It is the one place that takes the paxos.Use out of an objection's stamp.
+func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
-		return ack{overwritten: !newer.IsZero()}
+		return writeReply{overwritten: !newer.IsZero()}
 	case status == replica.Superseded && !defences.Restamp:
-		return ack{}
+		return writeReply{}
 	case status == replica.Superseded && c.store.Clock.Observe(newer.Stamp) != nil:
-		return ack{err: errs.ClockSkew, unsure: true} // it took a stamp that others refuse
+		return writeReply{err: errs.ClockSkew, unsure: true} // it took a stamp that others refuse
 	}
-	return ack{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, use: paxos.UseOf(newer), epoch: epoch}
+	return writeReply{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, parentStatus: paxos.UseOf(newer), epoch: epoch}
 }
 
 // A tally counts the owners' answers to one write, made alone or in a batch. An owner votes for the write,
@@ -69,14 +69,14 @@ type tally struct {
 
 	// These describe the write, and are set before the first answer.
 
-	// heedsBallots says that the write is ordered with strong calls. It is not simply stamped above a ballot
+	// respectsBallots says that the write is ordered with strong calls. It is not simply stamped above a ballot
 	// that stands against it, since a strong write may have been built on it already (rule: plain-once).
-	heedsBallots      bool
-	underBallot       bool   // the record is a ballot's, and so is never stamped again
-	writeBack         bool   // the record is one that a read has found
-	overlooksBlankets bool   // see Level.overlooksBlankets
-	heard             uint64 // the owners that have answered an earlier attempt: see plainWrite.heard
-	earlier           *usage // what owners have told in earlier attempts under the same dot, or nil
+	respectsBallots      bool
+	underBallot          bool           // the record is a ballot's, and so is never stamped again
+	isReadRepair         bool           // the record is one that a read has found
+	ignoresRangePromises bool           // see Level.ignoresRangePromises
+	heard                uint64         // the owners that have answered an earlier attempt: see plainWrite.heard
+	earlier              *parentReports // what owners have told in earlier attempts under the same dot, or nil
 
 	// These sum up the answers.
 
@@ -84,9 +84,9 @@ type tally struct {
 	pending int
 	stored  uint64 // the owners that have voted or objected
 	// used, unused and overtaken are the owners that have told that paxos.Use. A vote counts as Used.
-	used, unused, overtaken uint64
+	used, unused, supersededUnseen uint64
 
-	outbid        bool   // an owner has objected with a ballot, or to one
+	preempted     bool   // an owner has objected with a ballot, or to one
 	overwritten   bool   // a newer write has reached an owner before this write-back
 	belowLowWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
 	unsure        bool   // an owner that has not voted may have the write
@@ -94,9 +94,9 @@ type tally struct {
 	epoch         uint64 // the newest that a refusal named
 }
 
-// heedsBallots reports whether the write f is ordered with strong calls.
-func heedsBallots(f *Failure, targets []cluster.Target) bool {
-	before, _ := sides(targets)
+// respectsBallots reports whether the write f is ordered with strong calls.
+func respectsBallots(f *Failure, targets []cluster.Target) bool {
+	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.Majority(bits.OnesCount64(before)) && defences.PlainOnce
 }
 
@@ -105,27 +105,27 @@ func (t *tally) reset(need replica.Need, owners int, start time.Time) {
 	clear(t.answers)
 }
 
-func (t *tally) note(i int, a ack) { t.noteAfter(run.Since(t.start), i, a) }
+func (t *tally) noteAnswer(i int, a writeReply) { t.noteTimedAnswer(run.Since(t.start), i, a) }
 
-// noteAfter counts the answer of target i, which took so long.
-func (t *tally) noteAfter(took time.Duration, i int, a ack) {
-	a = t.interpret(a)
-	t.noteUse(i, a)
+// noteTimedAnswer counts the answer of target i, which took so long.
+func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
+	a = t.reinterpretReply(a)
+	t.noteParentStatus(i, a)
 
-	objects := a.err == errs.Superseded
-	byBallot := t.underBallot || (t.heedsBallots && a.newer.Strong())
+	rejects := a.err == errs.Superseded
+	byBallot := t.underBallot || (t.respectsBallots && a.newer.Strong())
 	heardBefore := t.heard>>i&1 == 1
 	switch {
 	case a.err == nil:
 		t.Ack(i)
-	case objects && byBallot:
+	case rejects && byBallot:
 		t.Fail(i)
-		t.outbid = true
+		t.preempted = true
 		t.unsure = true
-	case objects && heardBefore: // What supersedes the write there has come since the call began, so it is concurrent.
+	case rejects && heardBefore: // What supersedes the write there has come since the call began, so it is concurrent.
 		a.err = nil
 		t.Ack(i)
-	case objects:
+	case rejects:
 		t.Superseded(i, a.newer)
 		t.belowLowWrite = t.belowLowWrite || paxos.FinalityOf(a.newer) == paxos.Low
 	default:
@@ -138,38 +138,38 @@ func (t *tally) noteAfter(took time.Duration, i int, a ack) {
 	t.pending--
 }
 
-// interpret decides whether an answer is an objection, where the owner cannot know what matters to the write.
-func (t *tally) interpret(a ack) ack {
-	blanketObjection := t.writeBack && a.err == errs.Superseded && !a.newer.IsZero()
-	if blanketObjection && t.overlooksBlankets {
-		return ack{}
+// reinterpretReply decides whether an answer is an objection, where the owner cannot know what matters to the write.
+func (t *tally) reinterpretReply(a writeReply) writeReply {
+	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
+	if rejectedByRangePromise && t.ignoresRangePromises {
+		return writeReply{}
 	}
-	if a.open && t.heedsBallots && defences.CausalVotes { // The open ballot may not have seen the causal write.
+	if a.contested && t.respectsBallots && defences.CausalVotes { // The open ballot may not have seen the causal write.
 		a.err = errs.Superseded
 		a.newer = paxos.Dot(0)
-		a.use = paxos.Unused
+		a.parentStatus = paxos.Unused
 	}
-	if a.overwritten && t.writeBack {
+	if a.overwritten && t.isReadRepair {
 		a.err = errs.Superseded
 		t.overwritten = true
 	}
 	return a
 }
 
-// noteUse counts the answer of target i to the question whether the write has ever been the newest at that owner. A vote
+// noteParentStatus counts the answer of target i to the question whether the write has ever been the newest at that owner. A vote
 // says yes. An objection carries a paxos.Use, and with Untraced the owner counts for neither side. See usage.
-func (t *tally) noteUse(i int, a ack) {
+func (t *tally) noteParentStatus(i int, a writeReply) {
 	votes := a.err == nil
-	objects := a.err == errs.Superseded
-	if votes || objects {
+	rejects := a.err == errs.Superseded
+	if votes || rejects {
 		t.stored |= 1 << i
 	}
 	switch {
-	case a.use == paxos.Overtaken:
-		t.overtaken |= 1 << i
-	case a.use == paxos.Used, votes:
+	case a.parentStatus == paxos.Overtaken:
+		t.supersededUnseen |= 1 << i
+	case a.parentStatus == paxos.Used, votes:
 		t.used |= 1 << i
-	case a.use == paxos.Unused && objects:
+	case a.parentStatus == paxos.Unused && rejects:
 		t.unused |= 1 << i
 	}
 }
@@ -180,19 +180,19 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 	if out.Verdict == replica.Done {
 		return out
 	}
-	out.heard = t.answered(targets)
-	out.usage = t.usage(targets)
-	out.overtaken = t.need.Met(t.overtaken)
-	out.outbid = t.outbid
-	out.inOrder = t.inOrder(targets)
-	out.inDoubt = out.Verdict == replica.Restamp && t.mayHaveBeenRead(targets)
+	out.heard = t.ownersThatStored(targets)
+	out.parentReports = t.parentReports(targets)
+	out.supersededUnseen = t.need.Met(t.supersededUnseen)
+	out.preempted = t.preempted
+	out.inOrder = t.isOrderedByMajority(targets)
+	out.mayHaveBeenRead = out.Verdict == replica.Restamp && t.mayHaveBeenRead(targets)
 	out.overwritten = t.overwritten
 	return out
 }
 
-// decided reports whether more answers are of no use. An owner that knows a newer epoch decides
+// isDecided reports whether more answers are of no use. An owner that knows a newer epoch decides
 // that the write goes on in it.
-func (t *tally) decided(targets []cluster.Target) bool {
+func (t *tally) isDecided(targets []cluster.Target) bool {
 	return t.verdict(targets) != replica.Pending || t.stale
 }
 
@@ -200,7 +200,7 @@ func (t *tally) decided(targets []cluster.Target) bool {
 // a majority, from owners that are not known to be slow. They are worth a short wait: the write may have
 // been read at them already, and would then take effect a second time if it were made again.
 func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
-	if t.Verdict() == replica.Done || !t.objected() || t.stale {
+	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
 	}
 	votes := t.votes()
@@ -214,16 +214,16 @@ func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 	return t.need.Met(hopeful) || mayGainMajority
 }
 
-// worthAWait reports whether the answers that are missing can change what the caller of a write that has
+// shouldAwaitMoreAnswers reports whether the answers that are missing can change what the caller of a write that has
 // not succeeded is told.
-func (t *tally) worthAWait(targets []cluster.Target) bool {
-	if !t.writeBack && t.refusedSoFar() {
+func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
+	if !t.isReadRepair && t.refusedSoFar() {
 		return true
 	}
-	if !t.heedsBallots || t.overwritten {
+	if !t.respectsBallots || t.overwritten {
 		return false
 	}
-	return t.mayYetSucceed(targets) || t.mayYetTellUse(targets)
+	return t.mayYetSucceed(targets) || t.mayYetLearnParentStatus(targets)
 }
 
 // votes has a bit for each target that has acknowledged the write.
@@ -236,30 +236,30 @@ func (t *tally) votes() (set uint64) {
 	return set
 }
 
-// inOrder reports whether a write at a level above a majority has its place in the key's order, although
+// isOrderedByMajority reports whether a write at a level above a majority has its place in the key's order, although
 // an owner holds a newer one. A majority has voted for this write, so reads may have shown it, and the newer
 // one cannot have been acknowledged before it began. That would not follow if the newer one had a low level
 // (rule: superseded).
-func (t *tally) inOrder(targets []cluster.Target) bool {
-	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && isMajority(targets, t.votes())
+func (t *tally) isOrderedByMajority(targets []cluster.Target) bool {
+	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, t.votes())
 }
 
 // mayHaveBeenRead reports whether a write that is to be stamped again has too few objections to be sure that no
 // read has shown it (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
-	_, unused := t.uses(targets)
-	return t.Verdict() == replica.Restamp && t.heedsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
+	_, unused := t.parentStatusMasks(targets)
+	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
 }
 
 // verdict is Verdict, but for a write that may have been read and lacks answers that its level needs in any
 // case. These tell whether it has taken effect, so it waits for them, or fails, and is not stamped again on a guess.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
-	wouldRestamp := t.Verdict() == replica.Restamp && !t.outbid && !t.writeBack
+	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
 		return t.Verdict()
 	}
 	lacksAnswers := !t.need.Met(t.stored)
-	inDoubt := !t.inOrder(targets) && t.mayHaveBeenRead(targets)
+	inDoubt := !t.isOrderedByMajority(targets) && t.mayHaveBeenRead(targets)
 	if !lacksAnswers || !inDoubt {
 		return replica.Restamp
 	}
@@ -275,8 +275,8 @@ func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	return replica.Impossible
 }
 
-// objected reports whether an owner holds, or has promised, something above the write.
-func (t *tally) objected() bool { return t.outbid || t.Verdict() == replica.Restamp }
+// wasRejected reports whether an owner holds, or has promised, something above the write.
+func (t *tally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
 
 // refusedSoFar reports whether the write has failed and all that answered refused it. The rest
 // is worth a short wait: if they refuse too, the caller learns that nothing was stored.
@@ -284,9 +284,9 @@ func (t *tally) refusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
-// report puts into f how a write stands that has not met its level. An owner that holds a
+// fillFailure puts into f how a write stands that has not met its level. An owner that holds a
 // newer write may keep this one as well.
-func (t *tally) report(f *Failure, targets []cluster.Target) {
+func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	f.Received = t.Acked()
 	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
 	mayBeStored := t.Acked() > 0 || t.unsure || t.pending > 0
@@ -300,25 +300,25 @@ func (t *tally) report(f *Failure, targets []cluster.Target) {
 func (t *tally) noteSilent(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
-		if !a.Done && t.objected() && waited >= patienceFor(targets[i:i+1]) {
+		if !a.Done && t.wasRejected() && waited >= hedgeDelay(targets[i:i+1]) {
 			targets[i].NoteRead(run.Now(), waited)
 		}
 	}
 }
 
-// answered are the owners that have stored the write, and told whether they hold a newer one.
-func (t *tally) answered(targets []cluster.Target) (uids []uint64) {
+// ownersThatStored are the owners that have stored the write, and told whether they hold a newer one.
+func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)
-		if stored && targets[i].StandIn == nil && !t.outbid {
+		if stored && targets[i].StandIn == nil && !t.preempted {
 			uids = append(uids, targets[i].UID)
 		}
 	}
 	return uids
 }
 
-// among has a bit for each of the targets that is named.
-func among(targets []cluster.Target, uids []uint64) (set uint64) {
+// maskOfUIDs has a bit for each of the targets that is named.
+func maskOfUIDs(targets []cluster.Target, uids []uint64) (set uint64) {
 	for i := 0; len(uids) > 0 && i < len(targets); i++ {
 		if slices.Contains(uids, targets[i].UID) {
 			set |= 1 << i
@@ -327,8 +327,8 @@ func among(targets []cluster.Target, uids []uint64) (set uint64) {
 	return set
 }
 
-// missed are the owners for which a hint of the write is of use.
-func (t *tally) missed(targets []cluster.Target) (uids []uint64) {
+// ownersNeedingHint are the owners for which a hint of the write is of use.
+func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		voted := a.Done && a.Err == nil
 		hasNewer := targets[i].StandIn == nil && (a.Err == errs.Superseded || a.Err == errs.Behind)
@@ -339,30 +339,30 @@ func (t *tally) missed(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// A usage is what the owners have told of a plain write that has met a ballot, in all attempts under
+// A parentReports is what the owners have told of a plain write that has met a ballot, in all attempts under
 // one dot. It decides whether a write that another plain one has replaced is made again (rule: plain-once).
 //
 // If a majority has had the write as its newest, the one that replaced it cannot have been acknowledged
 // before the call began, so the write counts as made. If a majority never has, nobody can have read it.
 // One owner's word proves neither.
-type usage struct {
+type parentReports struct {
 	// used has the UIDs of the owners that have said Used once, and unused of those that have said Unused
 	// or refused it each time. An owner may forget a vote, so one whose answer was missed is in neither.
 	used, unused []uint64
 	verdict      paxos.Use
 }
 
-// uses joins the answers so far with those of earlier attempts.
-func (t *tally) uses(targets []cluster.Target) (used, unused uint64) {
+// parentStatusMasks joins the answers so far with those of earlier attempts.
+func (t *tally) parentStatusMasks(targets []cluster.Target) (used, unused uint64) {
 	if t.earlier == nil {
 		return t.used, t.unused
 	}
-	return t.used | among(targets, t.earlier.used), t.unused & among(targets, t.earlier.unused)
+	return t.used | maskOfUIDs(targets, t.earlier.used), t.unused & maskOfUIDs(targets, t.earlier.unused)
 }
 
-// use is what a majority has told of the write, or Untraced.
-func (t *tally) use(targets []cluster.Target) paxos.Use {
-	switch used, unused := t.uses(targets); {
+// majorityParentStatus is what a majority has told of the write, or Untraced.
+func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.Use {
+	switch used, unused := t.parentStatusMasks(targets); {
 	case isMajority(targets, used):
 		return paxos.Used
 	case isMajority(targets, unused):
@@ -371,10 +371,10 @@ func (t *tally) use(targets []cluster.Target) paxos.Use {
 	return paxos.Untraced
 }
 
-// usage gives what the next attempt must know of this one and the earlier ones.
-func (t *tally) usage(targets []cluster.Target) *usage {
-	u := &usage{verdict: t.use(targets)}
-	used, unused := t.uses(targets)
+// parentReports gives what the next attempt must know of this one and the earlier ones.
+func (t *tally) parentReports(targets []cluster.Target) *parentReports {
+	u := &parentReports{verdict: t.majorityParentStatus(targets)}
+	used, unused := t.parentStatusMasks(targets)
 	for i := range targets {
 		if used>>i&1 == 1 {
 			u.used = append(u.used, targets[i].UID)
@@ -387,11 +387,11 @@ func (t *tally) usage(targets []cluster.Target) *usage {
 	return u
 }
 
-// mayYetTellUse reports whether a plain write has met a ballot, no majority has used it, and an owner that
+// mayYetLearnParentStatus reports whether a plain write has met a ballot, no majority has used it, and an owner that
 // is not known to be slow has yet to answer. Without that answer the owner counts for nothing in later attempts.
-func (t *tally) mayYetTellUse(targets []cluster.Target) bool {
-	metBallot := t.outbid || (t.earlier != nil && t.objected())
-	if !metBallot || t.underBallot || t.stale || t.use(targets) == paxos.Used {
+func (t *tally) mayYetLearnParentStatus(targets []cluster.Target) bool {
+	metBallot := t.preempted || (t.earlier != nil && t.wasRejected())
+	if !metBallot || t.underBallot || t.stale || t.majorityParentStatus(targets) == paxos.Used {
 		return false
 	}
 	for i, a := range t.answers {
@@ -405,6 +405,6 @@ func (t *tally) mayYetTellUse(targets []cluster.Target) bool {
 // isMajority reports whether the owners in set are a majority on both sides of a move.
 func isMajority(targets []cluster.Target, set uint64) bool {
 	most := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(set&of) > bits.OnesCount64(of) }
-	before, after := sides(targets)
+	before, after := oldAndNewOwners(targets)
 	return most(before) && most(after)
 }

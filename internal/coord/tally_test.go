@@ -32,7 +32,7 @@ func (r *race) attempt(w Write, stamp uint64, number int) {
 	r.longest = max(r.longest, number)
 	var t tally
 	t.reset(replica.Need{Count: replica.Majority(len(r.targets))}, len(r.targets), time.Now())
-	t.heard = among(r.targets, w.heard)
+	t.heard = maskOfUIDs(r.targets, w.heard)
 	if r.forgives && number > 1 {
 		t.heard = ^uint64(0)
 	}
@@ -48,7 +48,7 @@ func (r *race) answer(t tally, w Write, stamp uint64, number int) {
 		return
 	case replica.Restamp:
 		w.heard = append([]uint64(nil), w.heard...)
-		new(Coordinator).restamp(&w, t.Newer(), t.answered(r.targets), 0)
+		new(Coordinator).resetForNewTimestamp(&w, t.Newer(), t.ownersThatStored(r.targets), 0)
 		r.attempt(w, w.above.Stamp+1, number+1)
 		return
 	}
@@ -58,12 +58,12 @@ func (r *race) answer(t tally, w Write, stamp uint64, number int) {
 		}
 		for _, concurrent := range []uint64{0, stamp + 1, stamp + 2*earlierStamp} {
 			held := max(concurrent, r.holders>>i&1*earlierStamp)
-			next, a := t, ack{}
+			next, a := t, writeReply{}
 			next.answers = append([]Answer(nil), t.answers...)
 			if held > stamp {
-				a = ack{err: errs.Superseded, newer: vclock.Dot{Stamp: held}}
+				a = writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: held}}
 			}
-			next.note(i, a)
+			next.noteAnswer(i, a)
 			r.answer(next, w, stamp, number)
 		}
 	}
@@ -95,21 +95,21 @@ func TestWriteEndsAboveEarlierOnes(t *testing.T) {
 // TestNoGuessAtAll: in every order of votes, objections, failures and silence, a write at All is stamped again only
 // when the objections leave no majority that could have voted for it. It waits only for owners that may still answer.
 func TestNoGuessAtAll(t *testing.T) {
-	objection := ack{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.Self).PlainActor(paxos.Tentative)}}
+	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.Self).PlainActor(paxos.Tentative)}}
 	for owners := 1; owners <= 5; owners++ {
 		targets, restamps := make([]cluster.Target, owners), 0
 		var search func(now tally, objections int)
 		search = func(now tally, objections int) {
-			if now.verdict(targets) == replica.Restamp && !now.inOrder(targets) {
+			if now.verdict(targets) == replica.Restamp && !now.isOrderedByMajority(targets) {
 				restamps++
 				require.Less(t, owners-objections, replica.Majority(owners), "%v", now.answers)
 			}
-			require.True(t, now.decided(targets) || now.pending > 0)
+			require.True(t, now.isDecided(targets) || now.pending > 0)
 			for i := range targets {
-				for n, a := range []ack{{}, objection, {err: errs.Down, unsure: true}} {
+				for n, a := range []writeReply{{}, objection, {err: errs.Down, unsure: true}} {
 					if next := now; !now.answers[i].Done {
 						next.answers = append([]Answer(nil), now.answers...)
-						next.note(i, a)
+						next.noteAnswer(i, a)
 						search(next, objections+n%2)
 					}
 				}
@@ -117,7 +117,7 @@ func TestNoGuessAtAll(t *testing.T) {
 		}
 		var start tally
 		start.reset(replica.Need{Count: owners}, owners, time.Now())
-		start.heedsBallots = true
+		start.respectsBallots = true
 		search(start, 0)
 		require.Positive(t, restamps)
 	}
@@ -126,38 +126,38 @@ func TestNoGuessAtAll(t *testing.T) {
 // TestUsageNeedsAMajority: an owner may hold a strong write that has lost, so its word alone must not
 // acknowledge the plain write on which that was built.
 func TestUsageNeedsAMajority(t *testing.T) {
-	says := func(use paxos.Use) ack {
-		return ack{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), use: use}
+	says := func(use paxos.Use) writeReply {
+		return writeReply{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), parentStatus: use}
 	}
 	used, unused, untraced := says(paxos.Used), says(paxos.Unused), says(paxos.Untraced)
-	vote, silent := ack{}, ack{err: errs.Timeout}
+	vote, silent := writeReply{}, writeReply{err: errs.Timeout}
 	targets := make([]cluster.Target, 3)
 	for i := range targets {
 		targets[i].Node = new(cluster.Node)
 		targets[i].UID = uint64(i + 1)
 	}
 	for name, c := range map[string]struct {
-		attempts [][3]ack
+		attempts [][3]writeReply
 		want     paxos.Use
 	}{
-		"two have had it":                {[][3]ack{{used, unused, used}}, paxos.Used},
-		"one has, and one has voted":     {[][3]ack{{used, vote, silent}}, paxos.Used},
-		"only one has":                   {[][3]ack{{used, unused, unused}}, paxos.Unused},
-		"the third one is silent":        {[][3]ack{{used, unused, silent}}, paxos.Untraced},
-		"the third one has crashed":      {[][3]ack{{used, unused, untraced}}, paxos.Untraced},
-		"two have not":                   {[][3]ack{{untraced, unused, unused}}, paxos.Unused},
-		"an earlier vote counts":         {[][3]ack{{vote, unused, unused}, {unused, used, unused}}, paxos.Used},
-		"a missed answer may have voted": {[][3]ack{{vote, unused, silent}, {unused, unused, unused}}, paxos.Untraced},
+		"two have had it":                {[][3]writeReply{{used, unused, used}}, paxos.Used},
+		"one has, and one has voted":     {[][3]writeReply{{used, vote, silent}}, paxos.Used},
+		"only one has":                   {[][3]writeReply{{used, unused, unused}}, paxos.Unused},
+		"the third one is silent":        {[][3]writeReply{{used, unused, silent}}, paxos.Untraced},
+		"the third one has crashed":      {[][3]writeReply{{used, unused, untraced}}, paxos.Untraced},
+		"two have not":                   {[][3]writeReply{{untraced, unused, unused}}, paxos.Unused},
+		"an earlier vote counts":         {[][3]writeReply{{vote, unused, unused}, {unused, used, unused}}, paxos.Used},
+		"a missed answer may have voted": {[][3]writeReply{{vote, unused, silent}, {unused, unused, unused}}, paxos.Untraced},
 	} {
-		var told *usage
+		var told *parentReports
 		for _, answers := range c.attempts {
 			var attempt tally
 			attempt.reset(replica.Need{Count: 2}, len(targets), time.Now())
-			attempt.heedsBallots, attempt.earlier = true, told
+			attempt.respectsBallots, attempt.earlier = true, told
 			for i, a := range answers {
-				attempt.note(i, a)
+				attempt.noteAnswer(i, a)
 			}
-			told = attempt.usage(targets)
+			told = attempt.parentReports(targets)
 		}
 		require.Equal(t, c.want, told.verdict, name)
 	}

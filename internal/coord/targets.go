@@ -13,26 +13,26 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// targetRoom holds the targets of a call on its stack, unless there are unusually many.
-type targetRoom [8]cluster.Target
+// targetBuffer holds the targets of a call on its stack, unless there are unusually many.
+type targetBuffer [8]cluster.Target
 
-// choose gives, in dst's memory, the owners of partition p that the call f goes to, and which
+// chooseTargets gives, in dst's memory, the owners of partition p that the call f goes to, and which
 // of them must answer. It fills in the numbers of f, and fails if too few are up. A read at a
 // local level stays in this data centre; a write goes to all owners.
-func choose(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
+func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	targets := v.Targets(dst, p)
 	moving := v.Moving(p)
-	need, err := f.Level.need(targets)
+	need, err := f.Level.requiredAnswers(targets)
 	if moving {
-		targets, need, err = chooseJoint(f, targets)
+		targets, need, err = chooseJointTargets(f, targets)
 	}
 	switch {
 	case f.sloppy && !v.Sloppy:
 		return nil, need, errs.Invalidf("{Sloppy|a sloppy write}, but the cluster was formed without {Options.SloppyQuorum|--sloppy-quorum}")
 	case f.sloppy:
 		findStandIns(v, p, f.Level, targets)
-	case err == nil && !moving && f.Level.local() && f.reads():
-		targets = slices.DeleteFunc(targets, far)
+	case err == nil && !moving && f.Level.isLocal() && f.isRead():
+		targets = slices.DeleteFunc(targets, isInOtherCentre)
 		need = replica.Need{Count: need.Total()}
 	}
 	var down uint64
@@ -71,9 +71,9 @@ func sameOwners(v *cluster.View, p, q int) bool {
 	return true
 }
 
-// askedAtFirst gives how many targets a read asks at its start. That is one more than it needs if it is time to
+// planInitialTargets gives how many targets a read asks at its start. That is one more than it needs if it is time to
 // try a slow owner again. That one is moved up; the read does not wait for it.
-func askedAtFirst(targets []cluster.Target, need replica.Need, moving bool, now time.Time) int {
+func planInitialTargets(targets []cluster.Target, need replica.Need, moving bool, now time.Time) int {
 	switch {
 	case moving:
 		return need.Prefix(len(targets))
@@ -90,12 +90,12 @@ func askedAtFirst(targets []cluster.Target, need replica.Need, moving bool, now 
 	return n
 }
 
-// patienceFor is how long the answers of healthy targets are waited for, if the call can do without them.
-func patienceFor(targets []cluster.Target) time.Duration {
+// hedgeDelay is how long the answers of healthy targets are waited for, if the call can do without them.
+func hedgeDelay(targets []cluster.Target) time.Duration {
 	return cluster.HedgeAfter + cluster.LongestRoundTrip(targets)
 }
 
-func far(t cluster.Target) bool { return !t.Near }
+func isInOtherCentre(t cluster.Target) bool { return !t.Near }
 
 // findStandIns finds, for each owner that is down, a live member to keep a counted hint: the
 // next fallback, or else this node, in the owner's data centre if the level counts by centre.
@@ -110,7 +110,7 @@ func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target)
 	}
 	for i, t := range targets {
 		fits := func(j int32) bool {
-			return t.Down && v.Nodes[j].Up() && (!level.byCentre() || v.Nodes[j].Centre == t.Centre)
+			return t.Down && v.Nodes[j].Up() && (!level.countsPerDataCentre() || v.Nodes[j].Centre == t.Centre)
 		}
 		if n := slices.IndexFunc(free, fits); n >= 0 {
 			targets[i].StandIn = &v.Nodes[free[n]]
@@ -119,16 +119,16 @@ func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target)
 	}
 }
 
-// inRingOrder orders the owners of partition p in the same way at every node.
-func inRingOrder(v *cluster.View, p int, targets []cluster.Target) {
+// sortInRingOrder orders the owners of partition p in the same way at every node.
+func sortInRingOrder(v *cluster.View, p int, targets []cluster.Target) {
 	position := func(t cluster.Target) int {
 		return slices.IndexFunc(v.Ring.Owners(p), func(i int32) bool { return v.Nodes[i].UID == t.UID })
 	}
 	slices.SortFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(position(a), position(b)) })
 }
 
-// healthyFirst moves degraded targets behind the others, and dead ones to the end.
-func healthyFirst(targets []cluster.Target) {
+// sortHealthyFirst moves degraded targets behind the others, and dead ones to the end.
+func sortHealthyFirst(targets []cluster.Target) {
 	class := func(t *cluster.Target) int {
 		switch {
 		case t.Down:
@@ -151,8 +151,8 @@ func uidsOf(targets []cluster.Target, set uint64) (uids []uint64) {
 	return uids
 }
 
-// where has a bit for each target that meets a condition.
-func where(targets []cluster.Target, meets func(cluster.Target) bool) (set uint64) {
+// maskWhere has a bit for each target that meets a condition.
+func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set uint64) {
 	for i, t := range targets {
 		if meets(t) {
 			set |= 1 << i
@@ -161,32 +161,32 @@ func where(targets []cluster.Target, meets func(cluster.Target) bool) (set uint6
 	return set
 }
 
-// betterAvoided has a bit for each target that a read should not wait for, if a ballot can end it instead. These are
+// targetsToAvoid has a bit for each target that a read should not wait for, if a ballot can end it instead. These are
 // the owners that are down or stand still, and those that stall while enough others do not.
-func betterAvoided(targets []cluster.Target, need replica.Need) uint64 {
-	unresponsive := where(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
+func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
+	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
 		return unresponsive
 	}
-	return where(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
+	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// patienceForOthers is how long a read waits for owners that may spare it a ballot or a write-back. Where most owners
+// optionalReadTimeout is how long a read waits for owners that may spare it a ballot or a write-back. Where most owners
 // are slow, those are slower still, and would add to their load. So only the time for one is kept back.
-func patienceForOthers(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
-	slow := where(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
+func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
+	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
-		return patienceFor(targets)
+		return hedgeDelay(targets)
 	}
-	return max(patienceFor(targets), deadline.Sub(run.Now())/2)
+	return max(hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
 // While a partition moves, a call needs its level among the old owners and among the new ones
 // (rule: joint-quorum). A new owner answers reads with what it has so far, like any owner that
 // is behind: the old ones have the value, and its answer proves that the move has not ended.
 
-// sides gives the old and the new owners among the targets, a bit each.
-func sides(targets []cluster.Target) (before, after uint64) {
+// oldAndNewOwners gives the old and the new owners among the targets, a bit each.
+func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
 	for i := range targets {
 		if !targets[i].Incoming {
 			before |= 1 << i
@@ -198,27 +198,27 @@ func sides(targets []cluster.Target) (before, after uint64) {
 	return before, after
 }
 
-func incoming(t cluster.Target) bool { return t.Incoming }
+func isIncoming(t cluster.Target) bool { return t.Incoming }
 
 // jointNeed is Level.need for the call f on a moving partition.
 func jointNeed(f *Failure, targets []cluster.Target) (replica.Need, error) {
-	before, after := sides(targets)
+	before, after := oldAndNewOwners(targets)
 	switch {
-	case f.reads() && !defences.OldOwners:
+	case f.isRead() && !defences.OldOwners:
 		before = after
-	case f.stranded, f.reads() && !defences.JointReads, !f.reads() && !defences.JointWrites:
+	case f.stranded, f.isRead() && !defences.JointReads, !f.isRead() && !defences.JointWrites:
 		after = before
 	}
-	old, err := f.Level.groups(targets, before)
-	next, bad := f.Level.groups(targets, after)
-	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, bad)
+	old, err := f.Level.quorumGroups(targets, before)
+	next, decodeErr := f.Level.quorumGroups(targets, after)
+	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, decodeErr)
 }
 
-// chooseJoint orders the targets so that the first ones are enough, and as few as can be, and
+// chooseJointTargets orders the targets so that the first ones are enough, and as few as can be, and
 // gives the need in that order. Owners that stay count twice, so they come first.
-func chooseJoint(f *Failure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
-	if f.Level.local() && f.reads() {
-		targets = slices.DeleteFunc(targets, far)
+func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
+	if f.Level.isLocal() && f.isRead() {
+		targets = slices.DeleteFunc(targets, isInOtherCentre)
 	}
 	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(JointRank(&a), JointRank(&b)) })
 	need, err := jointNeed(f, targets)
@@ -254,19 +254,19 @@ func JointRank(t *cluster.Target) int {
 // holdersNeeded is which of the targets must hold what a read returns: a majority if the read
 // needs as many answers, else none (rule: write-back). During a move that goes for each side,
 // but not for the new one if the record is settled: all old owners have it, so the pull brings it.
-func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, settled bool) (holders replica.Need) {
+func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, behindHorizon bool) (holders replica.Need) {
 	if len(need.Groups) == 0 {
 		if majority := replica.Majority(len(targets)); need.Count >= majority {
 			holders.Count = majority
 		}
 		return holders
 	}
-	before, after := sides(targets)
-	if settled || !defences.JointWriteBack {
+	before, after := oldAndNewOwners(targets)
+	if behindHorizon || !defences.JointWriteBack {
 		after = before
 	}
 	for _, side := range []uint64{before, after} {
-		groups, _ := level.groups(targets, side)
+		groups, _ := level.quorumGroups(targets, side)
 		if majority := replica.Majority(bits.OnesCount64(side)); (replica.Need{Groups: groups}).Total() >= majority {
 			holders.Groups = append(holders.Groups, replica.Group{Of: side, Count: majority})
 		}
@@ -276,7 +276,7 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, set
 
 // ReadNeed gives the owners that a read of partition p may ask, up or not, and which must answer.
 func ReadNeed(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
-	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.local() && far(t) })
+	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherCentre(t) })
 	need, err := jointNeed(&Failure{Op: OpGet, Level: level}, targets)
 	return targets, need, err
 }

@@ -22,7 +22,7 @@ import (
 // MaxReruns is how often Update runs its function again.
 const MaxReruns = 8
 
-var errTurn = errors.New("earlier calls of the key through this node were not over")
+var errQueuedTooLong = errors.New("earlier calls of the key through this node were not over")
 
 // A Change is the function of an Update. It makes a write of a key's siblings, whose expiry it judges by
 // now. It may close the node.
@@ -37,7 +37,7 @@ type Updated struct {
 // Update has change make the next value of w's key, at w's level. It enters run.Lifecycle.Calls itself, and
 // leaves that while change runs.
 func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrote Updated, err error) {
-	path := c.pathOf(w)
+	path := c.writePathOf(w)
 	if w.Step != nil && path != ballotPath {
 		return wrote, ErrNoBallot
 	}
@@ -76,7 +76,7 @@ type strongUpdate struct {
 	write Write            // which that has made
 	abort error            // or the error that it has given
 
-	added strongChange // what a Step has added to a counter or set
+	added strongMutation // what a Step has added to a counter or set
 
 	ofEarlierRuns []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
 }
@@ -92,7 +92,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	u.strongCall.decide = u.decide
 	u.runsFunction = true
 	if w.Step != nil {
-		u.confirm = func(f *paxos.Found, now time.Time) (decision, error) { return u.added.confirm(u.strongCall, f, now) }
+		u.confirm = func(f *paxos.Found, now time.Time) (callDecision, error) {
+			return u.added.confirm(u.strongCall, f, now)
+		}
 	}
 	defer func() {
 		if !u.closed {
@@ -101,23 +103,23 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	}()
 	if session.HasSeen(ctx, w.Key) { // the read brings the session's earlier writes to a majority
 		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
-			return Updated{}, u.failure.Because(kindOf(err))
+			return Updated{}, u.failure.Because(failureKind(err))
 		}
 	}
-	if err := c.gatherFromAll(ctx, w); err != nil {
-		return Updated{}, asPartOf(OpUpdate, err)
+	if err := c.readRepairIfLevelAll(ctx, w); err != nil {
+		return Updated{}, withOpName(OpUpdate, err)
 	}
 	out, err := u.run()
 	switch {
 	case err != nil:
 		return Updated{}, err
 	case out.answer == errs.Conflict:
-		return Updated{}, &Conflict{Key: w.Key, Held: noteShown(ctx, w.Key, out.held), At: out.at}
+		return Updated{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
-		noteShown(ctx, w.Key, out.held)
+		noteReadInSession(ctx, w.Key, out.held)
 		return Updated{}, Abort{Err: u.abort}
 	case out.wrote == nil: // it has deleted what was not there
-		noteShown(ctx, w.Key, out.held)
+		noteReadInSession(ctx, w.Key, out.held)
 		return Updated{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
@@ -132,7 +134,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 // errAborted stands for the error of the function while that is not the answer yet.
 var errAborted = errors.New("the function has ended the update")
 
-func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
+func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, error) {
 	alive := siblings.Alive(f.Set, now)
 	same := func(a, b vclock.Sibling) bool { // A Touch keeps the dot, and so does a renewed change.
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
@@ -140,14 +142,14 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
 		// Callers keep what the last run has seen. So none may follow a run whose write can still take effect
 		// (rule: last-run).
-		if u.revivable && defences.LastRun {
-			return decision{postpone: true}, nil
+		if u.writeMayResurface && defences.LastRun {
+			return callDecision{postpone: true}, nil
 		}
 		if u.runs > MaxReruns {
-			return decision{answer: errs.Conflict}, nil
+			return callDecision{answer: errs.Conflict}, nil
 		}
 		if u.coord.life.Closing.Load() {
-			return decision{}, u.failure.Because(errs.Closed)
+			return callDecision{}, u.failure.Because(errs.Closed)
 		}
 		if u.runs > 0 {
 			u.coord.Counts.Reruns.Add(1)
@@ -159,31 +161,31 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (decision, error) {
 		}
 		u.runs = u.runs + 1
 		u.shown = alive
-		own := withOwnValues(f.Set) // the function may write into them
-		u.runOutside(func() { u.write, u.abort = u.change(own, now) })
+		own := cloneValues(f.Set) // the function may write into them
+		u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })
 	}
 	u.added.Mutation = nil
 	switch deletes := u.write.Op == OpDelete; {
 	case u.closed:
-		return decision{}, u.failure.Because(errs.Closed)
+		return callDecision{}, u.failure.Because(errs.Closed)
 	case u.abort != nil:
-		return withoutWrite(f.Set, now, errAborted), nil
+		return decideWithoutWrite(f.Set, now, errAborted), nil
 	case deletes && len(alive) == 0 && u.write.Step == nil:
-		return withoutWrite(f.Set, now, nil), nil
+		return decideWithoutWrite(f.Set, now, nil), nil
 	case deletes && u.write.Step != nil && u.write.Step.SparesUnseen:
-		return decision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}, nil
+		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true}}, nil
 	case deletes:
-		return decision{write: &deletion}, nil
+		return callDecision{write: &deletion}, nil
 	}
-	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiry(&u.write.Options)}
+	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryDeadline(&u.write.Options)}
 	if u.write.Step != nil {
-		value.Value = u.added.adopt(f, alive, value.Value)
+		value.Value = u.added.adoptScriptValue(f, alive, value.Value)
 	}
 	causal := staysCausal(f.Set, alive, value.Value)
-	return decision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
+	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
 }
 
-func withOwnValues(set vclock.Set) vclock.Set {
+func cloneValues(set vclock.Set) vclock.Set {
 	set.Siblings = slices.Clone(set.Siblings)
 	for i := range set.Siblings {
 		set.Siblings[i].Value = bytes.Clone(set.Siblings[i].Value)

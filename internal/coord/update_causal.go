@@ -15,8 +15,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// patience is how long the first run of a causal Update's function keeps the others of its key waiting.
-const patience = 500 * time.Millisecond
+// initialLockLease is how long the first run of a causal Update's function keeps the others of its key waiting.
+const initialLockLease = 500 * time.Millisecond
 
 // An Abort is the error of an Update that its function has ended.
 type Abort struct {
@@ -46,32 +46,32 @@ type causalUpdate struct {
 	stored   vclock.Dot
 	replaced []vclock.Sibling
 
-	unlock   func() // nil unless it has the key's turn
-	patience time.Duration
+	unlock    func() // nil unless it has the key's turn
+	lockLease time.Duration
 }
 
 // updateCausal reads a key, has change make a write of its siblings, and stores that unless it meets
 // values that change has not seen; then it runs change again.
 func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, change Change) (Updated, error) {
-	u := causalUpdate{coord: c, key: key, options: o, patience: patience}
+	u := causalUpdate{coord: c, key: key, options: o, lockLease: initialLockLease}
 	wrote, err := u.run(ctx, change)
 	if err != nil {
-		return Updated{}, u.outcome(err)
+		return Updated{}, u.finalError(err)
 	}
 	session.Of(ctx).Note(key, wrote.Version)
 	return *wrote, nil
 }
 
 func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error) {
-	defer u.giveUpTurn()
+	defer u.unlockKey()
 	for range 1 + MaxReruns {
-		if err := u.takeTurn(ctx); err != nil {
+		if err := u.lockAndRead(ctx); err != nil {
 			return nil, err
 		}
 		if u.coord.life.Closing.Load() {
 			return nil, errs.Closed
 		}
-		shown, err := u.shown()
+		shown, err := u.visibleSiblings()
 		if err != nil {
 			return nil, err
 		}
@@ -79,7 +79,7 @@ func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error)
 		if err != nil {
 			return nil, Abort{err, !u.stored.IsZero()}
 		}
-		w.stuck = u.giveUpTurn
+		w.onOwnerHang = u.unlockKey
 		if wrote, err := u.write(ctx, shown, &w); wrote != nil || err != nil {
 			return wrote, err
 		}
@@ -88,16 +88,16 @@ func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error)
 	return nil, &Conflict{Key: u.key, Held: u.held}
 }
 
-// takeTurn waits for the earlier Updates of the key through this node and then reads the key, unless the
+// lockAndRead waits for the earlier Updates of the key through this node and then reads the key, unless the
 // call has the turn already.
-func (u *causalUpdate) takeTurn(ctx context.Context) (err error) {
+func (u *causalUpdate) lockAndRead(ctx context.Context) (err error) {
 	if u.unlock != nil {
 		return nil
 	}
 	deadline, _ := ctx.Deadline()
 	u.unlock, err = u.coord.updating.Lock(ctx, u.key, deadline)
 	if err != nil {
-		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errTurn}.Because(err)
+		return Failure{Op: OpUpdate, Key: u.key, Level: u.options.Level, Cause: errQueuedTooLong}.Because(err)
 	}
 	if !u.coord.life.Calls.Enter() {
 		return errs.Closed
@@ -111,7 +111,7 @@ func (u *causalUpdate) takeTurn(ctx context.Context) (err error) {
 	return err
 }
 
-func (u *causalUpdate) giveUpTurn() {
+func (u *causalUpdate) unlockKey() {
 	if u.unlock != nil {
 		u.unlock()
 		u.unlock = nil
@@ -123,12 +123,12 @@ func (u *causalUpdate) giveUpTurn() {
 func (u *causalUpdate) runChange(ctx context.Context, change Change, shown vclock.Set) (Write, error) {
 	began := run.Now()
 	deadline, _ := ctx.Deadline()
-	timer := time.AfterFunc(min(u.patience, deadline.Sub(began)), u.unlock)
+	timer := time.AfterFunc(min(u.lockLease, deadline.Sub(began)), u.unlock)
 	defer func() { // also if the function panics
 		if !timer.Stop() {
 			u.unlock = nil
 		}
-		u.patience = max(u.patience, 2*run.Since(began))
+		u.lockLease = max(u.lockLease, 2*run.Since(began))
 	}()
 	return change(shown, u.coord.cluster.AgreedTime())
 }
@@ -152,48 +152,48 @@ func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (rep
 	if c.cluster.IsStrandedWithoutMajority() {
 		return replica.Record{}, c.cluster.NotReady()
 	}
-	wanted := withoutBallot(c.cfg.Read)
-	least := withoutBallot(o.Level)
+	wanted := strongAsQuorum(c.cfg.Read)
+	fallback := strongAsQuorum(o.Level)
 	switch { // hints count for a sloppy write, and cannot be read
-	case o.Sloppy && least.local():
-		least = LocalOne
+	case o.Sloppy && fallback.isLocal():
+		fallback = LocalOne
 	case o.Sloppy:
-		least = One
+		fallback = One
 	}
-	if wanted != least {
-		brief, cancel := context.WithTimeout(ctx, c.patienceForBase(ctx, key))
+	if wanted != fallback {
+		brief, cancel := context.WithTimeout(ctx, c.readBeforeWriteTimeout(ctx, key))
 		defer cancel()
 		if got, err := c.getInSession(brief, key, wanted); err == nil {
 			return got.Record, nil
 		}
 	}
-	got, err := c.getInSession(ctx, key, least)
+	got, err := c.getInSession(ctx, key, fallback)
 	return got.Record, err
 }
 
-// withoutBallot is the level of a read that no strong write follows.
-func withoutBallot(level Level) Level {
+// strongAsQuorum is the level of a read that no strong write follows.
+func strongAsQuorum(level Level) Level {
 	if level == Strong {
 		return Quorum
 	}
 	return level
 }
 
-// patienceForBase is how long ReadBase waits for owners that the write does not need, since a split takes
+// readBeforeWriteTimeout is how long ReadBase waits for owners that the write does not need, since a split takes
 // seconds to be noticed. It allows for spare owners and a write-back, and leaves the write half of its time.
-func (c *Coordinator) patienceForBase(ctx context.Context, key string) time.Duration {
-	var space targetRoom
-	targets := space[:0]
+func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) time.Duration {
+	var targetBuf targetBuffer
+	targets := targetBuf[:0]
 	if v := c.cluster.View(); v != nil {
 		targets = v.Targets(targets, v.Partition(bytesOf(key)))
 	}
 	deadline, _ := c.life.Deadline(ctx) // the read tells if it has passed
-	return min(4*patienceFor(targets), deadline.Sub(run.Now())/2)
+	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// shown gives what the function is to see. Some of the values that an earlier attempt
+// visibleSiblings gives what the function is to see. Some of the values that an earlier attempt
 // replaced may have been superseded by others too, which cannot be told any more.
-func (u *causalUpdate) shown() (vclock.Set, error) {
+func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {
 		all := slices.Concat(set.Siblings, u.replaced)
@@ -213,16 +213,16 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	}
 	defer u.coord.life.Calls.Leave()
 	w.Causal = true
-	w.sole = true
+	w.failOnUnseen = true
 	w.Seen = vclock.Version{Past: shown.History}
-	w.Level = u.coord.levelIn(session.Of(ctx), u.key, w.Level)
+	w.Level = u.coord.levelForSession(session.Of(ctx), u.key, w.Level)
 	out, err := u.coord.routeCausal(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
 		u.held, err = replica.Join(u.held, conflict.Held) // as good as another read
 		return nil, err
 	}
-	set, bad := out.Set()
-	err = cmp.Or(err, bad)
+	set, decodeErr := out.Set()
+	err = cmp.Or(err, decodeErr)
 	if err != nil {
 		return nil, err
 	}
@@ -244,10 +244,10 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	return wrote, nil
 }
 
-// outcome makes the error of a step that of the whole Update, which is unknown if an attempt
+// finalError makes the error of a step that of the whole Update, which is unknown if an attempt
 // was stored and not taken back.
-func (u *causalUpdate) outcome(err error) error {
-	err = asPartOf(OpUpdate, err)
+func (u *causalUpdate) finalError(err error) error {
+	err = withOpName(OpUpdate, err)
 	if u.stored.IsZero() {
 		return err
 	}

@@ -34,11 +34,11 @@ type Write struct {
 	plainWrite
 
 	// These belong to a causal write.
-	sole   bool           // a value that Seen does not cover is a Conflict
-	base   replica.Record // what was read for a Mutation
-	hidden vclock.Dot     // of the Mutation's earlier attempt, which a plain write has superseded
-	from   string         // the address of the node that forwarded it, or ""
-	stuck  func()         // if not nil it is called when the owner that has the write hangs
+	failOnUnseen  bool           // a value that Seen does not cover is a Conflict
+	priorRead     replica.Record // what was read for a Mutation
+	supersededDot vclock.Dot     // of the Mutation's earlier attempt, which a plain write has superseded
+	from          string         // the address of the node that forwarded it, or ""
+	onOwnerHang   func()         // if not nil it is called when the owner that has the write hangs
 }
 
 func (w *Write) failure() Failure {
@@ -47,11 +47,11 @@ func (w *Write) failure() Failure {
 
 // Put carries out a put or a delete and gives its version.
 func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error) {
-	c.count(w)
+	c.countWrite(w)
 	return c.put(ctx, w)
 }
 
-func (c *Coordinator) count(w *Write) {
+func (c *Coordinator) countWrite(w *Write) {
 	if w.Op == OpPut {
 		c.Counts.Puts.Add(1)
 	} else {
@@ -61,24 +61,24 @@ func (c *Coordinator) count(w *Write) {
 
 func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version, err error) {
 	s := session.Of(ctx)
-	w.Level = c.levelIn(s, w.Key, w.Level)
+	w.Level = c.levelForSession(s, w.Key, w.Level)
 	if s != nil && defences.SessionStamps {
 		w.above = s.Max(w.Key)
 	}
-	switch path := c.pathOf(w); {
+	switch path := c.writePathOf(w); {
 	case path == ballotPath:
 		version, err = c.putStrong(ctx, *w)
 	case path == causalPath:
 		version, err = c.putCausal(ctx, *w)
-	case !w.tried && c.mustWriteElsewhere():
-		var out result
-		out, err = c.handOver(ctx, *w)
+	case !w.tried && c.mustForwardWrites():
+		var out callResult
+		out, err = c.forwardOnClockSkew(ctx, *w)
 		version = out.version
 	default:
 		version, err = c.putPlain(ctx, w)
 	}
 	if err != nil {
-		if !declined(err) {
+		if !isConditionFailure(err) {
 			c.Counts.FailedWrites.Add(1)
 		}
 		return vclock.Version{}, err
@@ -87,17 +87,17 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 	return version, nil
 }
 
-// declined reports whether a write has ended because its condition does not hold, which is no failure.
-func declined(err error) bool {
+// isConditionFailure reports whether a write has ended because its condition does not hold, which is no failure.
+func isConditionFailure(err error) bool {
 	if conflict, ok := err.(*Conflict); ok {
 		return !conflict.Unknown
 	}
 	return err == errs.NotFound
 }
 
-// stamp issues a stamp, unless other nodes would refuse it or the deadline has passed. The time is
+// newTimestamp issues a stamp, unless other nodes would refuse it or the deadline has passed. The time is
 // read last: the process may stand still anywhere before (rule: not-late).
-func (c *Coordinator) stamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
+func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
 	if err := c.cluster.CheckStamps(); err != nil {
 		return 0, err
 	}
@@ -108,30 +108,30 @@ func (c *Coordinator) stamp(ctx context.Context, above uint64, deadline time.Tim
 	return stamp, err
 }
 
-// expiry is the deadline of a value that is stamped now. It reads the clock only if it must.
-func (c *Coordinator) expiry(o *Options) int64 {
+// expiryDeadline is the deadline of a value that is stamped now. It reads the clock only if it must.
+func (c *Coordinator) expiryDeadline(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
 	}
 	return o.Deadline(c.cluster.AgreedTime())
 }
 
-// A path is how a write is ordered with the others of its key.
-type path uint8
+// A writePath is how a write is ordered with the others of its key.
+type writePath uint8
 
 const (
 	// plainPath supersedes whatever was stamped before it: plain.go.
-	plainPath path = iota
+	plainPath writePath = iota
 	// causalPath supersedes what its author has seen: causal.go.
 	causalPath
 	// ballotPath is one step in the key's order, by Paxos: propose.go.
 	ballotPath
 )
 
-// pathFor is the one place that chooses the path of a write. ballots says that the cluster's format has
+// chooseWritePath is the one place that chooses the path of a write. ballots says that the cluster's format has
 // them, and owners is how many the key has.
-func pathFor(w *Write, ballots bool, owners int) path {
-	mayPropose := ballots && !w.Sloppy && w.Level.Majority(owners)
+func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
+	mayPropose := hasBallots && !w.Sloppy && w.Level.Majority(owners)
 	switch {
 	case w.Level == Strong:
 		return ballotPath
@@ -150,13 +150,13 @@ func pathFor(w *Write, ballots bool, owners int) path {
 	return ballotPath
 }
 
-// pathOf is pathFor in the present epoch.
-func (c *Coordinator) pathOf(w *Write) path {
+// writePathOf is chooseWritePath in the present epoch.
+func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate { // a put or a delete does not depend on it
-		return pathFor(w, false, 0)
+		return chooseWritePath(w, false, 0)
 	}
-	return pathFor(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
+	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
 // Options are all that the caller of a write has said besides its key and value. They travel as one

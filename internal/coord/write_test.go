@@ -13,7 +13,7 @@ func TestPathFor(t *testing.T) {
 	add, step := &crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, &Step{}
 	for name, c := range map[string]struct {
 		w            Write
-		now, format2 path
+		now, format2 writePath
 	}{
 		"a put":                          {Write{Op: OpPut, Options: at(Quorum)}, plainPath, plainPath},
 		"a delete at All":                {Write{Op: OpDelete, Options: at(All)}, plainPath, plainPath},
@@ -30,7 +30,7 @@ func TestPathFor(t *testing.T) {
 		"an Add that 0.3.0 has sent on":  {Write{Op: OpUpdate, Options: at(EachQuorum), Causal: true, Mutation: add}, ballotPath, causalPath},
 		"an Add at One, for both halves": {Write{Op: OpUpdate, Options: at(One), Mutation: add}, causalPath, causalPath},
 	} {
-		require.Equal(t, c.now, pathFor(&c.w, true, 3), name)
-		require.Equal(t, c.format2, pathFor(&c.w, false, 3), "%s, without ballots", name)
+		require.Equal(t, c.now, chooseWritePath(&c.w, true, 3), name)
+		require.Equal(t, c.format2, chooseWritePath(&c.w, false, 3), "%s, without ballots", name)
 	}
 }

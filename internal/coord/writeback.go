@@ -17,13 +17,13 @@ import (
 
 var errOverwritten = errors.New("newer writes have overtaken what was read")
 
-// writeBack waits until enough of the targets hold what a read has joined, and repairs the
+// readRepair waits until enough of the targets hold what a read has joined, and repairs the
 // others without waiting. Otherwise a write that reached few owners could be seen by one read
 // and not by the next (I4). If that took long the caller must read again: an owner that held
 // the record may have lost it since, and healed without it. So it must if an owner has lost its
-// connection meanwhile, and is back. The error is errOutbid if a ballot may take the record's place, and
+// connection meanwhile, and is back. The error is errPreempted if a ballot may take the record's place, and
 // errOverwritten if a newer write has come first.
-func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
+func (c *Coordinator) readRepair(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
 		return false, nil
@@ -31,12 +31,12 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 	if !defences.WaitBack {
 		holders = replica.Need{}
 	}
-	var space targetRoom
-	behind := space[:0]
+	var targetBuf targetBuffer
+	behind := targetBuf[:0]
 	asked := uint64(0)
 	for i, t := range targets {
 		holds := read.holders>>i&1 == 1
-		willPullIt := t.Incoming && read.settled
+		willPullIt := t.Incoming && read.behindHorizon
 		if !holds && !willPullIt && !t.Down {
 			behind = append(behind, t)
 			asked |= 1 << i
@@ -60,23 +60,23 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 		return false, errTooManyWrites
 	}
 	c.Counts.WriteBacks.Add(1)
-	if read.unsettled {
+	if read.needsBallot {
 		call.heard = math.MaxUint64 // copies are enough
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
 	f.Unknown = false // A read stores nothing new.
 	if out.Verdict == replica.Restamp && out.overwritten {
-		read.objectors = out.heard
+		read.repairResponders = out.heard
 		return false, errOverwritten
 	}
 	if out.Verdict == replica.Restamp {
-		return false, errOutbid
+		return false, errPreempted
 	}
 	if out.Verdict == replica.Done {
 		tookLong := !need.None() && run.Since(read.start) >= c.store.Damage.MinRecoveryDelay()
 		return tookLong && defences.LookAgain, nil
 	}
-	if out.returned {
+	if out.ownerReconnected {
 		return true, nil
 	}
 	f.Received += bits.OnesCount64(read.holders)
@@ -84,16 +84,16 @@ func (c *Coordinator) writeBack(ctx context.Context, v *cluster.View, targets []
 	return false, WaitError(ctx, out.Verdict)
 }
 
-var errDisputed = errors.New("holds a value that another owner has deleted and purged")
+var errPossiblyPurged = errors.New("holds a value that another owner has deleted and purged")
 
-// A dispute is the owners, by UID, that have answered one read with a value which another owner
+// A ownerUIDs is the owners, by UID, that have answered one read with a value which another owner
 // lacks behind its horizon. Writing that back could bring a deleted key back. So the read is made
 // again without them, and gives the value only if a majority turns out to hold it (rule: disputed).
-type dispute []uint64
+type ownerUIDs []uint64
 
-// add notes the targets that hold a disputed value. again says that they are too few so far, and
+// addDisputedHolders notes the targets that hold a disputed value. again says that they are too few so far, and
 // err that they will not become more.
-func (d *dispute) add(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (again bool, err error) {
+func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (again bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
 		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {
@@ -101,7 +101,7 @@ func (d *dispute) add(targets []cluster.Target, holders uint64, enough replica.N
 		}
 	}
 	switch {
-	case enough.Met(among(targets, *d)):
+	case enough.Met(maskOfUIDs(targets, *d)):
 		return false, nil
 	case len(*d) > before || before == 0:
 		return true, nil
@@ -109,19 +109,19 @@ func (d *dispute) add(targets []cluster.Target, holders uint64, enough replica.N
 	f.Replicas = downReplicas(targets)
 	for _, t := range targets {
 		if slices.Contains(*d, t.UID) {
-			f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: errDisputed})
+			f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: errPossiblyPurged})
 		}
 	}
 	return false, errs.Unavailable
 }
 
-// shunned are the owners that the next attempt leaves out. If it cannot do without them it asks
+// excludeIfPossible are the owners that the next attempt leaves out. If it cannot do without them it asks
 // them again: one whose answer was merely old has the delete by now.
-func (d dispute) shunned(targets []cluster.Target, need replica.Need) []uint64 {
+func (d ownerUIDs) excludeIfPossible(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil
 	}
-	out := among(targets, d)
+	out := maskOfUIDs(targets, d)
 	for i, t := range targets {
 		if t.Down {
 			out |= 1 << i

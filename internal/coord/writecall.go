@@ -21,38 +21,38 @@ import (
 // A writeCall is one record on its way to a set of owners, under one dot and in one epoch.
 type writeCall struct {
 	call
-	local   store.Write // this node's share
-	self    int         // its index among the targets
-	heard   uint64      // for the next send: see tally.heard
-	earlier *usage      // for the next send: see tally.earlier
-	ownOpen bool        // for the next send of a causal write: see ack.open
+	local          store.Write    // this node's share
+	self           int            // its index among the targets
+	heard          uint64         // for the next send: see tally.heard
+	earlier        *parentReports // for the next send: see tally.earlier
+	localContested bool           // for the next send of a causal write: see ack.open
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
 	// value is the memory for the value of the hint, or for one that was encoded for this call.
-	value buffer
+	value valueBuffer
 
 	// Guarded by mu.
-	tally  tally
-	beside replica.Record
-	ahead  bool // it counts in Coordinator.backlog
+	tally      tally
+	ownersHold replica.Record
+	inBacklog  bool // it counts in Coordinator.backlog
 }
 
 // A writeResult is how a writeCall stood when the coordinator stopped waiting.
 type writeResult struct {
 	replica.Verdict
-	newer vclock.Dot // to restamp above
-	heard []uint64   // the owners that hold nothing above that
-	usage *usage     // matters only for a plain write
-	// overtaken says that as many owners as it needs have said paxos.Overtaken.
-	overtaken   bool
-	outbid      bool           // see tally.outbid
-	ballotAbove bool           // see Coordinator.hasBallotAbove; only a plain write asks
-	inOrder     bool           // see tally.inOrder
-	inDoubt     bool           // see tally.mayHaveBeenRead
-	overwritten bool           // see tally.overwritten
-	returned    bool           // see call.returned
-	epoch       uint64         // the newest that a refusal named
-	beside      replica.Record // what owners hold that a causal write did not send, joined
+	newer         vclock.Dot     // to restamp above
+	heard         []uint64       // the owners that hold nothing above that
+	parentReports *parentReports // matters only for a plain write
+	// supersededUnseen says that as many owners as it needs have said paxos.Overtaken.
+	supersededUnseen bool
+	preempted        bool           // see tally.outbid
+	ballotAbove      bool           // see Coordinator.hasBallotAbove; only a plain write asks
+	inOrder          bool           // see tally.inOrder
+	mayHaveBeenRead  bool           // see tally.mayHaveBeenRead
+	overwritten      bool           // see tally.overwritten
+	ownerReconnected bool           // see call.returned
+	epoch            uint64         // the newest that a refusal named
+	ownersHold       replica.Record // what owners hold that a causal write did not send, joined
 }
 
 func (c *Coordinator) newWriteCall() *writeCall {
@@ -66,7 +66,7 @@ func (c *writeCall) recordOf(set vclock.Set) replica.Record {
 	if set.IsPlain() {
 		return replica.FromSet(set)
 	}
-	memory := c.value.memoryFor(bytesIn(set.Siblings))
+	memory := c.value.memoryFor(totalValueBytes(set.Siblings))
 	*memory = vclock.AppendSet((*memory)[:0], set)
 	return replica.Record{Dot: set.Max(), Causal: true, Value: *memory}
 }
@@ -82,10 +82,10 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.self = -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
-	c.tally.heedsBallots = heedsBallots(f, targets)
+	c.tally.respectsBallots = respectsBallots(f, targets)
 	c.tally.underBallot = q.Record.Dot.Strong()
-	c.tally.writeBack = q.Repair
-	c.tally.overlooksBlankets = f.Level.overlooksBlankets()
+	c.tally.isReadRepair = q.Repair
+	c.tally.ignoresRangePromises = f.Level.ignoresRangePromises()
 	c.tally.heard, c.heard = c.heard, 0
 	c.tally.earlier, c.earlier = c.earlier, nil
 	// An objection to a copy matters only if the answer of a read rests on that copy.
@@ -96,7 +96,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.local.Began = c.tally.start
 	c.waiting = true
 	c.deadline = deadline
-	c.returned = false
+	c.ownerReconnected = false
 	if need.None() {
 		c.wakeLocked()
 	}
@@ -110,17 +110,17 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 
 	c.awaitAndLock(ctx.Done())
 	out := c.tally.result(targets)
-	out.beside = c.beside
-	out.returned = c.returned
+	out.ownersHold = c.ownersHold
+	out.ownerReconnected = c.ownerReconnected
 	if out.Verdict != replica.Done {
-		c.tally.report(f, targets)
+		c.tally.fillFailure(f, targets)
 		c.tally.noteSilent(targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
 	if mayNeedHint && !f.Level.Majority(len(targets)) {
-		c.holdBackLocked(ctx, deadline)
+		c.throttleLocked(ctx, deadline)
 	}
-	c.beside = replica.Record{} // after the last wait: the next write of this call has another key
+	c.ownersHold = replica.Record{} // after the last wait: the next write of this call has another key
 	c.mu.Unlock()
 	if mayNeedHint {
 		c.hint.Key = append(c.hint.Key[:0], q.Key...)
@@ -153,16 +153,16 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
 				refusal = errs.FromSend(err)
 				unsent |= 1 << i
-				c.note(i, ack{err: refusal})
+				c.noteAnswer(i, writeReply{err: refusal})
 			}
 		}
 	}
 	switch {
 	case c.self < 0:
 	case op == replica.OpCausal:
-		c.note(c.self, ack{open: c.ownOpen})
+		c.noteAnswer(c.self, writeReply{contested: c.localContested})
 	case unsent != 0 && !need.Possible(unsent, len(c.targets)): // a copy here would only make the outcome unknown
-		c.note(c.self, ack{err: refusal})
+		c.noteAnswer(c.self, writeReply{err: refusal})
 	default:
 		c.local.Records[0] = replica.KeyRecord{Key: q.Key, Record: q.Record}
 		c.local.Epoch = v.Number
@@ -196,38 +196,38 @@ func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadli
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
 	if n.Local() {
-		c.coord.hints.KeepSloppy(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.note(i, c.coord.ackOf(s, vclock.Dot{}, 0)) })
+		c.coord.hints.KeepSloppy(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.noteAnswer(i, c.coord.newWriteReply(s, vclock.Dot{}, 0)) })
 		return
 	}
 	q.To = n.UID
 	hint := replica.HintRequest{Request: q, Targets: owners, Counted: true}
 	if err := n.Peer.Call(replica.OpHint, deadline, hint.AppendHead(nil), q.Record.Value, c, uint64(i)); err != nil {
-		c.note(i, ack{err: errs.FromSend(err)})
+		c.noteAnswer(i, writeReply{err: errs.FromSend(err)})
 	}
 }
 
 // Complete takes the answer of another node. It must not block.
 func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
-		c.note(int(tag), ack{err: errs.FromCall(err), unsure: errs.MayHaveActed(err)})
+		c.noteAnswer(int(tag), writeReply{err: errs.FromCall(err), unsure: errs.MayHaveActed(err)})
 		return
 	}
 	p, err := replica.DecodeReply(body)
 	if err == nil && p.Record.Found() {
-		err = c.joinBeside(p.Record)
+		err = c.mergeOwnerRecord(p.Record)
 	}
 	if err != nil {
-		c.note(int(tag), ack{err: err, unsure: true})
+		c.noteAnswer(int(tag), writeReply{err: err, unsure: true})
 		return
 	}
 	c.coord.cluster.ObserveReply(&p, cmp.Or(c.targets[tag].StandIn, c.targets[tag].Node))
-	a := c.coord.ackOf(p.Status, p.Dot, p.Epoch)
-	a.open = p.Open
-	c.note(int(tag), a)
+	a := c.coord.newWriteReply(p.Status, p.Dot, p.Epoch)
+	a.contested = p.Open
+	c.noteAnswer(int(tag), a)
 }
 
-// joinBeside takes in what an owner holds beside a causal write.
-func (c *writeCall) joinBeside(rec replica.Record) error {
+// mergeOwnerRecord takes in what an owner holds beside a causal write.
+func (c *writeCall) mergeOwnerRecord(rec replica.Record) error {
 	if rec.Digest {
 		return replica.ErrMalformed
 	}
@@ -237,9 +237,9 @@ func (c *writeCall) joinBeside(rec replica.Record) error {
 	rec.Value = bytes.Clone(rec.Value)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	joined, err := replica.Join(c.beside, rec)
+	joined, err := replica.Join(c.ownersHold, rec)
 	if err == nil && c.waiting {
-		c.beside = joined
+		c.ownersHold = joined
 	}
 	return err
 }
@@ -247,19 +247,19 @@ func (c *writeCall) joinBeside(rec replica.Record) error {
 // localDone takes this node's answer.
 func (c *writeCall) localDone(logErr error) {
 	c.local.Records[0] = replica.KeyRecord{}
-	a := c.coord.ackOf(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.coord.store.Place().Number)
+	a := c.coord.newWriteReply(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.coord.store.Place().Number)
 	if logErr != nil {
 		a.err = logErr // it says more than the status
 	}
-	c.note(c.self, a)
+	c.noteAnswer(c.self, a)
 }
 
-// note counts the answer of target i and drops its reference.
-func (c *writeCall) note(i int, a ack) {
+// noteAnswer counts the answer of target i and drops its reference.
+func (c *writeCall) noteAnswer(i int, a writeReply) {
 	c.mu.Lock()
-	c.tally.note(i, a)
-	if c.ahead {
-		c.catchUpLocked(a)
+	c.tally.noteAnswer(i, a)
+	if c.inBacklog {
+		c.updateBacklogLocked(a)
 	} else if c.waiting {
 		c.shortenWaitLocked()
 	}
@@ -271,17 +271,17 @@ func (c *writeCall) note(i int, a ack) {
 // would merely be of use it waits for them only briefly, since their owners may hang.
 func (c *writeCall) shortenWaitLocked() {
 	t := &c.tally
-	decided := t.decided(c.targets)
-	if !decided && !t.outbid {
+	decided := t.isDecided(c.targets)
+	if !decided && !t.preempted {
 		return
 	}
 	// A write that is outbid goes on with an inquiry, for which enough owners should have stored it.
 	mayGoOn := decided || t.need.Met(t.stored)
-	if mayGoOn && !t.worthAWait(c.targets) {
+	if mayGoOn && !t.shouldAwaitMoreAnswers(c.targets) {
 		c.wakeLocked()
 		return
 	}
-	c.deadline = run.Earlier(c.deadline, run.Now().Add(patienceFor(c.targets)))
+	c.deadline = run.Earlier(c.deadline, run.Now().Add(hedgeDelay(c.targets)))
 }
 
 // release drops one reference. With the last one it is known which owners need a hint.
@@ -290,33 +290,33 @@ func (c *writeCall) release() {
 		return
 	}
 	if c.hint.Found() {
-		c.coord.hints.Keep(c.hint, c.tally.missed(c.targets))
+		c.coord.hints.Keep(c.hint, c.tally.ownersNeedingHint(c.targets))
 		c.hint.Dot = vclock.Dot{}
 		c.hint.Value = nil
 	}
 	c.value.release()
-	c.ownOpen = false
+	c.localContested = false
 	c.coord.writes.Put(c)
 }
 
 const (
-	// maxAhead is how many writes may be ahead before their callers are held back.
-	maxAhead = 512
-	// holdFor bounds how long one is.
-	holdFor = 100 * time.Millisecond
+	// maxBacklogWrites is how many writes may be ahead before their callers are held back.
+	maxBacklogWrites = 512
+	// maxThrottleDelay bounds how long one is.
+	maxThrottleDelay = 100 * time.Millisecond
 )
 
-// A backlog counts the writes that are ahead: acknowledged at a low level, while a majority of their
+// A replicationBacklog counts the writes that are ahead: acknowledged at a low level, while a majority of their
 // owners in this data centre has yet to answer. Callers that wait for no other node would
 // otherwise fill the queues to those, and what overflows would become hints.
-type backlog struct {
+type replicationBacklog struct {
 	writes atomic.Int32
 	// stuck says that a caller was held in vain, and that no write has caught up since.
 	stuck atomic.Bool
 }
 
-// isAheadLocked reports whether too few near owners have the write, and more may get it.
-func (c *writeCall) isAheadLocked() bool {
+// awaitsLocalMajorityLocked reports whether too few near owners have the write, and more may get it.
+func (c *writeCall) awaitsLocalMajorityLocked() bool {
 	var near, acked, pending int
 	for i, a := range c.tally.answers {
 		if !c.targets[i].Near {
@@ -332,33 +332,33 @@ func (c *writeCall) isAheadLocked() bool {
 	return pending > 0 && acked < replica.Majority(near)
 }
 
-// holdBackLocked counts an acknowledged write that is ahead. If too many are, it waits until this
+// throttleLocked counts an acknowledged write that is ahead. If too many are, it waits until this
 // one has caught up, without mu.
-func (c *writeCall) holdBackLocked(ctx context.Context, deadline time.Time) {
-	c.ahead = c.isAheadLocked()
-	if !c.ahead {
+func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
+	c.inBacklog = c.awaitsLocalMajorityLocked()
+	if !c.inBacklog {
 		return
 	}
 	ahead := c.coord.backlog.writes.Add(1)
-	if ahead <= maxAhead || c.coord.backlog.stuck.Load() {
+	if ahead <= maxBacklogWrites || c.coord.backlog.stuck.Load() {
 		return
 	}
 	now := run.Now()
-	if deadline.Sub(now) < 2*holdFor {
+	if deadline.Sub(now) < 2*maxThrottleDelay {
 		return // a success must not come too late
 	}
-	c.waiting, c.deadline = true, now.Add(holdFor)
+	c.waiting, c.deadline = true, now.Add(maxThrottleDelay)
 	c.mu.Unlock()
 	c.awaitAndLock(ctx.Done())
-	if c.ahead && ctx.Err() == nil {
+	if c.inBacklog && ctx.Err() == nil {
 		c.coord.backlog.stuck.Store(true)
 	}
 }
 
-// catchUpLocked takes an answer to a write that is ahead.
-func (c *writeCall) catchUpLocked(a ack) {
-	c.ahead = c.isAheadLocked()
-	if c.ahead {
+// updateBacklogLocked takes an answer to a write that is ahead.
+func (c *writeCall) updateBacklogLocked(a writeReply) {
+	c.inBacklog = c.awaitsLocalMajorityLocked()
+	if c.inBacklog {
 		return
 	}
 	c.coord.backlog.writes.Add(-1)

@@ -37,17 +37,17 @@ func FuzzDecodePrepare(f *testing.F) {
 func FuzzHeader(f *testing.F) {
 	h := Header{Version: firstDot, Since: firstDot, SincePlain: true, Receipts: []Receipt{{1, 2}, {3, 4}}}
 	whole := h.encode([]byte("value"))
-	require.Equal(f, h, headerOf(&vclock.Sibling{Dot: Dot(1), Value: whole}))
+	require.Equal(f, h, decodeHeader(&vclock.Sibling{Dot: Dot(1), Value: whole}))
 	for n := range len(whole) + 1 {
 		f.Add(whole[:n], int64(n%2*2))
 	}
-	f.Add(whole, int64(deleted))
+	f.Add(whole, int64(deleteDeadline))
 	f.Fuzz(func(t *testing.T, value []byte, deadline int64) {
 		stored := vclock.Sibling{Dot: Dot(ballotOf(1)), Deadline: deadline, Value: value}
 		found := Found{Ballot: ballotOf(2), Set: vclock.Plain(stored)}
 		before, after := Shown(stored), Shown(found.Seal().Siblings[0])
 		require.Equal(t, before.Dot, after.Dot)
-		if deadline != deleted {
+		if deadline != deleteDeadline {
 			require.Equal(t, string(before.Value), string(after.Value))
 		}
 		p := Proposal{Node: 7}

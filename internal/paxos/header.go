@@ -12,21 +12,23 @@ import (
 // Dot is the dot of a ballot. All proposers share its actor: no stamp is promised twice.
 func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vclock.StrongActor} }
 
-// ballotStamps is how many stamps belong to a ballot: its own, and those just below it, which are for
+// stampsPerBallot is how many stamps belong to a ballot: its own, and those just below it, which are for
 // the further siblings of a seal. That is more than a causal write may leave.
-const ballotStamps = 128
+const stampsPerBallot = 128
 
 // BallotAbove gives the lowest ballot above a stamp, after skipping some.
-func BallotAbove(stamp, skip uint64) uint64 { return (stamp/ballotStamps + 1 + skip) * ballotStamps }
+func BallotAbove(stamp, skip uint64) uint64 {
+	return (stamp/stampsPerBallot + 1 + skip) * stampsPerBallot
+}
 
-// deleted is the deadline of a strong delete. A tombstone has no room for a header, so a delete is
+// deleteDeadline is the deadline of a strong delete. A tombstone has no room for a header, so a delete is
 // a value that expired long ago, and is purged like one.
-const deleted = 1
+const deleteDeadline = 1
 
 // DeleteKeeping returns a delete that keeps some bytes until it is purged. Shown returns them as the value of a
 // tombstone, and the seal of a causal record preserves them.
 func DeleteKeeping(d vclock.Dot, kept []byte) vclock.Sibling {
-	return vclock.Sibling{Dot: d, Deadline: deleted, Value: kept}
+	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: kept}
 }
 
 // maxReceipts bounds the receipts of one header.
@@ -89,21 +91,21 @@ func headerLen(s *vclock.Sibling) int {
 	return 0
 }
 
-func dotAt(b []byte) vclock.Dot {
+func decodeDot(b []byte) vclock.Dot {
 	return vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}
 }
 
-// headerOf decodes the header of a sibling. One without is its own version, and has no receipts.
-func headerOf(s *vclock.Sibling) Header { return headerIn(nil, s) }
+// decodeHeader decodes the header of a sibling. One without is its own version, and has no receipts.
+func decodeHeader(s *vclock.Sibling) Header { return decodeHeaderInto(nil, s) }
 
-// receiptRoom holds the receipts of a header on a stack, unless there are unusually many.
-type receiptRoom [8]Receipt
+// receiptBuffer holds the receipts of a header on a stack, unless there are unusually many.
+type receiptBuffer [8]Receipt
 
-// headerIn is headerOf with the receipts in the memory of room, as far as that goes.
-func headerIn(room []Receipt, s *vclock.Sibling) Header {
-	h := headerWithoutReceipts(s)
+// decodeHeaderInto is decodeHeader with the receipts in the memory of room, as far as that goes.
+func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
+	h := decodeHeaderWithoutReceipts(s)
 	n := headerLen(s)
-	h.Receipts = room[:0]
+	h.Receipts = buf[:0]
 	if n <= headerBytes {
 		return h
 	}
@@ -114,12 +116,12 @@ func headerIn(room []Receipt, s *vclock.Sibling) Header {
 	return h
 }
 
-// headerWithoutReceipts is the part of headerOf that allocates nothing.
-func headerWithoutReceipts(s *vclock.Sibling) Header {
+// decodeHeaderWithoutReceipts is the part of decodeHeader that allocates nothing.
+func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 	if headerLen(s) == 0 {
 		return Header{Version: s.Dot, Since: s.Dot}
 	}
-	return Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: dotAt(s.Value[1:]), Since: dotAt(s.Value[17:])}
+	return Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:])}
 }
 
 // Shown is a sibling as callers see it: a strong one without its header, under its version, and as a
@@ -127,20 +129,20 @@ func headerWithoutReceipts(s *vclock.Sibling) Header {
 func Shown(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
 	switch {
-	case n == 0 && s.Deadline == deleted:
+	case n == 0 && s.Deadline == deleteDeadline:
 		return vclock.Sibling{Dot: s.Dot, Tombstone: true, Value: s.Value}
 	case n == 0:
 		return s
-	case s.Deadline == deleted && len(s.Value) > n: // See DeleteKeeping.
-		return vclock.Sibling{Dot: dotAt(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
-	case s.Deadline == deleted:
-		return vclock.Sibling{Dot: dotAt(s.Value[1:]), Tombstone: true}
+	case s.Deadline == deleteDeadline && len(s.Value) > n: // See DeleteKeeping.
+		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
+	case s.Deadline == deleteDeadline:
+		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true}
 	}
-	return vclock.Sibling{Dot: dotAt(s.Value[1:]), Deadline: s.Deadline, Value: s.Value[n:]}
+	return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Deadline: s.Deadline, Value: s.Value[n:]}
 }
 
-// distinct gives a copy of siblings that has each value once. A seal has the value beside it until it is chosen.
-func distinct(siblings []vclock.Sibling) (once []vclock.Sibling) {
+// distinctVersions gives a copy of siblings that has each value once. A seal has the value beside it until it is chosen.
+func distinctVersions(siblings []vclock.Sibling) (once []vclock.Sibling) {
 	for _, s := range siblings {
 		same := func(earlier vclock.Sibling) bool { return Shown(earlier).Dot == Shown(s).Dot }
 		if !slices.ContainsFunc(once, same) {
@@ -151,7 +153,7 @@ func distinct(siblings []vclock.Sibling) (once []vclock.Sibling) {
 }
 
 // IsExpiry reports whether a sibling is the delete of a value that had expired.
-func IsExpiry(s vclock.Sibling) bool { return headerWithoutReceipts(&s).Expiry }
+func IsExpiry(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
 // ShownRecord is Shown for a record that is not causal. A key that was sealed while it had no record
 // has none again.
@@ -172,8 +174,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 	if !hasHeader(set) || !defences.SealVersion {
 		return vclock.Version{Past: set.History}
 	}
-	var room receiptRoom
-	receipts := headerIn(room[:], &set.Siblings[strongSibling(set)]).Receipts
+	var buf receiptBuffer
+	receipts := decodeHeaderInto(buf[:], &set.Siblings[strongSiblingIndex(set)]).Receipts
 	var last vclock.Dot
 	if len(receipts) > 0 {
 		last = Dot(receipts[len(receipts)-1].Ballot)
@@ -188,15 +190,15 @@ func VersionOf(set vclock.Set) vclock.Version {
 	return vclock.Version{Past: past}
 }
 
-// strongSibling gives the index of the first sibling with a strong dot, or -1. All such are of one
+// strongSiblingIndex gives the index of the first sibling with a strong dot, or -1. All such are of one
 // ballot and have the same receipts, since the history of its record covers all lower ballots.
-func strongSibling(set vclock.Set) int {
+func strongSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
 
 // hasHeader reports whether a set has strong siblings, and these have their headers.
 func hasHeader(set vclock.Set) bool {
-	i := strongSibling(set)
+	i := strongSiblingIndex(set)
 	return i >= 0 && headerLen(&set.Siblings[i]) > 0
 }
 
@@ -213,7 +215,7 @@ func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 		return vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}, r.Dot.Strong()
 	}
 	set, _ := vclock.DecodeSet(r.Value)
-	if i := strongSibling(set); i >= 0 {
+	if i := strongSiblingIndex(set); i >= 0 {
 		return set.Siblings[i], true
 	}
 	return vclock.Sibling{}, false
@@ -223,21 +225,21 @@ func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 // beside these until they are chosen. A write has a receipt of its own ballot, and a seal has none.
 func AddsNothing(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
-	return !slices.ContainsFunc(distinct(set.Siblings), func(s vclock.Sibling) bool {
-		return !Shown(s).Tombstone && slices.ContainsFunc(headerOf(&s).Receipts, own)
+	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
+		return !Shown(s).Tombstone && slices.ContainsFunc(decodeHeader(&s).Receipts, own)
 	})
 }
 
 // WithoutSeen gives a set without the seals of what the author of a causal write has seen. To the
 // author those are the same values, and they must not outlive the write.
 func WithoutSeen(set vclock.Set, seen vclock.Version) vclock.Set {
-	if strongSibling(set) >= 0 && defences.SeenSeals {
-		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isSealOf(s, seen) })
+	if strongSiblingIndex(set) >= 0 && defences.SeenSeals {
+		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isNoOpSeenBy(s, seen) })
 	}
 	return set
 }
 
-func isSealOf(s vclock.Sibling, v vclock.Version) bool {
+func isNoOpSeenBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(Shown(s).Dot)
 }
 
@@ -245,7 +247,7 @@ func isSealOf(s vclock.Sibling, v vclock.Version) bool {
 // sealed value that the author has not seen.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutSeen(set, seen).Replace(seen, value)
-	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isSealOf(s, version) }) {
+	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isNoOpSeenBy(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}
 	return next, version

@@ -18,22 +18,22 @@ import (
 //
 // Between steps 3 and 4 the key holds only the counter. The trap "a put is too late for a counter" stages this.
 
-// isLate reports whether a sibling is a plain write at a majority that a higher ballot has not seen. A ballot that
+// isLateWrite reports whether a sibling is a plain write at a majority that a higher ballot has not seen. A ballot that
 // has seen it has replaced it or sealed it under another dot, and every entry of V lies above the floor.
-func isLate(h vclock.History, s vclock.Sibling) bool {
+func isLateWrite(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && FinalityOf(s.Dot) != Low
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 
-// lateSibling gives the index of the sibling that is late, or -1. There is one at most.
-func lateSibling(set vclock.Set) int {
-	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLate(set.History, s) })
+// lateWriteIndex gives the index of the sibling that is late, or -1. There is one at most.
+func lateWriteIndex(set vclock.Set) int {
+	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
 }
 
 // WithoutLate gives a set without the plain write that has come too late for a ballot. The history still contains
 // that write, so a join with the result takes it away at other owners too.
 func WithoutLate(set vclock.Set) vclock.Set {
-	if i := lateSibling(set); i >= 0 {
+	if i := lateWriteIndex(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])
 	}
 	return set

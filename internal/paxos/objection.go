@@ -20,7 +20,7 @@ import (
 // owner remembers for a while which plain writes have been used (rule: plain-once).
 
 // A Use is what an owner knows of a write that it objects to. It travels as the objection's stamp modulo
-// ballotStamps. That is 0 for a ballot, and small for the blanket promises that version 0.3.0 tells as they are.
+// stampsPerBallot. That is 0 for a ballot, and small for the blanket promises that version 0.3.0 tells as they are.
 type Use uint8
 
 const (
@@ -35,89 +35,91 @@ const (
 	Overtaken Use = 103
 )
 
-// withUse gives the objection that tells a Use, and lies at the first ballot from a stamp on.
-func withUse(stamp uint64, use Use) vclock.Dot { return Dot(BallotAbove(stamp-1, 0) + uint64(use)) }
+// rejectionWithStatus gives the objection that tells a Use, and lies at the first ballot from a stamp on.
+func rejectionWithStatus(stamp uint64, use Use) vclock.Dot {
+	return Dot(BallotAbove(stamp-1, 0) + uint64(use))
+}
 
 // UseOf reads an objection.
-func UseOf(objection vclock.Dot) Use {
-	if use := Use(objection.Stamp % ballotStamps); objection.Strong() && Used <= use && use <= Overtaken {
+func UseOf(rejection vclock.Dot) Use {
+	if use := Use(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= use && use <= Overtaken {
 		return use
 	}
 	return Unused
 }
 
-// traces remember recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is only
+// writeHistory remember recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is only
 // forgotten when later writes have taken both. They can tell that they may have forgotten it.
-type traces [1 << traceBits]trace
+type writeHistory [1 << historySlotBits]writeHistorySlot
 
-// A trace has the hash of the write that was noted last in its slot, and the highest stamp of any. The stamp
+// A writeHistorySlot has the hash of the write that was noted last in its slot, and the highest stamp of any. The stamp
 // alone would not do, since writes of different keys and nodes can have the same.
-type trace struct{ hash, stamp atomic.Uint64 }
+type writeHistorySlot struct{ hash, stamp atomic.Uint64 }
 
-const traceBits = 13
+const historySlotBits = 13
 
-func hashOf(token uint64, d vclock.Dot) uint64 {
+func hashWrite(token uint64, d vclock.Dot) uint64 {
 	var write [16]byte
 	binary.LittleEndian.PutUint64(write[:], token^d.Actor)
 	binary.LittleEndian.PutUint64(write[8:], d.Stamp)
 	return xxhash.Sum64(write[:])
 }
 
-func (t *traces) slots(hash uint64) (first, second *trace) {
+func (h *writeHistory) slots(hash uint64) (first, second *writeHistorySlot) {
 	if worst.Slots {
-		return &t[hash>>63], &t[hash&1]
+		return &h[hash>>63], &h[hash&1]
 	}
-	return &t[hash>>(64-traceBits)], &t[hash%(1<<traceBits)]
+	return &h[hash>>(64-historySlotBits)], &h[hash%(1<<historySlotBits)]
 }
 
-func (t *traces) note(token uint64, d vclock.Dot) {
-	hash := hashOf(token, d)
-	first, second := t.slots(hash)
-	for _, slot := range [...]*trace{first, second} {
-		raise(&slot.stamp, d.Stamp)
+func (h *writeHistory) add(token uint64, d vclock.Dot) {
+	hash := hashWrite(token, d)
+	first, second := h.slots(hash)
+	for _, slot := range [...]*writeHistorySlot{first, second} {
+		storeMax(&slot.stamp, d.Stamp)
 		slot.hash.Store(hash)
 	}
 	if invariants.Enabled {
-		shadowWrite(t, token, d)
+		noteGhostWrite(h, token, d)
 	}
 }
 
-func (t *traces) find(token uint64, d vclock.Dot) Use {
-	hash := hashOf(token, d)
+func (h *writeHistory) lookup(token uint64, d vclock.Dot) Use {
+	hash := hashWrite(token, d)
 	use := Unused
-	switch first, second := t.slots(hash); {
+	switch first, second := h.slots(hash); {
 	case first.hash.Load() == hash, second.hash.Load() == hash:
 		use = Used
 	case min(first.stamp.Load(), second.stamp.Load()) >= d.Stamp:
 		use = Untraced
 	}
 	if invariants.Enabled {
-		t.checkTrace(token, d, use)
+		h.checkLookup(token, d, use)
 	}
 	return use
 }
 
-// votes remember recent writes in fixed memory, each by its hash in one slot. Unlike traces they cannot tell
+// recentVotes remember recent writes in fixed memory, each by its hash in one slot. Unlike traces they cannot tell
 // what they have forgotten, but they cost each write only one store.
-type votes [1 << 14]atomic.Uint64
+type recentVotes [1 << 14]atomic.Uint64
 
-func (v *votes) slot(hash uint64) *atomic.Uint64 {
+func (v *recentVotes) slot(hash uint64) *atomic.Uint64 {
 	if worst.Slots {
 		return &v[hash&1]
 	}
 	return &v[hash%uint64(len(v))]
 }
 
-func (v *votes) note(token uint64, d vclock.Dot) {
+func (v *recentVotes) add(token uint64, d vclock.Dot) {
 	if invariants.Enabled {
-		shadowWrite(v, token, d)
+		noteGhostWrite(v, token, d)
 	}
-	hash := hashOf(token, d)
+	hash := hashWrite(token, d)
 	v.slot(hash).Store(hash)
 }
 
-func (v *votes) has(token uint64, d vclock.Dot) bool {
-	hash := hashOf(token, d)
+func (v *recentVotes) has(token uint64, d vclock.Dot) bool {
+	hash := hashWrite(token, d)
 	has := v.slot(hash).Load() == hash
 	if invariants.Enabled && has {
 		v.checkRemembered(token, d)
@@ -127,18 +129,18 @@ func (v *votes) has(token uint64, d vclock.Dot) bool {
 
 // PrefetchVote makes the Objection to a write cheaper, if that follows within microseconds.
 func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
-	prefetch.ToWrite(a.votes.slot(hashOf(token, d)))
+	prefetch.ToWrite(a.votes.slot(hashWrite(token, d)))
 }
 
 // hasVoted reports whether the owner remembers a vote for the plain write d, or a copy that stands for one.
 func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
-	return a.votes.has(token, d) || a.copies.find(token, d) == Used
+	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == Used
 }
 
 // BaseOf gives the plain write with which a record under a ballot began, or zero.
 func BaseOf(r *replica.Record) vclock.Dot {
 	s, found := strongSiblingOf(r)
-	if h := headerWithoutReceipts(&s); found && h.SincePlain {
+	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
 		return h.Since
 	}
 	return vclock.Dot{}
@@ -153,13 +155,13 @@ func CarriedBy(r *replica.Record) vclock.Dot {
 }
 
 // NoteStart tells of an earlier process of this owner, which may have had writes up to a stamp. Its traces are gone.
-func (a *Acceptor) NoteStart(stamp uint64) { a.started.Store(stamp) }
+func (a *Acceptor) NoteStart(stamp uint64) { a.restartStamp.Store(stamp) }
 
 // NoteBase must be called with the BaseOf each record under a ballot that has become the newest at this
 // owner, before the owner answers.
-func (a *Acceptor) NoteBase(token uint64, base vclock.Dot) {
-	if !base.IsZero() && defences.Bases {
-		a.bases.note(token, base)
+func (a *Acceptor) NoteBase(token uint64, parent vclock.Dot) {
+	if !parent.IsZero() && defences.Bases {
+		a.parentWrites.add(token, parent)
 	}
 }
 
@@ -167,9 +169,9 @@ func (a *Acceptor) NoteBase(token uint64, base vclock.Dot) {
 // there, so that reads may see it. For a plain write that is a vote, which stands when the write itself arrives later.
 func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
-		a.copies.note(token, d)
+		a.repairedWrites.add(token, d)
 	} else {
-		a.bases.note(token, d) // reads count it once the promise is released
+		a.parentWrites.add(token, d) // reads count it once the promise is released
 	}
 }
 
@@ -180,9 +182,9 @@ func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 // ballot above d has been promised or stored. That holds even if a plain write has followed, since the
 // ballot may have seen d.
 func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
-	var told map[toldPromise]uint64
+	var told map[ghostPromise]uint64
 	if invariants.Enabled { // This precedes Vote, which may promise the next ballot and show it the write.
-		told = a.toldPromises(token)
+		told = a.ghostPromises(token)
 	}
 	promise := a.Vote(token, d, now)
 	if !defences.Votes {
@@ -193,34 +195,34 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 		if invariants.Enabled {
 			checkVote(d, told)
 		}
-		a.votes.note(token, d)
+		a.votes.add(token, d)
 		return vclock.Dot{}
 	}
-	if forgotten := a.ranges[rangeOf(token)].forgotten.Load(); forgotten > d.Stamp {
+	if forgotten := a.ranges[rangeIndex(token)].maxForgotten.Load(); forgotten > d.Stamp {
 		promise = max(promise, forgotten)
 	}
-	facts := objectionFacts{
-		underBallot: d.Strong(),
-		superseded:  !newer.IsZero(),
-		besideNewer: !newer.IsZero() && !newer.Strong() && FinalityOf(newer) == Low,
-		metBallot:   promise != 0 || newer.Strong(),
-		forgetful:   d.Stamp <= max(a.Blanket(token), a.started.Load()),
-		voted:       a.votes.has(token, d),
-		base:        a.bases.find(token, d),
-		copied:      a.copies.find(token, d),
+	facts := rejectionFacts{
+		underBallot:      d.Strong(),
+		superseded:       !newer.IsZero(),
+		newerMayBeCausal: !newer.IsZero() && !newer.Strong() && FinalityOf(newer) == Low,
+		metBallot:        promise != 0 || newer.Strong(),
+		mayHaveForgotten: d.Stamp <= max(a.Blanket(token), a.restartStamp.Load()),
+		voted:            a.votes.has(token, d),
+		asParent:         a.parentWrites.lookup(token, d),
+		asRepair:         a.repairedWrites.lookup(token, d),
 	}
-	answer, use := facts.next()
+	answer, use := facts.chooseResponse()
 	switch answer {
 	case repeatVote:
-		a.votes.note(token, d)
+		a.votes.add(token, d)
 		return vclock.Dot{}
-	case nameWrite:
+	case rejectWithWrite:
 		return newer
 	}
-	return withUse(max(promise, newer.Stamp), use)
+	return rejectionWithStatus(max(promise, newer.Stamp), use)
 }
 
-// objectionFacts are what an owner knows of a write against which a promise or a newer write stands.
+// rejectionFacts are what an owner knows of a write against which a promise or a newer write stands.
 //
 //	sent under a ballot? --yes--> name a ballot: Overtaken, or Unused
 //	  | no
@@ -233,27 +235,27 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 //	any ballot above it? ---no--> name the newer write
 //	  | yes
 //	name a ballot: Unused, or Untraced if the owner may have forgotten
-type objectionFacts struct {
-	underBallot bool // the write is a ballot's record, and no plain or causal one
-	superseded  bool // the owner holds a newer write
-	besideNewer bool // that may be a causal one, beside which the record can be seen
-	metBallot   bool // it has promised or stored a ballot above the write
-	forgetful   bool // it may have lost its votes and traces since the write was stamped
-	voted       bool // it remembers a vote for the write
-	// base tells whether a strong write began with the write, and copied whether repair has brought it.
-	base, copied Use
+type rejectionFacts struct {
+	underBallot      bool // the write is a ballot's record, and no plain or causal one
+	superseded       bool // the owner holds a newer write
+	newerMayBeCausal bool // that may be a causal one, beside which the record can be seen
+	metBallot        bool // it has promised or stored a ballot above the write
+	mayHaveForgotten bool // it may have lost its votes and traces since the write was stamped
+	voted            bool // it remembers a vote for the write
+	// asParent tells whether a strong write began with the write, and copied whether repair has brought it.
+	asParent, asRepair Use
 }
 
-// A response is the kind of dot with which an owner answers a write that is opposed.
-type response uint8
+// A responseKind is the kind of dot with which an owner answers a write that is opposed.
+type responseKind uint8
 
 const (
-	repeatVote response = iota
-	nameWrite
-	nameBallot // and tell a Use
+	repeatVote responseKind = iota
+	rejectWithWrite
+	rejectWithBallot // and tell a Use
 )
 
-// next is the owner's decision. The coordinator makes a plain write again if a majority says that it is unused. So an owner
+// chooseResponse is the owner's decision. The coordinator makes a plain write again if a majority says that it is unused. So an owner
 // must never say that of a write which a read or a strong call may have seen there. This is the race, which
 // TestSimPlainDeleteReleasesOnce brings about:
 //
@@ -262,37 +264,37 @@ const (
 //  3. The delete reaches B and C, which object. Made again under a new dot, it would remove the waiter's lock.
 //
 // So B and C answer Used. TestObjectionDecision has a row for each case below.
-func (f objectionFacts) next() (response, Use) {
+func (f rejectionFacts) chooseResponse() (responseKind, Use) {
 	if f.underBallot { // Its proposer goes by receipts, and needs to know only whether nobody can have seen the record here.
-		neverSeen := !f.metBallot && !f.besideNewer && !f.forgetful && f.copied == Unused
+		neverSeen := !f.metBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.asRepair == Unused
 		if neverSeen {
-			return nameBallot, Overtaken
+			return rejectWithBallot, Overtaken
 		}
-		return nameBallot, Unused
+		return rejectWithBallot, Unused
 	}
-	builtOn := f.superseded && f.voted && f.base != Unused
+	builtOn := f.superseded && f.voted && f.asParent != Unused
 	switch {
 	case builtOn: // The write comes again since its coordinator traces it. A vote would not tell of the strong write.
-		return nameBallot, Used
-	case f.voted, f.copied == Used: // It was in time when it first came, and what opposes it now has come since.
+		return rejectWithBallot, Used
+	case f.voted, f.asRepair == Used: // It was in time when it first came, and what opposes it now has come since.
 		return repeatVote, Unused
 	case !f.superseded: // Only a promise opposes it. It is the newest here, and reads count it once that promise is released.
-		return nameBallot, Used
-	case f.base == Used: // A strong write that began with it has come first, as in step 3.
-		return nameBallot, Used
-	case f.forgetful: // Any of the cases above may have held before a restart.
-		return nameBallot, Untraced
+		return rejectWithBallot, Used
+	case f.asParent == Used: // A strong write that began with it has come first, as in step 3.
+		return rejectWithBallot, Used
+	case f.mayHaveForgotten: // Any of the cases above may have held before a restart.
+		return rejectWithBallot, Untraced
 	case !f.metBallot: // A newer plain write has come first, and the coordinator may stamp this one above it.
-		return nameWrite, Unused
-	case f.copied == Untraced: // A read may have seen the write here.
-		return nameBallot, Untraced
+		return rejectWithWrite, Unused
+	case f.asRepair == Untraced: // A read may have seen the write here.
+		return rejectWithBallot, Untraced
 	}
-	return nameBallot, f.base // That is Unused, or Untraced if other bases have taken the write's slots.
+	return rejectWithBallot, f.asParent // That is Unused, or Untraced if other bases have taken the write's slots.
 }
 
 // MayObject reports whether the plain write d, which is not the newest here, may have got or may yet get an
 // objection that counts. With final only that of a ballot does.
 func (a *Acceptor) MayObject(token uint64, d vclock.Dot, final bool) bool {
-	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeOf(token)].forgotten.Load() > d.Stamp
+	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !final) && !a.hasVoted(token, d)
 }

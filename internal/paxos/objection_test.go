@@ -73,38 +73,38 @@ func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 }
 
 func TestTracesTellWritesOfOneStampApart(t *testing.T) {
-	var used traces
+	var used writeHistory
 	write := vclock.Dot{Stamp: 1000, Actor: 4}
-	for other := range uint64(20 << traceBits) { // until every slot has the stamp
-		used.note(token+1+other, write)
+	for other := range uint64(20 << historySlotBits) { // until every slot has the stamp
+		used.add(token+1+other, write)
 	}
-	require.Equal(t, Untraced, used.find(token, write))
-	require.Equal(t, Unused, used.find(token, vclock.Dot{Stamp: write.Stamp + 1, Actor: 4}))
-	used.note(token, write)
-	require.Equal(t, Used, used.find(token, write))
+	require.Equal(t, Untraced, used.lookup(token, write))
+	require.Equal(t, Unused, used.lookup(token, vclock.Dot{Stamp: write.Stamp + 1, Actor: 4}))
+	used.add(token, write)
+	require.Equal(t, Used, used.lookup(token, write))
 }
 
 func TestObjectionDecision(t *testing.T) {
 	for name, c := range map[string]struct {
-		facts  objectionFacts
-		answer response
+		facts  rejectionFacts
+		answer responseKind
 		use    Use
 	}{
-		"a put came first":                {objectionFacts{superseded: true}, nameWrite, Unused},
-		"an Update came first":            {objectionFacts{superseded: true, metBallot: true}, nameBallot, Unused},
-		"only a promise came first":       {objectionFacts{metBallot: true}, nameBallot, Used},
-		"the write comes again":           {objectionFacts{superseded: true, metBallot: true, voted: true}, repeatVote, Unused},
-		"after a read has brought it":     {objectionFacts{superseded: true, copied: Used}, repeatVote, Unused},
-		"after an Update was built on it": {objectionFacts{superseded: true, voted: true, base: Used}, nameBallot, Used},
-		"that Update came before it":      {objectionFacts{superseded: true, base: Used}, nameBallot, Used},
-		"the owner has crashed since":     {objectionFacts{superseded: true, metBallot: true, forgetful: true}, nameBallot, Untraced},
-		"other bases have its slots":      {objectionFacts{superseded: true, metBallot: true, base: Untraced}, nameBallot, Untraced},
-		"other copies have its slots":     {objectionFacts{superseded: true, metBallot: true, copied: Untraced}, nameBallot, Untraced},
-		"a put has overtaken a ballot":    {objectionFacts{underBallot: true, superseded: true}, nameBallot, Overtaken},
-		"which repair had brought":        {objectionFacts{underBallot: true, superseded: true, copied: Used}, nameBallot, Unused},
-		"a ballot is outbid":              {objectionFacts{underBallot: true, metBallot: true, voted: true}, nameBallot, Unused},
+		"a put came first":                {rejectionFacts{superseded: true}, rejectWithWrite, Unused},
+		"an Update came first":            {rejectionFacts{superseded: true, metBallot: true}, rejectWithBallot, Unused},
+		"only a promise came first":       {rejectionFacts{metBallot: true}, rejectWithBallot, Used},
+		"the write comes again":           {rejectionFacts{superseded: true, metBallot: true, voted: true}, repeatVote, Unused},
+		"after a read has brought it":     {rejectionFacts{superseded: true, asRepair: Used}, repeatVote, Unused},
+		"after an Update was built on it": {rejectionFacts{superseded: true, voted: true, asParent: Used}, rejectWithBallot, Used},
+		"that Update came before it":      {rejectionFacts{superseded: true, asParent: Used}, rejectWithBallot, Used},
+		"the owner has crashed since":     {rejectionFacts{superseded: true, metBallot: true, mayHaveForgotten: true}, rejectWithBallot, Untraced},
+		"other bases have its slots":      {rejectionFacts{superseded: true, metBallot: true, asParent: Untraced}, rejectWithBallot, Untraced},
+		"other copies have its slots":     {rejectionFacts{superseded: true, metBallot: true, asRepair: Untraced}, rejectWithBallot, Untraced},
+		"a put has overtaken a ballot":    {rejectionFacts{underBallot: true, superseded: true}, rejectWithBallot, Overtaken},
+		"which repair had brought":        {rejectionFacts{underBallot: true, superseded: true, asRepair: Used}, rejectWithBallot, Unused},
+		"a ballot is outbid":              {rejectionFacts{underBallot: true, metBallot: true, voted: true}, rejectWithBallot, Unused},
 	} {
-		answer, use := c.facts.next()
+		answer, use := c.facts.chooseResponse()
 		require.Equal(t, c.answer, answer, name)
 		require.Equal(t, c.use, use, name)
 	}

@@ -17,8 +17,8 @@ type Found struct {
 	// Chosen says that a majority holds just this, and was firm: no other ballot can undo it.
 	Chosen bool
 
-	// receipts are those of the strong values that Replace has taken away.
-	receipts []Receipt
+	// replacedReceipts are those of the strong values that Replace has taken away.
+	replacedReceipts []Receipt
 }
 
 // Replace makes set the one to be sealed, instead of what was found. It keeps the receipts, since the author of a
@@ -26,30 +26,30 @@ type Found struct {
 // floor, which may have superseded that value unseen.
 func (f *Found) Replace(set vclock.Set) {
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
-		f.receipts = f.since().Receipts
+		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
 	f.Set = set
 	f.Chosen = false
 }
 
-// since is the header that a write on top of f inherits.
-func (f *Found) since() Header { return f.sinceIn(nil) }
+// inheritedHeader is the header that a write on top of f inherits.
+func (f *Found) inheritedHeader() Header { return f.inheritedHeaderInto(nil) }
 
-// sinceIn is since with the receipts in the memory of room, as far as that goes.
-func (f *Found) sinceIn(room []Receipt) Header {
-	i := strongSibling(f.Set)
+// inheritedHeaderInto is since with the receipts in the memory of room, as far as that goes.
+func (f *Found) inheritedHeaderInto(buf []Receipt) Header {
+	i := strongSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
-		return Header{Receipts: room[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
+		return Header{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
-		return Header{Receipts: room[:0], Since: f.Max(), SincePlain: f.IsPlain()}
+		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
-	h := headerIn(room, &f.Siblings[i])
+	h := decodeHeaderInto(buf, &f.Siblings[i])
 	// A plain write that has come too late stands beside a causal record, but nobody sees it or builds on it. At a low
 	// level that goes only for a delete.
 	isSeenBeside := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
-		return !s.Dot.Strong() && !lateDelete && !isLate(f.History, s)
+		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isSeenBeside) {
 		// Those causal writes may descend from strong writes of which no receipt tells.
@@ -62,10 +62,10 @@ func (f *Found) sinceIn(room []Receipt) Header {
 
 // Seal is the record that makes f chosen, without a change that callers could see. f must be Sealable.
 func (f *Found) Seal() vclock.Set {
-	h := f.since()
+	h := f.inheritedHeader()
 	shown := vclock.Sibling{Tombstone: true}
 	if len(f.Siblings) > 0 && !f.IsPlain() {
-		return f.sealCausal(h)
+		return f.causalNoOpRecord(h)
 	}
 	if len(f.Siblings) > 0 {
 		shown = Shown(f.Siblings[0])
@@ -74,30 +74,30 @@ func (f *Found) Seal() vclock.Set {
 	if !defences.SealVersion {
 		h.Version = Dot(f.Ballot)
 	}
-	return vclock.Plain(f.sibling(&h, shown))
+	return vclock.Plain(f.encodeSibling(&h, shown))
 }
 
-// sealCausal gives each sibling one of the ballot's stamps. Under its own dot it would be superseded by
+// causalNoOpRecord gives each sibling one of the ballot's stamps. Under its own dot it would be superseded by
 // the record of a lower ballot that has lost, which the seal supersedes in turn: nothing would be left.
-func (f *Found) sealCausal(h Header) vclock.Set {
+func (f *Found) causalNoOpRecord(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
 	case hasHeader(f.Set):
-	case len(f.receipts) > 0:
-		h.Receipts = f.receipts
+	case len(f.replacedReceipts) > 0:
+		h.Receipts = f.replacedReceipts
 	case i >= 0:
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
-	sealed := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinct(WithoutLate(f.Set).Siblings)}
-	for i := 0; i < min(len(sealed.Siblings), ballotStamps) && defences.SealSiblings; i++ {
-		shown := Shown(sealed.Siblings[i])
+	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLate(f.Set).Siblings)}
+	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
+		shown := Shown(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
 			shown = DeleteKeeping(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
-		sealed.Siblings[i] = f.sibling(&h, shown)
-		sealed.Siblings[i].Dot.Stamp -= uint64(i)
+		noOp.Siblings[i] = f.encodeSibling(&h, shown)
+		noOp.Siblings[i].Dot.Stamp -= uint64(i)
 	}
-	return sealed
+	return noOp
 }
 
 // Beside gives what is to be sent for a record that was made of f: the record, with the causal writes that it
@@ -123,21 +123,21 @@ func (f *Found) Beside(record vclock.Set) vclock.Set {
 // Sealable reports whether the stamps that a seal would use are above all that was found. If not, a
 // higher ballot is needed.
 func (f *Found) Sealable() bool {
-	return f.Max().Stamp+uint64(min(len(f.Siblings), ballotStamps)) <= f.Ballot
+	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
 // Expire is the record that deletes what f holds, on nobody's behalf.
 func (f *Found) Expire() vclock.Set {
-	h := f.since()
+	h := f.inheritedHeader()
 	h.Version = Dot(f.Ballot)
 	h.Expiry = true
-	return vclock.Plain(f.sibling(&h, vclock.Sibling{Tombstone: true}))
+	return vclock.Plain(f.encodeSibling(&h, vclock.Sibling{Tombstone: true}))
 }
 
-// sibling is the value v under the ballot.
-func (f *Found) sibling(h *Header, v vclock.Sibling) vclock.Sibling {
+// encodeSibling is the value v under the ballot.
+func (f *Found) encodeSibling(h *Header, v vclock.Sibling) vclock.Sibling {
 	if v.Tombstone {
-		v.Deadline = deleted
+		v.Deadline = deleteDeadline
 		v.Value = nil
 	}
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
@@ -145,16 +145,16 @@ func (f *Found) sibling(h *Header, v vclock.Sibling) vclock.Sibling {
 
 // BuiltOn reports whether the plain or causal write with the dot d is what f holds, or is what the
 // strong writes in f began with.
-func (f *Found) BuiltOn(d vclock.Dot) bool { return f.since().Since == d }
+func (f *Found) BuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
 // MayHaveSeen reports whether a strong write may have seen the causal write with the dot d, which lies below the
 // floor of f. A header names only the newest of the siblings that were found, and any other write wipes it out.
 func (f *Found) MayHaveSeen(d vclock.Dot) bool {
-	return !hasHeader(f.Set) || d.Less(f.since().Since)
+	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
 
 // HasMergedSince reports whether f, or a strong write in it, has taken in a write of no ballot that is above d.
-func (f *Found) HasMergedSince(d vclock.Dot) bool { return d.Less(f.since().Since) }
+func (f *Found) HasMergedSince(d vclock.Dot) bool { return d.Less(f.inheritedHeader().Since) }
 
 // Including joins f with the record of a causal write, and leaves out seals of what its author has seen. The result
 // must be sealed.
@@ -183,13 +183,13 @@ func (f *Found) MayHaveReplaced(d vclock.Dot) bool {
 // or a causal write, which rest on what they have found. So if causal writes have wiped out the header, its fate is Unknown.
 func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	var h Header
-	i := strongSibling(f.Set)
+	i := strongSiblingIndex(f.Set)
 	if i >= 0 {
-		h = headerOf(&f.Siblings[i])
+		h = decodeHeader(&f.Siblings[i])
 	}
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
-	standsLate := atFloor && lateSibling(f.Set) >= 0
+	standsLate := atFloor && lateWriteIndex(f.Set) >= 0
 	// A plain write below a ballot may have come too late for it, and then has replaced nothing. Only the header tells.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
@@ -214,11 +214,11 @@ type Proposal struct {
 	// ReceiptsFrom is a stamp below which no proposer waits for a receipt any more.
 	ReceiptsFrom uint64
 
-	sent []uint64 // the ballots of its writes, ascending
-	// interrupted is the first of them, if another proposal of the node may have followed it.
-	interrupted uint64
-	// exposed is the first of them that was not Overtaken, or 0.
-	exposed uint64
+	sentBallots []uint64 // the ballots of its writes, ascending
+	// interruptedAfter is the first of them, if another proposal of the node may have followed it.
+	interruptedAfter uint64
+	// firstMaybeSeen is the first of them that was not Overtaken, or 0.
+	firstMaybeSeen uint64
 }
 
 // A Value is what a proposal writes in the place of all that was found.
@@ -235,13 +235,13 @@ type Value struct {
 // Write gives the record to send under f's ballot, and notes that it is in doubt from now on.
 func (p *Proposal) Write(f *Found, v Value) vclock.Set {
 	p.Sent(f.Ballot)
-	return p.record(f, v)
+	return p.buildRecord(f, v)
 }
 
-// record gives the record that holds v under f's ballot, with the receipt of the proposal's node.
-func (p *Proposal) record(f *Found, v Value) vclock.Set {
-	var room receiptRoom
-	h := f.sinceIn(room[:])
+// buildRecord gives the record that holds v under f's ballot, with the receipt of the proposal's node.
+func (p *Proposal) buildRecord(f *Found, v Value) vclock.Set {
+	var buf receiptBuffer
+	h := f.inheritedHeaderInto(buf[:])
 	h.Version = v.Dot
 	h.Expiry = v.Expiry
 	if v.Dot.IsZero() {
@@ -256,7 +256,7 @@ func (p *Proposal) record(f *Found, v Value) vclock.Set {
 		h.Receipts = h.Receipts[1:]
 	}
 	h.Receipts = append(h.Receipts, Receipt{p.Node, f.Ballot})
-	next := f.sibling(&h, v.Sibling)
+	next := f.encodeSibling(&h, v.Sibling)
 	if v.Causal {
 		return vclock.Set{History: f.Add(next.Dot), Siblings: []vclock.Sibling{next}}
 	}
@@ -265,29 +265,29 @@ func (p *Proposal) record(f *Found, v Value) vclock.Set {
 
 // Sent notes that the call's write is part of the record that goes out under a ballot.
 func (p *Proposal) Sent(ballot uint64) {
-	p.sent = append(p.sent, ballot)
-	if p.exposed == 0 {
-		p.exposed = ballot
+	p.sentBallots = append(p.sentBallots, ballot)
+	if p.firstMaybeSeen == 0 {
+		p.firstMaybeSeen = ballot
 	}
 }
 
 // Overtaken notes that a majority held a plain write above the record of the last ballot when that
 // came, and had promised nothing since. Nobody can have seen the record, or built on it.
 func (p *Proposal) Overtaken() {
-	if p.exposed == p.sent[len(p.sent)-1] {
-		p.exposed = 0
+	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
+		p.firstMaybeSeen = 0
 	}
 }
 
 // Interrupt notes that another proposal of the node may run from now on.
 func (p *Proposal) Interrupt() {
 	if p.InDoubt() {
-		p.interrupted = p.sent[0]
+		p.interruptedAfter = p.sentBallots[0]
 	}
 }
 
 // InDoubt reports whether a write has been sent.
-func (p *Proposal) InDoubt() bool { return len(p.sent) > 0 }
+func (p *Proposal) InDoubt() bool { return len(p.sentBallots) > 0 }
 
 // Settled reports whether the proposal may end with what f says, without a write: f is chosen,
 // and no write that was sent can still take its place.
@@ -295,7 +295,7 @@ func (p *Proposal) Settled(f *Found) bool {
 	if !defences.Seal {
 		return true
 	}
-	return f.Chosen && (!p.InDoubt() || f.Contains(Dot(p.sent[len(p.sent)-1])))
+	return f.Chosen && (!p.InDoubt() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
 // NeedsNoSeal reports whether a call that writes nothing may end with what f says. With final, a write that f
@@ -303,9 +303,9 @@ func (p *Proposal) Settled(f *Found) bool {
 //
 // No record at a majority proves that nothing has been chosen. A write that appears later then simply counts
 // as later. A seal of nothing would supersede the changes at a low level that it cannot reach (rule: low-seal).
-func (p *Proposal) NeedsNoSeal(f *Found, final bool) bool {
+func (p *Proposal) NeedsNoSeal(f *Found, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.InDoubt()
-	if foundNothing && !final {
+	if foundNothing && !absenceIsFinal {
 		return true
 	}
 	return p.Settled(f)
@@ -327,20 +327,20 @@ const (
 
 // Fate looks for the proposal's writes in f. With Applied or Overwritten it gives the ballot of the
 // one that was.
-func (p *Proposal) Fate(f *Found) (fate Fate, ballot uint64) {
+func (p *Proposal) Fate(f *Found) (outcome Fate, ballot uint64) {
 	if !p.InDoubt() || !defences.Receipts {
 		return Lost, 0
 	}
-	h := f.since()
-	first := Dot(p.sent[0])
+	h := f.inheritedHeader()
+	first := Dot(p.sentBallots[0])
 	if h.SincePlain {
-		first = Dot(p.exposed)
+		first = Dot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
-		if r.Node == p.Node && slices.Contains(p.sent, r.Ballot) {
+		if r.Node == p.Node && slices.Contains(p.sentBallots, r.Ballot) {
 			return Applied, r.Ballot
 		}
-		if r.Node == p.Node && p.interrupted != 0 && r.Ballot > p.interrupted { // it may stand in the place of ours
+		if r.Node == p.Node && p.interruptedAfter != 0 && r.Ballot > p.interruptedAfter { // it may stand in the place of ours
 			return Unknown, 0
 		}
 	}
@@ -351,7 +351,7 @@ func (p *Proposal) Fate(f *Found) (fate Fate, ballot uint64) {
 	case neverExposed, receiptsReachBack, notInHistory, !defences.Since:
 		return Lost, 0
 	case h.SincePlain:
-		return Overwritten, p.exposed
+		return Overwritten, p.firstMaybeSeen
 	}
 	return Unknown, 0
 }
@@ -363,13 +363,13 @@ type Draft struct {
 	// Found is what the next call is to see. Its Ballot is that call's stamp.
 	Found
 
-	ballot uint64
-	writer Proposal
-	last   Value // Its dot is zero if nothing was written.
+	ballot    uint64
+	writer    Proposal
+	lastValue Value // Its dot is zero if nothing was written.
 }
 
 // MaxBatch bounds the calls that share a ballot.
-const MaxBatch = ballotStamps
+const MaxBatch = stampsPerBallot
 
 // Room is how many calls can share f's ballot.
 func (f *Found) Room() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
@@ -380,28 +380,28 @@ func NewDraft(f Found, node, receiptsFrom uint64) Draft {
 }
 
 // Next gives the turn to a call that at most so many others will follow.
-func (b *Draft) Next(followers int) { b.Ballot = b.ballot - uint64(followers) }
+func (r *Draft) Next(callsAfter int) { r.Ballot = r.ballot - uint64(callsAfter) }
 
 // Write makes v the key's value for the calls that follow, and gives the record as its author sees it.
-func (b *Draft) Write(v Value) vclock.Set {
+func (r *Draft) Write(v Value) vclock.Set {
 	if v.Dot.IsZero() {
-		v.Dot = Dot(b.Ballot)
+		v.Dot = Dot(r.Ballot)
 	}
-	b.Set = b.writer.record(&b.Found, v)
-	b.last = v
-	b.last.Value = Shown(b.Siblings[0]).Value // the author may leave, and use its memory again
-	return b.Set
+	r.Set = r.writer.buildRecord(&r.Found, v)
+	r.lastValue = v
+	r.lastValue.Value = Shown(r.Siblings[0]).Value // the author may leave, and use its memory again
+	return r.Set
 }
 
 // Wrote reports whether any call has written.
-func (b *Draft) Wrote() bool { return !b.last.Dot.IsZero() }
+func (r *Draft) Wrote() bool { return !r.lastValue.Dot.IsZero() }
 
 // Record ends a batch that has written, and gives what is to be sent under the ballot. Each call whose
 // write is part of it must note that by Proposal.Sent.
-func (b *Draft) Record() vclock.Set {
-	if b.Max().Stamp != b.ballot {
-		b.Next(0)
-		b.Write(b.last)
+func (r *Draft) Record() vclock.Set {
+	if r.Max().Stamp != r.ballot {
+		r.Next(0)
+		r.Write(r.lastValue)
 	}
-	return b.Set
+	return r.Set
 }

@@ -6,23 +6,23 @@ import (
 )
 
 // Fingerprint distinguishes a record from the other records of its key.
-func Fingerprint(r *replica.Record) vclock.Dot { return asShown(r, 0) }
+func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) }
 
 // MayRenew reports whether this owner may have promised a ballot that has found a value of the key alive, and can still
 // replace the expired record r (rule: read-expiry). Its arguments are like those of Doubts.
-func (a *Acceptor) MayRenew(drops, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
-	first, mu := a.lock(token)
+func (a *Acceptor) MayRenew(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
+	first, mu := a.lockShard(token)
 	e := first.find(string(key))
-	isOpen := e != nil && !obsolete(e.ballot, r, horizon)
-	foundExpired := e.shows(r, horizon) && e.shownExpired
+	isOpen := e != nil && !isPromiseObsolete(e.ballot, r, horizon)
+	foundExpired := e.allBallotsHaveSeen(r, horizon) && e.shownExpired
 	mu.Unlock()
 	if isOpen && !foundExpired {
 		return true
 	}
 	// The blanket promise is read last, since an entry may turn into it. It counts as it does in MayHaveMissed.
-	blanket := a.Blanket(token)
+	rangePromise := a.Blanket(token)
 	if !Proposed(r) {
-		blanket = min(blanket, a.OwnBlanket())
+		rangePromise = min(rangePromise, a.OwnBlanket())
 	}
-	return !blanketObsolete(blanket, r, horizon) || drops != a.drops.Load()
+	return !isRangePromiseObsolete(rangePromise, r, horizon) || forgetCount != a.forgetCount.Load()
 }

@@ -15,19 +15,19 @@ import (
 
 // WithoutReplaced joins sealed with own, which is the record of one owner, and leaves out the seals of values that
 // own has replaced. If there are none, dropped is false and the result is of no use.
-func WithoutReplaced(sealed, own replica.Record) (joined replica.Record, dropped bool) {
+func WithoutReplaced(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
-		return joined, false
+		return merged, false
 	}
-	theirs, err := sealed.Set()
-	ours, bad := own.Set()
-	if err != nil || bad != nil {
-		return joined, false
+	theirs, err := incoming.Set()
+	ours, ownErr := own.Set()
+	if err != nil || ownErr != nil {
+		return merged, false
 	}
 	set := vclock.Join(theirs, ours)
-	left := slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return hasReplaced(ours, s, theirs) })
+	left := slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return hasReplacedNoOpValue(ours, s, theirs) })
 	if len(left) == len(set.Siblings) {
-		return joined, false
+		return merged, false
 	}
 	set.Siblings = left
 	return replica.FromSet(set), true
@@ -36,22 +36,22 @@ func WithoutReplaced(sealed, own replica.Record) (joined replica.Record, dropped
 // HasSeal reports whether a record holds a value that a ballot has sealed, and not written.
 func HasSeal(r *replica.Record) bool {
 	if !r.Causal {
-		return isSealOfValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
+		return isNoOpOfValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
 	}
 	set, err := vclock.DecodeSet(r.Value)
-	return err == nil && slices.ContainsFunc(set.Siblings, isSealOfValue)
+	return err == nil && slices.ContainsFunc(set.Siblings, isNoOpOfValue)
 }
 
-// isSealOfValue tells a seal from a write by the last receipt, which for a write is that of its own ballot.
-func isSealOfValue(s vclock.Sibling) bool {
+// isNoOpOfValue tells a seal from a write by the last receipt, which for a write is that of its own ballot.
+func isNoOpOfValue(s vclock.Sibling) bool {
 	end := headerLen(&s)
-	if end == 0 || s.Deadline == deleted {
+	if end == 0 || s.Deadline == deleteDeadline {
 		return false
 	}
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// hasReplaced reports whether it is certain that a causal write in set has replaced the value of a seal, which is
+// hasReplacedNoOpValue reports whether it is certain that a causal write in set has replaced the value of a seal, which is
 // a sibling of sealed. The trap "a low put misses a seal" of package coord stages the race:
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
@@ -62,34 +62,34 @@ func isSealOfValue(s vclock.Sibling) bool {
 // C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
 // But a ballot that has lost may have removed the value as well, and then the seal is its only copy. So this says no
 // wherever that may be so. TestWithoutReplaced has a row for each such case.
-func hasReplaced(set vclock.Set, seal vclock.Sibling, sealed vclock.Set) bool {
-	if !isSealOfValue(seal) || set.Contains(seal.Dot) {
+func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
+	if !isNoOpOfValue(noOp) || own.Contains(noOp.Dot) {
 		return false
 	}
-	h := headerOf(&seal)
+	h := decodeHeader(&noOp)
 	// The owner must have had the very value. All ballots share one actor, so a history with the lost ballot 15 also
 	// contains a version 12 that it has never seen. Its highest ballot must therefore be the one that last wrote the value.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
-	highest := highestBallot(set.History)
+	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
 	// What a floor has superseded may be the work of a ballot that has lost.
-	belowFloor := h.Version.Less(set.Floor)
-	if !sameBallots || belowFloor || !set.Contains(h.Version) {
+	belowFloor := h.Version.Less(own.Floor)
+	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
 	// Any sibling that is newer than the value, and was not sealed with it, may have replaced it. None may be of a ballot,
 	// which may have lost. None may lie below the seal either, where a lost ballot could still wipe it out.
 	replaced := false
-	for _, s := range set.Siblings {
+	for _, s := range own.Siblings {
 		switch d := Shown(s).Dot; {
 		case d.Less(h.Version):
 		case d == h.Version, d.Strong():
 			return false
-		case showsUnderBallot(sealed, d):
-		case d.Less(seal.Dot):
+		case hasVersionUnderBallot(incoming, d):
+		case d.Less(noOp.Dot):
 			return false
 		default:
 			replaced = true
@@ -98,8 +98,8 @@ func hasReplaced(set vclock.Set, seal vclock.Sibling, sealed vclock.Set) bool {
 	return replaced
 }
 
-// showsUnderBallot reports whether a set has the value with the dot d under the dot of a ballot.
-func showsUnderBallot(set vclock.Set, d vclock.Dot) bool {
+// hasVersionUnderBallot reports whether a set has the value with the dot d under the dot of a ballot.
+func hasVersionUnderBallot(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Shown(s).Dot == d })
 }
 
@@ -108,7 +108,7 @@ func showsUnderBallot(set vclock.Set, d vclock.Dot) bool {
 // (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
-	if i := strongSibling(theirs); i >= 0 { // A history no longer names a ballot that is behind its floor.
+	if i := strongSiblingIndex(theirs); i >= 0 { // A history no longer names a ballot that is behind its floor.
 		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !own.Contains(Dot(ballot))

@@ -11,7 +11,7 @@ import (
 
 // TestWithoutReplaced: the seal of a value goes only if an owner's record proves that the value was replaced for good.
 func TestWithoutReplaced(t *testing.T) {
-	const early, lost, seal, late = 2 * ballotStamps, 3 * ballotStamps, 5 * ballotStamps, 7 * ballotStamps
+	const early, lost, seal, late = 2 * stampsPerBallot, 3 * stampsPerBallot, 5 * stampsPerBallot, 7 * stampsPerBallot
 	write := func(onto vclock.Set, seen vclock.History, stamp uint64, value string) vclock.Set {
 		return onto.Write(seen, vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: stamp}, Value: []byte(value)})
 	}
@@ -22,7 +22,7 @@ func TestWithoutReplaced(t *testing.T) {
 	both := write(old, nothing, early, "other")
 	plainOld := vclock.Plain(old.Siblings[0])
 	updated := strongWrite(Value{Sibling: vclock.Sibling{Value: []byte("updated")}})
-	lostSeal := (&Found{Ballot: lost + ballotStamps, Set: old}).Seal()
+	lostSeal := (&Found{Ballot: lost + stampsPerBallot, Set: old}).Seal()
 	touched := strongWrite(Value{Sibling: old.Siblings[0], Causal: true})
 
 	for name, c := range map[string]struct {
@@ -60,12 +60,12 @@ func TestWithoutReplaced(t *testing.T) {
 // TestReplaceKeepsReceipts: a strong write has taken effect if a causal write has replaced it, but not if it has given
 // way to a seal that has not seen it.
 func TestReplaceKeepsReceipts(t *testing.T) {
-	const written, lost, sealed = 2 * ballotStamps, 3 * ballotStamps, 7 * ballotStamps
+	const written, lost, sealed = 2 * stampsPerBallot, 3 * stampsPerBallot, 7 * stampsPerBallot
 	old := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})
 	p := Proposal{Node: 1}
 	strong := p.Write(&Found{Ballot: written, Set: old}, Value{})
 	for want, seen := range map[Fate]vclock.Set{Applied: strong, Unknown: (&Found{Ballot: lost, Set: old}).Seal()} {
-		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + ballotStamps, Actor: 2}})
+		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + stampsPerBallot, Actor: 2}})
 		f := Found{Ballot: sealed, Set: strong}
 		f.Replace(f.Including(causal, VersionOf(seen)))
 		fate, _ := p.Fate(&Found{Set: f.Seal()})

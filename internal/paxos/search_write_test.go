@@ -25,7 +25,7 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 		}
 		if k.phase == accepting || !r.Causal {
 			voted = a.Objection(token, r.Dot, newer, clock).IsZero()
-			a.votes.slot(hashOf(token, r.Dot)).Store(0) // the acceptor stands for all owners, in all worlds
+			a.votes.slot(hashWrite(token, r.Dot)).Store(0) // the acceptor stands for all owners, in all worlds
 			return
 		}
 		open := a.Doubts(a.Drops(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
@@ -45,13 +45,13 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	}
 	a.NoteBase(token, BaseOf(r))
 	for c := range s.calls {
-		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.bases.find(token, own) == Used {
+		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.parentWrites.lookup(token, own) == Used {
 			calls |= 1 << c
 		}
 	}
 	set, _ := r.Set()
-	first, second := a.bases.slots(hashOf(token, headerOf(&set.Siblings[strongSibling(set)]).Since))
-	*first, *second = trace{}, trace{}
+	first, second := a.parentWrites.slots(hashWrite(token, decodeHeader(&set.Siblings[strongSiblingIndex(set)]).Since))
+	*first, *second = writeHistorySlot{}, writeHistorySlot{}
 	return calls
 }
 

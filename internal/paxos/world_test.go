@@ -75,7 +75,7 @@ type call struct {
 const key, token = "key", 0
 
 // ballotOf gives the n-th ballot. Other writes and horizons lie between them.
-func ballotOf(n uint8) uint64 { return 1<<30 + uint64(n)*4*ballotStamps }
+func ballotOf(n uint8) uint64 { return 1<<30 + uint64(n)*4*stampsPerBallot }
 
 func (w *world) horizon() uint64 {
 	if w.round == 0 {
@@ -115,21 +115,21 @@ func (s *search) timeOf(w *world, c int) time.Time {
 // with lets the real Acceptor act for an owner.
 func (s *search) with(o *owner, act func(a *Acceptor)) {
 	a, p := &s.acceptor, s.promises.values[o.promises]
-	a.ranges[0].blanket.Store(p.blanket)
-	a.topBlanket.Store(p.blanket)
-	a.ownBlanket.Store(p.ownFloor)
+	a.ranges[0].promise.Store(p.blanket)
+	a.maxRangePromise.Store(p.blanket)
+	a.ownRangePromise.Store(p.ownFloor)
 	if e := a.shards[0].entries[token]; e != nil {
 		a.removeLocked(e, token, e)
 	}
 	if p.has {
 		e := a.addLocked(nil, token, key)
-		e.ballot, e.before, e.id, e.shown, e.hasShown = p.ballot, p.before, p.id, p.shown, p.hasShown
+		e.ballot, e.prevBallot, e.prepareID, e.shown, e.hasShown = p.ballot, p.before, p.id, p.shown, p.hasShown
 		e.shownExpired = p.shownExpired
 	}
 	act(a)
 	p = promises{blanket: a.Blanket(token), ownFloor: a.OwnBlanket()}
 	if e := a.shards[0].entries[token]; e != nil {
-		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.before, e.id, e.shown, e.hasShown
+		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.prevBallot, e.prepareID, e.shown, e.hasShown
 		p.shownExpired = e.shownExpired
 	}
 	if !p.hasShown {

@@ -82,14 +82,14 @@ func (s WriteStep) Ends() bool { return s >= WriteAcknowledge }
 // Next is the plain write's decision.
 func (f WriteFacts) Next() WriteStep {
 	if f.State == Inquiring {
-		return f.afterInquiry()
+		return f.stepAfterInquiry()
 	}
 	superseded := f.Verdict == replica.Restamp
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
 	case f.State == Tracing && (f.Outbid || superseded):
-		return f.afterTracing()
+		return f.stepAfterTracing()
 	case f.Outbid, f.BallotAbove:
 		return WriteInquire
 	case f.InOrder: // The newer write is concurrent, so the dot may stay.
@@ -104,7 +104,7 @@ func (f WriteFacts) Next() WriteStep {
 	return WriteFail
 }
 
-func (f WriteFacts) afterInquiry() WriteStep {
+func (f WriteFacts) stepAfterInquiry() WriteStep {
 	switch {
 	case !f.Covered: // Only a promise has stood against the write.
 		return WriteResend
@@ -117,10 +117,10 @@ func (f WriteFacts) afterInquiry() WriteStep {
 	case f.Fate == Unknown:
 		return WriteGiveUp
 	}
-	return f.anew()
+	return f.retryOrPropose()
 }
 
-func (f WriteFacts) afterTracing() WriteStep {
+func (f WriteFacts) stepAfterTracing() WriteStep {
 	switch {
 	case f.Use == Used:
 		return WriteSpread
@@ -129,11 +129,11 @@ func (f WriteFacts) afterTracing() WriteStep {
 	case f.Use == Untraced:
 		return WriteGiveUp
 	}
-	return f.anew()
+	return f.retryOrPropose()
 }
 
-// anew is the step of a write that is known not to have taken effect.
-func (f WriteFacts) anew() WriteStep {
+// retryOrPropose is the step of a write that is known not to have taken effect.
+func (f WriteFacts) retryOrPropose() WriteStep {
 	if f.Remakes < MaxRemakes {
 		return WriteRemake
 	}
