@@ -174,10 +174,14 @@ func FinalDeadline(r *replica.Record) int64 {
 	if !r.Causal {
 		return max(paxos.ShownRecord(*r).Deadline, 0)
 	}
-	set, _ := r.Set() // A corrupt record has no values.
-	if len(set.Siblings) == 1 {
+	// This runs for every prepare of a counter, set or map. Decoding here keeps the usual single sibling on the stack.
+	if set, _ := vclock.DecodeSet(r.Value); len(set.Siblings) == 1 {
+		if set.Siblings[0].Deadline == 0 {
+			return 0
+		}
 		return paxos.Shown(set.Siblings[0]).Deadline
 	}
+	set, _ := r.Set() // A corrupt record has no values.
 	return LastDeadline(Alive(set, time.UnixMilli(1)))
 }
 
