@@ -11,7 +11,7 @@ import (
 
 // This file is the only place that divides the memory budget, Options.MemoryBytes:
 //
-//	memtables  MaxMemtables x MemtableBytes     the active one, sealed ones, and memory kept for the next
+//	memtables  MaxMemtables x MemtableBytes     active and immutable memtables, and their memory pool
 //	log        2 x LogBufferBytes               one half is filled while the other is written
 //	work       MemtableBytes/2 + M/16 <= 32 MiB sorting for a flush; tokens and buffers of flush and compaction; the Go heap
 //	tables     the rest                         indexes and filters of tables, and the record cache
@@ -46,7 +46,8 @@ const (
 	metadataNoCache = 64 << 20
 
 	// defaultMemoryBytes is the total memory used with default options.
-	defaultMemoryBytes = defaultMaxMemtables*defaultMemtableBytes + defaultMemtableBytes/2 + 2*defaultLogBuffer + maxWorkBytes + defaultCacheBytes
+	defaultMemoryBytes = defaultMaxMemtables*defaultMemtableBytes + defaultMemtableBytes/2 +
+		2*defaultLogBuffer + maxWorkBytes + defaultCacheBytes
 )
 
 // divideMemoryBudget fills in the unset memory options. If MemoryBytes is unset, the defaults are scaled down to

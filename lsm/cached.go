@@ -160,8 +160,9 @@ const (
 	// much as the other reads together. If every read did so, the first readers would occupy all cores for seconds.
 	// Records larger than smallRecord bytes have fewer neighbours, so for them the interval falls as low as
 	// warmLargeEvery.
-	warmEvery, warmLargeEvery = 16, 4
-	smallRecord               = 128
+	warmEvery      = 16
+	warmLargeEvery = 4
+	smallRecord    = 128
 
 	// A flush caches all records of a memtable if at least 1/readShare of them were read. Readers would otherwise
 	// soon load the rest from tables, at a higher cost.

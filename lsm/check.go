@@ -193,7 +193,7 @@ func (c *checker) checkLog(extent wal.Extent, logs []uint64) error {
 			}
 			c.report.LogRecords++
 			b = b[n:]
-			off = off + int64(n)
+			off += int64(n)
 		}
 		return nil
 	})

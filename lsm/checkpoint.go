@@ -33,7 +33,7 @@ const copyBytes = 1 << 20
 // affects both. A checkpoint on the same volume thus protects against mistakes and can
 // be copied elsewhere, but is not a backup. See Backup.
 //
-// Opening the directory, or a copy of it, verifies all data and gives a tree with a new
+// Opening the directory, or a copy of it, verifies all data and yields a tree with a new
 // identity. A missing or corrupt file causes ErrCorrupt.
 //
 // Reads and writes continue during Checkpoint. Close aborts it with ErrClosed and waits
@@ -92,7 +92,8 @@ func (t *Tree) lockEmptyDir(dir string) (lock io.Closer, err error) {
 		return nil, fmt.Errorf("lsm: locking %s: %w", dir, err)
 	}
 	names, err := t.o.FS.List(dir)
-	if i := slices.IndexFunc(names, func(name string) bool { return name != base.LockName && !isIgnorableEntry(name) }); err == nil && i >= 0 {
+	isContent := func(name string) bool { return name != base.LockName && !isIgnorableEntry(name) }
+	if i := slices.IndexFunc(names, isContent); err == nil && i >= 0 {
 		err = fmt.Errorf("%w: the directory of a backup or checkpoint is not empty: %s has %s; name a new one", ErrInvalid, dir, names[i])
 	}
 	if err != nil {
@@ -124,8 +125,11 @@ func (t *Tree) pinCurrentTables() (*manifest.State, []*tableFile) {
 
 // writeCheckpoint writes a checkpoint into dir. It durably creates a temporary checkpoint file first and renames
 // that file last, so that Open can recognize an interrupted checkpoint.
-func (t *Tree) writeCheckpoint(ctx context.Context, dir string, state *manifest.State, files []*tableFile, placeTable placeTableFunc) error {
-	fsys, tmp := t.o.FS, path.Join(dir, base.CheckpointTmpName)
+func (t *Tree) writeCheckpoint(
+	ctx context.Context, dir string, state *manifest.State, files []*tableFile, placeTable placeTableFunc,
+) error {
+	fsys := t.o.FS
+	tmp := path.Join(dir, base.CheckpointTmpName)
 	made := []string{tmp}
 	mark, err := fsys.Create(tmp)
 	if err == nil {
@@ -166,7 +170,9 @@ func (t *Tree) writeCheckpoint(ctx context.Context, dir string, state *manifest.
 // finishCheckpoint writes the checkpoint file.
 func finishCheckpoint(f vfs.File, state *manifest.State) error {
 	s := *state
-	s.LogFrom, s.LogEnd, s.Tables = 0, base.LogEnd{}, slices.Clone(s.Tables)
+	s.LogFrom = 0
+	s.LogEnd = base.LogEnd{}
+	s.Tables = slices.Clone(s.Tables)
 	for i := range s.Tables {
 		s.Tables[i].Cold = false
 	}
@@ -445,7 +451,8 @@ func (n systemRecords) add(r *Record) {
 	}
 	if old, ok := n[string(r.Key)]; !ok || old.Max.Less(r.Max) {
 		kept := *r
-		kept.Key, kept.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+		kept.Key = bytes.Clone(r.Key)
+		kept.Value = bytes.Clone(r.Value)
 		n[string(r.Key)] = kept
 	}
 }

@@ -207,7 +207,8 @@ func (r *recovery) listCold() error {
 	names, err := t.o.FS.List(t.cold)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && needed > 0:
-		return fmt.Errorf("%w: %d tables are in the cold directory %s, which does not exist; is its volume mounted?", ErrInvalid, needed, t.cold)
+		return fmt.Errorf("%w: %d tables are in the cold directory %s, which does not exist; is its volume mounted?",
+			ErrInvalid, needed, t.cold)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
@@ -299,7 +300,8 @@ func (t *Tree) handleColdWriteError(err error) error {
 		}
 	}
 	if !t.coldState.writeFailed.Swap(true) {
-		t.o.Logger.Warn("lsm: the cold directory takes no tables; they go to the first directory until it does", "directory", t.cold, "error", err)
+		t.o.Logger.Warn("lsm: the cold directory takes no tables; they go to the first directory until it does",
+			"directory", t.cold, "error", err)
 	}
 	// This error makes the picker retry the compaction, which then writes to the main directory.
 	return errInputsChanged

@@ -56,7 +56,8 @@ func (t *Tree) compactLoop() {
 		if err == nil {
 			again, err = t.compactNext()
 		}
-		switch err = t.handleCompactionError(err); {
+		err = t.handleCompactionError(err)
+		switch {
 		case vfs.Lacking(err):
 			t.reportShortage("compaction", err)
 			// Sleep instead of waiting for a signal. compactNext has already sent one, so the loop would spin.
@@ -93,7 +94,8 @@ func (t *Tree) handleCompactionError(err error, runs ...*run) error {
 		}
 	}
 	switch {
-	case err == nil, errors.Is(err, errInputsChanged), errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone), errors.Is(err, ErrClosed), vfs.Lacking(err):
+	case err == nil, errors.Is(err, errInputsChanged), errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone),
+		errors.Is(err, ErrClosed), vfs.Lacking(err):
 		return err
 	case t.quarantineEnabled() && errors.Is(err, base.ErrUnreadable):
 		// The table will be reread, and quarantined if the error persists. See noteReadError.
@@ -259,7 +261,9 @@ func (t *Tree) pickerSlack(available int64) uint64 {
 //   - the picker's choice;
 //   - a trim, which starts only while nothing else runs, and precedes the picker's choice on a nearly full volume;
 //   - the compaction of a key group.
-func (t *Tree) beginCompactionLocked(v *version, shapes [][]compaction.Run, c compaction.PickOptions, available int64, trim *compactionJob) (*compactionJob, error) {
+func (t *Tree) beginCompactionLocked(
+	v *version, shapes [][]compaction.Run, c compaction.PickOptions, available int64, trim *compactionJob,
+) (*compactionJob, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
 			shapes[i][k].Busy = t.mu.busy[r]
@@ -342,7 +346,8 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.PickOptions, a
 	case len(shapes[j.Slice]) >= maxRuns:
 		return j, nil
 	}
-	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more", errCompactionDeferred, available, j.Slice)
+	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more",
+		errCompactionDeferred, available, j.Slice)
 }
 
 // mustDeferBottomLocked reports whether a new bottom compaction must wait for running ones. Normally one goroutine
@@ -460,7 +465,8 @@ func (t *Tree) compact(j *compactionJob) error {
 	purged := nothingStale()
 	strayed := slices.ContainsFunc(j.runs, (*run).mayHaveStrays)
 	p := t.newCompactionPacer(j.inputBytes())
-	p.yieldsToReaders, p.raw = j.manual == nil && !j.reclaimsSpace, j.rawBytes()
+	p.yieldsToReaders = j.manual == nil && !j.reclaimsSpace
+	p.raw = j.rawBytes()
 	err = t.mergeInto(&out, m, j, false, &purged, p)
 	p.done()
 	err = errors.Join(err, m.Close())
@@ -492,7 +498,8 @@ func (t *Tree) compact(j *compactionJob) error {
 		wake(t.space.samplingSignal)
 	}
 	t.stats.compactions.Add(1)
-	i.Tables, i.Took = len(result), t.elapsed()-began
+	i.Tables = len(result)
+	i.Took = t.elapsed() - began
 	notifyListener(t.o.Logger, t.o.Events.Compacted, i)
 	wake(t.flushSignal)
 	return nil

@@ -48,7 +48,8 @@ func (r Range) manifestPart() manifest.Part {
 
 func (r Range) corruptionError() error {
 	if r.File == 0 {
-		return base.Corrupt("the log", 0, fmt.Sprintf("the last records with tokens from %016x to %016x", r.Lo, r.Hi), "that they may not have been synced")
+		return base.Corrupt("the log", 0, fmt.Sprintf("the last records with tokens from %016x to %016x", r.Lo, r.Hi),
+			"that they may not have been synced")
 	}
 	return base.Corrupt(fmt.Sprintf("file %d", r.File), 0,
 		fmt.Sprintf("the records with tokens from %016x to %016x", r.Lo, r.Hi), "damage; the file was set aside")

@@ -217,7 +217,8 @@ func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compa
 
 // trimTable rewrites j.table without its dropped ranges. It purges nothing, so the record cache stays valid.
 func (t *Tree) trimTable(j *compactionJob) error {
-	f, began := j.table, t.elapsed()
+	f := j.table
+	began := t.elapsed()
 	t.stats.readBytes.Add(f.Bytes)
 	m := t.newMerger([]cursor{&runCursor{v: j.v, files: []*tableFile{f}, hi: math.MaxUint64}})
 	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runs[0].bytes, slice: j.slice, run: f.Run}

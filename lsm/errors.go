@@ -97,10 +97,14 @@ func (f permanentError) As(target any) bool { return errors.As(f.error, target) 
 // limit. Zero means no limit for either. It leaves most descriptors to the program, its connections, and flushes,
 // compactions and scans.
 func maxOpenTables(configured, limit int) int {
-	const others, share, least = 32, 4, 4
+	const (
+		reserved  = 32
+		divisor   = 4
+		minTables = 4
+	)
 	configured = cmp.Or(configured, math.MaxInt)
 	if limit == 0 {
 		return configured
 	}
-	return min(configured, max((limit-others)/share, least))
+	return min(configured, max((limit-reserved)/divisor, minTables))
 }

@@ -39,7 +39,8 @@ type FlushInfo struct {
 }
 
 func (i FlushInfo) String() string {
-	return fmt.Sprintf("flushed %d records, %d bytes of memory, to %d tables of %d bytes in %v", i.Records, i.MemtableBytes, i.Tables, i.Bytes, i.Took)
+	return fmt.Sprintf("flushed %d records, %d bytes of memory, to %d tables of %d bytes in %v",
+		i.Records, i.MemtableBytes, i.Tables, i.Bytes, i.Took)
 }
 
 // A CompactionInfo describes a completed compaction.

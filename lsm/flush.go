@@ -281,7 +281,10 @@ const maxTableBytes = 128 << 20
 // A runWriter waits at most slowFinish for the previous slice's table to sync, and then continues with up to
 // maxFinishing syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one while writers
 // wait.
-const slowFinish, maxFinishing = 250 * time.Millisecond, defaultSlices
+const (
+	slowFinish   = 250 * time.Millisecond
+	maxFinishing = defaultSlices
+)
 
 // A runWriter writes sorted records to tables, producing one run for each slice. It starts a new table when the
 // current one is full, but never within a token. The previous table is finished and synced on another goroutine, so

@@ -68,7 +68,8 @@ const (
 	compactionWaitPause = 250 * time.Millisecond
 	// Free space is checked again after 1/spareDivisor of the spare space was written. That amount is at least
 	// minCheckBytes. Since other programs use the volume too, it is at most 1/spareDivisor of a memtable.
-	spareDivisor, minCheckBytes = 4, 64 << 10
+	spareDivisor  = 4
+	minCheckBytes = 64 << 10
 	// An asynchronous WAL may buffer 1/bufferedDivisor of the spare disk space. The share is small because a second
 	// buffer is being written, and each byte takes space in the WAL, the flush reserve and a table.
 	bufferedDivisor = 16

@@ -86,7 +86,8 @@ func (t *Tree) applyChecked(e manifest.Edit) error {
 func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 	for _, m := range e.Add {
 		s := t.ghost.disk.State(t.tableName(&m))
-		invariants.Check(s.Synced && s.Named && s.AtRisk.Len() == 0, "table-before-manifest", "table %d is to be named, but is %+v", m.ID, s)
+		invariants.Check(s.Synced && s.Named && s.AtRisk.Len() == 0, "table-before-manifest",
+			"table %d is to be named, but is %+v", m.ID, s)
 	}
 	if e.LogFrom > max(t.manifest.State().LogFrom, t.ghost.proven) {
 		s := t.ghost.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
@@ -113,7 +114,8 @@ func (t *Tree) checkFileUnreferenced(name string) {
 	same := func(m manifest.Table) bool { return m.ID == id && t.tableName(&m) == name }
 	invariants.Check(!slices.ContainsFunc(state.Tables, same), "table-before-manifest", "%s goes, but the manifest names it", name)
 	if undecided != nil {
-		invariants.Check(!slices.ContainsFunc(undecided.Add, same), "table-before-manifest", "%s goes, but an edit that may be on the disk names it", name)
+		invariants.Check(!slices.ContainsFunc(undecided.Add, same), "table-before-manifest",
+			"%s goes, but an edit that may be on the disk names it", name)
 	}
 }
 
@@ -135,7 +137,8 @@ func (t *Tree) checkRecoverable() {
 	named := state.ColdByFile()
 	invariants.Check(maps.Equal(read, named), "table-before-manifest", "readers have the tables %v, but the manifest names %v", read, named)
 	for _, m := range v.mems {
-		invariants.Check(state.LogFrom <= m.firstSegment, "log-with-memtable", "a memtable needs segment %d, but the log begins with %d", m.firstSegment, state.LogFrom)
+		invariants.Check(state.LogFrom <= m.firstSegment, "log-with-memtable",
+			"a memtable needs segment %d, but the log begins with %d", m.firstSegment, state.LogFrom)
 	}
 }
 
@@ -167,6 +170,7 @@ func (r *recovery) checkRecovered() {
 	}
 	invariants.Check(top <= r.maxStamp, "I6", "the clock begins at %d, but a record has the stamp %d", r.maxStamp, top)
 	for _, n := range slices.Concat(r.tables, r.cold, r.logs) {
-		invariants.Check(n < t.nextFile.Load(), "table-before-manifest", "file %d is there, but the next one will be %d", n, t.nextFile.Load())
+		invariants.Check(n < t.nextFile.Load(), "table-before-manifest",
+			"file %d is there, but the next one will be %d", n, t.nextFile.Load())
 	}
 }

@@ -216,7 +216,8 @@ func (m *metadataCache) evictLocked(p *tableResource) {
 func (m *metadataCache) removeLocked(p *tableResource) {
 	all := m.mu.parts[p.rank]
 	last := all[len(all)-1]
-	all[p.position], last.position = last, p.position
+	all[p.position] = last
+	last.position = p.position
 	all[len(all)-1] = nil
 	m.mu.parts[p.rank] = all[:len(all)-1]
 	m.mu.bytes[p.rank] -= p.bytes
@@ -304,7 +305,8 @@ func (f *tableFile) open() (openTable, error) { return f.openWithSlot(int(f.ID %
 func (f *tableFile) openWithSlot(slot int) (o openTable, err error) {
 	grace := &f.t.metadata.rcu
 	in := grace.enter(slot)
-	o.file, o.index = loadAndPin(&f.file), loadAndPin(&f.index)
+	o.file = loadAndPin(&f.file)
+	o.index = loadAndPin(&f.index)
 	leaveRCU(in)
 	if o.file == nil {
 		o.file, err = f.openFile(slot)

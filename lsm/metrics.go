@@ -102,7 +102,8 @@ func (t *Tree) Metrics() Metrics {
 		Compactions: s.compactions.Load(), CompactionReadBytes: s.readBytes.Load(), CompactedBytes: s.compactedBytes.Load(),
 		Purged: s.purged.Load(), Orphans: s.orphans.Load(),
 		TableReads: s.tableReads.Load(), FalsePositives: s.falsePositives.Load(), JoinLimits: s.joinLimits.Load(),
-		IngestedBytes: s.ingestedBytes.Load(), MovedTables: s.moved.Load(), SetAside: s.quarantined.Load(), Scrubs: s.scrubs.Load(), ScrubbedBytes: s.scrubbedBytes.Load(),
+		IngestedBytes: s.ingestedBytes.Load(), MovedTables: s.moved.Load(), SetAside: s.quarantined.Load(),
+		Scrubs: s.scrubs.Load(), ScrubbedBytes: s.scrubbedBytes.Load(),
 	}
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -117,11 +118,14 @@ func (t *Tree) Metrics() Metrics {
 	m.CacheRecords = c.Records
 	m.CacheBytes = c.Bytes
 	m.Segments, m.IdleSegments = t.log.Segments()
-	m.MemoryBudget, m.IdleMemoryBytes, m.LogBufferBytes = t.o.MemoryBytes, t.memory.Bytes(), t.queue.MemoryBytes()
+	m.MemoryBudget = t.o.MemoryBytes
+	m.IdleMemoryBytes = t.memory.Bytes()
+	m.LogBufferBytes = t.queue.MemoryBytes()
 	m.CacheCapacity = t.cache.Capacity()
 	m.MetadataBytes, m.OutlineBytes, m.OpenTables = t.metadata.usage()
 	m.PageReads = t.metadata.shared.PageReads.Load()
-	m.Opens, m.Evicted = t.metadata.opens.Load(), t.metadata.evictions.Load()
+	m.Opens = t.metadata.opens.Load()
+	m.Evicted = t.metadata.evictions.Load()
 	m.Memtables = len(v.mems)
 	for _, mem := range v.mems {
 		m.MemtableBytes += mem.Bytes()
@@ -174,7 +178,8 @@ func (m Metrics) String() string {
 		m.CacheRecords, m.CacheBytes, m.CacheHits, m.CacheMisses, m.CacheDropped)
 	line("reads", "%d of tables, %d false positives, %d joins cut short", m.TableReads, m.FalsePositives, m.JoinLimits)
 	line("tiers", "%d bytes hot, %d bytes cold in %d tables, %d moved", m.HotBytes, m.ColdBytes, m.ColdTables, m.MovedTables)
-	line("damage", "%d tables set aside, %d ranges not healed, %d scrubs, %d bytes scrubbed", m.SetAside, m.DamagedRanges, m.Scrubs, m.ScrubbedBytes)
+	line("damage", "%d tables set aside, %d ranges not healed, %d scrubs, %d bytes scrubbed",
+		m.SetAside, m.DamagedRanges, m.Scrubs, m.ScrubbedBytes)
 	line("memory", "budget of %d bytes: memtables %d + %d idle, log buffers %d, metadata %d, cache %d of %d",
 		m.MemoryBudget, m.MemtableBytes, m.IdleMemoryBytes, m.LogBufferBytes, m.MetadataBytes, m.CacheBytes, m.CacheCapacity)
 	line("metadata", "%d bytes of %d open tables, %d opens, %d evictions", m.MetadataBytes, m.OpenTables, m.Opens, m.Evicted)

@@ -41,7 +41,8 @@ func Open(dir string, o *Options) (*Tree, error) {
 	if dir == "" {
 		return nil, fmt.Errorf("%w: Open without a directory", ErrInvalid)
 	}
-	dir, opts.ColdDir = vfs.Abs(opts.FS, dir), vfs.Abs(opts.FS, opts.ColdDir)
+	dir = vfs.Abs(opts.FS, dir)
+	opts.ColdDir = vfs.Abs(opts.FS, opts.ColdDir)
 	if err := vfs.MakeDir(opts.FS, dir); err != nil {
 		return nil, fmt.Errorf("lsm: creating the directory: %w", err)
 	}
@@ -304,7 +305,8 @@ func (r *recovery) openManifest() error {
 	case r.hasCheckpoint:
 		return r.restoreCheckpoint(identity)
 	case len(r.tables)+len(r.logs) > 0:
-		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0, "a manifest, or a checkpoint file, beside tables and log", "no such file")
+		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0,
+			"a manifest, or a checkpoint file, beside tables and log", "no such file")
 	}
 	p := manifest.Params{Slices: uint32(t.o.Slices), Directory: identity}
 	t.manifest, err = manifest.Create(t.o.FS, t.dir, p)
@@ -673,7 +675,7 @@ func (q *replayQueue) apply(batch []loggedGroup, i, n uint64) {
 				g.m.Apply(&rec)
 			}
 			b = b[size:]
-			off = off + int64(size)
+			off += int64(size)
 		}
 	}
 	q.mu.Lock()
@@ -727,7 +729,9 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 // (see startNewSegment).
 func (r *recovery) startWithoutSegment(from uint64, found wal.Recovered, cause error) error {
 	t := r.t
-	if !t.o.volumeFull || !errors.Is(cause, ErrNoSpace) || t.log.Err() != nil || from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0 {
+	onlyLacksSpace := t.o.volumeFull && errors.Is(cause, ErrNoSpace) && t.log.Err() == nil
+	needsManifestEdit := from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0
+	if !onlyLacksSpace || needsManifestEdit {
 		return cause
 	}
 	tail, err := found.Tail.Append(nil)

@@ -289,7 +289,8 @@ func (o *Options) validate() error {
 	case o.MaxMemtables < 2 || o.MaxMemtables > maxMemtables:
 		return fmt.Errorf("%w: MaxMemtables is %d, set 2 to %d", ErrInvalid, o.MaxMemtables, maxMemtables)
 	case o.MemoryBytes > maxCacheBytes || o.CacheBytes > maxCacheBytes:
-		return fmt.Errorf("%w: MemoryBytes is %d and CacheBytes %d, set at most %d", ErrInvalid, o.MemoryBytes, o.CacheBytes, int64(maxCacheBytes))
+		return fmt.Errorf("%w: MemoryBytes is %d and CacheBytes %d, set at most %d",
+			ErrInvalid, o.MemoryBytes, o.CacheBytes, int64(maxCacheBytes))
 	case o.LogBufferBytes < minValidLogBuffer || o.LogBufferBytes > maxMemtableBytes:
 		return fmt.Errorf("%w: LogBufferBytes is %d, set %d to %d", ErrInvalid, o.LogBufferBytes, minValidLogBuffer, maxMemtableBytes)
 	case math.IsNaN(o.BitsPerKey) || o.BitsPerKey > maxBitsPerKey:

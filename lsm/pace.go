@@ -361,7 +361,10 @@ type compactionPacer struct {
 
 func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 	t.pacing.reading.Add(int64(bytes))
-	return &compactionPacer{t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(), bytesSinceWrite: paceBytes, logged: t.stats.logBytes.Load()}
+	return &compactionPacer{
+		t: t, step: paceBytes, left: int64(bytes), due: t.elapsed(),
+		bytesSinceWrite: paceBytes, logged: t.stats.logBytes.Load(),
+	}
 }
 
 // done removes the compaction's unread bytes from the backlog. It must be called even if the compaction failed.
@@ -459,7 +462,7 @@ func (t *Tree) projectedFillTime() time.Duration {
 		filled := float64(max(logged-r.mu.logged, 1)) / float64(t.o.MemtableBytes)
 		r.mu.fillTime = time.Duration(min(float64(window)/filled, float64(maxProjectedFillTime)))
 	}
-	r.mu.at = r.mu.at + window
+	r.mu.at += window
 	r.mu.reads = reads
 	r.mu.logged = logged
 	return r.mu.fillTime

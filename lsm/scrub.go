@@ -115,11 +115,14 @@ func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error
 // resumeScrub continues a background scrub from the given progress. It saves its progress periodically and when it
 // is interrupted.
 func (t *Tree) resumeScrub(left scrubProgress, stored bool) error {
-	saved, savedAt := left, t.elapsed()
+	saved := left
+	savedAt := t.elapsed()
 	save := func() {
 		if left != saved {
 			t.saveScrubProgress(left)
-			saved, savedAt, stored = left, t.elapsed(), true
+			saved = left
+			savedAt = t.elapsed()
+			stored = true
 		}
 	}
 	err := t.scrub(context.Background(), left, func(id uint64) {

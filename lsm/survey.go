@@ -167,11 +167,15 @@ func (t *Tree) sampleAndSchedule() (again bool) {
 	if v == nil {
 		return false
 	}
-	w, batches := &t.sampler, t.stats.batches.Load()
+	w := &t.sampler
+	batches := t.stats.batches.Load()
 	moves := t.horizonMoves.Load()
 	thorough := t.isIdleOrLowOnSpace()
-	if (thorough && batches != w.batches) || (moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) || t.expiredBefore() > w.stripFrom ||
-		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) }) {
+	stateChanged := (thorough && batches != w.batches) ||
+		(moves != w.moves && t.o.Now().UnixMilli() > w.resampleAfter) ||
+		t.expiredBefore() > w.stripFrom ||
+		!slices.EqualFunc(v.slices, w.slices, func(a, b []*run) bool { return slices.Equal(a, b) })
+	if stateChanged {
 		w.slices = v.slices
 		w.batches = batches
 		w.moves = moves
@@ -181,8 +185,8 @@ func (t *Tree) sampleAndSchedule() (again bool) {
 		t.releaseVersion(v, 0)
 		return false
 	}
-	w.n = w.n + 1
-	w.samplesOfState = w.samplesOfState + 1
+	w.n++
+	w.samplesOfState++
 	found, err := t.estimateGarbage(v, thorough)
 	t.releaseVersion(v, 0)
 	if err != nil {
@@ -403,7 +407,8 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 // dead causal records or system keys, so a table that may have those qualifies only after enough clean samples.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
-		return f.Tombstones+f.Expiring > 0 || len(v.dropped[f.ID]) > 0 || (!f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState)
+		needsSamples := !f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState
+		return f.Tombstones+f.Expiring > 0 || len(v.dropped[f.ID]) > 0 || needsSamples
 	}))
 }
 

@@ -225,7 +225,8 @@ func (t *Tree) shutDown() error {
 	t.activity.timer.Stop()
 	t.closeReserve()
 	t.retireVersion(t.version.Swap(nil))
-	t.waitAndWarn("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2", func() { <-t.versionsReleased })
+	t.waitAndWarn("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2",
+		func() { <-t.versionsReleased })
 	t.memory.Close()
 	t.queue.Free()
 	t.cache.Close()

@@ -331,7 +331,7 @@ func groupIntoRuns(files []*tableFile) []*run {
 		n := len(runs)
 		if n == 0 || runs[n-1].level != f.Level || runs[n-1].files[0].Run != f.Run {
 			runs = append(runs, &run{level: f.Level})
-			n = n + 1
+			n++
 		}
 		r := runs[n-1]
 		r.files = append(r.files, f)

@@ -101,7 +101,8 @@ func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 		return j, true
 	}
 	if !c.NoBottoms {
-		bestShare, at := 0.0, -1
+		bestShare := 0.0
+		at := -1
 		for s, runs := range slices {
 			if share, ok := purgeableShare(runs, c); ok && share > bestShare && isEligible(s) {
 				bestShare = share
@@ -371,8 +372,8 @@ func keptApartFunc(runs []Run, c PickOptions) func(Run) bool {
 	for _, r := range runs {
 		wasteful = wasteful || r.Wasteful
 		if r.Level == Bottom {
-			unproven = unproven + r.Unproven
-			bottom = bottom + r.Bytes
+			unproven += r.Unproven
+			bottom += r.Bytes
 		} else if r.Unproven > 0 {
 			unproven += r.Bytes
 		}
