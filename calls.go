@@ -14,50 +14,50 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// This file has the levels and the other options of single calls.
+// This file defines the consistency levels and other per-call options.
 
-// Consistency is a level: how many of a key's owners must answer before a call
-// returns. It is itself an option of every verb: db.Get(ctx, k, kvstore.One). Of
-// several in one call the last counts.
+// Consistency is a consistency level: how many of a key's owners must respond before a call returns. Pass it as an
+// option, as in db.Get(ctx, k, kvstore.One). If a call has several levels, the last one applies.
 type Consistency uint8
 
 const (
-	// Default is the level in Options.
+	// Default selects Options.Read or Options.Write.
 	Default Consistency = iota
-	// One owner's answer is enough.
+	// One requires a response from one owner.
 	One
-	// Quorum is a majority of the owners. Reads and writes at Quorum intersect.
+	// Quorum requires a majority of the owners. A read at Quorum sees writes acknowledged at Quorum.
 	Quorum
-	// All owners.
+	// All requires a response from every owner.
 	All
-	// LocalOne is one owner in the data centre of the node that is asked.
+	// LocalOne requires one owner in the coordinator's data centre.
 	LocalOne
-	// LocalQuorum is a majority of the owners in that data centre. Reads and writes
-	// there intersect; those in different data centres need not.
+	// LocalQuorum requires a majority of the owners in the coordinator's data centre. A read sees LocalQuorum
+	// writes from the same data centre, but may miss those from others.
 	LocalQuorum
-	// EachQuorum is a majority of the owners in every data centre that has some. It
-	// intersects with every LocalQuorum.
+	// EachQuorum requires a majority of the owners in every data centre that has owners. It overlaps with every
+	// LocalQuorum.
 	EachQuorum
 	// Strong is linearizable for each key: all calls at this level, through any nodes, take effect
 	// one at a time, each at some moment between its start and its end. Plain writes at Quorum that
 	// do not overlap each other are part of that order. It needs a majority of the key's owners, over
 	// all data centres.
 	//
-	// It is a level of Get, GetMany, Put, Delete and Update. With Sloppy or Replaces, in a Batch, in
-	// a Scan and for counters, sets and maps it is ErrInvalid; these take a default of Strong as Quorum.
+	// Get, GetMany, Put, Delete and Update support Strong. Writes with Sloppy or Replaces, batches, scans, and
+	// changes of counters, sets and maps reject it with ErrInvalid. They use Quorum if the default level is Strong.
 	Strong
 )
 
-// AtLeast is the level of n owners. n below 1, or above the number of replicas,
-// is refused by the call that uses it.
+// AtLeast returns the level that requires n owners. A call at this level fails if n is less than 1 or greater than
+// the number of replicas.
 func AtLeast(n int) Consistency {
-	return Consistency(coord.AtLeast) + Consistency(min(max(n, 0), 127)) // more than MaxReplicas is refused whatever it is
+	// Clamping n is harmless, because calls reject levels this high anyway.
+	return Consistency(coord.AtLeast) + Consistency(min(max(n, 0), 127))
 }
 
-// String gives the level's name.
+// String returns the level's name.
 func (c Consistency) String() string { return coord.Level(c).String() }
 
-// levelFromOptions is the last level among the options of a call, or else level.
+// levelFromOptions returns the last level in opts other than Default, or fallback if there is none.
 func levelFromOptions[Option any](opts []Option, fallback Consistency) Consistency {
 	for _, o := range opts {
 		if c, ok := any(o).(Consistency); ok && c != Default {
@@ -67,41 +67,42 @@ func levelFromOptions[Option any](opts []Option, fallback Consistency) Consisten
 	return fallback
 }
 
-// A GetOption is an option of Get. The set is closed.
+// A GetOption is an option for [DB.Get] and other reads. Only this package can implement it.
 type GetOption interface{ getOption() }
 
-// A PutOption is an option of Put. Changes of counters, sets and maps take those about expiry too, and
-// refuse the others with ErrInvalid. The set is closed.
+// A PutOption is an option for [DB.Put] and [DB.Update]. Changes of counters, sets and maps accept the level and
+// expiry options, and reject the others with ErrInvalid. Only this package can implement it.
 type PutOption interface {
 	ChangeOption
 	putOption()
 }
 
-// A DeleteOption is an option of Delete. The set is closed.
+// A DeleteOption is an option for [DB.Delete]. Only this package can implement it.
 type DeleteOption interface{ deleteOption() }
 
-// A WriteOption is an option of Put and of Delete. The set is closed.
+// A WriteOption is an option for both [DB.Put] and [DB.Delete]. Only this package can implement it.
 type WriteOption interface {
 	PutOption
 	DeleteOption
 }
 
-// A CounterOption is an option of Counter.Add. The set is closed.
+// A CounterOption is an option for [Counter.Add]. Only this package can implement it.
 type CounterOption interface{ counterOption() }
 
-// A ChangeOption is an option of what changes a Counter, a Set, a Map or a Register. The set is
-// closed.
+// A ChangeOption is an option for methods that modify a Counter, Set, Map or Register. Only this package can
+// implement it.
 type ChangeOption interface {
 	CounterOption
 	changeOption()
 }
 
-// A BatchOption is an option of Apply. The set is closed.
+// A BatchOption is an option for [DB.Apply]. Only this package can implement it.
 type BatchOption interface{ batchOption() }
 
-// A ScanOption is an option of Scan. The set is closed.
+// A ScanOption is an option for [DB.Scan]. Only this package can implement it.
 type ScanOption interface {
-	WatchOption // which a Prefix is, too
+	// WatchOption is embedded so that the result of Prefix can also be passed to Watch.
+	WatchOption
 	scanOption()
 }
 
@@ -117,21 +118,22 @@ type ttlOption time.Duration
 
 func (ttlOption) putOption() {}
 
-// TTL makes the value expire d after the coordinator stamped it. d is at least
-// one millisecond; finer parts are dropped. With a change of a counter, set or map it is for
-// the whole value at the key. TTL(0) is ErrInvalid: for a value that never expires, give no TTL.
+// TTL makes the value expire d after the write's timestamp. The duration is truncated to milliseconds and must be
+// at least 1 ms, so TTL(0) causes ErrInvalid. For a value that never expires, omit the option. On a counter, set or
+// map, the TTL applies to the key's whole value.
 func TTL(d time.Duration) PutOption { return ttlOption(d) }
 
-type expiresOption int64 // in Unix milliseconds, or 0
+// An expiresOption is an expiry time in Unix milliseconds, or 0 for no expiry.
+type expiresOption int64
 
 func (expiresOption) putOption() {}
 
-// ExpiresAt makes the value expire at t, to the millisecond; the zero time is never. So
-// ExpiresAt(item.Expires) keeps an expiry where it is, which a TTL would put off with each write.
-// Of it and TTL the last counts.
+// ExpiresAt makes the value expire at t, with millisecond precision. The zero time means never. Use
+// ExpiresAt(item.Expires) to keep an existing expiry, which TTL would extend with every write. If a call has both
+// options, the last one applies.
 //
-// Between processes it travels as the time that is left. A write by a client, or one that another
-// member coordinates, expires later by the time that it took to get there.
+// The expiry is sent between processes as a remaining duration. A write from a client, or one forwarded to another
+// member, therefore expires later by its time in transit.
 func ExpiresAt(t time.Time) PutOption {
 	if t.IsZero() {
 		return expiresOption(0)
@@ -139,27 +141,25 @@ func ExpiresAt(t time.Time) PutOption {
 	return expiresOption(max(t.UnixMilli(), 1))
 }
 
-// These options of writes take no argument.
+// Options for writes.
 const (
-	// IfAbsent lets a Put or a Delete take effect only if the key has no value. Otherwise the error is a
-	// ConflictError with the current Item, and nothing was written. Of all callers that try at the same
-	// time, through any nodes, one succeeds.
+	// IfAbsent makes a Put or Delete take effect only if the key has no value. Otherwise the call writes nothing
+	// and returns a ConflictError with the current Item. If several callers race to create a key, on any nodes, one
+	// succeeds.
 	//
 	// A condition raises the level of its call to Strong.
 	IfAbsent absentOption = 1
 
-	// KeepTTL lets a Put or an Update change the value and leave its expiry as it is. A TTL beside it
-	// counts only if the key has no value. Such a Put reads the key first, as Update does.
+	// KeepTTL makes a Put or Update keep the value's current expiry. A TTL in the same call applies only if the key
+	// has no value. A Put with KeepTTL reads the key first, as Update does.
 	KeepTTL keepTTLOption = 1
 
-	// Sloppy lets a Put or Delete count hints: for each owner that is down another member
-	// keeps the write, durably, and counts towards the level in its place, until it has
-	// handed the write over. So writes go on where fewer owners are up than the level needs.
-	// Reads do not ask those members: what was written is not lost, but may not be seen at
-	// any level before it was handed over.
+	// Sloppy lets a Put or Delete succeed when fewer owners are up than its level requires. For each owner that is
+	// down, another member stores the write durably as a hint and counts towards the level. Reads do not consult
+	// hints, so the write may be invisible at every level until the hints are delivered.
 	//
-	// It needs a cluster that was formed with Options.SloppyQuorum; elsewhere it is
-	// ErrInvalid. A causal write needs one live owner all the same, which coordinates it.
+	// Sloppy causes ErrInvalid unless the cluster was formed with Options.SloppyQuorum. A causal write still needs
+	// one live owner to coordinate it.
 	Sloppy sloppyOption = 1
 )
 
@@ -170,17 +170,16 @@ func (sloppyOption) deleteOption() {}
 
 type replacesOption struct{ version Version }
 
-// Replaced gives v, for those who keep a record of calls (kvtest does).
+// Replaced returns the version passed to Replaces, for code that records calls, such as kvtest.
 func (r replacesOption) Replaced() Version { return r.version }
 
 func (replacesOption) putOption()    {}
 func (replacesOption) deleteOption() {}
 
-// Replaces makes the write causal: it supersedes exactly what v has seen, the
-// version of an Item that was read or what an earlier Put returned. Values that v
-// has not seen become siblings. Of several the last counts.
+// Replaces makes a write causal: it supersedes exactly the writes that v includes, and other values become
+// siblings. The version comes from an Item or an earlier Put. If the option is repeated, the last one applies.
 //
-// It is no condition: the write never fails because the key has changed.
+// Replaces is not a condition: the write does not fail if the key has changed. For that, use [IfUnchanged].
 func Replaces(v Version) WriteOption { return replacesOption{v} }
 
 // applyOptions sets the options of a put or a delete in w.
@@ -224,37 +223,34 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 	return checkStrongOptions(w)
 }
 
-// clientOptions are those of a client's call, as they have come.
+// clientOptions wraps all options of a remote client's request as a single option.
 type clientOptions struct{ *coord.Options }
 
 func (clientOptions) putOption()    {}
 func (clientOptions) deleteOption() {}
 
-// WithSession gives a context whose calls, on any nodes of one cluster, see what
-// calls with it have written and read before, at whatever level: a Get at One that
-// meets an owner which is behind asks more of them, and fails with ErrUnavailable
-// rather than go back. A plain Put is stamped above what the session has seen of
-// its key.
+// WithSession returns a context that provides read-your-writes and monotonic reads. Calls with the context see what
+// earlier calls with it wrote or read, at any level and on any node of the cluster. A Get at One that reaches a
+// stale owner asks more owners, and fails with ErrUnavailable rather than return an older value. A plain Put gets a
+// later timestamp than any that the session has seen for its key.
 //
-// A session remembers 1,000 keys, those that come first. Calls for others are made
-// at Quorum, if the level is lower.
+// A session tracks the first 1,000 keys that it uses. Calls for further keys are raised to at least Quorum.
 //
-// Scan does not heed sessions: where the owners that it asks have not heard of a key yet
-// there is nothing that could be compared with what was seen. At Quorum it includes what
-// was written at Quorum.
+// Scan ignores sessions, because it cannot detect that the owners it asks are missing a key. A Scan at Quorum still
+// includes everything written at Quorum.
 func WithSession(ctx context.Context) context.Context { return session.With(ctx) }
 
 type ttlIfNoneOption time.Duration
 
-// TTLIfNone makes a counter, set or map expire d after this change, unless it has an expiry already.
-// Given with every change it counts from the first, where TTL counts from the last. Of the two the last
-// one in a call counts.
+// TTLIfNone makes a counter, set or map expire d after this change, unless it already has an expiry. When passed
+// with every change, TTLIfNone counts from the first change, whereas [TTL] counts from the latest. If a call has
+// both options, the last one applies.
 func TTLIfNone(d time.Duration) ChangeOption { return ttlIfNoneOption(d) }
 
 func (ttlIfNoneOption) counterOption() {}
 func (ttlIfNoneOption) changeOption()  {}
 
-// TTL gives a PutOption, so all of those have to be options of changes.
+// TTL returns a PutOption that counters, sets and maps accept, so every PutOption must implement ChangeOption.
 
 func (ttlOption) counterOption()       {}
 func (ttlOption) changeOption()        {}
@@ -273,7 +269,7 @@ func (unchangedOption) changeOption()  {}
 func (clientOptions) counterOption()   {}
 func (clientOptions) changeOption()    {}
 
-// buildMutation completes m with its place and with the options of its call, and gives their level.
+// buildMutation returns m with its target and the call's options filled in, and the level that the options select.
 func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (crdt.Mutation, Consistency, error) {
 	m.Kind = p.kind
 	m.Field = p.field
@@ -311,8 +307,8 @@ func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (
 	return m, levelFromOptions(opts, Default), nil
 }
 
-// ParseConsistency reads a level from a flag or a setting: its name, as String gives it, or a number of
-// owners. Case, blanks, hyphens and underscores do not matter. Anything else is ErrInvalid.
+// ParseConsistency parses a level's name, as returned by String, or a number of owners. It ignores case, and
+// spaces, hyphens and underscores between words. It returns ErrInvalid for any other input.
 func ParseConsistency(s string) (Consistency, error) {
 	for level := range Strong + 1 {
 		if matchesLevelName(s, level.String()) {
@@ -325,7 +321,7 @@ func ParseConsistency(s string) (Consistency, error) {
 	return Default, unknownLevelError{}
 }
 
-// matchesLevelName reports whether s is the name, but for case and what stands between words.
+// matchesLevelName reports whether s equals name, ignoring case and word separators.
 func matchesLevelName(s, name string) bool {
 	first, second, _ := strings.Cut(name, " ")
 	if len(s) < len(first) || !strings.EqualFold(s[:len(first)], first) {
@@ -334,7 +330,7 @@ func matchesLevelName(s, name string) bool {
 	return strings.EqualFold(strings.TrimLeft(s[len(first):], " -_"), second)
 }
 
-// levelNames gives the names from One to Strong, with between in the place of blanks.
+// levelNames returns the names of the levels from One to Strong, with spaces replaced by separator.
 func levelNames(separator string) (names []string) {
 	for level := One; level <= Strong; level++ {
 		names = append(names, strings.ReplaceAll(level.String(), " ", separator))
@@ -342,7 +338,8 @@ func levelNames(separator string) (names []string) {
 	return names
 }
 
-// An unknownLevelError has only advice as its text, since its reader names the flag or the parameter.
+// An unknownLevelError is returned by ParseConsistency. Its message lists only the valid levels, because the caller
+// adds the name of the flag or parameter.
 type unknownLevelError struct{}
 
 func (unknownLevelError) Unwrap() error { return ErrInvalid }

@@ -8,10 +8,10 @@
 //	item, err := db.Get(ctx, "user/42")
 //	err = db.Delete(ctx, "user/42")
 //
-// With the default options, a write returns when a majority of its key's replicas have it on
-// disk. Every later read sees it, and a deleted key stays deleted. There are no transactions
-// over several keys, and no ranges of keys. In the repository, docs/guarantees.md says exactly
-// what is promised and which choices give that up, and docs/README.md begins the manual.
+// With the default options, a write returns once a majority of its key's replicas have it on disk. Every later read
+// sees the write, and a deleted key stays deleted. There are no multi-key transactions and no range queries. In the
+// repository, docs/guarantees.md lists the exact guarantees and the options that weaken them, and docs/README.md is
+// the index of the manual.
 //
 // # Where to look
 //
@@ -27,9 +27,11 @@
 //   - Backups: [DB.Backup], [Restore], [example.com/kvstore/backup].
 //   - Tests: take a [Store], and simulate a cluster with [example.com/kvstore/kvtest].
 //
-// Names such as [CallOf], [NewItem] and [NewBatchError] are only for those who implement [KV].
+// [CallOf], [NewItem], [NewBatchError] and similar functions are needed only to implement [KV].
 //
-// A key's hash, its token, puts it into a partition, which N owners store. The node that carries
-// out a call is its coordinator. A stamp is the timestamp of a write. An epoch is one agreed
-// placement of partitions on members.
+// # Terms
+//
+// A key's hash, or token, assigns the key to a partition. The N nodes that store a partition are its owners. The
+// node that carries out a call is the call's coordinator. An epoch is a numbered version of the list of members and
+// of which member stores what.
 package kvstore

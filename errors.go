@@ -12,89 +12,84 @@ import (
 	"example.com/kvstore/internal/coord"
 )
 
-// The closed set of errors, for errors.Is. OutcomeOf says what a failed write
-// left behind, Retryable whether trying again can help.
+// Errors returned by this package. Test for them with [errors.Is]. [OutcomeOf] reports whether a failed write may
+// have taken effect, and [Retryable] whether a retry can help.
 var (
-	// ErrNotFound: the key has no value: never written, deleted or expired.
+	// ErrNotFound means that the key was never written, was deleted, or has expired.
 	ErrNotFound = errs.NotFound
-	// ErrInvalid: an argument or option is wrong; the text says which and why.
+	// ErrInvalid means that an argument or option is invalid. The message says which and why.
 	ErrInvalid = errs.Invalid
-	// ErrKeyTooLarge: the key is longer than Options.MaxKeyBytes.
+	// ErrKeyTooLarge means that the key is longer than Options.MaxKeyBytes.
 	ErrKeyTooLarge = errs.KeyTooLarge
-	// ErrValueTooLarge: the value is longer than Options.MaxValueBytes.
+	// ErrValueTooLarge means that the value is longer than Options.MaxValueBytes.
 	ErrValueTooLarge = errs.ValueTooLarge
-	// ErrUnavailable: fewer live owners than the level needs; nothing was sent.
+	// ErrUnavailable means that fewer owners are up than the level requires. Nothing was sent.
 	ErrUnavailable = errs.Unavailable
-	// ErrConflict: other values keep turning up beside what Update writes; see
-	// ConflictError, which carries the current Item.
+	// ErrConflict means that a write's condition did not hold, or that an Update gave up because of concurrent
+	// writes. See ConflictError, which carries the current Item.
 	ErrConflict = errs.Conflict
-	// ErrTooManySiblings: the key has as many concurrent values as it may have.
-	// Read it, merge them and put the result with Replaces.
+	// ErrTooManySiblings means that the key has reached its limit of concurrent values. Read the key, merge the
+	// values, and Put the result with Replaces.
 	ErrTooManySiblings = errs.TooManySiblings
-	// ErrWrongType: what the key holds is not a Counter, Set or Map as the call wants
-	// it, or no value of the type that package typed wants. Delete the key, or use another one.
+	// ErrWrongType means that the key's value is not the Counter, Set or Map that the call expects, or not the type
+	// that package typed expects. Delete the key or use another key.
 	ErrWrongType = errs.WrongType
-	// ErrOverflow: a count is, or would be, beyond an int64.
+	// ErrOverflow means that a counter has overflowed an int64, or would do so.
 	ErrOverflow = errs.Overflow
-	// ErrOverloaded: a queue is full, or no file descriptor or memory is left, which the
-	// text says; nothing was done. Retry later.
+	// ErrOverloaded means that a queue is full, or that file descriptors or memory have run out. The call had no
+	// effect. Retry later.
 	ErrOverloaded = errs.Overloaded
-	// ErrNotReady: the node has not joined, is starting, or the cluster is
-	// agreeing a new epoch. Call Ready, or retry later.
+	// ErrNotReady means that the node is starting or has not joined, or that the cluster is agreeing on a new
+	// epoch. Call Ready, or retry later.
 	ErrNotReady = errs.NotReady
-	// ErrClockSkew: a clock is further off than Options.MaxClockOffset. A node whose own
-	// clock is lets other members coordinate its calls; this is the error when none can.
+	// ErrClockSkew means that a clock is off by more than Options.MaxClockOffset. A node with a wrong clock returns
+	// it only if no other member can coordinate the call.
 	ErrClockSkew = errs.ClockSkew
-	// ErrTimeout: the deadline passed first. It is also
-	// context.DeadlineExceeded. The outcome of a write is unknown, unless the
-	// deadline had passed before anything was sent: see OutcomeOf.
+	// ErrTimeout means that the deadline passed. It also matches context.DeadlineExceeded. A write's outcome is
+	// unknown unless nothing had been sent yet; see OutcomeOf.
 	ErrTimeout = errs.Timeout
-	// ErrPartial: the level can no longer be met though something was sent. The
-	// outcome of a write is unknown.
+	// ErrPartial means that the request was sent, but too many owners failed to meet the level. A write's outcome
+	// is unknown.
 	ErrPartial = errs.Partial
-	// ErrNoSpace: the volume is nearly full. Reads and deletes go on, and other writes by
-	// themselves when enough was deleted, has expired, or was made free by others.
+	// ErrNoSpace means that the volume is nearly full. Reads and deletes still work. Other writes resume
+	// automatically once enough space is free.
 	ErrNoSpace = errs.NoSpace
-	// ErrReadOnly: a sync of the log failed, so this node takes no writes until
-	// it is reopened on a healthy disk.
+	// ErrReadOnly means that syncing the write-ahead log failed. The node rejects writes until it is reopened on a
+	// healthy disk.
 	ErrReadOnly = errs.ReadOnly
-	// ErrDataLoss: no owner has an undamaged copy.
+	// ErrDataLoss means that no owner has an intact copy of the data.
 	ErrDataLoss = errs.DataLoss
-	// ErrClosed: the DB was closed.
+	// ErrClosed means that the DB has been closed.
 	ErrClosed = errs.Closed
-	// ErrLocked: another process, or another DB in this one, has the directory
-	// open.
+	// ErrLocked means that another DB, in this or another process, has the directory open.
 	ErrLocked = errs.Locked
-	// ErrIncompatible: the directory has a newer format or belongs to another
-	// cluster or node.
+	// ErrIncompatible means that the directory has a newer format or belongs to another cluster or node.
 	ErrIncompatible = errs.Incompatible
-	// ErrCorrupt: a file is damaged; the text says which, where, and what was
-	// expected.
+	// ErrCorrupt means that a file is corrupt. The message names the file, the position and what was expected.
 	ErrCorrupt = errs.Corrupt
-	// ErrJoinRefused: the cluster will not take this node, or has dismissed it; the text
-	// says why. Ready returns it.
+	// ErrJoinRefused is returned by Ready if the cluster has rejected or removed this node. The message says why.
 	ErrJoinRefused = errs.JoinRefused
-	// ErrListen: the address in Options.Listen cannot be used.
+	// ErrListen means that the node cannot listen on Options.Listen.
 	ErrListen = errs.Listen
-	// ErrAborted: a Change was given up by AbortChange, or overridden by a later one.
+	// ErrAborted means that a Change was cancelled by AbortChange or overridden by a later Change.
 	ErrAborted = errs.Aborted
 )
 
 var errNoContext = errs.Invalidf("nil context")
 
-// An Outcome says what a call did to the stored data.
+// An Outcome describes whether a write took effect.
 type Outcome uint8
 
 const (
-	// Applied: the call succeeded at its level.
+	// Applied means that the write succeeded at its consistency level.
 	Applied Outcome = iota
-	// NotApplied: nothing of it will ever be seen.
+	// NotApplied means that the write had no effect and will never become visible.
 	NotApplied
-	// Unknown: some replicas may hold it, and it may be seen later.
+	// Unknown means that some replicas may have stored the write, so it may become visible later.
 	Unknown
 )
 
-// String gives the outcome in words.
+// String returns "applied", "not applied" or "unknown".
 func (o Outcome) String() string {
 	switch o {
 	case Applied:
@@ -105,7 +100,7 @@ func (o Outcome) String() string {
 	return "unknown"
 }
 
-// failedOutcome is the outcome of a call that failed.
+// failedOutcome returns the Outcome of a failed call.
 func failedOutcome(unknown bool) Outcome {
 	if unknown {
 		return Unknown
@@ -113,9 +108,8 @@ func failedOutcome(unknown bool) Outcome {
 	return NotApplied
 }
 
-// OutcomeOf answers what the write that returned err left behind. An error that
-// is not this package's is Unknown, and so is a BatchError of an Apply some of whose
-// writes were applied: each of its KeyErrors has an outcome of its own.
+// OutcomeOf returns the outcome of the write that returned err. It returns Unknown for errors from other packages.
+// It also returns Unknown for a partly applied batch; check each [KeyError] of the [BatchError] instead.
 func OutcomeOf(err error) Outcome {
 	if err == nil {
 		return Applied
@@ -135,9 +129,8 @@ func OutcomeOf(err error) Outcome {
 	return failedOutcome(!errs.NotApplied(err))
 }
 
-// Retryable reports whether the same call may succeed later without a change
-// of its arguments. After an Unknown outcome retry only what is idempotent. A condition
-// that does not hold is an answer, and not retryable.
+// Retryable reports whether the call that returned err may succeed if repeated with the same arguments. If the
+// outcome is Unknown, retry only idempotent calls. A failed condition is not retryable.
 func Retryable(err error) bool {
 	if e, ok := errors.AsType[*ConflictError](err); ok && e.Refused {
 		return false
@@ -145,24 +138,25 @@ func Retryable(err error) bool {
 	return !errs.Is(err, ErrJoinRefused, errs.Replaced) && errs.Is(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
 }
 
-// A QuorumError tells why a request did not reach its level, replica by
-// replica. It wraps ErrUnavailable, ErrTimeout, ErrPartial or context.Canceled;
-// or, when nothing was stored, the refusal that all asked replicas share
-// (ErrOverloaded, ErrNoSpace, ErrReadOnly, …); or ErrDataLoss.
+// A QuorumError explains, replica by replica, why a request did not meet its consistency level. It wraps
+// ErrUnavailable, ErrTimeout, ErrPartial, ErrDataLoss or context.Canceled. If nothing was stored and all contacted
+// replicas returned the same error, such as ErrOverloaded, ErrNoSpace or ErrReadOnly, it wraps that error.
 type QuorumError struct {
-	Op    string // "get", "put", "delete", "update" or "scan"
-	Key   string // of a scan, that of the last item given
+	Op string // "get", "put", "delete", "update" or "scan"
+	// Key is the request's key. For a scan, it is the last key returned.
+	Key   string
 	Level Consistency
-	// Required answers were needed, Received came, of Alive live owners.
+	// Required and Received count the responses needed and received. Alive is the number of live owners.
 	Required, Received, Alive int
 	Replicas                  []ReplicaError
 
-	kind    error
-	cause   error // in words, where the kind says less
+	kind error
+	// cause adds detail to the message. It may be nil.
+	cause   error
 	outcome Outcome
 }
 
-// Error is one line that ends with the outcome.
+// Error returns a one-line message that ends with the outcome.
 func (e *QuorumError) Error() string { return e.toCoordFailure().Error() }
 
 func (e *QuorumError) toCoordFailure() *coord.Failure {
@@ -174,31 +168,30 @@ func (e *QuorumError) toCoordFailure() *coord.Failure {
 	return f
 }
 
-// Unwrap gives the kind of failure.
+// Unwrap returns the underlying error, such as ErrTimeout.
 func (e *QuorumError) Unwrap() error { return e.kind }
 
-// A ReplicaError is one replica's part in a QuorumError. Err is nil for a
-// replica that answered well. When nothing was sent (ErrUnavailable) only the
-// replicas that cannot be reached are listed.
+// A ReplicaError is one replica's result in a QuorumError. Err is nil if the replica succeeded. If nothing was sent
+// (ErrUnavailable), only the unreachable replicas are listed.
 type ReplicaError struct {
 	Node string
 	Err  error
 	Took time.Duration
 }
 
-// A ConflictError says that a write was given up because of values that it had
-// not seen. It matches ErrConflict.
+// A ConflictError reports that a write failed because the key did not hold what the writer expected. It matches
+// ErrConflict.
 type ConflictError struct {
-	// Item is the key as it stands: read by the owner that refused the write.
+	// Item is the key's current state, as read by the owner that rejected the write.
 	Item Item
-	// Refused says that the condition of a Put or a Delete does not hold, or that Touch has met
-	// siblings. Otherwise an Update has given up.
+	// Refused is true if the condition of a Put or Delete did not hold, or if Touch found siblings. It is false if
+	// an Update ran out of attempts.
 	Refused bool
 
 	outcome Outcome
 }
 
-// Error is one line that ends with the outcome.
+// Error returns a one-line message that ends with the outcome.
 func (e *ConflictError) Error() string {
 	if e.Refused {
 		return fmt.Sprintf("kvstore: the condition does not hold for key %s; outcome: %v", QuoteKey(e.Item.Key), e.outcome)
@@ -206,12 +199,13 @@ func (e *ConflictError) Error() string {
 	return fmt.Sprintf("%v: key %s; outcome: %v", ErrConflict, QuoteKey(e.Item.Key), e.outcome)
 }
 
-// Unwrap gives ErrConflict.
+// Unwrap returns ErrConflict.
 func (e *ConflictError) Unwrap() error { return ErrConflict }
 
-// A KeyError is one key's part in a BatchError.
+// A KeyError is the failure of one key in a BatchError.
 type KeyError struct {
-	Index int // in the keys or operations of the call
+	// Index is the position in the call's list of keys or operations.
+	Index int
 	Key   string
 	Err   error
 }
@@ -219,21 +213,22 @@ type KeyError struct {
 // A BatchError names the keys of a GetMany or an Apply that failed. errors.Is and
 // errors.As look at each of their errors.
 type BatchError struct {
-	// Failed are in the order of the call.
+	// Failed lists the failed keys in the order in which they were passed.
 	Failed []KeyError
 	// Of is the number of keys or operations of the call.
 	Of int
 
-	read bool // of a GetMany
+	// read is true for GetMany and false for Apply.
+	read bool
 }
 
-// Error tells how many failed, and of the first why.
+// Error reports how many keys failed, and the first key's error.
 func (e *BatchError) Error() string {
 	f := e.Failed[0]
 	return fmt.Sprintf("kvstore: %d of %d keys failed; the first is %s: %v", len(e.Failed), e.Of, QuoteKey(f.Key), f.Err)
 }
 
-// Unwrap gives the errors of the keys.
+// Unwrap returns the errors of all failed keys.
 func (e *BatchError) Unwrap() []error {
 	all := make([]error, len(e.Failed))
 	for i, f := range e.Failed {
@@ -242,13 +237,13 @@ func (e *BatchError) Unwrap() []error {
 	return all
 }
 
-// outcome is NotApplied only if nothing of the whole batch was.
+// outcome returns NotApplied if no write in the batch can have taken effect, and otherwise Unknown.
 func (e *BatchError) outcome() Outcome {
 	stored := func(f KeyError) bool { return OutcomeOf(f.Err) != NotApplied }
 	return failedOutcome(!e.read && (len(e.Failed) < e.Of || slices.ContainsFunc(e.Failed, stored)))
 }
 
-// toPublicError translates an error of the coordinator into the types that callers know.
+// toPublicError converts an error from the coordinator to this package's error types.
 func (db *DB) toPublicError(err error) error {
 	switch e := err.(type) {
 	case *coord.Failure:
@@ -272,7 +267,7 @@ func (db *DB) toPublicError(err error) error {
 	return errs.ToPublicForKeyCall(err)
 }
 
-// batchError is the error of a call for many keys, given that of each; nil if none failed.
+// batchError combines per-key errors into a BatchError. It returns nil if no key failed.
 func (db *DB) batchError(keys []string, failed []error, read bool) error {
 	for i, err := range failed {
 		failed[i] = db.toPublicError(err)
@@ -280,7 +275,7 @@ func (db *DB) batchError(keys []string, failed []error, read bool) error {
 	return NewBatchError(keys, failed, read)
 }
 
-// ErrReopen comes together with ErrJoinRefused, from Ready and all calls, when the node can join its
-// cluster only as an empty one, and will do so if it is closed and opened again with the same
-// options. See Options.Rejoin, Options.Bootstrap and RestoreFrom.IfArchived.
+// ErrReopen means that the node must be closed and reopened with the same options, after which it joins its cluster
+// as an empty node. Ready and all other calls return it together with ErrJoinRefused. See Options.Rejoin,
+// Options.Bootstrap and RestoreFrom.IfArchived.
 var ErrReopen = cluster.ErrReopen

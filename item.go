@@ -13,17 +13,16 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Item is what Get returns. Value is the caller's own.
+// An Item is a key with its value and metadata. The caller may keep and modify Value.
 type Item struct {
 	Key   string
 	Value []byte
-	// Version is what was read: for IfUnchanged and Replaces, and as an HTTP ETag. It is no number,
-	// and two that differ may stand for the same value.
+	// Version identifies the state that was read. Use it with IfUnchanged or Replaces, or as an HTTP ETag. It is
+	// not a number, and different versions may have the same value.
 	Version Version
-	// Modified is when the coordinator of the write stamped it, to the
-	// millisecond.
+	// Modified is the write's timestamp, assigned by its coordinator, with millisecond precision.
 	Modified time.Time
-	// Expires is when the value's TTL ends; zero is never.
+	// Expires is when the value expires. The zero time means never.
 	Expires time.Time
 
 	found      bool
@@ -31,11 +30,11 @@ type Item struct {
 	siblings   []Item
 }
 
-// Found reports whether the key has a value. A Get of a deleted key gives
-// ErrNotFound and an Item whose Version covers the tombstone.
+// Found reports whether the key has a value. For a deleted key, Get returns ErrNotFound and an Item whose Version
+// includes the delete.
 func (it Item) Found() bool { return it.found }
 
-// String tells of the item without its value.
+// String describes the item without revealing its value.
 func (it Item) String() string {
 	if !it.found {
 		return QuoteKey(it.Key) + ": not found"
@@ -43,34 +42,34 @@ func (it Item) String() string {
 	return fmt.Sprintf("%s: %d bytes, %d siblings, modified %v", QuoteKey(it.Key), len(it.Value), len(it.siblings), it.Modified)
 }
 
-// Siblings are the values that were written concurrently and that no later write
-// has superseded, newest first; nil when there is one, or none. The item's own
-// Value is what Options.Conflicts makes of them, and its Version covers all of
-// them: a Put with Replaces(it.Version) leaves its value alone. A sibling's
-// Version covers that sibling only. The slice and its values belong to the item.
+// Siblings returns the concurrently written values that no later write has superseded, newest first. It returns nil
+// if the key has at most one value. The slice and its values belong to the item.
+//
+// The item's own Value is the result of applying Options.Conflicts to the siblings. Its Version includes all of
+// them, so a Put with Replaces(it.Version) replaces them all. A sibling's Version includes only that sibling.
 func (it Item) Siblings() []Item { return it.siblings }
 
-// Conflicted reports whether the item has siblings that are left to the caller: under
-// KeepSiblings, and unless they are counters, sets or maps.
+// Conflicted reports whether the item has siblings that the caller must resolve. That happens only under
+// KeepSiblings, and never for counters, sets or maps.
 func (it Item) Conflicted() bool { return it.conflicted }
 
-// A Version is an opaque causal token: the writes that a value reflects, for
-// Replaces. The zero Version has seen nothing.
+// A Version is an opaque summary of the writes that a value reflects. Pass it to [Replaces] or [IfUnchanged]. The
+// zero Version includes no writes.
 type Version struct{ seen vclock.Version }
 
-// Equal reports whether v and w have seen the same writes.
+// Equal reports whether v and w include the same writes.
 func (v Version) Equal(w Version) bool { return v.seen.Equal(w.seen) }
 
-// After reports whether v has seen everything w has, and more.
+// After reports whether v includes all writes in w and at least one more.
 func (v Version) After(w Version) bool { return v.seen.Compare(w.seen) == vclock.After }
 
-// Concurrent reports whether each has seen a write that the other has not.
+// Concurrent reports whether v and w each include a write that the other lacks.
 func (v Version) Concurrent(w Version) bool { return v.seen.Compare(w.seen) == vclock.Concurrent }
 
-// MarshalText gives the version's text form, fit for an HTTP ETag.
+// MarshalText returns the version as text that is suitable for an HTTP ETag.
 func (v Version) MarshalText() ([]byte, error) { return v.seen.MarshalText() }
 
-// UnmarshalText reads what MarshalText wrote. Bad text is ErrInvalid.
+// UnmarshalText parses the output of MarshalText. It returns ErrInvalid for malformed text.
 func (v *Version) UnmarshalText(text []byte) error {
 	var seen vclock.Version
 	if err := seen.UnmarshalText(text); err != nil {
@@ -80,23 +79,21 @@ func (v *Version) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// String is the text form.
+// String returns the same text as MarshalText.
 func (v Version) String() string {
 	text, _ := v.MarshalText()
 	return string(text)
 }
 
-// Limits of the siblings of one key. Those that expired or were deleted do not count. A
-// causal write that would go beyond them, and leaves the key with no fewer siblings than
-// before, gets ErrTooManySiblings.
+// Limits on the siblings of one key, not counting expired or deleted values. A causal write that would exceed a
+// limit fails with ErrTooManySiblings, unless it reduces the number of siblings.
 const (
 	MaxSiblings     = siblings.MaxSiblings     // 100
 	MaxSiblingBytes = siblings.MaxSiblingBytes // 1 MiB of values together; one value alone may be larger
 )
 
-// A Resolver says what becomes of values that were written concurrently:
-// LastWriterWins, which is the zero Resolver, KeepSiblings, or a MergeFunc. Nodes of one
-// cluster should have the same.
+// A Resolver determines how concurrently written values are resolved. It is [LastWriterWins] (the zero Resolver),
+// [KeepSiblings], or the result of [MergeFunc]. All nodes of a cluster should use the same Resolver.
 type Resolver struct {
 	name  string
 	merge func(a, b []byte) []byte
@@ -105,26 +102,22 @@ type Resolver struct {
 const mergeName = "merge function"
 
 var (
-	// LastWriterWins shows the concurrent value with the highest stamp. A Put or
-	// Delete without Replaces is plain: it supersedes everything stamped before
-	// it. The default.
+	// LastWriterWins, the default, selects the value with the latest timestamp. A Put or Delete without Replaces
+	// supersedes all writes with earlier timestamps.
 	LastWriterWins Resolver
-	// KeepSiblings makes every Put causal: without Replaces it supersedes
-	// nothing, so that whatever else was written stays beside it, in
-	// Item.Siblings. A Delete without Replaces reads first, at Options.Read or else
-	// its own level, and deletes what it saw. Item.Value is the sibling with the highest stamp.
+	// KeepSiblings keeps concurrent values and returns them in Item.Siblings. Item.Value is the sibling with the
+	// latest timestamp. A Put without Replaces supersedes nothing, and only adds a sibling. A Delete without
+	// Replaces first reads the key, at Options.Read or else at its own level, and deletes the values that it read.
 	KeepSiblings = Resolver{name: "keep siblings"}
 )
 
-// MergeFunc is KeepSiblings, but Item.Value is what merge makes of all siblings.
-// The merged value is a view: it is stored when the caller puts it back with
-// Replaces, or by Update, and by nothing else: where many callers put without reading,
-// one of them has to, before the key has MaxSiblings.
+// MergeFunc returns a Resolver like [KeepSiblings], except that Item.Value is the result of merging all siblings.
+// Reads do not store the merged value; only Update, or a Put with Replaces, does. If callers write without reading,
+// one of them must store it before the key reaches MaxSiblings.
 //
-// merge must be commutative, associative and idempotent, or callers see values
-// change that nobody wrote; kvtest.CheckMerge looks for a counter-example. It
-// must not modify its arguments and may return one of them. It is called from many
-// goroutines.
+// The merge function must be commutative, associative and idempotent, or values may appear to change without a
+// write. Use kvtest.CheckMerge to test that. The function is called concurrently. It must not modify its arguments,
+// but may return one of them.
 func MergeFunc(merge func(a, b []byte) []byte) Resolver {
 	return Resolver{name: mergeName, merge: merge}
 }
@@ -133,10 +126,9 @@ func MergeFunc(merge func(a, b []byte) []byte) Resolver {
 // needs Replaces to supersede anything.
 func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.keepsSiblings() }
 
-// keepsSiblings reports whether every write is a causal one.
+// keepsSiblings reports whether r is KeepSiblings or a MergeFunc, which make every write causal.
 func (r Resolver) keepsSiblings() bool { return r.name != "" }
 
-// isNilMergeFunc reports whether this is MergeFunc(nil).
 func (r Resolver) isNilMergeFunc() bool { return r.name == mergeName && r.merge == nil }
 
 // String names the resolver.
@@ -147,7 +139,7 @@ func (r Resolver) String() string {
 	return r.name
 }
 
-// itemFromRecord makes the caller's item of a record, and takes over the record's value.
+// itemFromRecord converts a stored record to an Item. The Item may alias the record's value.
 func (db *DB) itemFromRecord(key string, rec replica.Record) (Item, error) {
 	return db.opts.Conflicts.itemFromRecord(key, rec, db.cluster.Time)
 }
@@ -174,9 +166,8 @@ func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time
 	return it, nil
 }
 
-// resolveSiblings makes an item of the siblings that are alive, with a version that covers all of
-// them. Counters, sets and maps merge by themselves. Values are copied, but with takeOver not that of a set's
-// only sibling.
+// resolveSiblings builds an Item from the live siblings, with a version that includes all of them. Counters, sets
+// and maps are merged automatically. Values are copied, unless mayAlias is set and there is only one sibling.
 func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, mayAlias bool) Item {
 	version := paxos.VersionOf(set)
 	alive := siblings.Alive(set, now)
@@ -185,7 +176,8 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 		return Item{Key: key, Version: Version{version}}
 	case len(alive) == 0:
 		newest := paxos.Shown(set.Siblings[0])
-		if newest.Dot.IsZero() { // the seal of a key that was never written
+		if newest.Dot.IsZero() {
+			// The key was never written. Its record is only a Paxos no-op.
 			return Item{Key: key, Version: Version{version}}
 		}
 		return Item{Key: key, Version: Version{version}, Modified: vclock.StampTime(newest.Dot.Stamp), Expires: deadlineTime(newest.Deadline)}
@@ -214,19 +206,19 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 	return it
 }
 
-// siblingItem is the item of one value, which it copies.
+// siblingItem returns an Item with a copy of the sibling's value.
 func siblingItem(key string, s vclock.Sibling, version vclock.Version) Item {
 	s.Value = append(make([]byte, 0, len(s.Value)), s.Value...)
 	return siblingItemNoCopy(key, s, version)
 }
 
-// siblingItemNoCopy is the item of one value, which it takes over.
+// siblingItemNoCopy returns an Item that aliases the sibling's value.
 func siblingItemNoCopy(key string, s vclock.Sibling, version vclock.Version) Item {
 	return Item{Key: key, Value: s.Value, found: true,
 		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineTime(s.Deadline)}
 }
 
-// deadlineTime is a record's deadline as a caller sees it.
+// deadlineTime converts a record's deadline to the value of Item.Expires.
 func deadlineTime(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}

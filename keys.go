@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// KV is what can be done with keys: by a DB, by a client without storage, and by
-// the nodes of kvtest.
+// KV is the basic key-value interface. It is implemented by [DB], by client.Client and by the nodes of package
+// kvtest.
 type KV interface {
 	Get(ctx context.Context, key string, opts ...GetOption) (Item, error)
 	Put(ctx context.Context, key string, value []byte, opts ...PutOption) (Version, error)
@@ -28,12 +28,11 @@ type KV interface {
 
 var _ KV = (*DB)(nil)
 
-// Get returns the key's value at the level in opts, else Options.Read. At
-// Quorum and above the joined answer of the owners asked is held by a quorum of
-// owners before Get returns, so no later read at Quorum goes back in time.
+// Get returns the key's value. It reads at the level in opts, or at Options.Read by default. At Quorum and above,
+// Get ensures that a quorum of owners stores the result, so no later read at Quorum returns an older value.
 //
-// The error is ErrNotFound for a key without a value; the Item then carries the
-// Version of the tombstone, if there is one.
+// If the key has no value, Get returns ErrNotFound. The Item then carries the Version of the key's tombstone, if
+// there is one.
 func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, error) {
 	if err := db.checkKey(key); err != nil {
 		return Item{Key: key}, err
@@ -65,17 +64,15 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 	return it, err
 }
 
-// Put stores value under key at the level in opts, else Options.Write, and
-// returns the version it became. value is not kept.
+// Put stores value under key and returns the new version. It writes at the level in opts, or at Options.Write by
+// default. Put does not retain value.
 //
-// Without Replaces, and under LastWriterWins, it is a plain write: it supersedes
-// whatever was stamped before it. With Replaces it supersedes what that version
-// has seen; what it has not seen stays beside it, see Item.Siblings.
+// Under LastWriterWins, a plain Put supersedes all writes with earlier timestamps. With [Replaces], it supersedes
+// only the writes that the given version includes, and other values remain as siblings; see [Item.Siblings]. With
+// [IfAbsent] or [IfUnchanged], it takes effect only if the condition holds.
 //
-// With IfAbsent or IfUnchanged it takes effect only if that condition holds.
-//
-// A nil error says that the level's number of owners have it durably (under
-// SyncAlways). For any other ask OutcomeOf.
+// A nil error means that as many owners as the level requires have stored the write, durably under SyncAlways.
+// After an error, use [OutcomeOf] to learn whether the write may still take effect.
 func (db *DB) Put(ctx context.Context, key string, value []byte, opts ...PutOption) (Version, error) {
 	w := coord.Write{Op: coord.OpPut, Key: key, Value: value}
 	if err := applyOptions(&w, opts); err != nil {
@@ -88,9 +85,9 @@ func (db *DB) Put(ctx context.Context, key string, value []byte, opts ...PutOpti
 	return db.write(ctx, callPut, &w)
 }
 
-// Delete removes the key's value at the level in opts, else Options.Write. It
-// succeeds whether or not there was one. With Replaces it deletes what that
-// version has seen, and a value written concurrently stays.
+// Delete removes the key's value, and succeeds even if there is none. It writes at the level in opts, or at
+// Options.Write by default. With [Replaces], it deletes only the values that the given version includes, so a
+// concurrently written value remains.
 func (db *DB) Delete(ctx context.Context, key string, opts ...DeleteOption) error {
 	w := coord.Write{Op: coord.OpDelete, Key: key}
 	err := applyOptions(&w, opts)
@@ -122,7 +119,7 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 	return Version{version}, err
 }
 
-// prepareWrite checks a write and fills in what the node's options say. level is its default.
+// prepareWrite validates w and applies the node's options to it. It uses level if w specifies no level.
 func (db *DB) prepareWrite(w *coord.Write, level Consistency) error {
 	if level == Strong && (w.Sloppy || w.Replaces) {
 		level = Quorum
@@ -144,8 +141,9 @@ func (db *DB) checkKey(key string) error {
 	return nil
 }
 
-// A Store is all that a service does with its data. A DB, a client and a node of kvtest are each one, so
-// code that takes a Store runs embedded, against a cluster elsewhere, and in tests under faults.
+// A Store combines all data operations. It is implemented by [DB], by client.Client and by the nodes of package
+// kvtest. Code that accepts a Store can therefore run embedded, against a remote cluster, or in tests with injected
+// faults.
 type Store interface {
 	KV
 	Mergeable
@@ -155,30 +153,31 @@ type Store interface {
 
 var _ Store = (*DB)(nil)
 
-// Update lets fn make a new value of the key's present one, and writes that at the level in opts,
-// else Options.Write. It returns the item that it wrote, which has no TTL unless opts give one or say
-// KeepTTL. If the key has no value fn gets an item that is not Found. If fn returns DeleteKey the key
-// is deleted. Any other error of fn ends Update: errors.Is finds it, and OutcomeOf says whether the
-// result of an earlier run of fn may have been seen.
+// Update reads the key, calls fn to compute a new value, writes that value, and returns the written item. It uses
+// the level in opts, or Options.Write by default. The new value does not expire unless opts set an expiry or
+// include [KeepTTL].
 //
-// If the key is written while fn runs, fn runs again on the new value, up to 8 times; then Update
-// returns a ConflictError with the current Item. So fn should have no side effects. Updates of a key
-// run one at a time, and one that waits fails with ErrTimeout at its deadline. One whose fn is slow
-// holds up the others for 100 ms, or half a second if it is causal, and in a second run for twice as long
-// as the first took. After other slow functions of the key it may do so for up to 4 s.
-// fn may call the DB, but must not write the same key.
+// If the key has no value, fn receives an item that is not Found. If fn returns [DeleteKey], the key is deleted.
+// Any other error from fn ends the Update and is returned wrapped; [OutcomeOf] then reports whether the result of
+// an earlier run of fn may have become visible.
 //
-// By default an Update is one step in the order of its key, like a call at Strong: it never undoes an
-// acknowledged delete, and fn takes effect once in the value that survives, so increments add up. That
-// holds under LastWriterWins at every level of a majority or more, and at Strong under any resolver.
+// If the key is written while fn runs, fn runs again on the new value, up to 8 times, after which Update returns a
+// [ConflictError]. Therefore fn should have no side effects. It may call the DB, but must not write the same key.
 //
-// At lower, local and sloppy levels, under the other resolvers, and in an upgraded cluster that has
-// not begun format 3 (see Status.Format), it reads at Options.Read, or at its own level while that cannot be had,
-// and writes with Replaces of what it has read. While
-// nothing fails the key's first owner orders such updates; at a local level that is the first one in
-// the caller's data centre. But both sides of a network partition may succeed, and so may two data
-// centres. Their values are then siblings, which Options.Conflicts resolves. A delete that runs at the
-// same time may be undone, and when fn runs again it may also see values that have been replaced.
+// Updates of a key run one at a time, and a waiting Update fails with ErrTimeout at its deadline. A slow fn blocks
+// other Updates for up to 100 ms, or 500 ms for a causal Update. A second run may block them for twice as long as
+// the first run took. After other slow functions on the same key, the limit may grow to 4 s.
+//
+// By default, Update is atomic, like a call at [Strong]. It never undoes an acknowledged delete, and fn takes
+// effect exactly once in the surviving value, so increments add up. This holds under LastWriterWins at every level
+// that needs a majority or more, and at Strong under any resolver.
+//
+// Update is only causal at lower, local and sloppy levels, under other resolvers, and in a cluster below format 3
+// (see [DB.Upgrade]). It then reads at Options.Read, or at its own level if that is unavailable, and writes with
+// [Replaces]. In the absence of failures, the key's first owner orders such Updates; at a local level, the first
+// owner in the caller's data centre does. However, Updates may succeed on both sides of a network split, or in two
+// data centres. Their values become siblings, which Options.Conflicts resolves. A concurrent delete may be undone,
+// and a rerun of fn may see values that were already replaced.
 func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, error), opts ...PutOption) (Item, error) {
 	w := coord.Write{Key: key}
 	if err := applyOptions(&w, opts); err != nil {
@@ -190,7 +189,7 @@ func (db *DB) Update(ctx context.Context, key string, fn func(Item) ([]byte, err
 	return db.update(ctx, w, fn)
 }
 
-// update is Update for the key and the options of w.
+// update implements Update, taking the key and options from w.
 func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, error)) (Item, error) {
 	key := w.Key
 	w.Op = coord.OpUpdate
@@ -232,7 +231,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 	return siblingItem(key, wrote.Sibling, wrote.Version), nil
 }
 
-// runUpdateFunc runs the function of an update, and gives its write.
+// runUpdateFunc calls the user's Update function and returns the resulting put or delete.
 func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error)) (coord.Write, error) {
 	if w.KeepTTL && it.found {
 		w.TTL, w.Expires = 0, unixMillisOrZero(it.Expires)
@@ -251,8 +250,6 @@ func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error
 	return w, db.prepareWrite(&w, db.opts.Write)
 }
 
-// The calls and options below depend on what a key holds.
-
 type absentOption uint8
 
 func (absentOption) putOption()    {}
@@ -263,34 +260,33 @@ type unchangedOption struct{ version Version }
 func (unchangedOption) putOption()    {}
 func (unchangedOption) deleteOption() {}
 
-// IfUnchanged lets a Put or a Delete take effect only if the key has not been written since v: the
-// version of an Item that was read, or what an earlier Put returned. Otherwise the error is a
-// ConflictError with the current Item, and nothing was written.
+// IfUnchanged makes a Put or Delete take effect only if the key has not been written since version v, which comes
+// from an Item or an earlier Put. Otherwise the call writes nothing and returns a [ConflictError] with the current
+// Item.
 //
-// A value that has expired has changed. The zero Version matches a key that was never written, or
-// whose delete has been forgotten; to create a key use IfAbsent. A call whose outcome was unknown can
-// be repeated, since it cannot take effect twice.
+// Expiry counts as a change. The zero Version matches a key that was never written or whose tombstone has been
+// purged; to create a key, use [IfAbsent]. A call with an unknown outcome is safe to retry, because it cannot take
+// effect twice.
 func IfUnchanged(v Version) WriteOption { return unchangedOption{v} }
 
 type keepTTLOption uint8
 
 func (keepTTLOption) putOption() {}
 
-// DeleteKey is returned by the function of an Update to delete what it has seen. Update then
-// succeeds, with an item that is not Found.
+// DeleteKey can be returned by an Update function to delete the value that it was given. Update then succeeds and
+// returns an item that is not Found.
 var DeleteKey = errs.DeleteKey
 
-// A Toucher can renew a value: a DB, a client, and a node of kvtest.
+// A Toucher can reset the TTL of a value. Every [Store] is a Toucher.
 type Toucher interface {
 	Touch(ctx context.Context, key string, ttl time.Duration) error
 }
 
 var _ Toucher = (*DB)(nil)
 
-// Touch makes the key's value expire ttl from now. It keeps the value and its version, and never
-// brings one back: if the key is deleted or has expired the error is ErrNotFound. It is a call at the
-// level Strong. An item with siblings is ErrConflict, unless they are counters, sets or maps. These
-// are merged, and the merge has a new version.
+// Touch makes the key's value expire ttl from now, without changing the value or its version. It runs at the level
+// [Strong]. It returns ErrNotFound if the key is deleted or has expired, and ErrConflict if the key has siblings.
+// Siblings that are counters, sets or maps are merged instead, and the result has a new version.
 func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	w := coord.Write{Op: coord.OpUpdate, Key: key, Options: coord.Options{Touch: true}}
 	if err := applyOptions(&w, []PutOption{TTL(ttl)}); err != nil {
@@ -300,7 +296,8 @@ func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	return err
 }
 
-// checkStrongOptions raises the level of a write with a condition, and refuses what does not go with that.
+// checkStrongOptions raises a conditional write to the level Strong, and rejects options that are incompatible with
+// Strong.
 func checkStrongOptions(w *coord.Write) error {
 	if w.Conditional() {
 		w.Level = coord.Strong
@@ -317,7 +314,8 @@ func checkStrongOptions(w *coord.Write) error {
 	return nil
 }
 
-// nonStrongLevel gives the level of a call that cannot be Strong: the one that it names, else its default.
+// nonStrongLevel returns the level for a call that does not support Strong. An explicit Strong is an error, and a
+// default of Strong becomes Quorum.
 func nonStrongLevel(call string, named, fallback Consistency) (Consistency, error) {
 	switch {
 	case named == Strong:
@@ -330,7 +328,8 @@ func nonStrongLevel(call string, named, fallback Consistency) (Consistency, erro
 	return fallback, nil
 }
 
-// enableStrongCalls must precede a call at the level Strong. The first one begins the format with ballots.
+// enableStrongCalls upgrades an older cluster to the format that supports Paxos, if necessary. It must precede
+// every call at the level Strong.
 func (db *DB) enableStrongCalls(ctx context.Context) error {
 	if db.store.Place().Strong() {
 		return nil

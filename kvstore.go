@@ -29,8 +29,8 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A DB is an open node: storage, replica and coordinator. All methods may be
-// called concurrently. A nil context is ErrInvalid.
+// A DB is an open node. It stores its share of the cluster's data and coordinates calls for any key. It is safe for
+// concurrent use. Its methods return ErrInvalid for a nil context.
 type DB struct {
 	opts    Options // with defaults filled in
 	life    *run.Lifecycle
@@ -45,16 +45,18 @@ type DB struct {
 	clients *serve.Server
 	access  *access.Judge
 	limits  limits.Monitor
-	closed  chan error // capacity 1; holds the result of Close from its end on
-	// lastUploadErr is the error of the last upload. Whoever closes sets it before sending to closed.
+	// closed has capacity 1 and holds the result of Close once the node has closed.
+	closed chan error
+	// lastUploadErr is the result of the final archive upload. It is set before the send on closed.
 	lastUploadErr error
 
 	archiver *archiver.Archiver // nil without Options.Archive
 	restorer *archiver.Restorer
-	// archiveWarning is what Open has found amiss with the archive, or nil.
+	// archiveWarning is the problem that Open found in the archive configuration, or nil.
 	archiveWarning error
 
-	log, audit *outlet.Outlet // the same, unless Options.Audit is set
+	// log and audit queue log lines. They are the same queue unless Options.Audit is set.
+	log, audit *outlet.Outlet
 	journal    outlet.Journal
 	events     outlet.Outlet
 
@@ -63,15 +65,17 @@ type DB struct {
 	latencies  latencyRecorderPointer
 }
 
-// Open opens the node whose data is in dir, creating it if there is none; dir ""
-// keeps everything in memory. It returns as soon as the node runs; Ready waits
-// until it can serve. Relative directories, also in the options, are resolved once, as by
-// vfs.Abs, so the process may change its working directory afterwards.
+// Open opens the node whose data is in dir, creating it if necessary. If dir is "", the node keeps everything in
+// memory. Open returns as soon as the node is running; use [DB.Ready] to wait until it can serve. Relative paths,
+// including those in o, are resolved once with vfs.Abs, so the process may change its working directory later.
 //
-// Errors: ErrInvalid for options that cannot work, or a directory that only has backups
-// in it or is one level off a node's, ErrLocked for one in use, ErrIncompatible for one of
-// a newer format or of another cluster or node, ErrCorrupt for a damaged file, ErrListen
-// for an address that cannot be used.
+// Open returns these errors:
+//   - ErrInvalid if the options are invalid, or if dir contains only backups or is one level above or below a
+//     node's directory.
+//   - ErrLocked if dir is in use.
+//   - ErrIncompatible if dir has a newer format or belongs to another cluster or node.
+//   - ErrCorrupt if a file is corrupt.
+//   - ErrListen if the node cannot listen on its address.
 func Open(dir string, o *Options) (*DB, error) {
 	full, o := withAbsolutePaths(dir, o)
 	db, err := openAbsolute(full, o)
@@ -81,7 +85,7 @@ func Open(dir string, o *Options) (*DB, error) {
 	return db, err
 }
 
-// openAbsolute is Open for full names.
+// openAbsolute implements Open after all paths have been made absolute.
 func openAbsolute(dir string, o *Options) (*DB, error) {
 	db, err := startNode(dir, o)
 	if err != nil {
@@ -96,10 +100,11 @@ func openAbsolute(dir string, o *Options) (*DB, error) {
 	}
 	again := *o
 	again.abandoned = errors.Is(reopen, cluster.ErrAbandoned)
-	return startNode(dir, &again) // as an empty node
+	// The second start sets the old data aside and joins as an empty node.
+	return startNode(dir, &again)
 }
 
-// startNode opens a node and has it run.
+// startNode opens a node and starts its background work.
 func startNode(dir string, o *Options) (*DB, error) {
 	given := *o
 	db := &DB{opts: given.withDefaults(dir), closed: make(chan error, 1)}
@@ -127,7 +132,8 @@ func startNode(dir string, o *Options) (*DB, error) {
 	}
 	db.store.Start()
 	db.clients.Start()
-	db.cluster.Start() // before anything dials: only now does the node tell who it is
+	// The cluster must start before any component dials, because only then do handshakes carry the node's identity.
+	db.cluster.Start()
 	db.coord.Owner().Start()
 	db.coord.Start()
 	db.hints.Start()
@@ -145,7 +151,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	return db, nil
 }
 
-// openComponents builds the node from the bottom up.
+// openComponents creates the node's components in dependency order.
 func (db *DB) openComponents(dir string, given *Options) (err error) {
 	o := &db.opts
 	life := db.life
@@ -176,23 +182,22 @@ func (db *DB) openComponents(dir string, given *Options) (err error) {
 	return db.cluster.Listen()
 }
 
-// Ready waits until the node is a member of its cluster and able to serve. It does not
-// wait for nodes that have yet to join: the first node is ready alone, unless
-// Options.Expect is set. A member that restarts waits for a majority, so open all nodes
-// before you wait for the first.
+// Ready waits until the node is a member of its cluster and can serve calls. It does not wait for other nodes to
+// join: the first node is ready alone, unless Options.Expect is set. A restarted member waits for a majority, so
+// open all nodes before calling Ready on any of them.
 //
-// It fails with ErrJoinRefused if the cluster will not take the node. If ctx ends first
-// it fails with ErrNotReady and says what it was waiting for. Problems that may be
-// temporary, such as a seed with another key or a NodeID that is in use, end that way.
+// Ready returns ErrJoinRefused if the cluster rejects the node. If ctx ends first, it returns ErrNotReady with what
+// it was waiting for. It keeps waiting through problems that may be temporary, such as a seed with a different key
+// or a NodeID that is in use.
 //
-// A node that joins a cluster with data serves from the start, through the others. Ready gives
-// its share 5 s to arrive; Status, or the empty Change, tells when a larger one has.
+// A joining node serves calls through the other members while its data arrives. Ready waits up to 5 s for that
+// data. To follow a longer transfer, use [DB.Status], or [DB.Change] with an empty Change.
 //
-// A node that lost its data is ready before it has everything back. Until then reads
-// that need its copy fail, and Status shows what it lacks.
+// A node that lost its data is ready before it has recovered everything. Until then, reads that need its replica
+// fail, and Status shows what it lacks.
 //
-// Other nodes may notice that this one is up only some heartbeats later. Until then their
-// calls that need its answer get ErrUnavailable, which is Retryable.
+// Other nodes may take a few heartbeats to notice that this node is up. Until then, their calls that need it fail
+// with ErrUnavailable, which is [Retryable].
 func (db *DB) Ready(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
@@ -204,30 +209,34 @@ func (db *DB) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Addr is the address at which nodes and clients reach this one, with the port that was picked.
-// It is empty without Options.Listen.
+// Addr returns the address at which nodes and clients reach this node, including the actual port. It is empty if
+// Options.Listen is not set.
 func (db *DB) Addr() string { return db.cluster.Addr() }
 
-// Close stops the node, which keeps its place in the cluster and is expected back. It finishes
-// its clients' calls and sends them to other nodes. Shutdown first waits until that is safe.
+// Close stops the node, which remains a member and is expected to return. To wait until stopping is safe for the
+// cluster, use [DB.Shutdown].
 //
-// It then gives connected members a second to collect their answers, waits for running calls
-// (each at most MaxRequest), syncs, and leaves no goroutine, lock or open file behind. If
-// that takes long the log says why. Calling it again returns the same error. A log handler or an
-// EventListener that hangs gets two seconds, and keeps its goroutine until it returns.
+// Close finishes its clients' calls and redirects the clients to other nodes. It then gives connected members a
+// second to collect their replies, waits for running calls (each at most MaxRequest), syncs, and releases all
+// goroutines, locks and files. If that takes long, it logs why. A log handler or EventListener that hangs is
+// abandoned after two seconds, and keeps its goroutine until it returns. Calling Close again returns the same
+// error.
 //
-// The function of an Update and the body of a loop over Scan may call Close, which does
-// not wait for them. A merge function and an EventListener must not.
+// Close may be called from an Update function or a loop over Scan, and does not wait for them. It must not be
+// called from a merge function or an EventListener.
 //
-// With Options.Archive it gives the last upload 5 s. If that fails it warns, and the next start makes up for it.
+// With Options.Archive, Close allows 5 s for a final upload. If the upload fails, Close logs a warning, and the
+// next start uploads the missing writes.
 func (db *DB) Close() error {
 	if db.archiver != nil {
-		db.archiver.StopRetrying() // a Shutdown may be at its last upload
+		// A concurrent Shutdown may be retrying its final upload.
+		db.archiver.StopRetrying()
 	}
 	return db.drainAndClose(0, func() { db.lastUploadErr = db.closeArchive(context.Background(), lastUploadTimeout) })
 }
 
-// drainAndClose first gives running calls so long to end. After its goodbye the node learns no epoch that they may need.
+// drainAndClose closes the node. It gives running calls up to drainTimeout before it announces the close to the
+// other members, because after that the node no longer learns of new epochs that the calls may need.
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
@@ -244,8 +253,8 @@ func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error
 	return err
 }
 
-// closeComponents ends those parts of the node that were opened, from the top down. It calls lastUpload when nothing
-// writes any more.
+// closeComponents closes the components that were opened, in reverse dependency order. It calls lastUpload after
+// all writes have stopped.
 func (db *DB) closeComponents(lastUpload func()) error {
 	defer db.log.Flush()
 	if db.audit != db.log {
@@ -267,14 +276,14 @@ func (db *DB) closeComponents(lastUpload func()) error {
 	return errors.Join(errs.ToPublic(err), errs.ToPublic(db.store.Close()))
 }
 
-// waitAndLogIfSlow calls wait, and logs what it waits for if that takes long.
+// waitAndLogIfSlow calls wait, and logs a warning if wait takes long.
 func (db *DB) waitAndLogIfSlow(what string, wait func()) {
 	run.WaitWithReports(wait, func() {
 		db.opts.Logger.Warn(wording.Of("kvstore: {Close|stopping} waits"), "directory", db.store.Dir(), "for", what)
 	})
 }
 
-// beginCall begins a caller's call. db.life.Calls.Leave must follow, unless it fails.
+// beginCall registers a call that Close must wait for. On success, the caller must later call db.life.Calls.Leave.
 func (db *DB) beginCall(ctx context.Context) error {
 	if ctx == nil {
 		return errNoContext
@@ -285,27 +294,28 @@ func (db *DB) beginCall(ctx context.Context) error {
 	return nil
 }
 
-// Shutdown closes the node once the cluster can do without it. It is right for every stop, be it a restart,
-// a deploy or scaling down. Call it when your own requests have ended. Health fails from then on, and calls
-// go on until the node closes.
+// Shutdown closes the node once the cluster can do without it. Use it for every kind of stop, including restarts,
+// deploys and scaling down. Call it after your service's own requests have finished. From then on Health fails, but
+// calls keep working until the node closes.
 //
-//   - A standby closes within moments.
-//   - With Options.Owners, an owner hands its data over at full speed: to a standby, or else to the
-//     other owners if N of them stay. Otherwise it waits for a standby.
-//   - With Options.Persistent, or without Owners, it keeps its data and waits for its turn: one owner
-//     at a time closes, when the others lack nothing. If all are stopping, or most are down, it closes at
-//     once. Before format 4 there is no turn, and it waits as AwaitSafeToStop does.
+//   - A standby closes almost immediately.
+//   - With Options.Owners, an owner hands its data over at full speed to a standby, or to the other owners if at
+//     least N remain. If neither is possible, it waits for a standby.
+//   - With Options.Persistent, or without Owners, an owner keeps its data. Owners then close one at a time, each
+//     when the others are up to date. If all are stopping or most are down, the node closes at once. Before format
+//     4 (see [DB.Upgrade]), owners do not take turns, and wait as in [DB.AwaitSafeToStop].
 //
-// With Options.Archive it reserves 5 s, or half of its time, for the last upload, and fails if that does. If all
-// owners are stopping, the upload takes the place of the handover.
+// With Options.Archive, Shutdown reserves 5 s, but at most half of its time, for a final upload, and fails if the
+// upload fails. If all owners are stopping, the upload replaces the handover.
 //
-// It always closes. If ctx ends first, the error is ErrNotReady and says what remained unsafe. A ctx
-// without a deadline ends after nine tenths of Options.StopWithin.
+// Shutdown always closes the node. If ctx ends first, it returns ErrNotReady with the reason why stopping was
+// unsafe. If ctx has no deadline, the timeout is nine tenths of Options.StopWithin.
 func (db *DB) Shutdown(ctx context.Context) error {
 	if ctx == nil {
 		return errors.Join(errNoContext, db.Close())
 	}
-	if db.store.Loading.Pending() != nil { // it has taken no write
+	if db.store.Loading.Pending() != nil {
+		// A node that is still restoring has accepted no writes, so it has nothing to hand over.
 		return db.Close()
 	}
 	if _, bounded := ctx.Deadline(); !bounded {
@@ -323,7 +333,8 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	}
 	var unsafe error
 	fullStop := false
-	_ = db.life.Background(ctx, func(ctx context.Context) error { // it fails only if the node is closed already
+	// The error of Background is ignored because it only means that the node is already closed.
+	_ = db.life.Background(ctx, func(ctx context.Context) error {
 		var v *cluster.View
 		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
 		if unsafe == nil && db.holdsEphemeralData(v) {
@@ -345,7 +356,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	return errors.Join(unsafe, closed)
 }
 
-// allOwnersAreStopping reports whether all other owners have said that they stop.
+// allOwnersAreStopping reports whether all other owners have announced that they are shutting down.
 func allOwnersAreStopping(v *cluster.View) bool {
 	for i := range v.Nodes {
 		if !v.Nodes[i].Local() && v.Standing(i).Stop == 0 && v.HoldsData(i) {
@@ -355,7 +366,7 @@ func allOwnersAreStopping(v *cluster.View) bool {
 	return true
 }
 
-// holdsEphemeralData reports whether this node holds data of a cluster on a disk that goes with its instance.
+// holdsEphemeralData reports whether this node stores cluster data on a disk that is lost when the instance stops.
 func (db *DB) holdsEphemeralData(v *cluster.View) bool {
 	return db.opts.Owners > 0 && !db.opts.Persistent && len(db.opts.Seeds) > 0 && v != nil && v.Self >= 0 && v.HoldsData(int(v.Self))
 }
@@ -368,11 +379,12 @@ func (db *DB) checkSafeToStop(ctx context.Context) error {
 	return s.CheckSafeToStop(s.NodeID)
 }
 
-// handoverRate is the bytes a second that a handover is expected to reach.
+// handoverRate is the expected throughput, in bytes per second, when a stopping owner hands its data over.
 const handoverRate = 64 << 20
 
-// maxHandoverBytes is the most that an owner can hand over within the grace period, or 0 if it need not. A third
-// of the period is left for draining, agreeing and closing. The time that Shutdown reserves for an archive comes on top.
+// maxHandoverBytes returns how much data an owner can hand over within StopWithin, or 0 if owners keep their data.
+// It leaves a third of that time for draining, agreeing on the change and closing, plus the time for the final
+// archive upload.
 func (o *Options) maxHandoverBytes() int64 {
 	if o.Owners == 0 || o.Persistent {
 		return 0

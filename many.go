@@ -11,20 +11,19 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// Limits of the calls for several keys.
+// Limits for GetMany and Apply.
 const (
-	// MaxBatch bounds the keys of one GetMany and the operations of one Batch: 4,096.
+	// MaxBatch (4,096) is the maximum number of keys in a GetMany or operations in a Batch.
 	MaxBatch = replica.ManyKeys
-	// MaxBatchBytes bounds the keys and values of one Batch together: 8 MiB.
+	// MaxBatchBytes (8 MiB) is the maximum total size of the keys and values in a Batch.
 	MaxBatchBytes = replica.ManyBytes
 )
 
-// GetMany reads several keys at the level in opts, else Options.Read, with one
-// message to each owner that is asked. Items come in the order of keys; of a key
-// without a value the item is not Found, which is no error.
+// GetMany reads several keys, sending one message to each owner that it asks. It reads at the level in opts, or at
+// Options.Read by default. The items are in the order of keys. A key without a value is not an error, and its item
+// is not Found.
 //
-// Keys that could not be read are named by a *BatchError; the items of the others
-// are good all the same.
+// If some keys cannot be read, GetMany returns a *[BatchError] that lists them. The other items are still valid.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
 	return db.getMany(ctx, keys, levelFromOptions(opts, Default), coord.Apart, newItems)
 }
@@ -35,7 +34,7 @@ var (
 	writeSlices run.SlicePool[coord.Write]
 )
 
-// getMany is GetMany whose items lie in a slice from alloc.
+// getMany implements GetMany, using alloc to allocate the result.
 func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, packing coord.Packing, alloc func(n int) []Item) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
@@ -75,8 +74,7 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 	return items, db.batchError(keys, failed, true)
 }
 
-// A Batch collects writes for Apply. The zero Batch is ready. It is not for
-// concurrent use.
+// A Batch collects writes for [DB.Apply]. The zero Batch is ready to use. A Batch is not safe for concurrent use.
 type Batch struct {
 	ops   []batchOp
 	bytes int
@@ -90,12 +88,12 @@ type batchOp struct {
 	delete  []DeleteOption
 }
 
-// Put adds a Put. value is copied.
+// Put adds a write to the batch. It copies value.
 func (b *Batch) Put(key string, value []byte, opts ...PutOption) {
 	b.add(batchOp{op: coord.OpPut, key: key, value: append([]byte{}, value...), put: opts})
 }
 
-// Delete adds a Delete.
+// Delete adds a delete to the batch.
 func (b *Batch) Delete(key string, opts ...DeleteOption) {
 	b.add(batchOp{op: coord.OpDelete, key: key, delete: opts})
 }
@@ -105,11 +103,10 @@ func (b *Batch) add(o batchOp) {
 	b.bytes += len(o.key) + len(o.value)
 }
 
-// Len is the number of operations.
+// Len returns the number of operations in the batch.
 func (b *Batch) Len() int { return len(b.ops) }
 
-// All gives the key and value of each operation, a nil value for a Delete. Neither
-// may be modified.
+// All iterates over the key and value of each operation. The value is nil for a Delete, and must not be modified.
 func (b *Batch) All() iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		for i := range b.ops {
@@ -127,14 +124,12 @@ func (b *Batch) Reset() {
 	b.bytes = 0
 }
 
-// Apply carries out the writes of b, at the level in opts, else Options.Write,
-// unless one has its own. Plain ones go to each owner in one message, and into its
-// log as one group; those to one key take effect in their order, so that of plain
-// ones the last wins. It is not atomic: each write succeeds or fails by itself. A
-// *BatchError names those that failed.
+// Apply performs the writes in b. It is not atomic: each write succeeds or fails independently, and a *[BatchError]
+// lists the failures. A write without its own level uses the level in opts, or Options.Write by default. Writes to
+// the same key take effect in order, so the last plain write wins. Each owner receives the plain writes in one
+// message and logs them together.
 //
-// A batch has at most MaxBatch operations and MaxBatchBytes bytes; a larger one is
-// ErrInvalid, and nothing of it is done.
+// If b exceeds MaxBatch or MaxBatchBytes, Apply writes nothing and returns ErrInvalid.
 func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	if b == nil {
 		return errs.Invalidf("nil batch")

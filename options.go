@@ -16,288 +16,286 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Limits of the options, refused by Open when broken.
+// Upper limits for Options.Partitions and Options.N.
 const (
 	MaxPartitions = 1 << 16
 	MaxReplicas   = 16
 )
 
-// A SyncPolicy says when a write is acknowledged: see lsm.SyncPolicy.
+// A SyncPolicy determines when a node syncs writes to disk. See [lsm.SyncPolicy].
 type SyncPolicy = lsm.SyncPolicy
 
-// These policies have no interval.
+// Values for Options.Sync. See also [SyncEvery].
 var (
-	// SyncAlways acknowledges a write when it is on disk (group commit). The
-	// default.
+	// SyncAlways acknowledges a write once it is on disk. Concurrent writes share a sync. It is the default.
 	SyncAlways = lsm.SyncAlways
-	// SyncNever acknowledges a write when it is in the log's buffer and leaves the
-	// rest to the operating system. See SyncEvery for what a node may lose with it.
+	// SyncNever acknowledges a write once it is buffered, and leaves syncing to the operating system. See
+	// [SyncEvery] for what a crash can lose.
 	SyncNever = lsm.SyncNever
 )
 
-// SyncEvery acknowledges a write when it is in the log's buffer and syncs the
-// log every d. With d of zero or less it is SyncAlways.
+// SyncEvery returns a policy that acknowledges a write once it is buffered, and syncs the write-ahead log every d.
+// If d is zero or negative, it returns SyncAlways.
 //
-// A member that crashes may then lack the writes that it acknowledged last. After its
-// restart it answers no reads until it has caught up from N−W+1 owners that lost nothing,
-// W being the majority. A write is lost if all owners that had it crash before they sync.
-// After a power cut at all owners they wait for each other, serve what they have left, and
-// tell EventListener.Healed.
+// A member that crashes may lose its latest writes. After restarting, it serves no reads until it has caught up
+// from N−W+1 owners that lost nothing, where W is a majority. A write is lost if all owners that had it crash
+// before syncing. If all owners lose power, they wait for each other, serve the data that survived, and call
+// EventListener.Healed.
 func SyncEvery(d time.Duration) SyncPolicy { return lsm.SyncEvery(d) }
 
-// Options are the settings of a node. The zero value of every field is its
-// default, and Open works with nil. Open copies the struct and never writes to
-// it.
+// Options configures a node. A zero field selects its default, and a nil *Options selects all defaults. Open copies
+// the struct and never modifies it.
 type Options struct {
-	// What every node of a cluster needs.
+	// Basic settings for a node in a cluster.
 
-	// NodeID names this node in the cluster; default: 16 random hexadecimal
-	// digits, kept in the directory. It can't change later. An empty directory with the
-	// name of a member that is dead takes its place.
+	// NodeID is this node's name in the cluster. It is stored in the directory and cannot change. The default is 16
+	// random hexadecimal digits. A node with an empty directory and the name of a dead member replaces that member.
 	NodeID string
-	// Listen is the address to take peers' connections on, "host:port"; port 0
-	// picks one. Default none: a single node that nobody can reach. An address
-	// that is not loopback needs ClusterKey or TLS; one that stands for all of
-	// the machine's needs Advertise.
+	// Listen is the "host:port" on which the node accepts connections. Port 0 picks a free port. If Listen is
+	// empty, the node runs alone and accepts no connections. A non-loopback address requires ClusterKey or TLS, and
+	// a wildcard address also requires Advertise.
 	Listen string
-	// Advertise is the address that peers are told to use; default: the
-	// address listened on. Port 0 stands for the port listened on. A node that the
-	// others cannot reach there does not become a member. "auto" takes the machine's address that is neither
-	// loopback nor link-local, IPv4 first; Open fails if there are several.
+	// Advertise is the address that other nodes dial. The node cannot join unless they can reach it there. The
+	// default is the listening address, and port 0 means the listening port. "auto" selects the machine's address
+	// that is neither loopback nor link-local, preferring IPv4; Open fails if there are several.
 	Advertise string
-	// Seeds are nodes to join through: "host:port", "dns://name:port" or
-	// "srv://name". They are retried for ever; the own address may be among them. A node
-	// may join at any time, and gets its share of the data. One whose seeds are members of
-	// different clusters joins none.
+	// Seeds lists the nodes through which to join, as "host:port", "dns://name:port" or "srv://name". It may
+	// include this node's address. Seeds are retried indefinitely. A node may join at any time, and then receives
+	// its share of the data. If the seeds belong to different clusters, the node joins none of them.
 	Seeds []string
-	// Expect forms one cluster when so many of the nodes that Seeds name see each other and
-	// none is a member of one. Give all nodes the same Seeds, Expect, N, Partitions and
-	// SloppyQuorum. Nobody is ready before, and all nodes that answer then become members,
-	// though only seeds count. Seeds that do not answer are waited for 5 s more.
+	// Expect is the number of seeds needed to form a new cluster. The cluster forms when that many seeds reach each
+	// other and none belongs to a cluster yet. Unresponsive seeds get 5 s more, and then every node that responds
+	// becomes a member, seed or not. No node is ready before that. Give all nodes the same Seeds, Expect, N,
+	// Partitions and SloppyQuorum.
 	//
-	// The best value is the number of seeds. It must be more than half of them: Open refuses
-	// less, and where names stand for too many the node waits and Ready says so. It may stay
-	// set, but Expect nodes with empty directories that reach no member form a new cluster.
-	// It excludes Bootstrap. Default 0: a node with Seeds only joins.
+	// The best value is the number of seeds. Open rejects a value that is not a majority of the seeds. If DNS names
+	// resolve to too many seeds, the node waits and Ready reports why. Expect may stay set, but that many empty
+	// nodes will form a new cluster if they reach no existing member. It cannot be combined with Bootstrap. With
+	// the default, 0, a node with Seeds only joins an existing cluster.
 	Expect int
-	// Logger gets what an operator should know; nil is silent. Values are
-	// never logged. A handler that is slow or hangs does not hold the node up: lines wait for it,
-	// and those beyond 4,096 are dropped and counted in Metrics.DroppedLogLines.
+	// Logger receives messages for operators. If it is nil, nothing is logged. Stored values are never logged. A
+	// slow handler does not block the node: up to 4,096 lines are queued, and further lines are dropped and counted
+	// in Metrics.DroppedLogLines.
 	Logger *slog.Logger
 
-	// Instances that come and go: see docs/service.md. Owners, Persistent and ReplaceAfter take effect
-	// once all live members have the same. In an older cluster that begins format 4, for good.
+	// Settings for services whose instances come and go; see docs/service.md. Owners, Persistent and ReplaceAfter
+	// take effect once all live members have the same values. That permanently upgrades an older cluster to format
+	// 4; see DB.Upgrade.
 
-	// Owners is how many instances of each data centre keep data and vote, at least N. The others are
-	// standbys, which only coordinate calls. One of them takes over when an owner calls Shutdown or
-	// stays dead. It implies Rejoin, needs an N of 3 or more, and excludes Bootstrap and SloppyQuorum.
-	// With Expect, all seeds must answer before a cluster is formed, however many they are.
+	// Owners is the number of instances in each data centre that store data and vote on membership. It must be at
+	// least N, and N at least 3. The other instances are standbys, which only coordinate calls. A standby takes
+	// over when an owner calls Shutdown or stays dead. Owners implies Rejoin, and cannot be combined with Bootstrap
+	// or SloppyQuorum. With Expect, all seeds must respond before a cluster forms.
 	//
-	// Default 0: all members but proxies keep data, and none is removed unless you ask for it.
+	// With the default, 0, all members except proxies store data, and no member is removed automatically.
 	Owners int
-	// Persistent promises that directories outlive their instances, so that an owner keeps its data
-	// when it stops. Without Owners that is taken for granted.
+	// Persistent declares that data directories outlive their instances, so that an owner can stop without handing
+	// its data over. If Owners is 0, this is always assumed.
 	Persistent bool
-	// ReplaceAfter is how long a dead member keeps its place if Owners is set; default 5 minutes. Keys
-	// have one replica less for that long. Too short a time copies an owner's data at each reboot.
-	// An owner is replaced sooner if the stop of another one, or the Health of a new instance, waits for that.
+	// ReplaceAfter is how long the cluster waits before it replaces a dead member, if Owners is set. The default is
+	// 5 minutes. The member's keys have one replica fewer during that time, but too short a time causes its data to
+	// be copied at every reboot. A dead owner is replaced sooner if another owner's Shutdown or a new instance's
+	// Health is waiting for it.
 	ReplaceAfter time.Duration
-	// StopWithin is the platform's grace period, from asking an instance to stop to killing it; default
-	// 30 s. The Limit "handover" warns when an owner has too much data for it.
+	// StopWithin is the platform's grace period between asking an instance to stop and killing it. The default is
+	// 30 s. The "handover" Limit warns if an owner has too much data to hand over in that time.
 	StopWithin time.Duration
 
 	// Surviving the loss of all disks: see docs/backup.md.
 
-	// Archive keeps an encrypted copy of the cluster in a bucket, about a second behind; default none. It takes a
+	// Archive, if set, keeps an encrypted backup of the cluster in a bucket, about a second out of date. It uses a
 	// quarter of MemoryBytes, up to 64 MiB.
 	Archive *Archive
-	// RestoreFrom gives a new cluster, of any size, the data of an archive or of backups.
+	// RestoreFrom, if set, loads an archive or backups into a new cluster of any size.
 	RestoreFrom *RestoreFrom
 
 	// Security. A Listen address beyond loopback needs ClusterKey or TLS.
 
-	// ClusterKey is a secret that all nodes share, at least 16 bytes; it
-	// authenticates connections and does not encrypt them.
+	// ClusterKey is a secret of at least 16 bytes that all nodes share. It authenticates connections but does not
+	// encrypt them.
 	ClusterKey []byte
-	// TLS does both. It needs a certificate and an authority of your own, as Certificates and
-	// RootCAs or from GetConfigForClient, which may read them anew for each connection.
-	// What is set for one direction does for the other. docs/security.md has the usual set-ups.
+	// TLS authenticates and encrypts connections. It needs a certificate and a private CA, either in Certificates
+	// and RootCAs or from GetConfigForClient, which may reload them for each connection. Settings for outgoing
+	// connections also apply to incoming ones, and vice versa. See docs/security.md for examples.
 	TLS *tls.Config
-	// ClientToken is a secret with which clients (package client) read and write keys, at the
-	// Listen address. AdminToken also lets them change the members, repair, and write
-	// checkpoints. Use long random ones, which differ from each other and from ClusterKey.
+	// ClientToken is a secret that lets users of package client read and write keys at the Listen address.
+	// AdminToken also lets them change the membership, run repairs and write checkpoints. Use long random tokens
+	// that differ from each other and from ClusterKey.
 	//
-	// Only a node on loopback without ClientToken, ClusterKey and TLS takes clients that have no
-	// credentials. On loopback all clients are administrators unless AdminToken is set.
-	// White space around a token, or around ClusterKey, does not count.
+	// A node accepts clients without credentials only if it listens on loopback and has no ClientToken, ClusterKey
+	// or TLS. On loopback, all clients are administrators unless AdminToken is set. White space around a token or
+	// ClusterKey is ignored.
 	ClientToken, AdminToken string
-	// SecondClientToken and SecondAdminToken are taken as well, so that a token can be replaced
-	// without refusing a client: give all nodes both, then all clients the new one, then all nodes
-	// only that.
+	// SecondClientToken and SecondAdminToken are also accepted, so that tokens can be rotated without downtime.
+	// Give all nodes both tokens, switch the clients to the new token, and then remove the old one.
 	SecondClientToken, SecondAdminToken string
-	// ClientCAs are authorities whose certificates count as ClientToken. It needs TLS. Use
-	// others than those of the nodes, whose certificates make their holders members.
+	// ClientCAs lists CAs whose certificates grant the same rights as ClientToken. It requires TLS. Do not use the
+	// nodes' CA, because its certificates let their holders join as members.
 	ClientCAs *x509.CertPool
-	// GetClientCAs gives ClientCAs anew for each connection, so that an authority can be added or
-	// withdrawn while the node runs. It is called from many goroutines; nil admits no certificate.
+	// GetClientCAs, if set, supplies ClientCAs for each connection, so that CAs can change while the node runs. It
+	// is called concurrently. If it returns nil, no client certificate is accepted.
 	GetClientCAs func() *x509.CertPool
-	// Grants give further tokens, and certificates, rights to some keys only. They hold for clients and
-	// for the servers of packages gateway, admin and resp. DB.SetGrants replaces them. The tokens above
-	// keep their rights. Unless Grants is nil, a caller without a token needs a certificate that a grant
-	// names, also on loopback. All nodes should have the same.
+	// Grants gives additional tokens and certificates access to specific keys. Grants apply to clients and to the
+	// servers in packages gateway, admin and resp. ClientToken and AdminToken keep their rights. If Grants is not
+	// nil, a caller without a token needs a certificate named in a grant, even on loopback. All nodes should have
+	// the same grants. DB.SetGrants replaces them at run time.
 	Grants []Grant
-	// Audit gets a line for each administration by a client and each change of the grants, at the level
-	// Info, and a warning for each refusal, up to 1,000 a minute. Lines have the grant's name and the
-	// caller's address, and never a token or a value. Those that are left out, or find the handler too slow,
-	// are counted in Metrics.DroppedAuditLines. Default: Logger.
+	// Audit receives an Info line for each administrative call by a client and each change of the grants, and a
+	// warning for each denial, up to 1,000 a minute. Lines contain the grant's name and the caller's address, never
+	// a token or value. Lines dropped by the rate limit or because the handler is slow are counted in
+	// Metrics.DroppedAuditLines. The default is Logger.
 	Audit *slog.Logger
 
-	// Forming and joining a cluster: the rarer cases.
+	// Less common settings for forming and joining a cluster.
 
 	// Cluster is the cluster's name. Nodes with different names refuse each
 	// other. Default "kvstore".
 	Cluster string
-	// Rejoin lets a node whose directory is of no use to its cluster any more join again as an
-	// empty one: it has left, was removed, or another directory has taken its place. The old data
-	// is never served. It is moved to the subdirectory "former", in place of what was there. It
-	// may always be set, and does nothing at a member. Open waits a moment for the members to tell;
-	// a node that learns it only later fails with ErrReopen.
+	// Rejoin lets a node that has left, been removed or been replaced join again as an empty node. Its old data is
+	// never served, and is moved to the subdirectory "former", replacing any earlier contents. Rejoin has no effect
+	// on a current member, so it may always be set. Open waits briefly to learn whether the node is still a member.
+	// A node that learns of its removal later fails with ErrReopen.
 	//
-	// Default off: Ready fails with ErrJoinRefused.
+	// Without Rejoin, Ready fails with ErrJoinRefused on such a node.
 	Rejoin bool
-	// Bootstrap forms a new cluster if the node has no data and none of its Seeds is a member
-	// of one: at once when all answer or refuse the connection, after 5 s when some are silent.
-	// A seed that runs and does not accept this node's key or certificate is waited for. It
-	// may stay set: a node that lost its disk joins the others, if one of them runs. Set it at
-	// one node only: two that are started at the same time form two clusters. Without it a node
-	// with Seeds waits for one of them. A node without Seeds is its own first member.
+	// Bootstrap forms a new cluster if this node has no data and no seed belongs to a cluster. That happens at once
+	// if all seeds respond or refuse the connection, and otherwise after 5 s. The node keeps waiting while a seed
+	// rejects its key or certificate. Bootstrap may stay set: a node that lost its disk rejoins if any other member
+	// is running. Set it on one node only, because two such nodes started together form two clusters. Without
+	// Bootstrap, a node with Seeds waits for a seed, and a node without Seeds forms its own cluster.
 	//
-	// Prefer Expect. A first member that has lost its disk and reaches no other serves as a second
-	// cluster until one calls it, and then stops with ErrJoinRefused, which says how it joins them.
+	// Prefer Expect. If the bootstrap node loses its disk and reaches no other member, it serves as a second
+	// cluster until a member contacts it. It then stops with ErrJoinRefused, whose message explains how to rejoin.
 	Bootstrap bool
 
 	// Consistency and durability.
 
-	// Read and Write are the levels of calls that name none; default Quorum.
+	// Read and Write are the consistency levels of calls that specify none. The default is Quorum.
 	Read, Write Consistency
-	// Conflicts says what becomes of values written concurrently: LastWriterWins
-	// (the default), KeepSiblings or MergeFunc(fn). All nodes should have the same.
+	// Conflicts determines how concurrent writes are resolved: LastWriterWins (the default), KeepSiblings or
+	// MergeFunc(fn). It should be the same on all nodes.
 	Conflicts Resolver
-	// Sync says when a write is durable on one node; default SyncAlways.
+	// Sync determines when this node syncs writes to disk. The default is SyncAlways.
 	Sync SyncPolicy
-	// SloppyQuorum allows Sloppy writes, which count hints. It is fixed when the cluster is
-	// formed. Tombstones are then forgotten only while all members are up, not only a key's owners.
+	// SloppyQuorum allows writes with the Sloppy option. It is fixed when the cluster is formed. If it is set,
+	// purging a tombstone requires all members to be up, not just the key's owners.
 	SloppyQuorum bool
 
-	// Where the replicas go.
+	// Replica placement.
 
-	// N is the number of replicas of a key in each data centre, at most 16; default 3,
-	// capped by the number of nodes there. A key has at most 64 in all of them together: a
-	// node that would make them more is refused. Those that form the cluster set N; later
-	// only DB.Change changes it, and Open refuses a new value that is not the cluster's.
+	// N is the number of replicas of each key in each data centre, if it has that many nodes. The default is 3 and
+	// the maximum 16. A node cannot join if that would give keys more than 64 replicas across all data centres.
+	// Once the cluster has formed, only DB.Change can change N, and Open rejects a new value that differs from the
+	// cluster's.
 	N int
-	// Zone and DataCenter place the node. Each data centre has N replicas of every key,
-	// in distinct zones first. Zones of unequal size load their nodes unequally. The
-	// levels LocalOne, LocalQuorum and EachQuorum are about data centres. A member's
-	// DataCenter cannot change unless it is the only one; for Zone see Weight.
+	// Zone and DataCenter describe the node's location. Each data centre has N replicas of every key, in different
+	// zones where possible. Zones of unequal size load their nodes unequally. The levels LocalOne, LocalQuorum and
+	// EachQuorum refer to data centres. DataCenter can change only in a cluster of one member. To change Zone, see
+	// Weight.
 	Zone, DataCenter string
-	// Weight is this node's share of the data relative to the others'; default
-	// 1. Proxy makes a member that owns nothing and only coordinates.
+	// Weight is this node's share of the data relative to other nodes. The default is 1.
 	//
-	// A member that starts with another Weight, Proxy or Zone than last time asks for that change,
-	// and the data moves. Values that are the same as last time do not undo a DB.Change.
+	// Restarting a member with a different Weight, Proxy or Zone rebalances the data. Restarting it with unchanged
+	// options does not undo a DB.Change.
 	Weight float64
-	Proxy  bool
-	// Partitions is Q, a power of two up to 65536; default 4096. It is fixed when the cluster
-	// is formed. More give a finer balance, and cost about 5 bytes each in every epoch.
+	// Proxy makes this node a member that stores no data and only coordinates calls.
+	Proxy bool
+	// Partitions is the number of partitions, a power of two up to 65536. The default is 4096. It is fixed when the
+	// cluster is formed. More partitions balance the data more evenly, but each adds about 5 bytes to every epoch.
 	Partitions int
-	// MoveBytesPerSecond caps the rate at which data comes to this node in a change of the
-	// members; default none. With or without it, a move yields to clients.
+	// MoveBytesPerSecond limits the rate at which this node receives data during rebalancing. The default is no
+	// limit. Rebalancing yields to clients either way.
 	MoveBytesPerSecond int64
 
 	// Memory and disk.
 
-	// MemoryBytes is the budget for this node's memtables, record cache, log
-	// buffers, indexes and filters of tables, and send queues together; default a
-	// quarter of what the process has (the least of the machine's memory, its container's
-	// limit and GOMEMLIMIT), at most 1 GiB; at least 1 MiB. The larger it is the fewer
-	// reads go to tables. Indexes and filters may take nearly half of it: about 2 bytes a
-	// key with values of 100 bytes, 8 with values of 1 kB. Beyond that a get reads twice.
-	// lsm.Options says how it is divided. A peer that is slow to take what is sent
-	// may hold a 64th more, at least 16 MiB, and below 64 MiB the process itself
-	// takes more than is left. It bounds the size of log segments
-	// and of the reserve for a full volume as well, which grow with what is written: beyond
-	// its data a node takes some MB of disk at first, and up to about a quarter of MemoryBytes.
+	// MemoryBytes is the total budget for memtables, the record cache, log buffers, table indexes and filters, and
+	// send queues. The minimum is 1 MiB. The default is a quarter of the available memory (the smallest of the
+	// machine's memory, the container's limit and GOMEMLIMIT), up to 1 GiB. A larger budget means fewer disk reads.
+	// See lsm.Options for how it is divided.
+	//
+	// Indexes and filters may use nearly half of the budget. They need about 2 bytes per key with 100-byte values,
+	// and 8 with 1 kB values. If they do not fit, a Get needs two disk reads.
+	//
+	// The queue for a slow peer may exceed the budget by a 64th or by 16 MiB, whichever is more. A budget below 64
+	// MiB does not cover the overhead of the process.
+	//
+	// MemoryBytes also limits the write-ahead log segments and the space reserved for a full volume. These take a
+	// few MB of disk at first, and grow with writes to about a quarter of MemoryBytes.
 	MemoryBytes int64
-	// HintBytes bounds what this node keeps on disk, for each other node, of
-	// writes that it missed; default 64 MiB. What is above, or came while the log was
-	// behind with clients' writes, is found by comparing replicas when the node is back,
-	// which takes longer.
+	// HintBytes limits the disk space for hints, the writes that this node keeps for a node that missed them. The
+	// limit applies per node, and the default is 64 MiB. Hints are also skipped while the write-ahead log is
+	// overloaded. A returning node finds the writes without hints by comparing replicas, which is slower.
 	HintBytes int64
-	// WatchBytes bounds the memory for the keys and values that are watched at this node, by its
-	// clients too; default 64 MiB. Watches of the same keys share theirs. One that would take
-	// more ends with ErrOverloaded.
+	// WatchBytes limits the memory for keys and values watched on this node, including by its clients. The default
+	// is 64 MiB. Watches of the same keys share memory. A watch that would exceed the limit ends with
+	// ErrOverloaded.
 	WatchBytes int64
-	// ColdDir is a second directory, on a volume that may be larger and slower, for tables
-	// whose newest record is older than ColdAfter (default 7 days), and which are seldom
-	// merged. Reads of them take as long as that volume does. A node that has used it
-	// needs it at every start; several nodes may share one. Default none.
-	ColdDir   string
+	// ColdDir is an optional second directory, typically on a larger and slower volume, for old tables that are
+	// rarely compacted. Reads of those tables run at that volume's speed. Once a node has used ColdDir, it needs it
+	// at every start. Several nodes may share the directory.
+	ColdDir string
+	// ColdAfter is how old a table's newest record must be before the table moves to ColdDir. The default is 7
+	// days.
 	ColdAfter time.Duration
-	// ColdBottom keeps the bulk of the data in ColdDir whatever its age, and less than a quarter in
-	// the node's directory, also while keys are overwritten. ColdDir then gets six or seven bytes for
-	// each new one, and serves most uncached reads. It may change at any start.
+	// ColdBottom keeps most data in ColdDir regardless of age. Less than a quarter stays in the node's directory,
+	// even while keys are overwritten. ColdDir then sees a write amplification of six or seven, and serves most
+	// uncached reads. The setting may change at any restart.
 	ColdBottom bool
-	// Zstd has the bulk of the data, which is seldom rewritten, compressed with Zstandard instead of
-	// S2. Text and JSON take less disk, and merges and uncached reads more CPU. It may change at any
-	// start, and applies to tables as they are merged.
+	// Zstd compresses the bulk of the data, which is rarely rewritten, with Zstandard instead of S2. Text and JSON
+	// need less disk space, but compactions and uncached reads need more CPU. The setting may change at any
+	// restart, and applies to tables as they are compacted.
 	Zstd bool
 
 	// Limits and timing.
 
-	// MaxKeyBytes (default 4 KiB, at most 65,535) and MaxValueBytes (default
-	// 1 MiB, at most 8 MiB) bound what Put takes.
+	// MaxKeyBytes (default 4 KiB, at most 65,535) and MaxValueBytes (default 1 MiB, at most 8 MiB) limit the size
+	// of keys and values.
 	MaxKeyBytes, MaxValueBytes int
-	// MaxRequest caps the duration of every request; default 10 s. A context's
-	// deadline shortens it. All nodes need the same: what comes to an owner later
-	// than that may be refused, since deletes as old are being forgotten.
+	// MaxRequest is the timeout of every request, unless its context has an earlier deadline. The default is 10 s.
+	// It must be the same on all nodes: an owner may reject an older write, because it may already have purged the
+	// tombstone that supersedes the write.
 	MaxRequest time.Duration
-	// MaxClockOffset is how far ahead of the own clock a peer's stamp may be
-	// before it is refused; default 500 ms. A node whose clock is further than that from
-	// most others' has another member coordinate its calls, which costs a hop. All nodes
-	// need the same.
+	// MaxClockOffset is how far a peer's timestamp may be ahead of the local clock before it is rejected. The
+	// default is 500 ms. It must be the same on all nodes. A node whose clock differs from the majority's by more
+	// than this forwards its calls to another member, which adds a network hop.
 	MaxClockOffset time.Duration
-	// GossipInterval is the time between rounds of gossip; default 1 s. Shorter
-	// finds failures sooner and costs traffic in proportion.
+	// GossipInterval is the time between rounds of gossip. The default is 1 s. A shorter interval detects failures
+	// sooner, and causes proportionally more traffic.
 	GossipInterval time.Duration
 	// SuspectAfter is how long a silent member is suspected before it counts as
 	// dead; default 5 s.
 	SuspectAfter time.Duration
 
-	// Following what the node does.
+	// Monitoring.
 
-	// Events are called as things happen; see EventListener.
+	// Events contains optional callbacks for events in the node.
 	Events *EventListener
 
-	// Parts to plug in, for tests and special homes.
+	// Replaceable dependencies, for tests and unusual environments.
 
-	// FS holds the data; default the operating system's, or one in memory when
+	// FS is the file system for the data. The default is the operating system's, or an in-memory file system if
 	// Open's dir is "".
 	FS vfs.FS
-	// Transport carries messages between nodes; default TCP. Listen, Advertise
-	// and Seeds are then addresses in its words.
+	// Transport carries messages between nodes. The default is TCP. Listen, Advertise and Seeds use the transport's
+	// address format.
 	Transport transport.Transport
-	// Clock gives the wall time for stamps and deadlines; default the system's.
+	// Clock returns the wall time for timestamps and expiry. The default is the system clock.
 	Clock func() time.Time
-	// Seed makes the node's random choices repeatable; 0 draws one.
+	// Seed makes the node's random choices repeatable. If it is 0, a random seed is used.
 	Seed uint64
 
-	upToFormat       int      // for this module's tests: see package older
-	abandoned        bool     // the start before this one has ended with cluster.ErrAbandoned
-	unknownVariables []string // a sentence for each variable that FromEnv did not know, or could not apply
-	missingArchive   string   // a sentence, if FromEnv has found signs of an archive but no URL
+	// upToFormat caps the supported cluster format, so that tests can imitate an older release.
+	upToFormat int
+	// abandoned is set if the previous start ended with cluster.ErrAbandoned.
+	abandoned bool
+	// unknownVariables contains a warning for each environment variable that FromEnv ignored.
+	unknownVariables []string
+	// missingArchive is a warning that FromEnv found archive settings but no archive URL.
+	missingArchive string
 
-	doubts *settings.Doubts // of whoever has read the settings, or nil
+	// doubts collects warnings from the code that loaded the settings. It may be nil.
+	doubts *settings.Doubts
 }
 
 // withDefaults returns a copy with every default filled in.
@@ -353,8 +351,7 @@ func setDefault[T comparable](v *T, d T) {
 	}
 }
 
-// String prints the values with defaults filled in, one per line, secrets left
-// out.
+// String returns the options, one per line, with defaults filled in and secrets omitted.
 func (o Options) String() string {
 	e := o.withDefaults("-")
 	var b strings.Builder
@@ -364,17 +361,20 @@ func (o Options) String() string {
 	return b.String()
 }
 
-// A optionRow is an option, as String and FromEnv know it.
+// An optionRow describes one option for Options.String and Options.FromEnv.
 type optionRow struct {
-	name  string
-	value any // of a secret, only whether it is set
-	// fromEnv fills the option from its variable. It is nil if there is none, or FromEnv has more to do for it.
+	name string
+	// value is what String prints. For a secret, it shows only whether the secret is set.
+	value any
+	// fromEnv sets the option from its environment variable. It is nil if the option has no variable or needs
+	// special handling.
 	fromEnv func() error
-	// overridden gives the name of that variable if the option has another value already, and else "".
+	// overridden returns the environment variable's name if the program has set a different value, and otherwise
+	// "".
 	overridden func() string
 }
 
-// newOptionRow is that of an option which is printed as it is, and parsed from one variable.
+// newOptionRow describes an option that is printed as is and parsed from a single environment variable.
 func newOptionRow[T any](name string, field *T, variable string, parse func(string) (T, error)) optionRow {
 	overridden := func() string {
 		if settings.Overrides(*field, variable, parse) {
@@ -385,7 +385,7 @@ func newOptionRow[T any](name string, field *T, variable string, parse func(stri
 	return optionRow{name, *field, func() error { return settings.Fill(field, variable, parse) }, overridden}
 }
 
-// optionRows lists the options in the order of String.
+// optionRows lists the options in the order in which String prints them.
 func (o *Options) optionRows() []optionRow {
 	return []optionRow{
 		newOptionRow("NodeID", &o.NodeID, "NODE_ID", settings.Text),
@@ -439,11 +439,11 @@ func (o *Options) optionRows() []optionRow {
 	}
 }
 
-// privateMemFS is the file system of a node without a directory. Nobody else can reach it.
+// privateMemFS marks the in-memory file system of a node opened without a directory. Only that node can access it.
 type privateMemFS struct{ vfs.FS }
 
-// Settings are those of a node's Options that a server in front of it has to know, with their
-// defaults filled in.
+// Settings contains the options, with defaults filled in, that a server such as the HTTP gateway needs from its
+// node.
 type Settings struct {
 	Read, Write Consistency
 	MaxRequest  time.Duration
@@ -451,11 +451,11 @@ type Settings struct {
 	StopWithin  time.Duration
 }
 
-// Settings gives those of this node.
+// Settings returns this node's effective settings.
 func (db *DB) Settings() Settings {
 	return Settings{Read: db.opts.Read, Write: db.opts.Write, MaxRequest: db.opts.MaxRequest, Owners: db.opts.Owners, StopWithin: db.opts.StopWithin}
 }
 
-// Time is the time by which this node judges expiries: that of its clock, or that of the other
-// members while its own is wrong.
+// Time returns the time that this node uses to decide whether values have expired. It is the local time, or the
+// other members' time while the local clock is wrong.
 func (db *DB) Time() time.Time { return db.cluster.Time() }

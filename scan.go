@@ -15,25 +15,25 @@ type prefixOption string
 
 func (prefixOption) scanOption() {}
 
-// Prefix lets a Scan give the keys that begin with p only. The scan still reads
-// every key of the cluster, since the order is that of hashes. Keys that are to be listed belong in a Group.
+// Prefix restricts a Scan or Watch to keys that begin with p. The scan still reads every key in the cluster,
+// because keys are ordered by hash. To list keys cheaply, put them in a [Group].
 //
-// Beside a Group it gives the keys of the group whose names begin with p. The owners then read that group, and
-// send only those keys.
+// In a Scan of a Group, Prefix selects the keys whose names begin with p. The owners read the whole group but send
+// only those keys.
 func Prefix(p string) ScanOption { return prefixOption(p) }
 
-// KeysOnly lets a Scan leave the values out, which the owners then do not send. It gives the same items
-// otherwise, with version and expiry. Their Value is nil, and so is that of their siblings.
+// KeysOnly makes a Scan omit values, which the owners then do not send. The items still have their version and
+// expiry, but their Value and their siblings' Values are nil.
 const KeysOnly detailOption = detailOption(owner.Keys)
 
-// statesOnly is for package bridge, which documents it.
+// statesOnly is the scan option exposed as bridge.StatesOnlyOption.
 const statesOnly = detailOption(owner.States)
 
 type detailOption owner.Detail
 
 func (detailOption) scanOption() {}
 
-// buildScanQuery gives what the options of a scan ask for. call is their CallOf.
+// buildScanQuery converts scan options to a query. The call argument must be the result of CallOf(opts).
 func buildScanQuery(call *Call, opts []ScanOption) coord.Query {
 	q := coord.Query{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
 	for _, o := range opts {
@@ -44,17 +44,16 @@ func buildScanQuery(call *Call, opts []ScanOption) coord.Query {
 	return q
 }
 
-// Scan gives every key that has a value, or those of a Group, once, in the order of tokens, which
-// is no order that the keys show. A key that is there from the beginning of the scan to its
-// end is among them; one that comes or goes meanwhile may be. What is read meets the
-// level in opts, else Options.Read, as if by Get.
+// Scan iterates over all keys that have a value, or over the keys of a [Group]. Each key appears once, in hash
+// order. A key that exists throughout the scan is included; a key that is created or deleted meanwhile may or may
+// not be. Like Get, Scan reads at the level in opts, or at Options.Read by default. It fetches keys in pages, each
+// of which takes at most MaxRequest.
 //
-// After any error but ErrDataLoss, which all come with an item that is not Found, the
-// scan ends. A new one with the Cursor of the last item goes on where it was. Each page of the scan
-// takes at most MaxRequest.
+// Errors come with an item that is not Found. Any error except ErrDataLoss ends the scan. To resume, pass the last
+// item's [Cursor] to a new Scan.
 //
-// ErrDataLoss ends no scan: it stands for the keys of a partition that no owner can
-// read, or the rest of them. A caller that goes on gets those behind them.
+// ErrDataLoss means that no owner can read the remaining keys of one partition. If the caller continues the loop,
+// the scan skips those keys.
 func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, error] {
 	call, bad := CallOf(opts)
 	query := buildScanQuery(&call, opts)
@@ -82,8 +81,8 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	}
 }
 
-// nextPage gives what set makes of the items of a scan's next page, in a slice from alloc. It is the call that Close
-// waits for, not the caller's loop.
+// nextPage fetches a scan's next page, and uses set to store each item in a slice from alloc. Close waits for a
+// running nextPage, but not for the user's loop.
 func nextPage[T any](ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item)) (page []T, more bool, err error) {
 	if err := db.beginCall(ctx); err != nil {
 		return nil, false, err
@@ -113,7 +112,7 @@ func setItem(dst, it *Item) { *dst = *it }
 
 func newItems(n int) []Item { return make([]Item, n) }
 
-// scannedItem makes the item of a record that may be abridged.
+// scannedItem converts a scanned record, whose values may have been omitted, to an Item.
 func (db *DB) scannedItem(r *coord.Scanned, detail owner.Detail) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
@@ -129,21 +128,20 @@ func (db *DB) scannedItem(r *coord.Scanned, detail owner.Detail) (it Item, err e
 	return it, err
 }
 
-// A Page is one step of a scan. Its work is bounded, however few of the keys have the prefix or a
-// value, so it may have no items.
+// A Page is one step of a scan. The work per page is limited, so a page may be empty if few keys match.
 type Page struct {
 	Items []Item
-	// Next is the token at which the scan goes on, unless the page is the Last. A new scan from
-	// there may give the last item again.
+	// Next is the token (key hash) at which the scan continues, unless Last is set. A new scan from Next may repeat
+	// the last item.
 	Next uint64
-	// Full says that the page ended because it had read all that one page may, and not at the
-	// end of some partitions.
+	// Full is true if the page ended at its read limit rather than at a partition boundary. Last is true for the
+	// final page.
 	Full, Last bool
 }
 
-// Pages is Scan for callers that have to stop after some work, even if that has found nothing. It
-// begins at a token, the ring.Token of a key, or at the Cursor in opts if that is further. A page
-// that comes with an error has no items.
+// Pages is like Scan, but iterates over pages, so that the caller can stop after a limited amount of work even if
+// no key has matched. It starts at the token from (see ring.Token), or at the Cursor in opts if that is later. A
+// page returned with an error has no items.
 func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.Seq2[Page, error] {
 	call, bad := CallOf(opts)
 	query := buildScanQuery(&call, opts)
@@ -167,31 +165,31 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 	}
 }
 
-// A Group names keys that lie together, so that listing them costs what the result costs, however
-// large the store is. It is itself an option of Scan:
+// A Group is a named set of keys that are stored together. The cost of listing a group depends only on its size,
+// not on the size of the store. Pass the Group as an option to Scan:
 //
 //	mine := kvstore.Group("sessions/" + user)
 //	db.Put(ctx, mine.Key(id), token)
 //	for item, err := range db.Scan(ctx, mine) { … item.Name() … }
 //
-// Any string is a group, and there is nothing to create or remove. Groups do not nest: "a" does not
-// include "a/b". Names come in no order, and a Batch is no more atomic in a group than elsewhere.
-// All keys of a group have the same owners, so keep one below a million keys.
+// Any string is a valid group, and groups need not be created or removed. Groups do not nest: "a" does not include
+// "a/b". Names are not sorted, and a Batch is not atomic even within a group. All keys of a group have the same
+// owners, so keep each group below a million keys.
 type Group string
 
 func (Group) scanOption() {}
 
-// Key gives the key of a name in the group, which is good for every call. It is binary, and 15 to 31
-// bytes longer than group and name together. Do not append to it: g.Key("a") + "x" is in no group.
+// Key returns the key for a name in the group, which can be used in any call. The key is binary, and 15 to 31 bytes
+// longer than the group and name together. Do not append to it: g.Key("a") + "x" belongs to no group.
 func (g Group) Key(name string) string { return group.Key(string(g), name) }
 
-// SplitKey is the reverse of Group.Key. It is not ok for any other key.
+// SplitKey is the inverse of [Group.Key]. If key belongs to no group, ok is false.
 func SplitKey(key string) (g Group, name string, ok bool) {
 	text, name, ok := group.Split(key)
 	return Group(text), name, ok
 }
 
-// Name is the item's name in its group, or the whole Key if that is in no group.
+// Name returns the item's name within its group, or the whole Key if it belongs to no group.
 func (it Item) Name() string {
 	if _, name, ok := SplitKey(it.Key); ok {
 		return name
@@ -199,13 +197,14 @@ func (it Item) Name() string {
 	return it.Key
 }
 
-// QuoteKey words any key for people, as errors do: `"cart"`, or `"phone" of group "sessions/ann"`.
+// QuoteKey formats a key as it appears in error messages: `"cart"`, or `"phone" of group "sessions/ann"`.
 func QuoteKey(key string) string { return group.Quote(key) }
 
-// DeleteAll deletes the keys of the group that a Scan finds, in batches. It is not atomic: a key that is
-// put meanwhile may stay, and after an error some are gone. It is safe to retry.
+// DeleteAll scans the group and deletes its keys in batches. It is not atomic: a concurrently written key may
+// remain, and an error may leave the group partly deleted. It is safe to retry.
 func (g Group) DeleteAll(ctx context.Context, kv KV, opts ...BatchOption) error {
-	const keysAtOnce = 100 // which fit into a Batch however long they are
+	// This many keys fit in a Batch even at the maximum key size.
+	const keysAtOnce = 100
 	var b Batch
 	for it, err := range kv.Scan(ctx, g, levelFromOptions(opts, Default)) {
 		if err != nil {

@@ -13,12 +13,12 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// A Watcher follows keys: a DB, a client, or a node of kvtest.
+// A Watcher reports changes to keys. Every [Store] is a Watcher.
 type Watcher interface {
 	Watch(ctx context.Context, opts ...WatchOption) iter.Seq2[Event, error]
 }
 
-// A WatchOption is an option of Watch. The set is closed.
+// A WatchOption is an option for [DB.Watch]. Only this package can implement it.
 type WatchOption interface{ watchOption() }
 
 type (
@@ -26,15 +26,15 @@ type (
 	heartbeatOption uint8
 )
 
-// Key lets a Watch follow one key.
+// Key restricts a Watch to a single key.
 func Key(key string) WatchOption { return keyOption(key) }
 
-// Heartbeat has a Watch repeat CaughtUp every second, each time with a later AsOf.
+// Heartbeat makes a Watch repeat the CaughtUp event every second, each time with a later AsOf.
 const Heartbeat heartbeatOption = 1
 
-// A WatchCursor sums up all that a watch has told, up to one of its events. As an option it lets
-// another watch of the same keys go on from there, at any node and any time: if they have changed
-// since, that watch begins with Reset. The zero WatchCursor has been told nothing.
+// A WatchCursor summarizes the state that a watch has reported up to some event. Pass it as an option to resume
+// watching the same keys, on any node and at any time. If the keys have changed since, the new watch begins with
+// Reset. The zero WatchCursor starts from the beginning.
 type WatchCursor string
 
 func (keyOption) watchOption()       {}
@@ -43,29 +43,30 @@ func (WatchCursor) watchOption()     {}
 func (Consistency) watchOption()     {}
 func (Group) watchOption()           {}
 func (prefixOption) watchOption()    {}
-func (Cursor) watchOption()          {} // as it is a ScanOption; Watch refuses it
-func (detailOption) watchOption()    {} // likewise
+func (Cursor) watchOption()          {} // Every ScanOption needs this method, but Watch rejects a Cursor.
+func (detailOption) watchOption()    {} // Watch rejects KeysOnly.
 
-// An EventKind says what an Event tells.
+// An EventKind is the type of an Event.
 type EventKind uint8
 
 const (
-	// Stored: the key has this value now.
+	// Stored means that the key now has the event's value.
 	Stored = EventKind(watch.Stored)
-	// Deleted and Expired: the key, whose value was told before, has none now.
+	// Deleted means that a previously reported key was deleted.
 	Deleted = EventKind(watch.Deleted)
+	// Expired means that a previously reported key has expired.
 	Expired = EventKind(watch.Expired)
-	// CaughtUp: the events so far reflect every write that was acknowledged before AsOf.
+	// CaughtUp means that the events so far reflect every write acknowledged before AsOf.
 	CaughtUp = EventKind(watch.CaughtUp)
-	// Stale: there has been no such proof for 3 s. The watch keeps trying, and tells CaughtUp when
-	// it has one again.
+	// Stale means that the watch has been unable to confirm for 3 s that it is up to date. It keeps trying, and
+	// reports CaughtUp when it succeeds.
 	Stale = EventKind(watch.Stale)
-	// Reset: forget all that the WatchCursor stood for; the whole state follows. It comes only to
-	// a watch that was given one, before any key.
+	// Reset means that the caller must discard its saved state, and that the full state follows. It occurs only in
+	// a watch resumed from a WatchCursor, before any key.
 	Reset = EventKind(watch.Reset)
 )
 
-// String is the kind's name over HTTP and in kvctl.
+// String returns the kind's name as used over HTTP and by kvctl.
 func (k EventKind) String() string {
 	if k < Stored || k > Reset {
 		return fmt.Sprintf("kind %d", uint8(k))
@@ -73,24 +74,24 @@ func (k EventKind) String() string {
 	return [...]string{"stored", "deleted", "expired", "caught_up", "stale", "reset"}[k-Stored]
 }
 
-// An Event is one step of a Watch.
+// An Event reports a change to a watched key or to the state of the watch.
 type Event struct {
 	Kind EventKind
-	// Item is that of Stored, Deleted and Expired. Its Value is the caller's own.
+	// Item is set for Stored, Deleted and Expired. The caller may keep and modify its Value.
 	Item
-	// AsOf is the time of CaughtUp, and with Stale the last one that was proven, if any. It is by
-	// the monotonic clock of this process, so time.Since tells its age.
+	// AsOf is the time up to which the watch is known to be current. It is set for CaughtUp, and for Stale if the
+	// watch has caught up before. It uses this process's monotonic clock, so time.Since returns its age.
 	AsOf time.Time
 	// Cause is why the watch is Stale.
 	Cause error
-	// Position is what Cursor gives.
+	// Position is the value that Cursor returns.
 	Position WatchCursor
 }
 
-// Cursor lets another watch go on behind this event.
+// Cursor returns an option that makes another watch resume after this event.
 func (e Event) Cursor() WatchCursor { return e.Position }
 
-// String tells of the event without a value.
+// String describes the event without revealing its value.
 func (e Event) String() string {
 	switch e.Kind {
 	case Stored, Deleted, Expired:
@@ -101,8 +102,8 @@ func (e Event) String() string {
 	return e.Kind.String()
 }
 
-// Watch follows a Key, a Group, the keys with a Prefix, or else all keys. It tells their present
-// values, then CaughtUp, then their changes:
+// Watch follows a [Key], a [Group], the keys with a [Prefix], or by default all keys. It reports their current
+// values, then CaughtUp, and then their changes:
 //
 //	for e, err := range db.Watch(ctx, kvstore.Group("flags")) {
 //		if err != nil {
@@ -116,15 +117,17 @@ func (e Event) String() string {
 //		}
 //	}
 //
-// It follows states, and is no log: of fast changes some may be skipped, the last never. There is
-// no order between keys. Each state is what a read gives, at Quorum unless opts or Options.Read
-// name LocalQuorum or more. So it never goes back, and a later Get at that level shows it or a
-// newer one. But it judges expiry by this node's clock: a node whose clock is behind may still show
-// the value, and a renewal that was under way may bring it back. Weaker levels in opts are ErrInvalid.
+// A watch is not a change log. It may skip intermediate values of a key, but never the latest. Events for different
+// keys are not ordered.
 //
-// The loop may be as slow as it likes. Dead owners, cuts and moves do not end it: see Stale. It
-// ends with an error when ctx does, with ErrClosed, or with ErrOverloaded if the keys do not fit
-// into Options.WatchBytes. A Prefix, unlike a Group, has every owner read all its keys at first.
+// Each value is read at Quorum, unless opts or Options.Read specify LocalQuorum or a stronger level. A weaker level
+// in opts causes ErrInvalid. A watch therefore never goes back to an older value, and a later Get at the same level
+// returns the same value or a newer one. Expiry is the exception, because it follows this node's clock: a node with
+// a slower clock may still return the value, and a renewal in progress may bring it back.
+//
+// The loop body may be arbitrarily slow. The watch survives dead owners, network splits and rebalancing; see
+// [Stale]. It ends with an error when ctx ends, with ErrClosed, or with ErrOverloaded if the keys exceed
+// Options.WatchBytes. Unlike a Group, a Prefix makes every owner read all its keys when the watch starts.
 func (db *DB) Watch(ctx context.Context, opts ...WatchOption) iter.Seq2[Event, error] {
 	call, err := CallOf(opts)
 	return func(yield func(Event, error) bool) {
@@ -136,7 +139,7 @@ func (db *DB) Watch(ctx context.Context, opts ...WatchOption) iter.Seq2[Event, e
 	}
 }
 
-// runWatch tells events until yield returns false, or else an error ends the watch.
+// runWatch yields events until yield returns false or an error ends the watch.
 func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error) bool) error {
 	if ctx == nil {
 		return errNoContext
@@ -173,7 +176,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 	}
 }
 
-// startWatcher begins a watch of this process or of a client.
+// startWatcher starts a watch for a local caller or a remote client.
 func (db *DB) startWatcher(filter wire.Filter, level Consistency, heartbeat bool, wake func()) (*watch.Watcher, error) {
 	if !filter.Prefix {
 		if err := db.checkKey(filter.Key); err != nil {
@@ -190,10 +193,11 @@ func (db *DB) startWatcher(filter wire.Filter, level Consistency, heartbeat bool
 	return db.watches.Watch(filter, reads, heartbeat, wake), nil
 }
 
-// watchedItem makes the item of what a watch has read, with a value of its own.
+// watchedItem converts a record read by a watch to an Item, copying the value.
 func (db *DB) watchedItem(key string, r watch.Read) Item {
 	r.Record.Value = append([]byte{}, r.Record.Value...)
-	it, _ := db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At }) // the read has decoded it
+	// Decoding cannot fail, because the watch has already decoded this record.
+	it, _ := db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At })
 	return it
 }
 
