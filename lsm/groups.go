@@ -28,7 +28,7 @@ const (
 	maxGroupCompactions = 64
 )
 
-// groupGarbage is the garbage that scans have skipped in one key group since it was last compacted.
+// groupGarbage is the garbage that scans have skipped in one key group since it was last scheduled or compacted.
 type groupGarbage struct {
 	// span runs from the group's first token to the highest token that a scan has reached.
 	span    base.Span
@@ -85,6 +85,11 @@ func (t *Tree) scheduleGroupCompactions() {
 	}
 	t.mu.Lock()
 	t.mu.dueGroups = due
+	// Reset the counts now. Otherwise a group whose compaction cannot start, because its slice is empty or the
+	// volume is full, would cause a flush in every interval even if nobody scans it any more.
+	for _, c := range due {
+		delete(t.mu.groupGarbage, c.span.Lo)
+	}
 	t.mu.Unlock()
 	wake(t.compactSignal)
 }

@@ -157,3 +157,23 @@ func TestTombstonesBesideLargeValuesCauseNoCompaction(t *testing.T) {
 		require.Equal(t, before, tree.Metrics().Compactions)
 	})
 }
+
+// A regular compaction may empty the slice before the group's own compaction starts. The group must not
+// stay due, or the tree would flush for it in every sampling interval.
+func TestIdleTreeStopsFlushingForEmptiedGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tree := openForGroups(t, vfs.NewMem(1), SyncNever)
+		putGroup(t, tree, "outbox", 0, 1000, 100)
+		deleteGroup(t, tree, "outbox", 0, 1000)
+		time.Sleep(2 * time.Second)
+		for range 10 {
+			_, tombstones := countGroup(t, tree, "outbox")
+			require.Equal(t, 1000, tombstones)
+		}
+		time.Sleep(time.Minute)
+		before := tree.Metrics()
+		require.Zero(t, before.Tables)
+		time.Sleep(10 * time.Minute)
+		require.Equal(t, int(before.Flushes), int(tree.Metrics().Flushes))
+	})
+}
