@@ -286,7 +286,7 @@ func (t *Tree) checkColdDir() error {
 		return nil
 	}
 	if !t.coldState.unreachable.Swap(true) {
-		t.o.Logger.Warn("lsm: the cold directory cannot be read; bottoms are not merged until it is back", "error", err)
+		t.o.Logger.Warn("lsm: the cold directory cannot be read; bottom compactions are paused until it is back", "error", err)
 	}
 	return fmt.Errorf("%w %w", errColdGone, err)
 }
@@ -300,7 +300,7 @@ func (t *Tree) handleColdWriteError(err error) error {
 		}
 	}
 	if !t.coldState.writeFailed.Swap(true) {
-		t.o.Logger.Warn("lsm: the cold directory takes no tables; they go to the first directory until it does",
+		t.o.Logger.Warn("lsm: cannot write to the cold directory; using the main directory for now",
 			"directory", t.cold, "error", err)
 	}
 	// This error makes the picker retry the compaction, which then writes to the main directory.

@@ -64,10 +64,10 @@ func (t *Tree) compactLoop() {
 			t.pause(retryAfter)
 			continue
 		case errors.Is(err, errCompactionDeferred), errors.Is(err, errColdGone):
-			t.o.Logger.Debug("lsm: a compaction is put off", "error", err)
+			t.o.Logger.Debug("lsm: a compaction is deferred", "error", err)
 			retry.Reset(retryAfter)
 		case errors.Is(err, base.ErrUnreadable):
-			t.o.Logger.Debug("lsm: a compaction is put off", "error", err)
+			t.o.Logger.Debug("lsm: a compaction is deferred", "error", err)
 			t.pause(retryAfter)
 			continue
 		case again:
@@ -105,7 +105,7 @@ func (t *Tree) handleCompactionError(err error, runs ...*run) error {
 }
 
 // errCompactionDeferred means that a compaction is due, but the volume has too little free space for it.
-var errCompactionDeferred = errors.New("lsm: a compaction waits for room")
+var errCompactionDeferred = errors.New("lsm: a compaction is waiting for disk space")
 
 // A compactionJob is a compaction in progress. Its runs are marked busy and their tables are pinned. It holds no
 // reference to its version, which would keep flushed memtables in memory.
@@ -346,7 +346,7 @@ func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.PickOptions, a
 	case len(shapes[j.Slice]) >= maxRuns:
 		return j, nil
 	}
-	return compaction.Job{}, fmt.Errorf("%w: %d bytes are left for one of slice %d, which may need more",
+	return compaction.Job{}, fmt.Errorf("%w: %d bytes are available for compacting slice %d, which may need more",
 		errCompactionDeferred, available, j.Slice)
 }
 

@@ -293,7 +293,7 @@ func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.Damage) {
 // maxQuarantined. The files are kept only for analysis, so errors are not returned.
 func (t *Tree) quarantineFile(name string) {
 	if err := t.o.FS.Rename(name, name+base.DamagedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.o.Logger.Warn("lsm: a damaged file cannot be kept", "file", name, "error", err)
+		t.o.Logger.Warn("lsm: cannot rename a corrupt file to keep it for analysis", "file", name, "error", err)
 	}
 	aside := func(name string) bool { return path.Ext(name) == base.DamagedSuffix }
 	names, err := t.o.FS.List(path.Dir(name))
@@ -349,11 +349,11 @@ func (t *Tree) maintenanceLoop() {
 				retry.Reset(wait)
 			}
 			if err := t.quarantineCorruptTables(); err != nil {
-				t.o.Logger.Warn("lsm: damage stays for now", "error", err)
+				t.o.Logger.Warn("lsm: cannot quarantine a corrupt table; will retry", "error", err)
 				retry.Reset(retryAfter)
 			}
 			if err := t.maintainColdTier(); err != nil && !errors.Is(err, ErrClosed) {
-				t.o.Logger.Warn("lsm: tables stay hot for now", "error", err)
+				t.o.Logger.Warn("lsm: cannot move tables to the cold directory; will retry", "error", err)
 			}
 		}
 		select {

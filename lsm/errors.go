@@ -56,7 +56,7 @@ type CorruptError = base.CorruptError
 // reportShortage records and logs that op ran out of space, descriptors or memory and will be retried.
 func (t *Tree) reportShortage(op string, err error) {
 	t.lastShortage.Store(&err)
-	t.o.Logger.Warn("lsm: a "+op+" has to wait, and is tried again", "error", err)
+	t.o.Logger.Warn("lsm: a "+op+" ran out of resources and will be retried", "error", err)
 	notifyListener(t.o.Logger, t.o.Events.NoSpace, SpaceInfo{op, err})
 }
 

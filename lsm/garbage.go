@@ -145,7 +145,7 @@ func (t *Tree) samplingLoop() {
 		}
 		if t.activity.idle.Load() {
 			if err := t.shrinkLogAndReserve(); err != nil {
-				t.o.Logger.Warn("lsm: the log keeps its size for now", "error", err)
+				t.o.Logger.Warn("lsm: cannot shrink the write-ahead log", "error", err)
 			}
 		}
 		if t.isIdleOrLowOnSpace() {

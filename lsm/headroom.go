@@ -207,7 +207,7 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	t.divideSpareSpace(logged, max(spare, 0))
 	was := t.space.refusingPuts.Swap(refusingPuts)
 	if was != refusingPuts {
-		t.o.Logger.Warn("lsm: the volume is nearly full, or was", "values are refused", refusingPuts, "free", free, "set aside", required)
+		t.o.Logger.Warn("lsm: free space crossed the threshold for accepting puts", "values are refused", refusingPuts, "free", free, "set aside", required)
 		wake(t.space.samplingSignal)
 	}
 	return forCompaction, slack

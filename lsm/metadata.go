@@ -460,7 +460,7 @@ func (f *tableFile) loadMetadata(file vfs.File) error {
 func (t *Tree) releaseResources(all ...*tableResource) {
 	for _, p := range all {
 		if err := p.release(); err != nil {
-			t.o.Logger.Warn("lsm: a table stays open", "error", err)
+			t.o.Logger.Warn("lsm: cannot close a table", "error", err)
 		}
 	}
 }

@@ -356,7 +356,7 @@ func (r *recovery) replay(extent wal.Extent) error {
 	}
 	t.stats.replayedBytes.Store(found.Bytes)
 	if damaged {
-		t.o.Logger.Error("lsm: the log is damaged; what is behind is lost", "error", err)
+		t.o.Logger.Error("lsm: the log is damaged; records after the damage are lost", "error", err)
 		found.Live = slices.DeleteFunc(found.Live, func(n uint64) bool { return n >= found.Damaged })
 	} else {
 		for _, n := range logs {
@@ -657,8 +657,8 @@ func (q *replayQueue) flush() error {
 	return q.wait()
 }
 
-// apply inserts the records of batch for which token % n == i.
-func (q *replayQueue) apply(batch []loggedGroup, i, n uint64) {
+// apply inserts the records of batch for which token % workers == worker.
+func (q *replayQueue) apply(batch []loggedGroup, worker, workers uint64) {
 	top := uint64(0)
 	damaged := uint64(0)
 	var bad error
@@ -670,7 +670,7 @@ func (q *replayQueue) apply(batch []loggedGroup, i, n uint64) {
 				damaged = g.segment
 				break
 			}
-			if rec.Token%n == i {
+			if rec.Token%workers == worker {
 				top = max(top, rec.Max.Stamp)
 				g.m.Apply(&rec)
 			}
@@ -709,7 +709,7 @@ func (q *replayQueue) highestStamp() uint64 {
 func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir string, err error) (*Tree, error) {
 	for _, name := range []string{base.ReserveName, base.RoomName} {
 		if o.FS.Remove(path.Join(dir, name)) == nil {
-			o.Logger.Warn("lsm: the volume is full; what was kept for that is used", "file", name, "error", err)
+			o.Logger.Warn("lsm: the volume is full; releasing reserved space", "file", name, "error", err)
 			t, again := open(false)
 			if !errors.Is(again, ErrNoSpace) {
 				return t, again

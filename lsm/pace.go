@@ -181,13 +181,13 @@ func (t *Tree) updateWriteRate() {
 	}
 }
 
-// allowedWriteRate returns the write limit in bytes per second, given the pressure p and the flush rate. Zero means
+// allowedWriteRate returns the write limit in bytes per second, given the pressure and the flush rate. Zero means
 // no limit.
-func allowedWriteRate(p float64, drain uint64) uint64 {
-	if p <= 0 {
+func allowedWriteRate(pressure float64, flushRate uint64) uint64 {
+	if pressure <= 0 {
 		return 0
 	}
-	return uint64(float64(drain) * (throttleFrom - min(p, 1)*(throttleFrom-throttleTo)))
+	return uint64(float64(flushRate) * (throttleFrom - min(pressure, 1)*(throttleFrom-throttleTo)))
 }
 
 // staggerFirstMemtable sets the size limit of the first memtable. With Options.Stagger the limit is random, so that

@@ -86,7 +86,7 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 	}
 	if err == nil {
 		if err := t.normalizeCausal(&r); err != nil {
-			panic(fmt.Sprintf("lsm: the join of two causal values is none: %v", err))
+			panic(fmt.Sprintf("lsm: merging two causal values produced an invalid value: %v", err))
 		}
 		if len(r.Value) <= MaxValueBytes {
 			return r

@@ -243,12 +243,12 @@ func (t *Tree) saveScrubProgress(p scrubProgress) {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		t.o.Logger.Debug("lsm: the place of the scrub is not saved", "error", err)
+		t.o.Logger.Debug("lsm: cannot save the scrub's progress", "error", err)
 	}
 }
 
 func (t *Tree) removeScrubProgress() {
 	if err := t.o.FS.Remove(t.scrubName()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.o.Logger.Debug("lsm: the place of a scrub that has ended stays", "error", err)
+		t.o.Logger.Debug("lsm: cannot remove the progress file of a finished scrub", "error", err)
 	}
 }
