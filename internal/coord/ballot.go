@@ -17,29 +17,29 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// errPreempted says that a ballot has failed, and that a higher one may do better.
+// errPreempted means that a ballot failed, and that a higher ballot may succeed.
 var errPreempted = errors.New("other calls of the key came in between")
 
 // hedgePrepareAfter is how long a prepare waits for its majority before it asks another owner as well.
 const hedgePrepareAfter = 10 * time.Millisecond
 
-// leaseRoundTrips is for how many round trips a ballot holds its key, beyond the time that its calls may take. The lease
-// begins at each owner by itself. The record comes a round trip later at the earliest, and later still if the
-// prepare has to wait behind other ballots at another owner. A ballot that is outbid then leaves its calls in doubt.
+// leaseRoundTrips is how many round trips are added to a ballot's lease. The lease starts separately at each owner.
+// The record arrives at least one round trip later, and later still if the prepare waits at another owner. Too
+// short a lease lets rivals preempt the ballot, which risks unknown outcomes.
 const leaseRoundTrips = 3
 
 // A ballot is one attempt to have a record chosen, at the owners of one epoch.
 type ballot struct {
 	paxos.Prepare
-	// asksAll says that other ballots are likely, so that the prepare goes to all owners at once. If it
-	// waited for a silent one it would hold the key at the rest meanwhile.
+	// asksAll sends the prepare to all owners at once, because competing ballots are likely. Waiting for a silent
+	// owner would block the key at the others.
 	asksAll bool
-	// waitsForAll is as in strongCall.
+	// waitsForAll requires a promise from every live owner.
 	waitsForAll bool
 
-	// refusedBy is the promise that has stood against the prepare, or 0.
+	// refusedBy is the higher promise that made an owner refuse the prepare, or 0.
 	refusedBy uint64
-	// supersededUnseen says of a record that was not chosen that nobody can have seen it: see paxos.Proposal.Overtaken.
+	// supersededUnseen is set if the ballot's record was not chosen and nobody can have read it.
 	supersededUnseen bool
 
 	view      *cluster.View
@@ -48,8 +48,8 @@ type ballot struct {
 	targetBuf targetBuffer
 }
 
-// prepare asks a majority of the owners to promise the ballot. Unless it fails, accept or release must
-// follow. The error is errPreempted, errPossiblyPurged or that of the call f.
+// prepare asks a majority of the owners to promise the ballot. After success, the caller must call accept or
+// releaseBallot. The error is errPreempted, errPossiblyPurged, or a failure built from f.
 func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.Found, error) {
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
 		return paxos.Found{}, err
@@ -87,16 +87,17 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
-		// After a crash of all nodes their blanket promises lie a moment ahead of the time, and they promise nothing below.
+		// After all nodes have crashed, their range promises are slightly ahead of the clock. Retry until the clock
+		// catches up.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.Found{}, c.failureOrPreempted(ctx, f, deadline, err)
 }
 
-// mergeLowLevelWrites adds to what a seal has found the writes that it would supersede unseen, if an owner that was
-// not among its majority has any. That takes a promise, perhaps a blanket one, well above the record, which has pushed
-// the ballot up (rule: low-seal).
+// mergeLowLevelWrites reads all live owners and merges their records into found, so that a no-op does not supersede
+// a write that only a minority holds. It does so only if a promise has pushed the ballot well above the record
+// (rule: low-seal).
 func (c *Coordinator) mergeLowLevelWrites(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
@@ -138,7 +139,8 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 	return err
 }
 
-// followEpochOrFail gives why a phase has failed, or nil if it may succeed in the next epoch.
+// followEpochOrFail handles a failed prepare or accept. It returns nil if a retry may succeed, after catching up
+// with any newer epoch.
 func (c *Coordinator) followEpochOrFail(ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
 		return c.cluster.FollowEpoch(ctx, newest, deadline)
@@ -151,7 +153,8 @@ func (c *Coordinator) followEpochOrFail(ctx context.Context, b *ballot, f *Failu
 	return WaitError(ctx, v)
 }
 
-// failureOrPreempted gives the error of the call f if err or its deadline has ended it, and else errPreempted.
+// failureOrPreempted returns the call's final error if err is set or the deadline has passed. Otherwise it returns
+// errPreempted, which asks for a retry.
 func (c *Coordinator) failureOrPreempted(ctx context.Context, f *Failure, deadline time.Time, err error) error {
 	if err == nil && !hasTime(ctx, deadline) {
 		f.Cause = errPreempted
@@ -176,7 +179,7 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	}
 }
 
-// accept sends the record of a ballot that was promised, and succeeds if it is chosen. Otherwise it gives
+// accept sends the record of a ballot that was promised, and succeeds if it is chosen. Otherwise it returns
 // errPreempted or a cause for f, and f.Unknown says whether an owner may have the record.
 func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
 	call := c.writes.Get()

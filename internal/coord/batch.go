@@ -12,49 +12,49 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Once a batch has lasted maxBatchTime, or its calls have written maxBatchBytes, its remaining calls wait for the next one, unless
-// they are in doubt. maxBatchTime must stay well below initialLease, or batches would outlast their lease and be retried.
+// A batch stops taking calls after maxBatchTime, or once they have written maxBatchBytes, except for calls with a
+// write of unknown outcome. maxBatchTime must stay well below initialLease, or batches would outlast their lease
+// and be retried.
 const maxBatchTime, maxBatchBytes = initialLease / 4, 4 << 20
 
-// A batch is one ballot that is promised, and the calls that share it. It goes through three steps, and
-// strongCall.advance picks the next one:
+// A batch is a promised ballot and the calls that share it. strongCall.advanceQueue drives it through three steps:
 //
-//  1. beginBatch takes the calls that wait, and has a majority promise a ballot.
-//  2. decideInBatch lets each call decide in turn, on what those before it have made. Nothing has left this node so far.
-//  3. endBatch sends the last value, or a seal, or releases the ballot. If that is chosen, all the calls end.
-//     Otherwise they stay in the queue for the next batch, and those that have written are in doubt.
+//  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
+//  2. decideInBatch lets each call decide, seeing the writes of the calls before it. Nothing is sent yet.
+//  3. endBatch sends the last value or a no-op, or releases the ballot. On success all calls end.
+//     Otherwise they wait for the next batch, where they learn whether their writes took effect.
 //
-// No caller is told anything before step 3 has succeeded, since what a call has seen may never be sent.
-// Whoever has the queue's turn owns the batch, but for the fields that the lock of the queues guards.
+// No call returns a result before step 3 succeeds, because the state that it saw might never be sent. The holder of
+// the queue's turn owns the batch, except for the fields that Coordinator.queues guards.
 type batch struct {
 	ballot
-	isLowBallot  bool        // its ballot is as low as the owners allow
-	aheadOfClock bool        // its ballot is ahead of the time
-	readOnly     bool        // none of its calls can write
-	found        paxos.Found // what the owners have shown with their promises
-	began        time.Time   // when it was promised, by run.Now
-	now          time.Time   // by which its calls judge expiry
+	isLowBallot  bool        // the ballot is the lowest that the owners allow
+	aheadOfClock bool        // the ballot is a timestamp in the near future
+	readOnly     bool        // no call in the batch can write
+	found        paxos.Found // the records that came with the promises
+	began        time.Time   // when the ballot was promised, by run.Now
+	now          time.Time   // the time against which the calls check expiry
 
 	// The calls were all waiting before the prepare was sent: see appendBatchCalls. calls[:next] have had their turn.
 	calls   []*strongCall
 	next    int
-	oneCall [1]*strongCall // memory for calls
+	oneCall [1]*strongCall // inline storage for calls
 
-	// These sum up what the calls have decided.
+	// The following fields accumulate the calls' decisions.
 	pending   paxos.Draft // what the next call sees
-	lastWrite *vclock.Set // the batch's last write, as its author has it
-	bytes     int         // of all values that were written
-	writers   int         // the calls whose own writes are in the draft
-	expire    bool        // a call was shown the delete of an expired value, which is to be sent
-	replace   *vclock.Set // is to be sealed instead of what was found, or nil
+	lastWrite *vclock.Set // the record after the most recent write
+	bytes     int         // total size of the written values
+	writers   int         // number of calls that have written
+	expire    bool        // an expired value must be deleted
+	replace   *vclock.Set // if not nil, proposed instead of found
 
-	// uncancellable says that the batch goes on although a call leaves whose write it has: see leaveQueueLocked.
+	// uncancellable means that the batch is sent even if one of its writers leaves. See leaveQueueLocked.
 	uncancellable bool
-	// cancelled says that the batch must not be sent, and sent that it has been. The lock of the queues guards them.
+	// cancelled forbids sending the batch, and sent records that it was sent. Coordinator.queues guards both.
 	cancelled, sent bool
 }
 
-// advanceQueue does the next step of the queue's work. The call has the turn.
+// advanceQueue performs the next step of the queue's current batch. The call must hold the queue's turn.
 func (c *strongCall) advanceQueue() error {
 	if err := c.phaseErr; err != nil {
 		c.phaseErr = nil
@@ -85,12 +85,13 @@ func (c *strongCall) advanceQueue() error {
 	return nil
 }
 
-// decideWithoutWaking is decideInBatch for a call that waits, on the goroutine of the call that has the turn. All other
-// ballots of the key wait meanwhile, and waking the call would take longer than its decision.
+// decideWithoutWaking runs decideInBatch for a waiting call, on the goroutine that holds the turn. Waking the call
+// would take longer than its decision, and all other ballots of the key wait meanwhile.
 func (c *strongCall) decideWithoutWaking(b *batch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
-	if c.queue == nil { // It has left just now.
+	if c.queue == nil {
+		// The call has just left the queue.
 		return
 	}
 	c.decideErr = c.decideInBatch(b)
@@ -101,14 +102,15 @@ func (c *strongCall) decideWithoutWaking(b *batch) {
 	}
 }
 
-// beginBatch has a ballot promised for the calls of the next batch.
+// beginBatch collects the calls of the next batch and runs the Paxos prepare for them.
 func (p *ballotPhase) beginBatch(b *batch) error {
 	q := p.queue
 	if err := p.backOff(); err != nil {
 		return err
 	}
 	b.calls = p.appendBatchCalls(b.oneCall[:0])
-	if len(b.calls) == 0 { // all have left
+	if len(b.calls) == 0 {
+		// All calls have left.
 		return nil
 	}
 	p.chooseBallot(b)
@@ -130,12 +132,13 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
-	// A plain write may have replaced the siblings before one of them expired (rule: sibling-expiry). Reads see to that themselves.
+	// Start over if a sibling expired during the prepare, because a plain write may have replaced all siblings
+	// before that (rule: sibling-expiry). Reads check this themselves.
 	if !b.readOnly && siblings.ThinsOut(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
-	// Each call needs a stamp for its version, between the record that was found and the ballot.
+	// Each call needs a timestamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
 	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
 	b.pending = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
@@ -146,7 +149,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 }
 
 // appendBatchCalls appends the first call of the queue, and those that can share a ballot with it. It must precede the prepare,
-// and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot stages why:
+// and no call may join later (I11). TestSimLateCallAwaitsTheNextBallot shows why:
 //
 //  1. Owners A and B promise the ballot, and show the old value.
 //  2. While their answers are on their way, a put is acknowledged.
@@ -157,7 +160,8 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	p.queue.reorderLocked()
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
-		if (c.causalRecord == nil) != (first.causalRecord == nil) { // See strongCall.settles.
+		if (c.causalRecord == nil) != (first.causalRecord == nil) {
+			// See strongCall.causalRecord.
 			continue
 		}
 		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
@@ -174,8 +178,8 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	return calls
 }
 
-// nextCallLocked gives the call that is to decide next, or nil if the batch is to end. A full batch still takes the
-// calls that are in doubt, which would otherwise lose their receipts: see markWritesSentLocked.
+// nextCallLocked returns the next call to decide, or nil if the batch should end. Even a full batch takes calls
+// that have already sent a write, because they would otherwise lose their receipts. See markWritesSentLocked.
 func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
@@ -201,7 +205,8 @@ func (c *strongCall) decideInBatch(b *batch) error {
 		return err
 	case c.ctx.Err() != nil || run.Since(c.deadline) > 0:
 		return c.failure.Because(cmp.Or(run.ContextErr(c.ctx), errs.Timeout))
-	case c.queue == nil: // Its function was slow, and the others have gone on.
+	case c.queue == nil:
+		// The call's function outlasted its lease, and the queue has moved on.
 		return nil
 	}
 	c.decidedIn = b
@@ -210,7 +215,7 @@ func (c *strongCall) decideInBatch(b *batch) error {
 	c.out.at = b.now
 	c.out.answer = d.answer
 	// No call writes after one that was shown the delete of an expired value (rule: seal). The trap
-	// "a refusal beside a write" stages why:
+	// "a refusal beside a write" shows why:
 	//
 	//  1. Call X finds the value expired. It is refused, with the version of a delete under ballot 20.
 	//  2. Call Y writes. Its value would be sent in the place of that delete, with the version 20 too.
@@ -235,7 +240,7 @@ func (c *strongCall) decideInBatch(b *batch) error {
 	return nil
 }
 
-// write makes v the value that the next calls see, and gives the record as its author has it.
+// write makes v the value that the following calls see, and returns the resulting record.
 func (b *batch) write(v paxos.Value) *vclock.Set {
 	set := b.pending.Write(v)
 	b.lastWrite = &set

@@ -6,7 +6,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxPooledValueBytes is the largest memory that calls hand on to each other.
+// maxPooledValueBytes is the capacity of the largest buffer that is returned to largeValuePool.
 const maxPooledValueBytes = 1 << 20
 
 // largeValuePool has the memory for values above maxRetainedValueBytes. The garbage collector empties it after a burst.
@@ -19,7 +19,7 @@ type valueBuffer struct {
 	borrowed *[]byte // from largeValuePool, or nil
 }
 
-// memoryFor gives the place for a value of about size bytes. The caller stores the slice that it has filled there.
+// memoryFor returns a buffer for about size bytes. The caller stores the filled slice back through the pointer.
 func (b *valueBuffer) memoryFor(size int) *[]byte {
 	if size <= maxRetainedValueBytes {
 		return &b.own
@@ -30,7 +30,8 @@ func (b *valueBuffer) memoryFor(size int) *[]byte {
 	return b.borrowed
 }
 
-// copyOf gives a copy of a value, which takes the place of the buffer's last one. If it is that one, it stays.
+// copyOf copies value into the buffer, replacing its contents. It skips the copy if value already is the buffer's
+// content.
 func (b *valueBuffer) copyOf(value []byte) []byte {
 	memory := b.memoryFor(len(value))
 	if len(value) > 0 && len(value) == len(*memory) && &value[0] == &(*memory)[0] {
@@ -40,7 +41,7 @@ func (b *valueBuffer) copyOf(value []byte) []byte {
 	return *memory
 }
 
-// release ends the use of the value, and gives up large memory.
+// release invalidates the buffer's value and frees any large allocation.
 func (b *valueBuffer) release() {
 	if cap(b.own) > maxRetainedValueBytes {
 		b.own = nil
@@ -51,7 +52,7 @@ func (b *valueBuffer) release() {
 	b.borrowed = nil
 }
 
-// totalValueBytes is the size of the values of siblings.
+// totalValueBytes returns the size of the values of siblings.
 func totalValueBytes(siblings []vclock.Sibling) (size int) {
 	for i := range siblings {
 		size += len(siblings[i].Value)

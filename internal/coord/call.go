@@ -21,10 +21,10 @@ type call struct {
 	head    []byte        // memory for the request
 	decided chan struct{} // capacity 1; sent to when waiting is cleared by another goroutine
 
-	mu       sync.Mutex // guards what follows, and what the embedding type says
+	mu       sync.Mutex // guards the fields below, and marked fields of the embedding type
 	waiting  bool       // the coordinator waits for answers
 	deadline time.Time
-	// ownerReconnected says that the wait was ended for another attempt: see wakeIfOwnerReconnectedLocked.
+	// ownerReconnected is set if the wait was cut short so that the call can retry with a reconnected owner.
 	ownerReconnected bool
 }
 
@@ -65,18 +65,18 @@ func (c *call) awaitAndLock(done <-chan struct{}) {
 	case <-done:
 		c.mu.Lock()
 		c.wakeLocked()
-		<-c.decided // leave it empty for the next use
+		<-c.decided // drain the channel for the next use
 	}
 }
 
-// watchdogInterval is the resolution of deadlines and of spare reads. The odd nanoseconds keep it
-// apart from the transport's sweeps: a simulation cannot order two timers of one instant.
+// watchdogInterval is the resolution of deadlines and hedged reads. The odd nanoseconds avoid ties with the
+// transport's timer, because a simulation cannot order simultaneous timers.
 const watchdogInterval = 25*time.Millisecond + 19*time.Nanosecond
 
-// A watchdog looks at all calls in flight now and then, which spares each a timer. The
-// transport ends remote requests by itself, but a disk that hangs says nothing.
+// A watchdog periodically checks the deadlines of all calls in flight, so that they need no timers. The transport
+// times out remote requests, but nothing else would notice a hung local disk.
 type watchdog struct {
-	asleep atomic.Bool // while there are no calls
+	asleep atomic.Bool // set while there are no calls
 	alarm  run.Signal
 }
 
@@ -104,7 +104,8 @@ func (c *Coordinator) runWatchdog() {
 			r.checkTimeouts(now)
 		}
 		s.asleep.Store(true)
-		if c.life.Calls.Inside() > 0 { // they may have seen the watchdog awake
+		if c.life.Calls.Inside() > 0 {
+			// A call that began just now may have seen the watchdog awake, and not signalled it.
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

@@ -20,16 +20,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A callResult is what a causal write, or a forwarded call, has made.
+// A callResult is the result of a causal write or a forwarded call.
 type callResult struct {
-	// version is what the author of a write has seen afterwards.
+	// version covers the write and everything that its author had seen.
 	version vclock.Version
-	// Found joins what the owners that answered hold. Of a mutation it is what that made.
+	// Found is the merge of the owners' answers or, for a mutation, the record that it produced.
 	Found
 }
 
-// putCausal carries out a causal put or delete. A delete that does not say what it deletes
-// reads first.
+// putCausal performs a causal put or delete. A delete without a version first reads the key to get one.
 func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, error) {
 	if w.Op == OpDelete && !w.Replaces {
 		got, err := c.ReadBase(ctx, w.Key, &w.Options)
@@ -82,7 +81,7 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, er
 	return callResult{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
 }
 
-// coordinateCausal carries out a causal write at this node, an owner.
+// coordinateCausal performs a causal write at this node, an owner.
 func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (callResult, error) {
 	if c.cluster.CheckStamps() != nil {
 		return callResult{}, refusal{errs.ClockSkew}
@@ -100,7 +99,8 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	}
 	who := w.from
 	if w.Mutation != nil {
-		who += " mutation" // or it would give up the place of its node's Update
+		// Use a separate name, or the mutation would cancel the precedence of an Update from the same node.
+		who += " mutation"
 	}
 	if err := c.precedence.Await(ctx, w.Key, who, deadline); err != nil {
 		return callResult{}, w.failure().Because(err)
@@ -128,9 +128,10 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 	}
 	w.above = vclock.Dot{}
 	shadowed := false        // A plain write has hidden the last attempt.
-	var first replica.Record // what that attempt has made
+	var first replica.Record // the record of the hidden attempt
 	for attempt := 0; ; attempt++ {
-		call := c.writes.Get() // first, so that an overloaded node stores nothing
+		// Reserve the call first, so that an overloaded node stores nothing.
+		call := c.writes.Get()
 		if call == nil {
 			return callResult{}, f.Because(errTooManyWrites)
 		}
@@ -148,7 +149,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			}
 			return callResult{}, err
 		}
-		f.Unknown = true // until enough others have it too
+		// The write is stored locally, so any failure from here on has an unknown outcome.
+		f.Unknown = true
 		call.localContested = c.store.Ballots.Doubts(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
 		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsBallot(w.Key, &step, ownersHold)
@@ -176,19 +178,22 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		switch {
 		case err != nil:
 			return callResult{}, f.Because(err)
-		case visible && step.renews: // The caller is told the value as its own change has left it.
+		case visible && step.renews:
+			// Return the value as the caller's own change left it.
 			return callResult{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
-				held = step.record // the others may hold the next change already
+				// The other owners may already hold a later change.
+				held = step.record
 			}
 			return callResult{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.At(p).Promised:
-			// The clock has jumped, and the floor may be of an owner that retired this actor.
+			// The clock has jumped. The floor may come from an owner that retired this actor, rather than from a
+			// plain write.
 			return callResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
-			// It was stamped above all that the owners held at its first attempt. What hides it
-			// has come since, and may as well count as the later write.
+			// This attempt is newer than everything that the owners held at the first attempt. The write that hides
+			// it is therefore concurrent, and may be ordered after it.
 			return callResult{step.version, Found{Record: step.record}}, nil
 		}
 		// A plain write that this node had not heard of hides this one. The next attempt goes
@@ -203,13 +208,14 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 	}
 }
 
-// needsMajority reports whether a causal write needs a majority of its owners, and so is in one order with strong calls.
+// needsMajority reports whether a causal write needs a majority of its owners, and is therefore ordered with strong
+// calls.
 func (w *Write) needsMajority(v *cluster.View) bool {
 	return !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
-// replicate sends a causal record that is synced here to the other owners, or a write-back to all,
-// again in each newer epoch that it meets. It gives what they hold beside it, and uses up call.
+// replicate sends a locally synced causal record to the other owners, or a repair to all owners, and retries in
+// newer epochs. It returns the merge of any differing records that they hold. It takes ownership of call.
 func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time) (ownersHold replica.Record, err error) {
 	var targetBuf targetBuffer
 	for localContested := call.localContested; call != nil; call = c.writes.Get() {
@@ -239,22 +245,23 @@ func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writ
 
 // A causalAttempt is one attempt of a causal write at its coordinator.
 type causalAttempt struct {
-	forgetCount uint64 // see paxos.Acceptor.Drops
-	horizon     uint64 // that was recorded when the local copy was read
+	forgetCount uint64 // see paxos.Acceptor.ForgetCount
+	horizon     uint64 // the tombstone GC horizon when the local copy was read
 	dot         vclock.Dot
 	version     vclock.Version
 	record      replica.Record
-	// tookOver says that it may have taken over the counts of ended actors, which is right
-	// only until the next promise.
+	// tookOver is set if the attempt may have absorbed the counter totals of retired actors. That is valid only
+	// until the partition's closed timestamp advances.
 	tookOver bool
-	// renews says that it gives a new dot to a change which has taken effect already.
+	// renews is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renews bool
 }
 
-// applyCausal gives w a dot, joins it with the local copy, and returns when that is synced. An
-// error leaves nothing behind, unless it sets f.Unknown.
+// applyCausal assigns w a dot, merges it into the local copy, and waits for the sync. After an error nothing was
+// stored, unless f.Unknown is set.
 func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (step causalAttempt, err error) {
-	c.awaitBallotLease(ctx, v, w, deadline) // before the lock, so that writes wait side by side
+	// Wait before taking the key lock, so that several writes wait concurrently.
+	c.awaitBallotLease(ctx, v, w, deadline)
 	unlock := func() {}
 	if defences.KeyLocks {
 		unlock, err = c.applying.Lock(ctx, w.Key, deadline)
@@ -268,12 +275,13 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Like an exchanged record it was made from a complete owner's copy, so its old siblings
-	// need nobody to vouch for them. isAttemptStillValid holds the new dot against the promise.
+	// Like a record from anti-entropy, this record derives from a complete owner's copy, so its old siblings need
+	// no confirmation. isAttemptStillValid checks the new dot against the closed timestamp.
 	local := &store.Write{Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}}, Epoch: v.Number, Origin: store.Local, Source: replica.Exchanged}
 	local.Valid = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
 	local.Done = func(err error) {
-		unlock() // not before the log has answered, which may be after the caller has left
+		// The key stays locked until the WAL answers, even if the caller has given up.
+		unlock()
 		synced <- cmp.Or(err, errs.FromStatus(local.Answers[0].Status))
 	}
 	verdict := c.store.Take(local)
@@ -287,7 +295,8 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 	switch {
 	case err == nil && (failed == nil || ignoresFailure):
 		return step, nil
-	case err != nil || errs.Status(failed) == replica.Uncertain: // The log may have the record, and takes nothing more.
+	case err != nil || errs.Status(failed) == replica.Uncertain:
+		// The WAL may contain the record.
 		f.Unknown = true
 		return step, cmp.Or(err, failed)
 	default:
@@ -295,8 +304,8 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 	}
 }
 
-// isAttemptStillValid reports whether nothing that a step was made from has changed. If the horizon has
-// moved, what it read may have been deleted and purged since.
+// isAttemptStillValid reports whether the horizon, actor and epoch of an attempt are still current. If the horizon
+// has moved, the values that the attempt read may have been deleted and purged.
 func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAttempt) bool {
 	h := c.store.Horizons.At(p)
 	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
@@ -325,7 +334,8 @@ func (c *Coordinator) buildCausalRecord(ctx context.Context, v *cluster.View, w 
 	if err != nil {
 		return step, err
 	}
-	if set.Floor.Stamp <= step.horizon { // Once the floor has risen, nothing tells that a write has come too late.
+	if set.Floor.Stamp <= step.horizon {
+		// Drop a late plain write now, because it cannot be recognized after Retire raises the floor.
 		set = paxos.WithoutLate(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
@@ -354,10 +364,11 @@ func (c *Coordinator) buildCausalRecord(ctx context.Context, v *cluster.View, w 
 	return step, err
 }
 
-// awaitBallotLease has a write wait briefly while a ballot holds its key here, so that it does not overtake that.
+// awaitBallotLease delays a write while a ballot has leased its key on this node.
 //
-// A write below a majority waits for the whole lease. The ballot may seal a value which the write replaces, and the
-// seal would then stand beside it. A write at a majority takes it away afterwards.
+// A write below a majority waits for the whole lease. The ballot may re-propose the value that the write replaces,
+// which would bring that value back as a sibling. A write at a majority waits only briefly, because it removes such
+// a sibling afterwards.
 func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
@@ -398,9 +409,9 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 	return own.Set()
 }
 
-// causalWriteNeedsBallot reports whether a causal write that has its votes must be settled all the same. beside is what the
-// owners hold. That is so if they have met a ballot which its coordinator had not, or if a write hides
-// it that may have followed a strong one which has seen it.
+// causalWriteNeedsBallot reports whether a causal write needs a ballot although it has enough votes. It does if the
+// owners know a ballot that the coordinator missed, or if the write was superseded and a strong write may have read
+// it first.
 func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ownersHold replica.Record) bool {
 	if !ownersHold.Found() {
 		return false
@@ -414,18 +425,20 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 	return hidden && c.store.Ballots.MayObject(ring.Token(key), step.dot, true)
 }
 
-// resolveCausalWithBallot goes on with a causal write that has met a ballot. A ballot of its own gets the write
-// chosen, and leaves the lower ones no chance: their values would supersede it unseen, or bring back what
-// it has replaced.
+// resolveCausalWithBallot gets a causal write chosen under a ballot of its own, after a conflict with another
+// ballot. This defeats all lower ballots, which could supersede the write unseen or restore the values that it
+// replaced.
 //
-// If one of them has superseded it already, again says that it must be made anew above the result.
+// again is true if a ballot has already superseded the write. The caller must then repeat it above the returned
+// record.
 func (c *Coordinator) resolveCausalWithBallot(ctx context.Context, w *Write, step *causalAttempt, deadline time.Time) (made callResult, again bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp
 	own, err := step.record.Set()
 	call.causalRecord = &own
-	if w.Mutation != nil { // The cluster has begun to take ballots just now, and the change must not count twice.
+	if w.Mutation != nil {
+		// The cluster has only just enabled ballots. Give up, because a retry could apply the mutation twice.
 		err = errOutcomeUnknown
 	}
 	if err != nil {
@@ -446,7 +459,8 @@ func (c *Coordinator) resolveCausalWithBallot(ctx context.Context, w *Write, ste
 			again = false
 			return callDecision{replace: &joined}, nil
 		}
-		touched := len(paxos.WithoutSeen(f.Set, w.Seen).Siblings) < len(f.Siblings) // a Touch has kept what it replaced
+		// touched means that a Touch has preserved a value that this write meant to replace.
+		touched := len(paxos.WithoutSeen(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveSeen(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}

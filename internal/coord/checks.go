@@ -10,16 +10,16 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These are the checks of a coordinator. Most compare it with all the others, by the shadow of package invariants, and do
-// nothing unless a simulation keeps that. The callers test invariants.Enabled.
+// Most of these assertions compare coordinators through ghost state, which only simulations keep. Callers test
+// invariants.Enabled first.
 
-// A clusterKey is a key of one cluster. A simulation may restore a second one.
+// A clusterKey qualifies a key with its cluster, because a simulation may restore a second cluster.
 type clusterKey struct {
 	cluster [16]byte
 	key     string
 }
 
-// These are the keys of the shadow.
+// These types are keys of the ghost state.
 type (
 	// ghostRecordSent is the fact that some proposer has sent a record under a ballot.
 	ghostRecordSent struct {
@@ -28,7 +28,7 @@ type (
 	}
 	// ghostLastChosen names the highest ballot that a proposer has seen chosen.
 	ghostLastChosen clusterKey
-	// ghostParentWrite is the fact that a record was chosen which began with a plain write.
+	// ghostParentWrite records that a chosen record was built on a plain write.
 	ghostParentWrite struct {
 		clusterKey
 		write vclock.Dot
@@ -47,7 +47,7 @@ func (c *Coordinator) checkOneRecord(b *ballot) {
 	}
 }
 
-// noteGhostChosen takes in that the record of a ballot is chosen.
+// noteGhostChosen records in the ghost state that the ballot's record was chosen.
 func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -61,8 +61,9 @@ func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
 	}
 }
 
-// checkFindsChosen checks what all of Paxos is for: a ballot that a majority has promised finds the record of each lower
-// one that was chosen, or what has superseded it (I11). A lazy SyncPolicy may lose that record in a crash.
+// checkFindsChosen asserts the central property of Paxos: a successful prepare finds every record chosen under a
+// lower ballot, or its successor (I11). It is skipped under an asynchronous sync policy, where a crash may lose the
+// record.
 func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil || c.store.SyncsAsynchronously() {
@@ -75,7 +76,7 @@ func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
 	}
 }
 
-// checkNotBuiltOn checks that a plain write at a majority, which a ballot has superseded, has not taken effect when it gets a new dot.
+// checkNotBuiltOn asserts that no chosen value was built on a Quorum write that is about to get a new timestamp.
 func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.failure().sloppy
@@ -85,8 +86,8 @@ func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
 	}
 }
 
-// checkOwnWriteAbsent checks that a call which takes its earlier writes for lost is not looking at the record of one. It goes by
-// the dots, whereas the call has gone by the receipts.
+// checkOwnWriteAbsent asserts that found contains no write that the call considers lost. It compares dots, as an
+// independent check of the receipts.
 func (c *strongCall) checkOwnWriteAbsent(found *paxos.Found) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writtenUnder(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {

@@ -10,12 +10,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// endBatch has the decisions of a batch chosen, or gives the batch up.
+// endBatch runs the Paxos accept for a batch, or releases its ballot if nothing is to be sent.
 func (p *ballotPhase) endBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
-	failure.Unknown = false // From here on it says whether an owner may have this record.
+	// From here on, Unknown says whether an owner may have this batch's record.
+	failure.Unknown = false
 	var err error
 	if step.Sends() {
 		err = p.sendRecord(b, record, &failure)
@@ -42,7 +43,7 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	return failure.Because(err)
 }
 
-// sendRecord has the record of a batch chosen. Its error and f are those of accept.
+// sendRecord asks the owners to accept the batch's record. It reports errors as Coordinator.accept does.
 func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error {
 	sent := run.Now()
 	err := p.coord.accept(p.ctx, &b.ballot, b.recordToSend(record), f, p.deadline)
@@ -57,9 +58,9 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 	return err
 }
 
-// chooseBatchStep decides how a batch goes on, and gives what the key holds if it is chosen. The writes of its calls
-// are in doubt from now on, if they are to be sent. It decides that under the lock of the queues, so a call that
-// leaves either makes the batch void or knows that it is sent.
+// chooseBatchStep returns the batch's next step, and the record that the key holds if the step succeeds. It marks
+// writes as sent under the queue lock, so a call that leaves either cancels the batch or knows that its write was
+// sent.
 func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
 		b.found.Replace(*b.replace)
@@ -91,7 +92,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	return record, step
 }
 
-// factsLocked sums up a batch, and the calls of the queue that have decided in it.
+// factsLocked summarizes a batch, and the calls of the queue that have decided in it.
 func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		Writes:   b.pending.Wrote(),
@@ -114,21 +115,21 @@ func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 			someAwait = true
 		}
 	}
-	// No write is sent after its call's deadline (rule: not-late), unless the batch insists for the sake of the others.
+	// No write is sent after its call's deadline (rule: not-late), unless the batch is uncancellable.
 	facts.Void = b.cancelled || !someAwait || (someLate && !b.uncancellable)
 	facts.MaySealLow = !inDoubt && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
-// markWritesSentLocked notes that the batch's record goes out. A header has only the last receipt of each node
-// (rule: receipts). TestCallThatSitsOutABatchLosesItsReceipt stages what follows from that:
+// markWritesSentLocked records that the batch's record is being sent. A header keeps only each node's last receipt
+// (rule: receipts), which affects calls outside the batch. See TestCallThatSitsOutABatchLosesItsReceipt:
 //
-//  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised more. So X is in doubt.
-//  2. This node's ballot 20 finds that record at A. Call Y writes on top of it, and the receipt 20 replaces the receipt 10.
-//  3. A later ballot finds Y's value. X misses its receipt there, although it has taken effect.
+//  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised a higher ballot.
+//  2. This node's ballot 20 finds the record at A. Call Y builds on it, and receipt 20 replaces receipt 10.
+//  3. A later ballot finds Y's value. X's receipt is missing, although its write took effect.
 //
-// If X has taken part in ballot 20 it has found its receipt in time, and the receipt 20 stands for it from now on. Otherwise
-// it is interrupted, and so takes a later receipt of this node for an unknown outcome.
+// If X takes part in ballot 20, it sees its receipt in time, and receipt 20 covers it from then on. Otherwise X is
+// marked as interrupted, and treats any later receipt of this node as an unknown outcome.
 func (b *batch) markWritesSentLocked(q *keyQueue) {
 	b.sent = true
 	for _, call := range q.calls {
@@ -141,8 +142,8 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 	}
 }
 
-// recordToSend is the record with the siblings that stay beside it until it is chosen, unless no owner would take so much
-// (rule: replace-when-chosen). TestSimLosingBallotKeepsLowWrites stages why they stay:
+// recordToSend returns record with the replaced siblings that must remain until it is chosen, unless that would
+// exceed the size limit (rule: replace-when-chosen). See TestSimLosingBallotKeepsLowWrites:
 //
 //  1. A change at One is acknowledged, and only owner A has it.
 //  2. Ballot 10 finds it at A, and takes it into its record. That reaches only A, where it would replace the change.
@@ -155,8 +156,8 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 	return whole
 }
 
-// removeReplacedSiblings takes the siblings away that a record has left beside it, now that it is chosen. If that fails they
-// stay like those of writes at a low level that the ballot has missed.
+// removeReplacedSiblings removes the siblings that recordToSend kept, once the record is chosen. If this fails,
+// they remain like concurrent writes that the ballot missed.
 func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicateChosen(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
@@ -164,20 +165,20 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 }
 
 // noteNotChosenLocked tells the calls whose writes were in a record that was not chosen what may have become of them.
-// mayBeStored says that an owner may have the record, so that a later ballot may yet find it.
+// mayBeStored means that an owner may have the record, so that a later ballot may yet find it.
 //
 // Such a call looks for its receipt under the next ballot. But a plain write leaves no receipts, so then only the owners'
-// objections can tell its fate. TestSimOvertakenUpdateRunsAgain stages this:
+// rejections can tell its outcome. TestSimOvertakenUpdateRunsAgain tests this:
 //
 //  1. Owners A and B promise ballot 10, and an Update decides.
-//  2. A put with the stamp 15 reaches A and B.
-//  3. The Update's record reaches them. It is never their newest, and both object with paxos.Overtaken.
+//  2. A put with the timestamp 15 reaches A and B.
+//  3. The Update's record reaches them. It is never their newest, and both answer paxos.SupersededUnseen.
 //  4. The next ballot finds the put. No majority can have shown the Update's value, so the Update runs again.
 //
-// Without a majority of such objections the value may have been read before the put came, and the outcome is unknown.
+// Without a majority of such rejections the value may have been read before the put came, and the outcome is unknown.
 func (b *batch) noteNotChosenLocked(q *keyQueue, mayBeStored bool) {
-	// On a causal value the overtaking write may be causal too. That leaves the record beside itself, where it can
-	// still be seen (TestOvertakenWriteIsLostOnlyOnAPlainValue).
+	// If the value is causal, the newer write may be causal too. The record then stays visible as its sibling
+	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decidedIn == b
@@ -191,8 +192,8 @@ func (b *batch) noteNotChosenLocked(q *keyQueue, mayBeStored bool) {
 	}
 }
 
-// endCallsLocked ends the calls of a batch that is chosen. Each leaves the queue when it wakes up, and the next batch
-// begins after the last has: see queue.nextLocked.
+// endCallsLocked completes the calls of a chosen batch. Each leaves the queue when it wakes up, and the next batch
+// waits for that. See keyQueue.nextActiveLocked.
 func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {
@@ -200,7 +201,7 @@ func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 			continue
 		}
 		if call.out.postponed {
-			// None of the call's writes can take effect any more, so it begins anew.
+			// None of the call's writes can take effect any more, so it begins again.
 			call.proposal = paxos.Proposal{Node: call.proposal.Node}
 			call.written = nil
 			call.decidedIn = nil

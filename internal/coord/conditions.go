@@ -19,7 +19,7 @@ import (
 // deletion is the value of a delete.
 var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
 
-// putStrong carries out a put, a delete or a Touch at the level Strong. If a condition does not hold the
+// putStrong performs a put, a delete or a Touch at the level Strong. If a condition does not hold the
 // error is a Conflict, or errs.NotFound for a Touch.
 func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
@@ -46,7 +46,8 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// noteReadInSession has the session of ctx remember what a call has found that writes nothing, since its caller is told of that.
+// noteReadInSession adds held to the session of ctx and returns it as a record. A call that writes nothing still
+// reveals held to its caller.
 func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
 	record := foundFromSet(held, 0).Record
 	session.NoteRecord(ctx, key, record)
@@ -64,7 +65,8 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 		return false
 	}
 	c.store.Peek(key, func(own store.LocalRecord) {
-		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) { // the copy is behind, as after a write that two others confirmed
+		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) {
+			// The local copy is stale, for example because two other owners acknowledged the last write.
 			return
 		}
 		set, err := own.Set()
@@ -73,8 +75,8 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	return refused
 }
 
-// precheckCondition gives the answer to a write whose condition does not hold, if this node's copy says so
-// and a read confirms it. So waiting for a lock takes no ballots from its holder.
+// precheckCondition fails a conditional write early if the local copy violates the condition and a Strong read
+// confirms it. Callers that poll a lock then do not compete for ballots with its holder.
 func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	if !c.conditionFailsLocally(w) {
 		return c.replicateSessionWrites(ctx, w)
@@ -96,8 +98,9 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	return err
 }
 
-// replicateSessionWrites brings what a session has seen of a key to a majority, where a ballot finds it. If it cannot, a
-// condition must not be judged. It reads at Quorum, since a Strong read would seal a key without a record.
+// replicateSessionWrites uses read repair to copy what the session has seen to a majority, where a ballot will find
+// it. If that fails, a conditional write must fail too. It reads at Quorum, because a Strong read could propose a
+// no-op for an absent key.
 func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
 	if !session.HasSeen(ctx, w.Key) {
 		return nil
@@ -109,8 +112,8 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	return nil
 }
 
-// readRepairIfLevelAll lets a call at All see what a read at All would, such as a write at One. A ballot asks only a
-// majority, so a read brings there what any owner holds.
+// readRepairIfLevelAll lets a call at All see writes that only one owner holds. A ballot reads only a majority, so
+// a read at All first copies such writes to a majority.
 func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error {
 	if w.Level != All {
 		return nil
@@ -119,7 +122,7 @@ func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error 
 	return err
 }
 
-// checkCondition gives why the condition of a write does not hold, or nil.
+// checkCondition returns why the condition of a write does not hold, or nil.
 func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	switch {
 	case w.Touch && len(alive) == 0:
@@ -132,9 +135,9 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	return nil
 }
 
-// isCurrentVersion reports whether v is a version of what the key holds: it has seen the newest write and all
-// values, and nothing that the key has not. To ask for equal versions would be too strict, since a
-// causal write does not return the same one as the next read. An expired value matches nothing.
+// isCurrentVersion reports whether v covers the key's newest write and all live values, and nothing that the key
+// lacks. Equality would be too strict, because a causal write and the next read return different versions. An
+// expired value matches no version.
 func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
@@ -162,12 +165,12 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.Deadline(now)}}
 	switch {
 	case w.Touch:
-		// A Touch keeps the version, so that a causal delete of what was read before goes for it too.
+		// A Touch keeps the version, so that a causal delete based on an earlier read still removes the value.
 		value.Dot = alive[0].Dot
 		value.Value = alive[0].Value
 		value.Causal = staysCausal(set, alive, value.Value)
 		if len(alive) > 1 {
-			state, _ := siblings.MergeStates(alive) // checkCondition has seen to that
+			state, _ := siblings.MergeStates(alive) // checkCondition has verified that they merge
 			value.Value = state.Append(nil)
 			value.Dot = vclock.Dot{} // A merge needs a new version, or a reader of one sibling would seem to have seen all.
 		}
@@ -177,7 +180,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	return callDecision{write: &value}
 }
 
-// decideWithoutWrite is the decision of a call that ends with an answer and writes nothing of its own. If the
+// decideWithoutWrite returns the decision of a call that ends with an answer and writes nothing of its own. If the
 // value has expired it is deleted first, or a node with a slower clock would find it again.
 func decideWithoutWrite(set vclock.Set, now time.Time, answer error) callDecision {
 	return callDecision{answer: answer, expire: siblings.AllExpired(set, now)}
@@ -189,8 +192,8 @@ func isMergeable(alive []vclock.Sibling) bool {
 	return err == nil && state.Kind() != 0
 }
 
-// staysCausal reports whether a key holds a counter, set or map, or is about to by the value next. That may have been
-// changed elsewhere at a low level, so the write must not supersede such changes, but merge with them.
+// staysCausal reports whether the current or next value is a counter, set or map. A write of such a value must
+// merge with concurrent changes below a majority, rather than supersede them.
 func staysCausal(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
 	return crdt.Encoded(next) || (!set.IsPlain() && isMergeable(alive))
 }

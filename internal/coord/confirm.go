@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A expiryConfirmation counts the owners that have confirmed the expiry of one key. Its sets have a bit for each target.
+// An expiryConfirmation counts the owners that have confirmed the expiry of one key. Its sets have a bit for each target.
 type expiryConfirmation struct {
-	index              int // of the key in the call
+	index              int // the key's index in the call
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
@@ -41,7 +41,7 @@ func (k expiryConfirmation) isPending() bool {
 	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
 }
 
-// CanConfirmExpiries reports whether all members respect the watermark on which ConfirmExpiries relies.
+// CanConfirmExpiries reports whether all members run a version that supports ConfirmExpiries.
 func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
 
 // ConfirmExpiries asks the owners to confirm that the records at the indexes in expired, for which HasJustExpired holds,

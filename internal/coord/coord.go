@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// MaxInFlight bounds the reads, and the writes, that one node coordinates at a time.
+	// MaxInFlight limits the reads, and the writes, that one node coordinates at a time.
 	MaxInFlight = 1 << 14
-	// MaxAttempts bounds how often one call is sent: again under a higher stamp, in a newer
-	// epoch, or for a second look.
+	// MaxAttempts limits how often one call is sent, including retries with a new timestamp, retries in a newer
+	// epoch, and rereads.
 	MaxAttempts = 16
 	// maxRetainedValueBytes is the largest buffer that a pooled call keeps. Pools never shrink, so
-	// this bounds what a burst leaves behind.
+	// this limits what a burst leaves behind.
 	maxRetainedValueBytes = 4 << 10
 )
 
@@ -39,9 +39,9 @@ type Config struct {
 	MaxValueBytes int
 }
 
-// A Coordinator carries out the calls of one node.
+// A Coordinator performs the calls of one node.
 type Coordinator struct {
-	// Counts are for kvstore.Metrics.
+	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct {
 		Gets, Puts, Deletes, Updates, FailedGets, FailedWrites atomic.Uint64
 		Restamps, WriteBacks, SpareReads, DigestMisses         atomic.Uint64
@@ -72,7 +72,7 @@ type Coordinator struct {
 	precedence         keylock.Precedence
 }
 
-// New registers the handler of forwarded calls.
+// New returns a Coordinator and registers its handler for forwarded calls.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
 	c.queues.byKey = map[string]*keyQueue{}
@@ -89,13 +89,13 @@ func (c *Coordinator) Start() { c.life.Go(c.runWatchdog) }
 // Close waits for the forwarded calls. No more requests may arrive.
 func (c *Coordinator) Close() { c.forwarded.Wait() }
 
-// Owner is the one that serves this node's own share of the calls.
+// Owner returns the local replica's request handler.
 func (c *Coordinator) Owner() *owner.Owner { return c.owner }
 
-// Reads counts those that this node has coordinated or answered.
+// ReadCount returns the number of reads that this node has coordinated or answered.
 func (c *Coordinator) Reads() uint64 { return c.Counts.Gets.Load() + c.owner.Counts.Reads.Load() }
 
-// beginCall gives the view and the deadline of a call.
+// beginCall returns the view and the deadline of a call.
 func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
@@ -105,7 +105,7 @@ func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, 
 	return v, deadline, err
 }
 
-// viewAtEpoch gives the view for another attempt, once this node knows an epoch.
+// viewAtEpoch waits until this node knows the epoch, and returns the cluster view for a retry.
 func (c *Coordinator) viewAtEpoch(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
 	if err := c.cluster.FollowEpoch(ctx, epoch, deadline); err != nil {
 		return nil, err
@@ -118,5 +118,5 @@ func hasTime(ctx context.Context, deadline time.Time) bool {
 	return ctx.Err() == nil && run.Now().Before(deadline)
 }
 
-// bytesOf views a key's bytes. They must not be modified.
+// bytesOf returns the bytes of key without copying. They must not be modified.
 func bytesOf(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

@@ -11,9 +11,9 @@ import (
 type Packing bool
 
 const (
-	// Apart gives each its own memory, so that a caller who keeps one does not keep the others alive.
+	// Apart allocates each key and value separately, so that retaining one does not keep the others alive.
 	Apart Packing = false
-	// Packed lets small ones share memory. It is for callers who drop them all at once.
+	// Packed lets small keys and values share an allocation. It suits callers that drop them all at once.
 	Packed Packing = true
 )
 
@@ -24,7 +24,6 @@ type resultCopier struct {
 	values  owner.Memory // is never freed
 }
 
-// reserveKeyBytes makes room for keys of so many bytes together.
 func (c *resultCopier) reserveKeyBytes(keyBytes int) {
 	if c.packing == Packed {
 		c.keys.Grow(keyBytes)

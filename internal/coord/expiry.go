@@ -15,9 +15,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A value that has expired can be found again for a while: by a node whose clock is behind, or through a strong call that
-// has found it alive and is still under way, such as a Touch. A read at a majority therefore has the owners confirm the
-// expiry before it answers. If they cannot, it has the value deleted, as a strong call does (rule: read-expiry).
+// An expired value can briefly reappear: on a node whose clock is behind, or through a Touch or other strong call
+// that read it before it expired. A read at a majority therefore asks the owners to confirm the expiry before it
+// answers. If they cannot, it deletes the value with a ballot (rule: read-expiry).
 
 // HasJustExpired reports whether a read at the level, which has found no value in rec, must call ConfirmExpiries
 // or DeleteExpired.
@@ -29,10 +29,11 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	if !c.asksMajority(key, level) {
 		return false
 	}
-	if c.cluster.View().Alone() && !c.store.Ballots.Contests(ring.Token(key), rec.Dot) { // It has the only clock, and knows all ballots.
+	if c.cluster.View().Alone() && !c.store.Ballots.Contests(ring.Token(key), rec.Dot) {
+		// A single node has only one clock and knows all ballots, so the value cannot reappear.
 		return false
 	}
-	// The delete of a plain value supersedes what it has not seen, so it could discard other writes at a low level.
+	// The delete of a plain value supersedes what it has not seen, so it could discard other writes below a majority.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.FinalityOf(rec.Dot) == paxos.Low {
 		return false
 	}
@@ -40,7 +41,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	return len(siblings.Alive(set, c.oldestCallStart())) > 0
 }
 
-// HasJustThinnedOut reports whether a read at the level, which has found a value in rec, must call ReadAgain (rule:
+// HasSiblingJustExpired reports whether a read at the level, which has found a value in rec, must call ReadAgain (rule:
 // sibling-expiry). TestSimSiblingExpiresDuringACall stages why:
 //
 //  1. The owners answer with the siblings a and b, of which b is the key's value.
@@ -69,13 +70,13 @@ func (c *Coordinator) DeadlineAfter(read *Found) time.Time {
 // ReadAgain repeats a read.
 func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (Found, error) {
 	got, err := c.Read(ctx, key, level)
-	if err != nil && !room.Of(ctx).Short() { // A call that is short of memory is made again.
+	if err != nil && !room.Of(ctx).Short() { // A call that is short of memory is retried.
 		c.Counts.FailedGets.Add(1)
 	}
 	return got, err
 }
 
-// oldestCallStart is the earliest time, by any clock, at which a call that is still under way can have begun.
+// oldestCallStart returns the earliest time, by any clock, at which a call that is still under way can have begun.
 func (c *Coordinator) oldestCallStart() time.Time {
 	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
@@ -85,8 +86,8 @@ func (c *Coordinator) asksMajority(key string, level Level) bool {
 	return level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
 }
 
-// DeleteExpired has the value that a read has found deleted, unless it has been replaced or renewed. It gives what the key
-// then holds, whose expiry is judged as in a Strong read.
+// DeleteExpired uses a ballot to delete the expired value that a read found, unless it was replaced or renewed. It
+// returns the key's resulting record, and checks expiry as a Strong read does.
 func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found) (Found, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
@@ -96,8 +97,10 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		call.readOnly = !read.Causal // The delete of a plain value can take a low ballot, but a causal one is a write.
-		call.blind = true            // The caller learns nothing of the expired value, so a later write may overtake the delete.
+		// A plain value can be deleted under a low ballot, like a no-op. Deleting a causal value takes a real
+		// write.
+		call.readOnly = !read.Causal
+		call.blind = true // The caller learns nothing of the expired value, so a later write may overtake the delete.
 		call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
 		return call
 	})
@@ -109,9 +112,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	return got, nil
 }
 
-// deleteIfExpired is decideWithoutWrite, but deletes a causal value by a causal write, which leaves the siblings and changes
-// that the ballot has not found. It does not if the value hides siblings that it has taken in. Those would stay beside
-// the tombstone until that is chosen, and count again (rule: replace-when-chosen).
+// deleteIfExpired is like decideWithoutWrite, but uses a causal delete for a causal value, which spares concurrent
+// writes. The exception is a value that hides siblings it has absorbed: they would reappear next to the tombstone
+// until it is chosen (rule: replace-when-chosen).
 func deleteIfExpired(f *paxos.Found, now time.Time) callDecision {
 	d := decideWithoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HidesSome(f.Set) {

@@ -32,16 +32,16 @@ type Failure struct {
 	Required, Received, Alive int
 	Replicas                  []ReplicaError
 
-	// Kind is what errors.Is finds. Cause adds to the text where Kind says too little.
+	// Kind is the error that errors.Is matches. Cause, if set, only adds detail to the message.
 	Kind, Cause error
-	// Unknown says that something may have been stored.
+	// Unknown means that something may have been stored.
 	Unknown bool
 
 	sloppy   bool
 	stranded bool // see cluster.IsStrandedWithoutMajority
 }
 
-// A ReplicaError is one replica's part in a Failure.
+// A ReplicaError is the result of one replica in a failed call.
 type ReplicaError struct {
 	Node string
 	Err  error
@@ -52,7 +52,8 @@ type ReplicaError struct {
 func (e *Failure) Error() string {
 	var b strings.Builder
 	level := e.Level.String()
-	if e.Level == Default { // a client does not know which one the node has
+	if e.Level == Default {
+		// A client does not know the node's default level.
 		level = "the default level"
 	}
 	switch {
@@ -93,14 +94,13 @@ func (e *Failure) Error() string {
 	return b.String()
 }
 
-// isRead reports whether the request stored nothing for its caller.
 func (e *Failure) isRead() bool { return e.Op == OpGet || e.Op == OpScan }
 
-// Unwrap gives the kind of failure.
+// Unwrap returns the kind of failure.
 func (e *Failure) Unwrap() error { return e.Kind }
 
-// Because gives the error of a call that cause has ended. If something may have been stored, a
-// cause that promises the opposite becomes Partial and stays in the text only.
+// Because returns the error for a call that failed with cause. If something may have been stored, a cause that
+// implies "not applied" is replaced by errs.Partial and appears only in the message.
 func (e Failure) Because(cause error) error {
 	e.Kind = cause
 	switch {
@@ -114,16 +114,18 @@ func (e Failure) Because(cause error) error {
 		} else if !e.isRead() {
 			e.Kind = errs.Unavailable
 		}
-	case errors.Is(cause, errs.ClockSkew) && len(e.Replicas) > 0: // nor has another member coordinated it
+	case errors.Is(cause, errs.ClockSkew) && len(e.Replicas) > 0:
+		// Forwarding to other members has failed too.
 		e.Kind = errs.ClockSkew
 		e.Cause = cause
 	case !errs.Is(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
-		return cause // of the call itself, not of its quorum
+		// The error concerns the call itself, not its quorum.
+		return cause
 	}
 	return &e
 }
 
-// commonReplicaError is the kind of error that every failed replica gave, if there is one. Damaged
+// commonReplicaError returns the kind of error that every failed replica gave, if there is one. Damaged
 // copies are a loss only if there are no others, as there may be in another data centre.
 func (e *Failure) commonReplicaError() error {
 	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
@@ -171,7 +173,7 @@ func WaitError(ctx context.Context, v replica.Verdict) error {
 	return errs.Timeout
 }
 
-// withOpName gives the failure of a read or a write the name of the call that it was made for.
+// withOpName relabels the Failure of an internal read or write with the name of the enclosing call.
 func withOpName(op string, err error) error {
 	if f, ok := err.(*Failure); ok {
 		f.Op = op
@@ -182,24 +184,23 @@ func withOpName(op string, err error) error {
 // A Conflict is the error of an Update that met values which it had not seen.
 type Conflict struct {
 	Key     string
-	Held    replica.Record // by the owner that refused
-	Unknown bool           // as in a Failure
-	At      time.Time      // by which a strong call has judged the expiry of Held; zero for other calls
+	Held    replica.Record // the record of the owner that refused
+	Unknown bool           // the write may have been stored
+	At      time.Time      // when a strong call checked Held for expiry; otherwise zero
 }
 
-// Error is that of its kind.
+// Error returns the message of errs.Conflict.
 func (e *Conflict) Error() string { return errs.Conflict.Error() }
 
-// Unwrap gives its kind.
+// Unwrap returns errs.Conflict.
 func (e *Conflict) Unwrap() error { return errs.Conflict }
 
-// A refusal says that one coordinator did nothing, for a reason that another one
-// may not have.
+// A refusal is an error from a coordinator that did nothing. Another coordinator may still succeed.
 type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
 
-// asRefusal makes err a refusal, unless it is the caller's time that is over.
+// asRefusal wraps err in a refusal, unless it is a timeout or cancellation.
 func asRefusal(err error) error {
 	if errs.Is(err, errs.Timeout, context.Canceled) {
 		return err
@@ -207,7 +208,7 @@ func asRefusal(err error) error {
 	return refusal{err}
 }
 
-// failureKind gives why a step of a call has failed, for the call's own Failure.
+// failureKind returns the Kind of err if it is a Failure, and otherwise err.
 func failureKind(err error) error {
 	if f, ok := err.(*Failure); ok {
 		return f.Kind

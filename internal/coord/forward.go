@@ -22,7 +22,7 @@ import (
 // A call is forwarded in one hop: a causal write to an owner, and any call to a member with a
 // good clock while this node's is wrong (rule: handed-over).
 
-// maxSkewForwardTargets bounds the members that are asked to stand in for a wrong clock.
+// maxSkewForwardTargets limits how many members a node with a wrong clock asks to coordinate a call.
 const maxSkewForwardTargets = 16
 
 var errAllRefused = errors.New("no member coordinates the call")
@@ -64,7 +64,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResu
 	return out, err
 }
 
-// tryCoordinators offers a call to the candidates in turn until one takes it. If none does it gives
+// tryCoordinators offers a call to the candidates in turn until one takes it. If none does it returns
 // errAllRefused, with their reasons in f, and the newest epoch that they named.
 //
 // A write stays with one coordinator while its outcome is open, or it could be applied twice.
@@ -78,7 +78,7 @@ func (c *Coordinator) tryCoordinators(ctx context.Context, v *cluster.View, cand
 			continue
 		}
 		began := run.Now()
-		// The caller of a node with a wrong clock does better to turn to another node than to wait for a silent one.
+		// If this node's clock is wrong, its caller should try another node rather than wait for a silent member.
 		skip := i >= n && !w.Causal && c.cluster.IgnoresProbe(ctx, t.Node)
 		switch {
 		case t.Down:
@@ -100,7 +100,7 @@ func (c *Coordinator) tryCoordinators(ctx context.Context, v *cluster.View, cand
 	return callResult{}, epoch, errAllRefused
 }
 
-// forwardRequest is w as a message. writeFromRequest is the reverse.
+// forwardRequest converts w to a message. writeFromRequest is the inverse.
 func (w *Write) forwardRequest() *replica.ForwardRequest {
 	q := &replica.ForwardRequest{
 		Level:     uint8(w.Level),
@@ -164,7 +164,8 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 	if err != nil {
 		return callResult{}, f.Because(err)
 	}
-	_ = c.store.Clock.ObserveRecord(&p.Held) // it is true even if too far ahead, and not stored here
+	// Ignore a timestamp that is too far ahead: the record is still the true result, and is not stored here.
+	_ = c.store.Clock.ObserveRecord(&p.Held)
 	if p.Fault != replica.NoFault {
 		return callResult{}, errorFromForwardReply(&p, &f, to.ID)
 	}
@@ -174,8 +175,8 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 	return callResult{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
 }
 
-// awaitForwardedWrite waits for an answer. If the member is found to hang meanwhile it calls stuck,
-// unless that is nil, and waits on.
+// awaitForwardedWrite waits for the answer to a forwarded write. If the member hangs, it calls onHang, if not nil,
+// and keeps waiting.
 func (c *Coordinator) awaitForwardedWrite(ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer, onHang func()) (cluster.Answer, error) {
 	for nextCheck := run.Now(); onHang != nil && ctx.Err() == nil; {
 		nextCheck = nextCheck.Add(cluster.HangsAfter)
@@ -204,7 +205,7 @@ func (c *Coordinator) awaitForwardedRead(ctx context.Context, to *cluster.Node, 
 	}
 }
 
-// errorFromForwardReply is what the failure of another coordinator means to the caller.
+// errorFromForwardReply converts a remote coordinator's failure to the caller's error.
 func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) error {
 	if p.Fault == replica.FaultConflict {
 		return &Conflict{Key: f.Key, Held: p.Held, Unknown: f.Unknown}
@@ -224,10 +225,10 @@ func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) err
 	return refusal{told}
 }
 
-// MaxForwarded bounds the calls that this node coordinates for others at a time.
+// MaxForwarded limits the calls that this node coordinates for others at a time.
 const MaxForwarded = 256
 
-// writeFromRequest is the call in a message. It shares the message's memory.
+// writeFromRequest converts a forwarded request to a Write that aliases its memory.
 func writeFromRequest(q *replica.ForwardRequest) (w Write, err error) {
 	w = Write{Op: OpPut, Key: string(q.Key), Value: q.Value, Options: Options{Level: Level(q.Level), TTL: q.TTL, Sloppy: q.Sloppy, Seen: q.Seen},
 		Causal: !q.Get && !q.Plain, above: q.Seen.Max(), failOnUnseen: q.Sole, priorRead: q.Base}
@@ -275,10 +276,11 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	}
 }
 
-// sendersDeadline takes off a deadline the time that the call has surely been under way. That is
-// long if this node was frozen, since a deadline is counted from the arrival (rule: not-late).
+// sendersDeadline shortens deadline by the minimum time that the request spent in transit. Deadlines count from
+// arrival, so a node that was frozen would otherwise run a request much too late (rule: not-late).
 func (c *Coordinator) sendersDeadline(sent uint64, deadline time.Time) time.Time {
-	if sent == 0 { // from an older version
+	if sent == 0 {
+		// Older versions send no timestamp.
 		return deadline
 	}
 	return deadline.Add(-c.store.Clock.Age(sent))
@@ -309,7 +311,8 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 
 func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error) {
 	p := replica.ForwardReply{Reply: c.store.Head(replica.OK), Version: out.version, Held: out.Record}
-	if !out.Found.Found() { // Released versions take any horizon for that of an absent key.
+	if !out.Found.Found() {
+		// Send the horizon only for an absent key, because released versions take it to mean that the key is absent.
 		p.Dot.Stamp = out.horizon
 	}
 	if err != nil {
@@ -335,5 +338,5 @@ func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error
 		p = replica.ForwardReply{Reply: p.Reply, Fault: replica.FaultInvalid, Unknown: true, Text: err.Error()}
 		head, _ = p.AppendHead(nil)
 	}
-	r.Reply(r.WithWatermark(nil, head), p.Held.Value) // The sender judges the expiry of the record.
+	r.Reply(r.WithWatermark(nil, head), p.Held.Value) // The sender checks the expiry of the record.
 }

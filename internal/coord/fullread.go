@@ -13,15 +13,15 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Volumes never fill at the same instant, so the last owner with room may take writes that then fail. A read that finds
-// such a record cannot write it back. It asks a quorum without that owner, which is as good as any other. If there
-// is none it takes a ballot, whose seal a full volume accepts. That comes second, since it uses the room that is kept
+// Volumes never fill at the same instant, so the last owner with free space may store writes that then fail. A read
+// that finds such a record cannot repair the full owners. It first tries a quorum without that owner. Failing that,
+// it proposes a Paxos no-op, which full volumes accept. That is the last resort, because it uses the space reserved
 // for deletes (rule: refused-write-back).
 
-// unrepairableCopies is what a read knows of records that the other owners have refused.
+// unrepairableCopies tracks the holders of a record whose read repair the other owners refused.
 type unrepairableCopies struct {
-	holders ownerUIDs // by UID; the next attempt leaves them out
-	needed  bool      // an attempt without them has failed
+	holders ownerUIDs // excluded from the next attempt
+	needed  bool      // an attempt without the holders has failed
 }
 
 // tryExcludeHolders notes the owners that hold a refused record, and reports whether another attempt can do without them.
@@ -36,14 +36,15 @@ func (l *unrepairableCopies) tryExcludeHolders(targets []cluster.Target, need re
 	return false
 }
 
-// A fullOwnerBypass is one attempt of a read without the full owners, of which one lacks the record. The owners with room mostly have
-// it, and a write-back could wait for their syncs at every read.
+// A fullOwnerBypass retries a read once without the owners whose volumes are full. The other owners usually have
+// the record, whereas a read repair could wait for a sync on every read.
 type fullOwnerBypass struct {
-	full  ownerUIDs // by UID; nil unless the next attempt is that one
+	full  ownerUIDs // nil unless the next attempt bypasses these owners
 	taken bool
 }
 
-// tryBegin reports whether the next attempt is the detour. That needs enough owners with room.
+// tryBegin makes the next attempt bypass the full owners, if one of them lacks the record and the others suffice.
+// It reports whether it did.
 func (d *fullOwnerBypass) tryBegin(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holders == 0 || !need.Possible(full|targetsToAvoid(targets, need), len(targets)) {
@@ -54,20 +55,21 @@ func (d *fullOwnerBypass) tryBegin(targets []cluster.Target, need replica.Need, 
 	return true
 }
 
-// finishAttempt follows each attempt, and reports whether that was the detour.
+// finishAttempt must be called after each attempt. It reports whether that attempt bypassed the full owners.
 func (d *fullOwnerBypass) finishAttempt() bool {
 	was := d.full != nil
 	d.full = nil
 	return was
 }
 
-// isReadRepairRefused reports whether a write-back has failed because owners take no values.
+// isReadRepairRefused reports whether a read repair failed because owners are full or read-only.
 func isReadRepairRefused(err error, f *Failure) bool {
 	refuses := func(r ReplicaError) bool { return errs.Is(r.Err, errs.NoSpace, errs.ReadOnly) }
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 
-// fallBackToNoOpIfFull ends a read whose write-back was refused with a ballot, if that can help. Otherwise it gives the refusal.
+// fallBackToNoOpIfFull returns stepBallot if full volumes refused a read repair and the no-op budget allows a
+// ballot. Otherwise it fails with refusal.
 func (c *Coordinator) fallBackToNoOpIfFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
@@ -78,28 +80,30 @@ func (c *Coordinator) fallBackToNoOpIfFull(f *Failure, out *readResult, refusal 
 	if !allowed {
 		return stepFail, refusal
 	}
-	// A level above a majority has promised what any one owner holds, which the ballot's majority may lack.
+	// A read above Quorum must return even a record that only one owner holds, which the ballot's majority may
+	// lack.
 	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }
 
 const (
-	// While volumes are full, one node's reads seal minNoOpBudget, and one part in noOpBudgetDivisor of what it stores, up to
-	// maxExtraNoOpBudget. An engine keeps about a twentieth of its tables free for deletes.
+	// While volumes are full, a node's reads may write minNoOpBudget bytes of no-ops, plus 1/noOpBudgetDivisor of
+	// its stored bytes, up to maxExtraNoOpBudget. The engine reserves about 5% of its table size for deletes.
 	minNoOpBudget, noOpBudgetDivisor, maxExtraNoOpBudget = 128 << 10, 256, 32 << 20
-	// noOpOverheadBytes is about what a seal takes beside its key and value.
+	// noOpOverheadBytes is about what a no-op takes beside its key and value.
 	noOpOverheadBytes = 100
 )
 
-// A noOpBudget counts the seals that reads have put on full volumes. If an owner is down and a full one has missed
-// much, reads would otherwise copy all of that to it, until it could not log the deletes that make room.
+// A noOpBudget limits the bytes that reads write to full volumes as Paxos no-ops. With one owner down, reads would
+// otherwise copy everything that a full owner has missed, until it could no longer log deletes.
 type noOpBudget struct {
 	sync.Mutex
 	fullSince time.Time // see cluster.View
 	bytes     int64
 }
 
-// trySpend counts a seal, unless the limit has been reached since the volumes became full.
+// trySpend charges bytes to the budget, and returns false if it was already exhausted. The budget resets when
+// fullSince changes.
 func (r *noOpBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()
@@ -114,7 +118,7 @@ func (r *noOpBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	return true
 }
 
-// requireAllLiveTargets gives a need that takes the answer of each target that is up, beside what need takes.
+// requireAllLiveTargets extends need to require an answer from every live target.
 func requireAllLiveTargets(need replica.Need, targets []cluster.Target) replica.Need {
 	var all, up uint64
 	for i, t := range targets {

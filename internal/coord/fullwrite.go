@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// checkFreeSpace fails if so many owners have said that they are full that a value cannot reach its level. The others
-// would store it, which would leave its outcome unknown, and give reads a record that they cannot write back.
+// checkFreeSpace fails if too many owners are full for a value to reach its level. Sending it anyway would leave
+// its outcome unknown, and create a record that reads cannot repair.
 func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *Failure) error {
 	// A write that was sent goes on, since the owners that have it may still make its level.
 	if f.Unknown {
@@ -30,7 +30,7 @@ func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need
 	return failure.Because(errs.Partial)
 }
 
-// predictPutError gives the error that a value would meet at a target, as far as this node knows.
+// predictPutError returns the error that a value would meet at a target, as far as this node knows.
 func (c *Coordinator) predictPutError(t cluster.Target) error {
 	switch {
 	case t.StandIn != nil:
@@ -38,7 +38,7 @@ func (c *Coordinator) predictPutError(t cluster.Target) error {
 	case t.Down:
 		return errs.Down
 	case t.Local():
-		return errs.FromEngine(c.store.Engine().Full()) // It says how much to delete.
+		return errs.FromEngine(c.store.Engine().Full()) // This error says how much data to delete.
 	case t.Full:
 		return errs.NoSpace
 	}

@@ -21,13 +21,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Found is what a read gives: the joined record, whose value is the caller's own, or none.
+// Found is the result of a read: the merged record, if any. The caller owns the value's memory.
 type Found struct {
 	replica.Record
-	// horizon is a stamp up to which all that was written of the key is in the record, or has been deleted and
+	// horizon is a timestamp up to which all that was written of the key is in the record, or has been deleted and
 	// purged. Beside a record it may be too low.
 	horizon uint64
-	// deadline is that of the read, for the work that may follow it. It is zero after a read from memory or of many keys.
+	// deadline is the read's deadline, which also applies to follow-up work. It is zero for in-memory and multi-key
+	// reads.
 	deadline time.Time
 }
 
@@ -40,7 +41,7 @@ func cloneFound(rec replica.Record, horizon uint64) Found {
 	return Found{Record: rec, horizon: horizon}
 }
 
-// foundFromSet is the result of a read that has found set, or nothing behind a horizon. It has its own memory.
+// foundFromSet returns a copy of set as a read result. horizon is used only if set is empty.
 func foundFromSet(set vclock.Set, horizon uint64) Found {
 	if len(set.Siblings) == 0 {
 		return Found{horizon: horizon}
@@ -48,7 +49,7 @@ func foundFromSet(set vclock.Set, horizon uint64) Found {
 	return cloneFound(replica.FromSet(set), 0)
 }
 
-// RoomFor is the memory that a record takes at its reader, who may merge its siblings.
+// MemoryToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
 func RoomFor(rec *replica.Record) int {
 	if rec.Causal {
 		return 2 * len(rec.Value)
@@ -93,7 +94,7 @@ func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.N
 
 func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, error) {
 	if c.mustForwardReads() {
-		deadline, _ := c.life.Deadline(ctx) // forwardOnClockSkew judges the context.
+		deadline, _ := c.life.Deadline(ctx) // forwardOnClockSkew checks the context.
 		out, err := c.forwardOnClockSkew(ctx, Write{Op: OpGet, Key: key, Options: Options{Level: level}})
 		out.Found.deadline = deadline
 		return out.Found, err
@@ -101,16 +102,17 @@ func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, 
 	return c.coordinateRead(ctx, key, level)
 }
 
-// A readProgress is a read at this node between its attempts.
+// readProgress is the state that a read keeps between attempts.
 type readProgress struct {
 	failure  Failure
 	deadline time.Time
-	// The owners, by UID, that hold a disputed value, and those that were not firm.
+	// disputedHolders returned a value that may have been purged. contestedOwners returned an answer that a ballot
+	// may undo.
 	disputedHolders, contestedOwners ownerUIDs
 	knownHorizon                     uint64 // a horizon that was recorded before this attempt began
-	noDigests                        bool   // digests will not do
+	noDigests                        bool   // request full records from all owners
 	polls                            int
-	overwritten                      int // how many attempts have found a write that may be made again
+	overwritten                      int // number of attempts whose read repair met a newer write
 	lastOverwritten                  vclock.Dot
 	search                           uncontestedSearch
 	unrepairable                     unrepairableCopies
@@ -191,7 +193,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row", errs.Timeout, MaxAttempts)))
 }
 
-// askOwners is one attempt.
+// askOwners performs one attempt of the read.
 func (r *readProgress) askOwners(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
 	call.excluded = r.disputedHolders.excludeIfPossible(targets, need)
 	if r.unrepairable.holders != nil {
@@ -212,7 +214,7 @@ func (r *readProgress) askOwners(ctx context.Context, call *readCall, v *cluster
 	return call.read(ctx, v, targets, need, digests, &r.failure, start, until)
 }
 
-// handleReadResult decides what comes after an attempt, and does that unless it ends the read.
+// handleReadResult chooses the step that follows an attempt, and performs any read repair or wait that it needs.
 func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult) (readStep, error) {
 	f := &r.failure
 	wasBypass := r.bypass.finishAttempt()
@@ -237,7 +239,8 @@ func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *
 		var again bool
 		again, err = c.readRepair(ctx, v, targets, holders, out, f, r.deadline)
 		switch {
-		case err == errOverwritten: // no ballot ends that, since it would hold up all writers of the key
+		case err == errOverwritten:
+			// Retry without a ballot, which would delay all writers of the key.
 			step = stepRetry
 			err = r.noteOverwritten(ctx, targets, out)
 		case err == errPreempted:
@@ -276,7 +279,7 @@ func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *
 		err = r.pauseBeforePoll(ctx, facts.agreed || !facts.levelMet)
 	case stepBallot:
 		err = nil
-		// The read may have found a part at owners outside the ballot's majority, so it brings that to them first.
+		// Part of the record may come from owners outside the ballot's majority, so repair a majority first.
 		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
 			out.needsBallot = true
 			var again bool
@@ -294,12 +297,12 @@ func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *
 	return step, err
 }
 
-// noteOverwritten prepares the attempt after one whose record was overwritten, and fails if there is no time for
-// it. If the last one found the same record, the owners that have the newer one are not among those asked first.
+// noteOverwritten prepares a retry after a read repair met a newer write, or fails if time is up. If the same
+// record was read twice, the owners with the newer write were not asked, so the retry includes them.
 func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search, r.contestedOwners = askedOthers, uidsOf(targets, ^(out.holders|maskOfUIDs(targets, out.repairResponders)))
-		_ = run.Pause(ctx, time.Millisecond) // the context is judged below
+		_ = run.Pause(ctx, time.Millisecond) // the context is checked below
 	}
 	r.overwritten++
 	r.lastOverwritten = out.Dot
@@ -310,8 +313,8 @@ func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Ta
 	return WaitError(ctx, replica.Pending)
 }
 
-// pauseBeforePoll waits before the next look. The first ones follow at once, since an accept is quick. sameDoubt says that the
-// attempt has found no sign of another record, which may be firm at any owner.
+// pauseBeforePoll waits before a contested key is read again. The first two polls do not wait, because an accept is
+// quick. sameDoubt means that the attempt saw no other record, so asking other owners will not help.
 func (r *readProgress) pauseBeforePoll(ctx context.Context, sameDoubt bool) error {
 	r.polls++
 	r.search = notSearched
@@ -325,7 +328,7 @@ func (r *readProgress) pauseBeforePoll(ctx context.Context, sameDoubt bool) erro
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// collectReadFacts sums up an attempt, and notes the witnesses of a disputed value.
+// collectReadFacts summarizes an attempt, and records the holders of a possibly purged value.
 func (c *Coordinator) collectReadFacts(r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult) (facts readFacts, err error) {
 	facts = readFacts{
 		strong:           r.failure.Level == Strong,
@@ -364,9 +367,9 @@ func (c *Coordinator) collectReadFacts(r *readProgress, targets []cluster.Target
 	return facts, err
 }
 
-// isChosen reports whether a majority holds what was read, and is firm. New owners need not be: no
-// ballot succeeds without a majority of the old ones. If the read took long, an owner may have
-// forgotten the record since, and healed without it.
+// isChosen reports whether a majority holds the record that was read, uncontested by any ballot. Answers of
+// incoming owners may be contested, because every ballot needs a majority of the old owners. A very slow read
+// proves nothing: an owner may have lost the record and recovered without it meanwhile.
 func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, read *readResult) bool {
 	before, _ := oldAndNewOwners(targets)
 	uncontested := read.holders &^ (read.contested & before)
@@ -390,7 +393,7 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 	return c.getLocal(ctx, key, nil)
 }
 
-// Readable gives the view to read in, once the fence is down.
+// ViewForRead returns the cluster view for a read. It waits while the join fence blocks requests.
 func (c *Coordinator) Readable(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
 	if c.Stranded(level) {
 		return c.cluster.View(), nil
@@ -409,8 +412,8 @@ func (c *Coordinator) Stranded(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
 
-// getLocal is the short way of a read for which the local copy is enough. It touches the disk,
-// which may hang, only if it is given a deadline for that. If it is not ok another owner may do better.
+// getLocal is the fast path for a read that needs only the local copy. It reads the disk, which may hang, only if
+// diskUntil is set. If ok is false, the caller should ask the owners.
 func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.Time) (got Found, ok bool) {
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeContested() && room.Take(ctx, RoomFor(&own.Record))
@@ -426,8 +429,7 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.
 	return got, ok && err == nil
 }
 
-// levelForSession is the level at which a call for the key must be made: the one asked for, or Quorum if
-// that is higher and the session has no room for the key. s may be nil.
+// levelForSession returns level, raised to Quorum if the session is too full to track the key. s may be nil.
 func (c *Coordinator) levelForSession(s *session.Session, key string, level Level) Level {
 	v := c.cluster.View()
 	if s.HasRoom(key) || v == nil {
@@ -456,7 +458,8 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		if err != nil {
 			return Found{}, err
 		}
-		// What the session has seen may have been purged, and a causal record that was made since knows nothing of it.
+		// A write that the session saw may have been purged, and is then missing from newer causal histories. So
+		// the horizon counts too.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
 		if s.Covered(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.NoteRecord(ctx, key, got.Record)
@@ -467,8 +470,8 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 	return Found{}, f.Because(fmt.Errorf("%w: no owner that answered has what the session has seen", errs.Unavailable))
 }
 
-// Peek is a Get that never waits, for callers in another process. It is ok if the level needs only this node's copy, and that
-// is in memory. Siblings are left to Get, since merging them may take long.
+// Peek is a non-blocking Get for serving remote clients. ok is true if the level needs only the local copy and that
+// copy is in memory. Records with siblings are left to Get, because merging may be slow.
 func (c *Coordinator) Peek(key string, level Level) (got Found, ok bool) {
 	if c.mustForwardReads() {
 		return Found{}, false

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// GetMany reads the keys whose entry in failed is nil into got, which must be zero, and sets that entry where it cannot.
-// If ctx has a room.Claim that becomes Short, nothing of the result may be used.
+// GetMany reads each keys[i] for which failed[i] is nil. It stores the result in got[i], which must be zero, or the
+// error in failed[i]. If the room.Claim of ctx becomes Short, the whole result is invalid.
 func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing Packing, got []Found, failed []error) {
 	c.Counts.Gets.Add(uint64(len(keys)))
 	todo := make([]int, 0, len(keys))
@@ -55,7 +55,7 @@ type readPlan struct {
 	space         [3]cluster.Target
 }
 
-// planRead gives nil if the keys of partition p must be read one by one.
+// planRead returns nil if the keys of partition p must be read one by one.
 func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 	plan := &readPlan{partition: p}
 	targets, need, err := chooseTargets(v, p, &Failure{Op: OpGet, Level: level}, plan.space[:0])
@@ -68,12 +68,12 @@ func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 	return plan
 }
 
-// A keyRead is one key among those that are read together. It only finds out whether the answers are all the same,
-// which takes a small part of the memory of a replica.Read.
+// A keyRead tracks one key of a batched read. It only detects whether all answers are equal, which needs far less
+// memory than a replica.Read.
 type keyRead struct {
 	*readPlan
-	index int // in the call
-	asked int // targets[:asked] were
+	index int // the key's index in the call
+	asked int // number of targets asked so far
 	// answered and failed have a bit for each target.
 	answered, failed uint64
 	record           *replica.Record // one of the answers
@@ -83,7 +83,8 @@ type keyRead struct {
 
 var keyReadSlices run.SlicePool[keyRead]
 
-// noteAnswer notes what target i holds. A stripped copy has another deadline than a whole one of the same write.
+// noteAnswer records the answer of target i. It compares deadlines too, because they differ if compaction has
+// stripped an expired value.
 func (k *keyRead) noteAnswer(i int, rec *replica.Record) {
 	k.answered |= 1 << i
 	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
@@ -106,7 +107,7 @@ func (k *keyRead) needsNoRepair() bool {
 	return !k.record.Found() || k.holders.Met(k.answered)
 }
 
-// copyTo gives the answer of a read that needsNoRepair.
+// copyTo stores the key's record in got. needsNoRepair must be true.
 func (k *keyRead) copyTo(got *Found, c *resultCopier) {
 	if !k.record.Found() {
 		return
@@ -118,16 +119,16 @@ func (k *keyRead) copyTo(got *Found, c *resultCopier) {
 	}
 }
 
-// A readGroup is keys that are read together.
+// A readGroup is the state of a batched read.
 type readGroup struct {
 	coord    *Coordinator
 	view     *cluster.View
-	keys     []string // of the call
+	keys     []string
 	reads    []keyRead
-	answered ownerBatches // those that have come back
+	answered ownerBatches
 }
 
-// free ends the use of the reads, and of the answers.
+// free returns the group's reads and answers to their pools.
 func (g *readGroup) free() {
 	keyReadSlices.Put(g.reads)
 	for _, s := range g.answered {
@@ -135,7 +136,8 @@ func (g *readGroup) free() {
 	}
 }
 
-// askNext adds the n-th read to the share of its next owner if that has room. A new share expects so many keys.
+// askNext adds read n to the batch for its next owner, unless that batch is full. expected is the capacity of a new
+// batch.
 func (g *readGroup) askNext(n int, all *ownerBatches, expected int) {
 	k := &g.reads[n]
 	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
@@ -145,8 +147,8 @@ func (g *readGroup) askNext(n int, all *ownerBatches, expected int) {
 	k.asked++
 }
 
-// getBatched reads keys with one message to each owner. It gives those that must be read one
-// by one, to repair a difference or to learn the reason of a failure.
+// getBatched reads keys with one message per owner. It returns the indexes of the keys that must be read
+// individually, to repair a difference or to get an exact error.
 func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.Readable(ctx, level, deadline)
@@ -173,7 +175,7 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 		}
 	}
 	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
-		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory) // the reads that follow tell of a failure
+		_ = room.Of(ctx).Wait(ctx, deadline, neededMemory) // The individual reads report any failure.
 		return todo
 	}
 	copies := resultCopier{packing: packing}
@@ -197,15 +199,15 @@ func (g *readGroup) isPending() bool {
 	return false
 }
 
-// isValueOmitted reports whether an owner had no room for a value. A caller who counts its room does better
-// to ask for fewer keys than to have them all read one by one.
+// isValueOmitted reports whether an owner omitted a value for lack of memory. A caller with a memory budget should
+// then request fewer keys, rather than read them all individually.
 func isValueOmitted(a replica.ManyAnswer) bool { return a.Status == replica.Overloaded }
 
-// collectAnswers sends the shares and counts what comes back in time. After each HedgeAfter it
-// asks one more owner of every key that is still open, and counts the time against the first owners that are
-// silent, as a single read does. It ends at an answer that the caller has no room for, and gives its size.
+// collectAnswers sends the batches and counts the replies. After each hedge delay it asks one more owner for every
+// undecided key, and records the latency of silent owners. If a reply exceeds the caller's memory budget, it stops
+// and returns that reply's size.
 func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, deadline time.Time) (neededMemory int) {
-	answered := make(chan *ownerBatch, (1+replica.MaxOwners)*len(g.view.Nodes)) // all that may be asked
+	answered := make(chan *ownerBatch, (1+replica.MaxOwners)*len(g.view.Nodes)) // large enough for every possible batch
 	g.coord.sendOwnerBatches(g.view, replica.OpReadMany, first, answered, deadline)
 	hedgeAt := run.Now().Add(first.hedgeDelay())
 	silent := slices.Clone(first)
@@ -240,8 +242,8 @@ func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, dead
 	return 0
 }
 
-// countBatchReply counts an owner's answer for each key of its share. If the caller has no room for the values it
-// counts nothing, and gives their size.
+// countBatchReply counts one owner's answers. If they exceed the caller's memory budget, it counts nothing and
+// returns their size.
 func (g *readGroup) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
 	size := s.replyMemory()
 	fits := room.Take(ctx, size)

@@ -13,7 +13,7 @@ import (
 // A Level is a kvstore.Consistency: the numbers are the same, here and in messages.
 type Level uint8
 
-// The levels. AtLeast+n is that of n owners.
+// These are the consistency levels. AtLeast+n requires n owners.
 const (
 	Default Level = iota
 	One
@@ -26,7 +26,7 @@ const (
 	AtLeast Level = 128
 )
 
-// String gives the level's name.
+// String returns the level's name.
 func (c Level) String() string {
 	names := [...]string{"default", "one", "quorum", "all", "local one", "local quorum", "each quorum", "strong"}
 	switch {
@@ -42,8 +42,8 @@ func (c Level) String() string {
 	return fmt.Sprintf("level %d", uint8(c))
 }
 
-// Required is how many out of so many owners must answer, at the least. It fails for a level
-// that they can never meet.
+// Required returns the minimum number of answers for a key with the given number of owners. It fails if they can
+// never meet the level.
 func (c Level) Required(owners int) (int, error) {
 	need := 0
 	switch {
@@ -54,7 +54,7 @@ func (c Level) Required(owners int) (int, error) {
 	case c == All:
 		need = owners
 	case c == LocalOne, c == LocalQuorum, c == EachQuorum:
-		need = 1 // at least: see need
+		need = 1 // a lower bound; see requiredAnswers
 	case c > AtLeast:
 		need = int(c - AtLeast)
 	}
@@ -77,7 +77,7 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 	return need, err
 }
 
-// quorumGroups is need for those of the targets that are in owners, a bit each.
+// quorumGroups is like requiredAnswers, but counts only the targets in the bit mask owners.
 func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
 		n, err := c.Required(bits.OnesCount64(owners))
@@ -106,8 +106,8 @@ func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []r
 	return groups, nil
 }
 
-// Majority reports whether the level needs a majority of so many owners, or more. One is no such
-// level even if there is a single owner.
+// NeedsMajority reports whether the level requires at least a majority of the owners. It is false for One, even
+// with a single owner.
 func (c Level) Majority(owners int) bool {
 	if c > AtLeast+1 {
 		return int(c-AtLeast) >= replica.Majority(owners)
@@ -118,8 +118,8 @@ func (c Level) Majority(owners int) bool {
 // isLocal reports whether only owners in the own data centre count.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
-// ignoresRangePromises reports whether a read at the level takes a record that only a blanket promise speaks against. It would
-// otherwise need a ballot after a crash, and so fail while the other data centres are out of reach.
+// ignoresRangePromises reports whether a read at this level ignores Paxos promises that an owner may have
+// forgotten. A local read must, or after a crash it would need a ballot and thus the other data centres.
 func (c Level) ignoresRangePromises() bool { return c.isLocal() }
 
 // countsPerDataCentre reports whether owners are counted within data centres.

@@ -21,7 +21,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Mutate changes the counter, set or map at a key. With w.Reports it gives the record as the change left it.
+// Mutate changes the counter, set or map at a key. With w.Reports it returns the record as the change left it.
 func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.Deadline(ctx)
@@ -40,7 +40,8 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record,
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (made replica.Record, err error) {
 	w.Level = c.levelForSession(session.Of(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
-	// A ballot reads a majority. A read before it brings there what the session or a higher level has seen.
+	// A ballot reads only a majority. A preceding read repairs that majority with what the session or a higher read
+	// level would see.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
@@ -61,8 +62,8 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	return c.mutateStrong(ctx, w, deadline)
 }
 
-// mutateStrong makes a change as one step in the key's order. The value stays causal, so that changes at
-// a low level merge with it.
+// mutateStrong applies a mutation under a Paxos ballot. The value stays causal, so that concurrent changes below a
+// majority merge with it.
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.Reports
@@ -109,16 +110,16 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	return replica.FromSet(*out.wrote), nil
 }
 
-// MutateCausal makes a change as a causal write. Its coordinator makes the value, with the write's own
-// dot, from all that it holds and from base, which a read has found. So one owner's changes are in
-// sequence, as package crdt requires, and states that were changed apart are siblings until the next
-// change merges them.
+// MutateCausal applies a mutation as a causal write. The coordinating owner merges its copy with priorRead and
+// applies the mutation under the write's dot. Each owner's changes are thus sequential, as package crdt requires.
+// Concurrent states remain siblings until the next mutation merges them.
 func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead replica.Record) (replica.Record, error) {
 	w.Op = OpUpdate
 	w.Causal = true
 	w.priorRead = priorRead
 	if set, err := priorRead.Set(); err == nil && w.StrictType && isEmptyPut(set, c.cluster.AgreedTime()) {
-		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed) // the message has no room for StrictType
+		// This is checked here because a forwarded request cannot carry StrictType.
+		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	out, err := c.routeCausal(ctx, &w)
 	if err == nil {
@@ -133,10 +134,10 @@ func isEmptyPut(set vclock.Set, now time.Time) bool {
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
 
-// buildMutationRecord is the end of buildCausalRecord for a mutation; own is the local copy.
+// buildMutationRecord completes buildCausalRecord for a mutation. own is the local copy.
 func (c *Coordinator) buildMutationRecord(ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time) (causalAttempt, error) {
 	// What this node lacks behind its horizon was deleted and purged. An owner that was read
-	// at a low level may not have known that.
+	// below a majority may not have known that.
 	read := w.priorRead
 	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
 	if err == nil && purged && defences.ForgottenBase {
@@ -176,12 +177,12 @@ func (c *Coordinator) buildMutationRecord(ctx context.Context, v *cluster.View, 
 	return step, nil
 }
 
-// isIncludedInLaterChange reports whether a later change has built on the attempt with the dot d, which a plain write has superseded.
-// A change carries the whole value, so it has then brought that attempt past the plain write. The error is errOutcomeUnknown
-// if a value has seen the plain write's floor, and so no longer tells.
+// isIncludedInLaterChange reports whether a later mutation built on attempt d, which a plain write has superseded.
+// A mutation writes the whole value, so d has then survived. It returns errOutcomeUnknown if a value's floor covers
+// d, which hides the answer.
 func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
 	for _, s := range alive {
-		state, _ := crdt.Decode(s.Value) // any other value has seen nothing
+		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
 		switch seen := state.Context(); {
 		case !seen.Contains(d):
 		case seen.Floor.Less(d):
@@ -193,11 +194,13 @@ func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool
 	return carried, nil
 }
 
-// An dotIssuer gives a change a dot above a stamp, and may tell which actors have ended: see endedActors.
+// A dotIssuer returns a dot above a timestamp for a mutation. It may also return a predicate for retired actors:
+// see endedActors.
 type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
-// renewMutationDot is mutated for a change whose hidden attempt was carried. It must not be made again, but it cannot be
-// acknowledged as it is: its carrier may be at this node alone, and any state that has seen the floor would remove it.
+// renewMutationDot assigns a new dot to a mutation whose superseded attempt survives in a later change. Applying it
+// again would count it twice. Keeping the old dot is unsafe too: the later change may exist only on this node, and
+// merging with any state that has seen the plain write would remove the mutation.
 func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.Alive(set, now)
 	state, err := siblings.MergeStates(alive)
@@ -208,11 +211,13 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 	if err != nil {
 		return vclock.Sibling{}, err
 	}
-	if dot.Actor != w.supersededDot.Actor { // The node has lost data, so its former actor's total may be another by now.
+	if dot.Actor != w.supersededDot.Actor {
+		// The node has lost data and changed its actor, so the old actor's total is no longer reliable.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// The new dot claims all hidden attempts of this actor. If the state descends from one above the floor it has them
-	// all, and is to tell them so. Otherwise it is shown the floor, after which it tells nothing.
+	// The new dot implies all superseded attempts of this actor. That is true if the state descends from an attempt
+	// above the floor. Otherwise add the floor to the state, so that those attempts get an unknown outcome rather
+	// than a false success.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -221,9 +226,8 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 	return vclock.Sibling{Dot: dot, Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}, nil
 }
 
-// mutatedValue gives the value and the deadline that w's mutation makes of all that a key holds. A removal from a key
-// without a value gives a tombstone, and one that empties the value a delete that keeps the empty state.
-// The value is appended to dst.
+// mutatedValue applies w's mutation to set and returns the new sibling, with its value appended to dst. A removal
+// from an absent key yields a tombstone. A removal of the last item yields a delete that retains the empty state.
 func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	if w.StrictType && isEmptyPut(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
@@ -244,7 +248,7 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		}
 		next.Tombstone = false // An older member would not merge the state that a delete keeps.
 	}
-	// What two sides have made too large together may still be made smaller.
+	// A value that exceeds the limit through merging may still be changed if it does not grow.
 	n := len(next.Value)
 	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedBytes(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
@@ -257,8 +261,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 	return next, nil
 }
 
-// applyMutation is mutated without the limits and the deadline. seen is the history of the key. If the value is
-// an empty set or map, the result has Tombstone set as well.
+// applyMutation applies w's mutation to the live values, ignoring size limits and TTL. seen is the key's history.
+// If the result is an empty set or map, Tombstone is set in addition to Value.
 func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	if len(alive) == 1 && w.Mutation.Kind == crdt.SetKind {
 		if before, err := crdt.ParseSet(alive[0].Value); err == nil {
@@ -314,21 +318,21 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 	return vclock.Sibling{Dot: dot, Value: value}, nil
 }
 
-// mergedBytes is the size of the merge of values, which must be of one kind.
+// mergedBytes returns the size of the merge of values, which must be of one kind.
 func mergedBytes(values []vclock.Sibling) int {
 	state, _ := siblings.MergeStates(values)
 	return len(state.Append(nil))
 }
 
-// isEmptySet reports whether value is the encoding of a set without elements, which the change with the given dot has
-// made of one with the given context. It does not decode the value.
+// isEmptySet reports, without decoding, whether value encodes an empty set. dot identifies the mutation that
+// produced value, and context is the set's previous context.
 func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 	empty, err := crdt.State{}.See(context).Apply(crdt.Mutation{Kind: crdt.SetKind}, dot)
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
-// endedActors tells the dots whose counts a step in partition p may take over, or is nil. That
-// keeps counters from growing with each start of a node: see crdt/DESIGN.md.
+// endedActors returns a predicate for the retired actors whose counter totals this attempt may absorb, or nil.
+// Absorbing them keeps counters from growing with every restart. See crdt/DESIGN.md.
 //
 // Only one owner may do so under each horizon. It is the first owner of one of the data
 // centres, since changes go through these.

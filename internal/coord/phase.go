@@ -11,9 +11,9 @@ import (
 
 // A ballotPhase is the prepare or the accept of a batch, while it waits for the owners.
 //
-// A batch belongs to none of its calls (rule: shared-batch). TestSimBusyKeyRecoversFromAPause stages why:
+// A batch belongs to none of its calls (rule: shared-batch). TestSimBusyKeyRecoversFromAPause shows why:
 //
-//  1. Owners B and C stand still for a while, and the calls at A queue up.
+//  1. Owners B and C are frozen for a while, and the calls at A queue up.
 //  2. When they go on, the oldest call has less than a round trip left. A prepare under its deadline is given up.
 //  3. By then the next call is as old. So every prepare is given up, and the queue never gets shorter.
 type ballotPhase struct {
@@ -24,7 +24,7 @@ type ballotPhase struct {
 	failure  *Failure
 }
 
-// runPhase carries out the next phase of a batch. A call that is alone in its queue does that itself. Otherwise a
+// runPhase performs the next phase of a batch. A call that is alone in its queue does that itself. Otherwise a
 // goroutine takes the turn, and goes on for as long as any call of the queue waits.
 func (c *strongCall) runPhase(b *batch) error {
 	q := c.queue
@@ -53,7 +53,7 @@ func (c *strongCall) runPhase(b *batch) error {
 	return nil
 }
 
-// run ends the batch if it is the queue's open one, and otherwise begins it.
+// run performs the accept if b is already prepared, and otherwise the prepare.
 func (p *ballotPhase) run(b *batch) error {
 	if p.queue.batch == b {
 		return p.endBatch(b)
@@ -61,8 +61,8 @@ func (p *ballotPhase) run(b *batch) error {
 	return p.beginBatch(b)
 }
 
-// returnTurnToQueue gives the turn to the next call. If the phase has failed, that call ends with its error, and
-// the others try again. Time is not up for a call that is still there.
+// returnTurnToQueue hands the turn to the next call after a shared phase. If the phase failed, that call gets the
+// error and the others retry. Timeouts are not passed on, because each call has its own deadline.
 func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	q := p.queue
 	p.coord.queues.Lock()
@@ -82,7 +82,7 @@ func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	}
 }
 
-// adoptPhaseError makes the error of a phase that was shared the call's own.
+// adoptPhaseError rewrites the error of a shared phase with this call's operation, level and outcome.
 func (c *strongCall) adoptPhaseError(err error) error {
 	if err == errPossiblyPurged {
 		return err
@@ -95,7 +95,8 @@ func (c *strongCall) adoptPhaseError(err error) error {
 	f.Op = c.failure.Op
 	f.Level = c.failure.Level
 	f.Unknown = c.failure.Unknown
-	if f.Kind == errs.Partial && f.Cause != nil { // Because has moved the kind there, for another call's outcome
+	if f.Kind == errs.Partial && f.Cause != nil {
+		// Failure.Because moved the kind to Cause because another call's outcome was unknown. Undo that.
 		f.Kind = f.Cause
 		f.Cause = nil
 	}

@@ -19,18 +19,18 @@ import (
 // A plainWrite is what a plain write carries from one attempt to the next. paxos.WriteFacts.Next decides what it does.
 type plainWrite struct {
 	state   paxos.WriteState
-	tried   bool // owners may have it already
+	tried   bool // some owners may already have the write
 	remakes int
 
-	// These begin anew with each dot.
+	// The following fields are reset for each new dot.
 	sent          replica.Record // zero until it is stamped
-	metBallot     bool           // a ballot has stood against it
-	parentReports *parentReports // what the owners have told of it, or nil
+	metBallot     bool           // a ballot has conflicted with the write
+	parentReports *parentReports // nil until an attempt has failed
 	held          vclock.Set     // what the key held at the last inquiry
 
-	// heard are the owners, by UID, that have answered an earlier attempt in the epoch heardEpoch. The
-	// write is stamped above all that they held then, or concurrent with it. What supersedes it there now
-	// has come since the call began, and needs no order with it (rule: superseded).
+	// heard lists the UIDs of the owners that answered an earlier attempt in heardEpoch. The write is newer than,
+	// or concurrent with, everything that they held then. Any newer write there is therefore concurrent and needs
+	// no retry (rule: superseded).
 	heard      []uint64
 	heardEpoch uint64
 }
@@ -39,7 +39,8 @@ type plainWrite struct {
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
 	f := w.failure()
 	v, deadline, err := c.beginCall(ctx)
-	if w.tried && errs.Is(err, errs.NotReady) { // It began in a batch.
+	if w.tried && errs.Is(err, errs.NotReady) {
+		// The write was already sent as part of a batch, so it may finish.
 		v, err = c.cluster.FinishingView()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.heard); attempt++ {
@@ -76,7 +77,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	return none, f.Because(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
 }
 
-// sendPlain is one attempt at the owners. It fails only if nothing could be sent.
+// sendPlain sends the write to the owners once. It returns an error only if nothing could be sent.
 func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (out writeResult, err error) {
 	var targetBuf targetBuffer
 	targets, need, err := chooseTargets(v, v.Partition(bytesOf(w.Key)), f, targetBuf[:0])
@@ -98,7 +99,8 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 		return out, f.Because(errTooManyWrites)
 	}
 	switch {
-	case w.state == paxos.Tracing: // Every objection is to be told.
+	case w.state == paxos.Tracing:
+		// Tracing needs every owner's rejection, so none may count as a vote.
 		heard = 0
 	case paxos.FinalityOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -110,8 +112,8 @@ func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, 
 	return out, nil
 }
 
-// hasBallotAbove reports whether this node has promised a ballot above a write that is ordered with strong
-// calls. Its own answer to the write may be from before that ballot, which may have been built on the write.
+// hasBallotAbove reports whether this node has promised a ballot above w, if w needs a majority. The node may have
+// answered w before that promise, and the ballot may have built on w.
 func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Target) bool {
 	return respectsBallots(f, targets) && c.store.Ballots.Contests(ring.Token(w.Key), w.sent.Dot)
 }
@@ -140,8 +142,8 @@ func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ot
 	return step
 }
 
-// readWriteOutcome reads the key, to find out what has become of a write that a ballot has outbid, or that a silent owner
-// may have. If it were simply stamped again, the release of a lock could remove the next holder too.
+// readWriteOutcome reads the key to learn whether a preempted or partly answered write took effect. A blind retry
+// is unsafe: a repeated delete of a lock could remove the next holder's lock.
 func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.Read(ctx, w.Key, Quorum)
@@ -160,7 +162,7 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 	return facts.Next(), nil
 }
 
-// facts gives what the write knows from its attempts so far.
+// facts returns what the write knows from its attempts so far.
 func (w *plainWrite) facts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.remakes}
 	if w.parentReports != nil {
@@ -198,7 +200,7 @@ func (c *Coordinator) finishPlainWrite(ctx context.Context, w *Write, step paxos
 	return vclock.Version{}, f.Because(errOutcomeUnknown)
 }
 
-// proposePlain makes a plain write under a ballot above what has superseded it.
+// proposePlain repeats a superseded plain write under a Paxos ballot of its own.
 func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, deadline time.Time) (vclock.Version, error) {
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
@@ -213,11 +215,11 @@ func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, de
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// PlainVersion is the version of a plain write, which has seen all that is stamped below it.
+// PlainVersion returns the version of the plain write d, which covers all older writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass is that of a write which is stamped now. heardEnough says that as many owners as its level needs
-// have told what it must be above.
+// chooseRetryClass returns the class for a write's new dot. heardEnough means that enough owners for its level have
+// already reported their newest timestamps.
 func chooseRetryClass(atMajority, heardEnough bool) paxos.Finality {
 	switch {
 	case !atMajority:
@@ -228,7 +230,7 @@ func chooseRetryClass(atMajority, heardEnough bool) paxos.Finality {
 	return paxos.Tentative
 }
 
-// stampPlain gives a plain write its dot, unless it has one (rule: one-dot).
+// stampPlain assigns a plain write its dot, unless it already has one (rule: one-dot).
 func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.Finality, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
@@ -241,8 +243,8 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.Fina
 	return err
 }
 
-// resetForNewTimestamp has the next attempt go above the newest write that the owners in heard hold in an epoch.
-// One of them is new each time, so a write is not overtaken for ever (rule: superseded).
+// resetForNewTimestamp makes the next attempt use a timestamp above newer, which the owners in heard reported. Each
+// owner can force this only once per epoch, so the write cannot starve (rule: superseded).
 func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
 	if invariants.Enabled {
 		c.checkNotBuiltOn(w, newer)

@@ -16,99 +16,100 @@ import (
 
 var errOutcomeUnknown = errors.New("another kind of write has replaced it on its way")
 
-// A callDecision is what a call does with what it has found. The zero decision only makes sure that
-// this is chosen.
+// A callDecision is what a strong call wants to do with the record that the prepare found. The zero value only
+// ensures that this record is chosen.
 type callDecision struct {
-	// write takes the place of all that was found.
+	// write replaces all values that were found.
 	write *paxos.Value
-	// renew is like write, for a call whose own write has taken effect.
+	// renew rewrites the value on behalf of a call whose own write has already taken effect.
 	renew *paxos.Value
-	// replace is sealed instead of what was found. It may be sent any number of times.
+	// replace is proposed as a no-op instead of the record that was found. Sending it repeatedly is safe.
 	replace *vclock.Set
-	// expire has a value that has expired deleted. That is no write of the caller's.
+	// expire deletes an expired value. This does not count as a write by the caller.
 	expire bool
 	// answer is the error of the call once the decision is chosen.
 	answer error
-	// postpone has the call decide in a later batch. If it is in doubt, it no longer is once this batch is chosen.
+	// postpone defers the decision to a later batch. Once this batch is chosen, the call's earlier writes can no
+	// longer take effect.
 	postpone bool
 }
 
-// A strongCall is one caller's way through the ballots of its key. It waits in the key's queue, and
-// decides in each batch that it takes part in, until the decision of one is chosen.
+// A strongCall is one call that needs a Paxos ballot. It waits in its key's queue and makes a decision in each
+// batch that it joins, until a batch is chosen.
 type strongCall struct {
 	coord    *Coordinator
 	ctx      context.Context
 	deadline time.Time
 
-	// decide is asked in each batch, unless an earlier batch's write has taken effect. It judges expiry
-	// by now. An error of its own ends the call without a ballot, with an unknown outcome if a write is in doubt. It must not
-	// be errPossiblyPurged, after which a call begins again.
+	// decide is called in each batch, unless an earlier write of the call took effect. It checks expiry against
+	// now. An error ends the call at once, with an unknown outcome if a write was sent. The error must not be
+	// errPossiblyPurged, which restarts the call.
 	decide func(f *paxos.Found, now time.Time) (callDecision, error)
-	// confirm, if not nil, is asked in its place if one has.
+	// confirm, if not nil, is called instead of decide when an earlier write of the call took effect.
 	confirm func(f *paxos.Found, now time.Time) (callDecision, error)
-	// runsFunction says that decide runs a function of the caller's. Otherwise decide and confirm must not
+	// runsFunction means that decide runs a function of the caller's. Otherwise decide and confirm must not
 	// block, and may run on the goroutine of another call.
 	runsFunction bool
-	// blind says that the caller learns nothing of the value that the call replaces. So if a plain write
-	// has wiped out what became of the call, it can count as made just before that write.
+	// blind means that the caller learns nothing about the old value. If a plain write erases the call's receipt,
+	// the call can then count as applied just before that write.
 	blind bool
-	// readOnly says that decide never writes.
+	// readOnly means that decide never writes.
 	readOnly bool
-	// settles, if not nil, is the record of a causal write, which decide may have sealed along with what was found.
-	// Only other such calls can follow that, so they share their batches with no others.
+	// causalRecord, if not nil, is a causal write that decide may merge into a no-op. Such calls share batches only
+	// with each other, because the batch must send a no-op.
 	causalRecord *vclock.Set
-	// absenceIsFinal says that a write which the call does not find must never appear, as a Strong get promises.
+	// absenceIsFinal means that a write which the call does not find must never appear, as a Strong get promises.
 	absenceIsFinal bool
-	// waitsForAll says that every owner that is up has to promise, since a majority may lack what the call must find.
+	// waitsForAll means that every owner that is up has to promise, since a majority may lack what the call must find.
 	waitsForAll bool
-	// above is a stamp that its ballots must be above.
+	// above is a timestamp that the call's ballots must exceed.
 	above uint64
-	// lease is how long it may keep the key from others.
+	// lease is how long the call may block other calls on the key.
 	lease time.Duration
 	// overran is how long the function took when it last outlasted its lease, or 0.
 	overran time.Duration
-	// closed says that the node was closed while the caller's function ran, outside run.Lifecycle.Calls.
+	// closed means that the node was closed while the caller's function ran, outside run.Lifecycle.Calls.
 	closed bool
 
-	// turn is set when it has the turn or has ended. It is nil until the call first has to wait, and the lock of the
-	// queues guards that.
+	// turn is signalled when the call gets the queue's turn or ends. It is created on the first wait, under
+	// Coordinator.queues.
 	turn run.Signal
-	// leaveMu keeps the call in its queue while another one decides for it, which uses the caller's memory. It is
-	// taken before the lock of the queues.
+	// leaveMu keeps the call from returning while another goroutine decides for it and uses its caller's memory. It
+	// is acquired before Coordinator.queues.
 	leaveMu sync.Mutex
 
-	// The rest belongs to the call while it has the turn or is not in the queue. Otherwise the call that
-	// has the turn may change it, with the lock of the queues or with staying.
+	// The call owns the remaining fields while it holds the turn or is outside the queue. Otherwise the holder of
+	// the turn may change them under Coordinator.queues or leaveMu.
 
 	failure   Failure
-	queue     *keyQueue // nil while it is not in it
-	batched   bool      // it has been part of a batch
-	phaseErr  error     // of a phase that was shared, which has ended the call
-	decideErr error     // of a decision that was made for it, which has ended the call
-	decidedIn *batch    // the last one in which it has
+	queue     *keyQueue // nil while the call is not queued
+	batched   bool      // the call merged a batch while others were queued
+	phaseErr  error     // a shared prepare or accept failed
+	decideErr error     // decideWithoutWaking failed
+	decidedIn *batch    // the last batch in which the call decided
 	out       callOutcome
-	// writeMayResurface says that an earlier write of the call is not in what the batch has found, but that a higher
+	// writeMayResurface means that an earlier write of the call is not in what the batch has found, but that a higher
 	// ballot may still find it and have it chosen.
 	writeMayResurface bool
 	ended             bool // out is chosen
 	proposal          paxos.Proposal
 	written           []sentWrite
-	oneWrite          [1]sentWrite // memory for written
+	oneWrite          [1]sentWrite // inline storage for written
 }
 
-// A sentWrite is a call's write, as its author has it, and the ballot under which it has gone out.
+// A sentWrite is a call's write and the ballot under which it was sent.
 type sentWrite struct {
 	ballot uint64
 	*vclock.Set
 }
 
-// An callOutcome is how a call ends if the batch in which it has decided is chosen.
+// A callOutcome is how a call ends if the batch in which it has decided is chosen.
 type callOutcome struct {
 	// held is what the call has seen, and chosen what the key holds after the batch. The calls of a batch
 	// share their memory. horizon is as in paxos.Found.
 	held, chosen vclock.Set
 	horizon      uint64
-	// at is the time by which the call has judged expiry.
+	// at is the time by which the call has checked expiry.
 	at time.Time
 	// wrote is the call's own write, or nil. Later ones may have followed it.
 	wrote     *vclock.Set
@@ -121,7 +122,8 @@ func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level L
 		failure: Failure{Op: op, Key: key, Level: level}, proposal: paxos.Proposal{Node: c.store.Self.Actor}}
 }
 
-// run takes part in batches until one ends the call, and then sees to the call's level.
+// run joins batches until one is chosen, and then replicates the result further if the level needs more than a
+// majority.
 func (c *strongCall) run() (callOutcome, error) {
 	if err := c.checkLevel(); err != nil {
 		return callOutcome{}, err
@@ -147,7 +149,7 @@ func (c *strongCall) checkLevel() error {
 	return err
 }
 
-// runInQueue is the call's time in the queue.
+// runInQueue queues the call and advances the queue whenever the call has the turn, until the call ends.
 func (c *strongCall) runInQueue() error {
 	defer c.leaveQueue() // also if the caller's function panics
 	for {
@@ -164,18 +166,19 @@ func (c *strongCall) runInQueue() error {
 	}
 }
 
-// decideUnlessApplied decides what to do in a batch, unless what the batch has found includes an earlier write of
-// the call. That is then noted in the outcome (rule: receipts).
+// decideUnlessApplied returns the call's decision for a batch. If the receipts show that an earlier write of the
+// call took effect, it records that write in c.out instead of repeating it (rule: receipts).
 func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	c.out = callOutcome{}
-	// A record that adds anything could undo what an earlier call of the batch has decided. So it waits for the
-	// next batch, unless its call is the first.
+	// A causal record that adds anything could undo the decision of an earlier call in the batch, so only the first
+	// call may add one.
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
 		return callDecision{postpone: true}, nil
 	}
 	seen := &b.pending.Found
 	if c.runsFunction {
-		seen = new(*seen) // A slow function outlasts the batch.
+		// Make a copy, because a slow function may outlive the batch.
+		seen = new(*seen)
 	}
 	switch writeOutcome, ballot := c.proposal.Fate(&b.found); {
 	case writeOutcome == paxos.Lost:
@@ -196,7 +199,7 @@ func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	return callDecision{}, c.failure.Because(errOutcomeUnknown)
 }
 
-// noteSent puts the call's write in doubt under a ballot.
+// noteSent records that the call's write is being sent under the ballot.
 func (c *strongCall) noteSent(ballot uint64) {
 	if c.written == nil {
 		c.written = c.oneWrite[:0]
@@ -205,7 +208,7 @@ func (c *strongCall) noteSent(ballot uint64) {
 	c.written = append(c.written, sentWrite{ballot, c.out.wrote})
 }
 
-// writtenUnder gives the write that the call has sent under a ballot, or nil.
+// writtenUnder returns the write that the call has sent under a ballot, or nil.
 func (c *strongCall) writtenUnder(ballot uint64) *vclock.Set {
 	for _, w := range slices.Backward(c.written) {
 		if w.ballot == ballot {
@@ -215,8 +218,8 @@ func (c *strongCall) writtenUnder(ballot uint64) *vclock.Set {
 	return nil
 }
 
-// resolvePossiblyPurged has a read find out whether a value was deleted, and repair. The call leaves the queue
-// for that, since the read may need a ballot itself.
+// resolvePossiblyPurged runs a Quorum read to find out whether a value was deleted and purged, and to repair the
+// owners. The call leaves the queue first, because the read may need a ballot itself.
 func (c *strongCall) resolvePossiblyPurged() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)

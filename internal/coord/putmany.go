@@ -13,11 +13,11 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// PutMany carries out the writes whose entry in failed is nil, and sets that entry where one
-// fails. Their values must not change afterwards, since hints may follow.
+// PutMany performs each writes[i] for which failed[i] is nil, and stores any error in failed[i]. The values must
+// not be modified afterwards, because hints may still refer to them.
 //
-// Plain writes go together, and of several to one key only the last. Causal and sloppy ones go
-// one by one, in their order, and with them all others to the same key.
+// Plain writes are batched, and only the last write to each key is sent. If a key has a causal or sloppy write, all
+// its writes run individually, in order.
 func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
 	allSingly := session.Of(ctx) != nil || len(writes) == 1 || c.mustForwardWrites()
 	var sequences [][]int
@@ -64,23 +64,23 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 	}
 }
 
-// A keyWrite is one write among those that go together.
+// A keyWrite tracks one key of a batched write.
 type keyWrite struct {
 	tally
-	index   int // in the call
+	index   int // the write's index in the call
 	failure Failure
 	targets []cluster.Target
 	acked   replica.Record // what the caller was told is stored, if anything
 }
 
-// A writeGroup is writes that were sent together.
+// A writeGroup is the state of a batched write.
 type writeGroup struct {
 	coord       *Coordinator
 	start       time.Time
 	keys        []keyWrite
 	answered    chan *ownerBatch
-	outstanding int // shares
-	// The targets and answers of all keys lie in one piece of memory each, unless a key has more.
+	outstanding int // number of unanswered batches
+	// targets and answers are the backing arrays for the slices of all keys.
 	targets []cluster.Target
 	answers []Answer
 }
@@ -91,19 +91,20 @@ var (
 	answerSlices   run.SlicePool[Answer]
 )
 
-// free ends the use of the group.
+// free returns the group's memory to the pools.
 func (b *writeGroup) free() {
-	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))]) // A write that was refused has used the next one.
+	// Include one more element, which a refused write may have filled.
+	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))])
 	targetSlices.Put(b.targets)
 	answerSlices.Put(b.answers)
 }
 
-// putBatched sends plain writes with one message to each owner. It gives those that must go
-// on one by one: superseded ones, and under the same dot those that met a newer epoch.
+// putBatched sends plain writes with one message per owner. It returns the indexes of the writes that must continue
+// individually, because they were superseded or met a newer epoch.
 func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
 	v, deadline, err := c.beginCall(ctx)
 	if len(todo) == 0 || err != nil || c.store.WriteAdmission() != replica.OK {
-		return todo // each finds out why
+		return todo // The individual writes report the error.
 	}
 	fail := func(i int, err error) {
 		failed[i] = err
@@ -221,8 +222,8 @@ func (b *writeGroup) awaitNextAnswer(ctx context.Context, until time.Time) bool 
 	return true
 }
 
-// keepHints has hints kept for the owners that missed an acknowledged write. It leaves the
-// wait for late answers to a worker, and ends the use of the group.
+// keepHints stores hints for the owners that missed an acknowledged write, and frees the group. A worker waits for
+// late answers first.
 func (b *writeGroup) keepHints(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
 		b.free()

@@ -23,29 +23,29 @@ type keyQueues struct {
 	byKey map[string]*keyQueue
 }
 
-// A keyQueue is the calls that need a ballot for one key, usually in the order of their arrival. One of them has
-// the turn: it begins a batch, or makes the next decision in it, or has the result sent. A caller's function
-// runs on that caller's goroutine, so its call is handed the turn. Any call may leave at any time.
+// A keyQueue holds the calls that need a ballot for one key, usually in arrival order. One call has the turn, which
+// is the right to prepare a batch, make its next decision, or send it. An Update's function must run on its
+// caller's goroutine, so that call is handed the turn. Any call may leave at any time.
 type keyQueue struct {
 	key string
 
-	// These are guarded by the lock of the queues.
+	// Coordinator.queues guards the following fields.
 	calls  []*strongCall
-	active *strongCall        // has the turn; nil while a phase that is shared has it
-	cancel context.CancelFunc // ends that phase
+	active *strongCall        // holds the turn; nil during a shared phase
+	cancel context.CancelFunc // cancels the shared phase
 	batch  *batch             // nil unless a ballot is promised; only the active call changes it
-	// hasRejoined says that a call has come back from a slow function since the queue was last reordered.
+	// hasRejoined means that a call has come back from a slow function since the queue was last reordered.
 	hasRejoined bool
 
 	runTime runTimeEstimate // needs no lock
 
 	// The rest belongs to the active call.
-	lastPrepare time.Duration // how long it took, with its wait for the ballots of other nodes
+	lastPrepare time.Duration // includes waiting for other nodes' ballots
 	retryState
-	// hasPrepared says that the key has had a ballot since the queue began.
+	// hasPrepared means that the key has had a ballot since the queue began.
 	hasPrepared bool
 
-	oneCall [1]*strongCall // memory for calls
+	oneCall [1]*strongCall // inline storage for calls
 }
 
 // joinQueueLocked puts the call at the end of its key's queue.
@@ -99,18 +99,16 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.Because(err)
 }
 
-// nextActiveLocked gives the call that is to have the turn between two steps: the oldest, unless calls that have ended
-// are yet to wake up and leave. The queue must not be empty.
+// nextActiveLocked returns the call that gets the turn next: a finished call that has yet to leave, or else the
+// oldest. The queue must not be empty.
 //
-// So no batch begins beside such calls. Their callers often come back at once, and can then share the next ballot.
-// Otherwise they would just miss its prepare, and two halves of the callers would take turns
-// (TestNextBatchAwaitsEndedCalls).
+// The next batch thus waits for finished calls, whose callers often come back at once. Otherwise they would just
+// miss its prepare, and the callers would split into two alternating halves (TestNextBatchAwaitsEndedCalls).
 func (q *keyQueue) nextActiveLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
 }
 
-// giveTurnLocked gives the turn to another call of the queue.
 func (q *keyQueue) giveTurnLocked(to *strongCall) {
 	q.active = to
 	to.turn.Set()
@@ -129,16 +127,16 @@ func (c *strongCall) leaveQueue() {
 	}
 }
 
-// leaveQueueLocked takes the call out of its queue, and gives the open batch if nobody is left to end it.
+// leaveQueueLocked takes the call out of its queue, and returns the open batch if nobody is left to end it.
 //
-// A call may leave between its decision and the accept (rule: known-outcome). TestSimDeclineRestsOnWhatIsChosen stages this:
+// A call may leave between its decision and the accept (rule: known-outcome). TestSimDeclineRestsOnWhatIsChosen tests this:
 //
 //  1. Call X writes, and call Y decides on X's value. So X's write cannot be taken out of the batch any more.
 //  2. X's caller gives up, and is told that nothing was applied.
-//  3. The batch must not be sent. It is void, and Y decides again under the next ballot.
+//  3. The batch must not be sent. It is cancelled, and Y decides again under the next ballot.
 //
-// In a long queue some call runs out of time in every batch, so none would ever be sent. The batch after a void one
-// therefore insists: it is sent all the same, and X is told that its outcome is unknown (TestSimBusyKeyRecoversFromAPause).
+// In a long queue some call times out in every batch, so no batch would ever be sent. The batch after a cancelled
+// batch is therefore uncancellable, and X gets an unknown outcome (TestSimBusyKeyRecoversFromAPause).
 func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	q := c.queue
 	if q == nil {
@@ -198,7 +196,8 @@ func (c *strongCall) runUserFunction(function func()) {
 			<-left
 			c.overran = took
 		}
-		c.lease = max(c.lease, 2*took) // it has not hung, so a second run is worth waiting for
+		// The function has returned, so allow enough time for a second run.
+		c.lease = max(c.lease, 2*took)
 	}()
 	function()
 }

@@ -24,62 +24,63 @@ import (
 type readCall struct {
 	call
 	op           replica.Op
-	key          []byte          // of a string, so it never changes
-	requestFlags replica.Request // its flags say how firm the answers must be
+	key          []byte          // aliases a string, so it never changes
+	requestFlags replica.Request // select which doubts make an answer contested
 	moving       bool            // the partition is moving
-	sentEpoch    uint64          // the epoch
-	until        time.Time       // the deadline of the requests
-	// excluded are owners, by UID, that the next read takes for failed without asking them.
+	sentEpoch    uint64
+	until        time.Time // the deadline of the requests
+	// excluded lists the UIDs of owners that the read treats as failed without asking them.
 	excluded []uint64
-	// prepare makes the next read the first phase of a ballot.
+	// prepare, if not nil, turns the read into a Paxos prepare.
 	prepare  *paxos.Prepare
-	prepared paxos.Prepare // memory for prepare
+	prepared paxos.Prepare // inline storage for prepare
 	// self is the index of this node among the targets of a prepare, and notePromise is noteLocalPromise, bound once.
 	self        int
 	notePromise owner.Answer
 	// asksAll has the next read ask all targets at once.
 	asksAll bool
-	// optional says that the caller can do without the next read, which therefore waits for no owner that stands still.
+	// optional means that the caller can do without this read, so it does not wait for unresponsive owners.
 	optional bool
 
 	// Guarded by mu.
-	caller         context.Context // while it waits: its room.Claim counts the values
+	caller         context.Context // its room.Claim is charged for the values; nil after the wait
 	neededMemory   int             // see readResult
 	state          replica.Read
 	start, hedgeAt time.Time
 	first          int    // targets[:first] are asked at the start
 	asked          int    // targets[:asked] were asked
-	epoch          uint64 // the newest that a refusal named
-	horizon        uint64 // the highest that an old owner told
-	contested      uint64 // a bit for each target whose answer is not firm
-	promised       uint64 // the highest promise that stands against the prepare
+	epoch          uint64 // the newest epoch reported in a refusal
+	horizon        uint64 // the highest GC horizon, ignoring incoming owners
+	contested      uint64 // a bit for each target whose answer is contested
+	promised       uint64 // the highest promise that refused the prepare
 	answers        []Answer
 	records        []replica.Record // by target; the memory of their values is used again
 }
 
-// A readResult is how a readCall stood when the coordinator stopped waiting.
+// A readResult is the state of a readCall when the coordinator stopped waiting.
 type readResult struct {
 	replica.Verdict
 	Found
 	start            time.Time
 	holders          uint64 // a bit for each target that is known to hold the record
-	contested        uint64 // and for each whose answer is not firm
-	promised         uint64 // the highest that stands against a prepare
+	contested        uint64 // a bit for each target whose answer a ballot may undo
+	promised         uint64 // the highest promise that refused a prepare
 	agreed           bool   // all answers were the same
 	possiblyPurged   bool   // see replica.Read.Disputed
 	spansRound       bool   // see replica.Read.SpansRound
 	digestMismatch   bool   // digests differed, so the record is not known
-	allDamaged       bool   // every copy is
-	behindHorizon    bool   // the record lies behind an old owner's horizon
-	ownerReconnected bool   // see call.returned
+	allDamaged       bool
+	behindHorizon    bool // the record lies behind an old owner's horizon
+	ownerReconnected bool
 	epoch            uint64
-	// needsBallot says that the record is not chosen, so that the read will end with a ballot.
+	// needsBallot means that the record is not chosen, so that the read will end with a ballot.
 	needsBallot bool
-	// repairRefused says that this ballot has to find the record where it is, since its write-back was refused.
+	// repairRefused means that read repair was refused, so the ballot must ask all live owners to find the record.
 	repairRefused bool
-	// repairResponders are the owners, by UID, that have answered a write-back which was overwritten.
+	// repairResponders lists the UIDs of the owners that answered a read repair which met a newer write.
 	repairResponders []uint64
-	// neededMemory is the size of a value for which the caller had no room. All else is then zero.
+	// neededMemory is the size of a value that exceeded the caller's memory budget. If it is set, all other fields
+	// are zero.
 	neededMemory int
 }
 
@@ -89,8 +90,7 @@ func (c *Coordinator) newReadCall() *readCall {
 	return r
 }
 
-// read asks the targets, which it may reorder, until enough have answered. Unless it succeeds
-// it reports to f. Afterwards c must not be used.
+// read asks the targets, which it may reorder, until enough have answered. On failure it fills in f. It releases c.
 func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time) readResult {
 	defer c.release()
 	c.coord.watchdog.wake()
@@ -146,7 +146,7 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 		return readResult{neededMemory: n}
 	}
 	s := &c.state
-	// If a spare has had its turn, then the silent owners are not merely waiting for theirs.
+	// A hedged prepare has succeeded, so the silent owners are slow rather than waiting for another ballot's lease.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.noteSilentLocked(run.Now())
 	}
@@ -190,8 +190,8 @@ func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.
 	return out
 }
 
-// withoutReplacedLocked takes the seals from the join of the answers whose values one of the owners has replaced
-// (rule: missed-seal). If there are any, no owner holds the result.
+// withoutReplacedLocked removes from the merged record the no-op copies of values that some owner has replaced
+// (rule: missed-seal). If it removes any, it clears out.holders, because no owner holds the result.
 func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.WithoutReplaced(joined, own)
@@ -203,8 +203,8 @@ func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult)
 	return joined
 }
 
-// encodeRequests puts one request for each target into head, all of the same size. With digests only the
-// first owner and the spares are asked for the whole record.
+// encodeRequests writes one equally sized request per target into c.head. With digests, only the first request and
+// hedged requests ask for the full record.
 func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
 	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
@@ -248,7 +248,8 @@ func (c *readCall) claimNextTarget() int {
 	return c.asked - 1
 }
 
-// askMore asks the next target. During a move it asks all, since that one may be of the wrong side.
+// askMore asks the next target. During a partition move it asks all remaining targets, because the next might not
+// count towards the quorum that is short.
 func (c *readCall) askMore() {
 	for i := c.claimNextTarget(); i >= 0; i = c.claimNextTarget() {
 		c.askTarget(i)
@@ -258,7 +259,7 @@ func (c *readCall) askMore() {
 	}
 }
 
-// askTarget asks target i, unless that is -1, and does not block. It leads to one call of note.
+// askTarget asks target i without blocking, which leads to one call of noteAnswer. It does nothing if i is -1.
 func (c *readCall) askTarget(i int) {
 	if i < 0 {
 		return
@@ -286,7 +287,7 @@ func (c *readCall) prepareLocally(i int) {
 	c.coord.owner.Prepare(c.sentEpoch, *c.prepare, c.until, c.notePromise)
 }
 
-// noteLocalPromise takes this node's answer to the prepare.
+// noteLocalPromise handles this node's answer to the prepare.
 func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecord, higher uint64) {
 	if status != replica.OK {
 		held.Horizon = paxos.Dot(higher)
@@ -311,7 +312,7 @@ func (c *readCall) readLocally(i int) {
 	}
 }
 
-// Complete takes the answer of another node. It must not block.
+// Complete handles the answer of another node. It must not block.
 func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
 		c.noteAnswer(int(tag), store.LocalRecord{}, 0, errs.FromCall(err))
@@ -326,7 +327,7 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 }
 
 // noteAnswer counts the answer of target i, asks another one if it failed, and drops its reference.
-// With Superseded, held.Horizon is the promise that stands against the prepare.
+// With Superseded, held.Horizon is the promise that conflicts with the prepare.
 func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
@@ -334,7 +335,7 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// Another owner has left out the doubts that the request does not ask for. Those of this node go here.
+	// A remote owner has already filtered its doubts by the request's flags. The local answer is filtered here.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}
@@ -343,13 +344,13 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	took := run.Since(c.start)
 	c.answers[i] = Answer{true, err, took}
-	// The time says nothing of an owner that was asked late, or at which a prepare has waited for its turn.
+	// The elapsed time is no latency sample if the owner was asked late, or if the prepare waited for a lease.
 	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[i].RoundTrip()
 	if err == nil && i < c.first && !waitedForTurn {
 		c.targets[i].NoteRead(c.start.Add(took), took)
 	}
 	switch {
-	case !c.waiting: // the coordinator may be using the joined value
+	case !c.waiting: // the coordinator may be using the merged value
 	case err == nil && !room.Take(c.caller, RoomFor(&held.Record)):
 		c.neededMemory = RoomFor(&held.Record)
 		c.wakeLocked()
@@ -368,8 +369,7 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		c.epoch = max(c.epoch, epoch)
 		c.state.Fail(i)
 	}
-	// A prepare that is refused gives up at once. The rest may hang, and meanwhile it would hold the key
-	// against the higher ballot.
+	// A refused prepare gives up at once. Waiting for owners that may hang would block the higher ballot.
 	if c.state.Verdict() != replica.Pending || err == errs.Stale || err == errs.Superseded {
 		c.wakeLocked()
 	}
@@ -389,7 +389,7 @@ func (c *readCall) copyValueLocked(i int, value []byte) []byte {
 	return append(c.records[i].Value, value...)
 }
 
-// checkTimeouts ends the wait at the deadline, and before that asks a spare owner when it is time.
+// checkTimeouts ends the wait at the deadline, and sends a hedged request when one is due.
 func (c *readCall) checkTimeouts(now time.Time) {
 	c.mu.Lock()
 	if now.After(c.deadline) {
@@ -402,10 +402,11 @@ func (c *readCall) checkTimeouts(now time.Time) {
 		c.mu.Unlock()
 		return
 	}
-	c.refs.Add(1) // The coordinator waits, so it still holds one.
+	c.refs.Add(1) // safe, because the waiting coordinator still holds a reference
 	defer c.release()
 	hedge := now.After(c.hedgeAt) && c.asked < len(c.targets) && defences.SpareReads
-	if hedge && c.prepare == nil { // a prepare may only be waiting for its turn
+	if hedge && c.prepare == nil {
+		// A slow prepare does not count against an owner, because it may be waiting for a lease.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
 		c.noteSilentLocked(now)
@@ -421,8 +422,9 @@ func (c *readCall) checkTimeouts(now time.Time) {
 	c.endIfSilent(awaited)
 }
 
-// endIfSilent probes the owners for which a read still waits although it is dispensable, or cannot succeed and only asks
-// whether any copy is whole. One with a slow disk is worth that wait, but one that stands still may never answer.
+// endIfSilent ends the read if an awaited owner ignores a probe. It is for reads that are optional, or that have
+// failed and only wait to learn whether any copy is intact. A slow disk is worth that wait, but a frozen node may
+// never answer.
 func (c *readCall) endIfSilent(awaited []*cluster.Node) {
 	for _, n := range awaited {
 		overdue := n.ProbeOverdue()
@@ -434,7 +436,7 @@ func (c *readCall) endIfSilent(awaited []*cluster.Node) {
 	}
 }
 
-// unansweredLocked gives the owners that were asked, and have yet to answer.
+// unansweredLocked returns the owners that were asked, and have yet to answer.
 func (c *readCall) unansweredLocked() (owners []*cluster.Node) {
 	for i := range c.asked {
 		if !c.answers[i].Done {
@@ -444,7 +446,7 @@ func (c *readCall) unansweredLocked() (owners []*cluster.Node) {
 	return owners
 }
 
-// noteSilentLocked counts the time so far against the first targets that have not answered.
+// noteSilentLocked records the elapsed time as a latency sample for each initial target that has not answered.
 func (c *readCall) noteSilentLocked(now time.Time) {
 	for i := range min(c.first, c.asked) {
 		if !c.answers[i].Done {
@@ -453,8 +455,8 @@ func (c *readCall) noteSilentLocked(now time.Time) {
 	}
 }
 
-// dropLargeValues lets large values go when the coordinator leaves: a slow owner may keep the call for long.
-// Answers no longer touch the values then.
+// dropLargeValues releases large buffers when the coordinator leaves, because a slow owner may keep the call alive
+// for long. Late answers do not touch the buffers.
 func (c *readCall) dropLargeValues() {
 	for i := range c.records {
 		if cap(c.records[i].Value) > maxRetainedValueBytes {

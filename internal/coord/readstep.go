@@ -1,10 +1,10 @@
 package coord
 
-// maxReadPolls is how often a read looks again at owners that are about to agree, before it takes a ballot.
-// They differ during every accept, and a ballot of the read's own would make the next reads differ too.
+// maxReadPolls limits how often a read polls disagreeing owners before it takes a ballot. Owners disagree briefly
+// during every accept, so a ballot by this read would disturb the next reads in turn.
 const maxReadPolls = 5
 
-// readFacts are what one attempt of a read has found, and what the earlier ones have tried.
+// readFacts summarizes the attempts of a read so far.
 type readFacts struct {
 	strong bool // the level is Strong
 
@@ -12,27 +12,27 @@ type readFacts struct {
 	levelMet         bool // as many owners have answered as the level needs
 	ownerReconnected bool // an owner that could not be asked is back
 	digestMismatch   bool // digests differed, so the record is not known
-	spansRound       bool // it found nothing, under horizons of which one is new to it
-	possiblyPurged   bool // a value that another owner has purged needs more witnesses
+	spansRound       bool // nothing was found, and the GC horizon advanced during the read
+	possiblyPurged   bool // too few owners confirm a value that another may have purged
 
 	mustBeChosen bool // the record may be returned only if it is chosen
 	chosen       bool
 	expired      bool
 	agreed       bool // all answers were the same
-	canAskOthers bool // enough owners are left, and responsive, to do without those that are not firm
+	canAskOthers bool // the level can be met without the contested owners
 
 	polls  int
 	search uncontestedSearch
 }
 
-// A uncontestedSearch is how far a read has got with answers that are equal, but not firm.
+// An uncontestedSearch is a read's progress in looking for owners whose answers no open ballot can undo.
 type uncontestedSearch uint8
 
 const (
 	notSearched uncontestedSearch = iota
-	// askedOthers: the attempt has left out the owners that were not firm.
+	// askedOthers means that the attempt excluded the owners with contested answers.
 	askedOthers
-	// othersNoHelp: no majority can be had without those owners.
+	// othersNoHelp means that there is no majority without the contested owners.
 	othersNoHelp
 )
 
@@ -40,17 +40,17 @@ const (
 type readStep uint8
 
 const (
-	stepAnswer              readStep = iota // write back what the owners lack, and return
-	stepFail                                // unless a newer epoch helps
-	stepAwaitMemory                         // and read again
-	stepRetry                               // at once
-	stepRetryWithoutDigests                 // again, without digests
-	stepAskOthers                           // again, without the owners that were not firm
-	stepPoll                                // again, after a moment
+	stepAnswer      readStep = iota // repair stale owners and return
+	stepFail                        // fail, unless there is a newer epoch
+	stepAwaitMemory                 // wait for memory and retry
+	stepRetry                       // retry at once
+	stepRetryWithoutDigests
+	stepAskOthers // retry without the contested owners
+	stepPoll      // retry after a short pause
 	stepBallot
 )
 
-// nextStep is the read's decision (rule: firm).
+// nextStep returns the step that the read must take (rule: firm).
 func (f readFacts) nextStep() readStep {
 	switch {
 	case f.lacksMemory:
@@ -69,18 +69,20 @@ func (f readFacts) nextStep() readStep {
 		return stepRetryWithoutDigests
 	case !f.mustBeChosen:
 		return stepAnswer
-	case f.chosen && f.strong && f.expired: // a node with a slower clock would still find the value
+	case f.chosen && f.strong && f.expired:
+		// Delete the expired value, or a node with a slower clock would still find it.
 		return stepBallot
 	case f.chosen:
 		return stepAnswer
-	case f.agreed && f.search == notSearched && f.canAskOthers: // as after a crash; the others may be firm
+	case f.agreed && f.search == notSearched && f.canAskOthers:
+		// This is typical after one owner has crashed. The other owners' answers may be uncontested.
 		return stepAskOthers
 	}
 	return f.stepWhileContested()
 }
 
-// stepWhileContested goes on with a record that no firm majority holds. A Strong read does not wait for owners that agree,
-// since the promises against which it is not firm have outlasted their leases.
+// stepWhileContested chooses between polling and a ballot when the record is not known to be chosen. A Strong read
+// does not poll owners that agree, because the conflicting ballots have already outlasted their leases.
 func (f readFacts) stepWhileContested() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {

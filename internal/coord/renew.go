@@ -11,36 +11,36 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A strongMutation is a change of a counter, set or map on its way through the ballots of its key.
+// A strongMutation tracks a change to a counter, set or map across its Paxos attempts.
 //
 // A change whose own ballot was not chosen is given a new dot before it is acknowledged (rule: renewed-dot).
-// TestSimChangeOutlastsALostBallot stages why:
+// TestSimChangeOutlastsALostBallot shows why:
 //
-//  1. An element is added under ballot 10, which is outbid. Owner A has the record.
+//  1. An element is added under ballot 10, which is preempted. Owner A has the record.
 //  2. Ballot 20 lacks the element, and reaches only C. There a change at One is made on top of it. All ballots share
 //     one actor, so the context of that change claims the dot 10.
 //  3. Ballot 30 finds the record of ballot 10 at A, and is chosen. So the element has taken effect.
 //  4. A merge with C's change would take the element under the dot 10 for removed.
 type strongMutation struct {
 	*crdt.Mutation              // nil while a Step has added nothing
-	dots           []vclock.Dot // that it has had in its batches
-	value          valueBuffer  // for what it makes of the key's value, which paxos.Draft.Write copies
+	dots           []vclock.Dot // the dots of all attempts so far
+	value          valueBuffer  // scratch space for the new value
 }
 
-// lastUsableStamp is the highest that leaves a change room for its dots. No clock reaches it, but a Put may store
-// bytes that read as a counter with any stamp.
+// lastUsableStamp is the highest timestamp above which a mutation can still get dots. No clock reaches it, but a
+// Put may store bytes that decode as a counter with any timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
-// issueDot gives the change its dot in the batch that has found f, above a stamp.
+// issueDot returns and remembers the mutation's dot for this attempt: f's ballot, or above+1 if that is higher.
 func (c *strongMutation) issueDot(f *paxos.Found, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
 }
 
-// adoptScriptValue makes the change out of the value that the function of a Step has made of the siblings alive, and returns
-// the value to write. That function knows no ballot, so it makes its dots up. They follow the key's version, and a change
-// at a low level may claim them by a seal or a lost ballot. So they give way to the dot of this batch.
+// adoptScriptValue derives the mutation from the value that a Redis script produced, and returns the value to
+// write. The script knows no ballot, so it invents dots just above the key's version. A concurrent change may
+// already cover those dots through a no-op or a lost ballot, so they are replaced by this batch's dot.
 func (c *strongMutation) adoptScriptValue(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
@@ -62,16 +62,16 @@ func (c *strongMutation) adoptScriptValue(f *paxos.Found, alive []vclock.Sibling
 	return state.Append(nil)
 }
 
-// mergedContext joins the contexts of the values that are counters, sets or maps, also if these are of different kinds.
+// mergedContext merges the contexts of the values that are counters, sets or maps, also if these are of different kinds.
 func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
 	for _, s := range alive {
-		state, _ := crdt.Decode(s.Value) // Any other value has seen nothing.
+		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
 		seen = seen.Join(state.Context())
 	}
 	return seen
 }
 
-// confirm is strongCall.confirm for a call that makes the change.
+// confirm implements strongCall.confirm by renewing the mutation's dot.
 func (c *strongMutation) confirm(call *strongCall, f *paxos.Found, now time.Time) (callDecision, error) {
 	d, err := c.renewDot(f, now, call.out.wrote.Max())
 	if err != nil {
@@ -81,8 +81,8 @@ func (c *strongMutation) confirm(call *strongCall, f *paxos.Found, now time.Time
 	return d, nil
 }
 
-// renewDot decides for a change whose receipt is in f. applied is the dot of the record with which it has taken effect.
-// The error is errOutcomeUnknown if a merge may have taken the change away since.
+// renewDot rewrites a mutation whose receipt is in f under a new dot. applied is the dot of the record in which it
+// took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
 func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.leavesItem() {
 		return callDecision{}, nil
@@ -96,11 +96,12 @@ func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.
 		return callDecision{}, nil
 	case !found && f.HasMergedSince(applied):
 		return callDecision{}, errOutcomeUnknown
-	case wrongType != nil, state.Kind() == 0: // Another value has replaced it.
+	case wrongType != nil, state.Kind() == 0:
+		// A value of another type has replaced the mutated value.
 		return callDecision{}, nil
 	}
 	// A single value keeps its version, since callers see no change, and their conditions must still hold. A merge with
-	// a change at a low level may now show more, and so gets a new one.
+	// a change below a majority may now show more, and so gets a new one.
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot

@@ -17,42 +17,41 @@ const (
 	// initialLease is how long a ballot holds its key at the owners, and so the longest that others wait
 	// for a proposer that has died. It doubles each time that a queue turns out to need longer.
 	initialLease = 100 * time.Millisecond
-	// maxBallotAhead bounds how far a ballot is stamped ahead of its arrival. A queue that plain writes keep
-	// overtaking takes a lead, to get above those that are on their way.
+	// maxBallotAhead limits how far a ballot is ahead of the time at which it reaches the owners. A queue that
+	// keeps losing to plain writes picks future timestamps, to get above the writes in flight.
 	maxBallotAhead = 50 * time.Millisecond
-	// maxBackoff bounds the pause between the ballots of a queue that keeps failing.
+	// maxBackoff limits the pause between the ballots of a queue that keeps failing.
 	maxBackoff = 50 * time.Millisecond
-	// maxLowBallots is how many low ballots a queue tries before it takes one of the present time. Each
-	// refusal names a higher stamp: the closed timestamp, or the promise of one of the owners.
+	// maxLowBallots is how many ballots just above the record a queue tries before it uses the current time. Each
+	// refusal reveals a higher lower bound: the closed timestamp or an owner's promise.
 	maxLowBallots = 6
 	// slowAccept is the time from which an accept may outlast even the longest lease of a rival's ballot.
 	slowAccept = paxos.MaxLease / 2
 )
 
-// retryState are what a queue knows of its ballots since the last one that was chosen. They decide the stamp and the lease
-// of the next one. The owners refuse a ballot that is too low, so a mistake here costs time or a write at a low level,
-// but never the order of strong calls. Whether a batch is retried at all is decided by paxos.BatchFacts.Next.
+// retryState is what a queue has learned since its last chosen ballot. It determines the next ballot's timestamp
+// and lease. Owners refuse ballots that are too low, so a mistake here can cost time or a write below a majority,
+// but never linearizability. paxos.BatchFacts.Next decides whether to retry at all.
 type retryState struct {
-	failed         int           // the ballots that were outbid, low ones aside
-	lease          time.Duration // the next ballot needs at least this one
-	above          uint64        // the next ballot must be above this stamp
-	fastestPrepare time.Duration // the quickest prepare so far
+	failed         int           // number of preempted ballots, except low ballots
+	lease          time.Duration // minimum lease of the next ballot
+	above          uint64        // the next ballot must be above this timestamp
+	fastestPrepare time.Duration
 
-	// oneWay is how long a prepare takes to the owners, once other writes or ballots have come first. These are
-	// stamped near the owners meanwhile, so without a lead a distant proposer would always be too late
-	// (TestSimDistantProposerGetsItsTurn).
+	// oneWay is the one-way latency to the owners, set after a lost race. It is added to the next ballot, or a
+	// distant proposer would always lose to nearby writers (TestSimDistantProposerGetsItsTurn).
 	oneWay time.Duration
 
-	slowLosses int           // the accepts that took longer than slowAccept, and were outbid
-	yield      time.Duration // the next ballot waits for so long: see noteLostAccept
+	slowLosses int           // the accepts that took longer than slowAccept, and were preempted
+	yield      time.Duration // delay before the next ballot; see noteLostAccept
 
-	hadCancelledBatch bool // a batch was given up for a call that had left, or was late
+	hadCancelledBatch bool // a call left or timed out before its batch was sent
 
 	onlyNoOp   bool   // the last batch had nothing to write
 	lowBallots int    // the low ballots so far
-	lowAbove   uint64 // the next low ballot must be above this stamp
+	lowAbove   uint64 // the next low ballot must be above this timestamp
 	released   uint64 // the ballot that was given up for a low one
-	// returnedToHigh says that the queue has once gone back from low ballots to one of the present time.
+	// returnedToHigh is set once the queue has switched back from low ballots to the current time.
 	returnedToHigh bool
 }
 
@@ -60,11 +59,11 @@ type retryState struct {
 func (p *ballotPhase) backOff() error {
 	if yield := p.queue.yield; yield > 0 {
 		p.queue.yield = 0
-		_ = run.Pause(p.ctx, min(yield, p.deadline.Sub(run.Now()))) // the context is judged below
+		_ = run.Pause(p.ctx, min(yield, p.deadline.Sub(run.Now()))) // the context is checked below
 	}
 	if failed := p.queue.failed; failed >= 3 {
 		longest := min(time.Millisecond<<min(failed-3, 16), maxBackoff)
-		_ = run.Pause(p.ctx, time.Duration(p.coord.randomUint64()%uint64(longest))) // the context is judged below
+		_ = run.Pause(p.ctx, time.Duration(p.coord.randomUint64()%uint64(longest))) // the context is checked below
 	}
 	if hasTime(p.ctx, p.deadline) {
 		return nil
@@ -76,14 +75,14 @@ func (p *ballotPhase) backOff() error {
 }
 
 // chooseBallot fills in the prepare of a batch. Ballots need not be issued by this node's clock, since the
-// owners promise none twice. So a node whose own stamps are wrong can propose too.
+// owners promise none twice. So a node whose own timestamps are wrong can propose too.
 //
-// A ballot is of the present time at first, and leads that time after a failure. But a batch that writes nothing takes the
-// lowest one that the owners allow (rule: low-seal). The trap "a strong read beside a lone write" stages why:
+// The first ballot is the current time, and retries are slightly ahead of it. A batch that writes nothing takes the
+// lowest ballot that the owners allow (rule: low-seal). The trap "a strong read beside a lone write" shows why:
 //
-//  1. Owners A and B hold a value with the stamp 10, which a read must seal.
-//  2. A put at One with the stamp 50 is acknowledged, and only C has it.
-//  3. A seal under ballot 60 would bring the old value above that put. One under ballot 20 does not.
+//  1. Owners A and B hold a value with the timestamp 10, which a read must re-propose.
+//  2. A put at One with the timestamp 50 is acknowledged, and only C has it.
+//  3. A no-op under ballot 60 would bring the old value above that put. One under ballot 20 does not.
 func (p *ballotPhase) chooseBallot(b *batch) {
 	q := p.queue
 	key := p.failure.Key
@@ -120,7 +119,7 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	}
 }
 
-// randomUint64 gives a number that no other call on any node is likely to give.
+// randomUint64 returns a pseudo-random number that is unlikely to repeat on any node.
 func (c *Coordinator) randomUint64() uint64 {
 	return run.Mix(c.store.Self.Actor + c.randomCounter.Add(1))
 }
@@ -144,7 +143,8 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 		p.coord.releaseBallot(&b.ballot)
 		err = errPreempted
 		q.oneWay = furthest / 2
-	case b.refusedBy != 0: // A proposer with a near majority needs no lead.
+	case b.refusedBy != 0:
+		// Use the measured time if it is shorter, because a proposer with a nearby majority need not run ahead.
 		q.oneWay = max(q.oneWay, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -153,11 +153,11 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 	return err
 }
 
-// foundRecentPlainWrite reports whether a plain write was stamped within about a round trip of the ballot. Others
-// are then likely to be on their way above it, so a batch that writes begins again with a lead.
-// TestSimBallotLeadsAmongPlainWrites stages why:
+// foundRecentPlainWrite reports whether the prepare found a plain write within about a round trip of the ballot.
+// More are then likely in flight, so a writing batch restarts with a future ballot. See
+// TestSimBallotLeadsAmongPlainWrites:
 //
-//  1. Owners A and B promise ballot 10. A put with the stamp 15 is on its way.
+//  1. Owners A and B promise ballot 10. A put with the timestamp 15 is on its way.
 //  2. A gets the ballot's record before the put, and B after it. C is silent.
 //  3. The put has wiped out the receipt, and no majority has said whether the record came first. Its calls end as unknown.
 func (b *batch) foundRecentPlainWrite(trip time.Duration) bool {
@@ -165,22 +165,23 @@ func (b *batch) foundRecentPlainWrite(trip time.Duration) bool {
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
 }
 
-// noteRefusal takes the promise or the record that has stood against a prepare, or 0.
+// noteRefusal records the timestamp of the promise or record that refused a prepare. by is 0 if there was no
+// refusal.
 func (r *retryState) noteRefusal(by uint64) {
 	r.above = max(r.above, by)
-	// A low ballot need not go above the queue's own, whose release has yet to arrive.
+	// Ignore a refusal caused by this queue's own ballot, whose release is still in flight.
 	if by != r.released {
 		r.lowAbove = max(r.lowAbove, by)
 	}
-	// The key has changed since the calls chose to write nothing, and others may have joined them. A distant
-	// proposer would spend all its low ballots behind the near ones, so it first lets the calls decide again.
+	// The key has changed since the calls decided to write nothing, and new calls may have merged. Let them decide
+	// again under a high ballot, or a distant proposer would lose all its low ballots to nearby proposers.
 	if r.onlyNoOp && by > r.released && !r.returnedToHigh {
 		r.onlyNoOp = false
 		r.returnedToHigh = true
 	}
 }
 
-// noteStep takes in how a batch goes on when its calls have decided.
+// noteStep adjusts the next ballot according to the step that batch b took.
 func (r *retryState) noteStep(b *batch, step paxos.BatchStep) {
 	r.onlyNoOp = false
 	switch step {
@@ -197,11 +198,12 @@ func (r *retryState) noteStep(b *batch, step paxos.BatchStep) {
 	}
 }
 
-// lengthenLease has the next ballot ask for twice the lease of b.
+// lengthenLease returns the next ballot ask for twice the lease of b.
 func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
-// noteLostAccept takes the time of an accept that was outbid. If syncs take longer than a lease, two proposers outbid each
-// other for ever. So a queue that loses a slow accept again leaves its rival the time for one. TestSimReadBesideASlowTouch stages this:
+// noteLostAccept records the duration of a preempted accept. If syncs outlast leases, two proposers can preempt
+// each other forever. So from its second slow loss on, a queue pauses long enough for its rival's accept. See
+// TestSimReadBesideASlowTouch:
 //
 //  1. The owners sync the record of ballot 10. Meanwhile its lease ends, and they promise ballot 20.
 //  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 at once.
@@ -216,7 +218,7 @@ func (r *retryState) noteLostAccept(took time.Duration) {
 	}
 }
 
-// notePreempted counts a ballot that has failed. A low one is expected to.
+// notePreempted counts a failed ballot. Low ballots often fail, so they do not increase the backoff.
 func (p *ballotPhase) notePreempted(b *batch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.isLowBallot {

@@ -24,9 +24,9 @@ import (
 )
 
 const (
-	// maxPagePartitions bounds the partitions of one page.
+	// maxPagePartitions limits the partitions of one page.
 	maxPagePartitions = 512
-	// pageCopies are the pages of two owners, and what is joined of them.
+	// pageCopies is how many pages a scan reserves memory for: one each from two owners, and their merge.
 	pageCopies = 3
 	// firstPageWait is how long a scan waits for a page, which may be a megabyte, before it
 	// asks other owners. Each time that happens the wait grows by pageWaitFactor, so that few
@@ -41,12 +41,12 @@ type Scan struct {
 	level   Level
 	detail  owner.Detail
 	packing Packing
-	prefix  string // of the keys, for the owners
-	name    string // the prefix of the names, which is the end of prefix
-	after   string // all keys up to this one have been given
-	lo      uint64 // where the next page begins
+	prefix  string // the key prefix that is sent to the owners
+	name    string // Query.NamePrefix, which is a suffix of prefix
+	after   string // all keys up to this key have been returned
+	lo      uint64 // the first token of the next page
 	end     uint64 // the last token that may have the prefix
-	span    int    // how many partitions it may have
+	span    int    // maximum number of partitions in the next page
 	wait    time.Duration
 	short   bool // the next page is to be short
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
@@ -55,17 +55,18 @@ type Scan struct {
 	older map[uint64]bool
 }
 
-// A Query says what a scan gives.
+// A Query selects the keys that a scan returns.
 type Query struct {
-	// Prefix is what the keys begin with. With that of a group the scan looks at the group's tokens only.
+	// Prefix restricts the scan to keys that begin with it. A group's prefix also restricts it to the group's
+	// tokens.
 	Prefix string
-	// NamePrefix is what the names in that group begin with.
+	// NamePrefix restricts the scan of a group to names that begin with it.
 	NamePrefix string
-	// After is the key behind which the scan begins, unless it is "".
+	// After, if not empty, starts the scan after this key.
 	After string
-	// Detail says how the records are abridged.
+	// Detail says how much of each value is returned.
 	Detail owner.Detail
-	// Packing is that of the keys and values of each page.
+	// Packing says whether the keys and values of a page share memory.
 	Packing Packing
 	// ShortStart makes the first page of a group short, for a caller that may want only a few items.
 	ShortStart bool
@@ -87,12 +88,12 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	return s
 }
 
-// Detail is that of the scan's Query.
+// Detail returns the scan's Query.Detail.
 func (s *Scan) Detail() owner.Detail { return s.detail }
 
-// Page reads the next records, tombstones among them, and reports whether there are more. That
-// may be so after DataLoss too, which skips a partition. The values are the caller's own, and
-// take the place of the last page in the room.Claim of ctx, if there is one. FreePage should follow.
+// Page returns the next records, including tombstones, and reports whether more follow. After errs.DataLoss the
+// scan can continue with the next partition. The caller owns the values, which replace the previous page in the
+// room.Claim of ctx, if any. Call FreePage when done.
 func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err error) {
 	f, claim := Failure{Op: OpScan, Key: s.after, Level: s.level}, room.Of(ctx)
 	deadline, err := s.coord.life.Deadline(ctx)
@@ -102,7 +103,8 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 	if err != nil {
 		return nil, false, f.Because(err)
 	}
-	if s.lo > s.end { // it was to go on behind its group
+	if s.lo > s.end {
+		// The scan was resumed past the end of its group.
 		return nil, false, nil
 	}
 	records, more, err = s.readPage(ctx, f, deadline)
@@ -119,7 +121,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 }
 
 func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
-	failed := map[uint64]error{} // by UID: these are not asked for this page again
+	failed := map[uint64]error{} // owners, by UID, that have failed for this page
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.coord.Readable(ctx, s.level, deadline)
 		err = cmp.Or(err, s.coord.cluster.CheckTime()) // A scan is never handed over to a node with a better clock.
@@ -130,7 +132,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		chosen, spare, tooFew := s.chooseOwners(v, p, failed, &f)
 		switch {
 		case tooFew != nil && len(failed) > 0 && s.span > 1:
-			s.span = 1 // perhaps they failed because of a later partition
+			// The owners may have failed because of a later partition, so retry with only the first.
+			s.span = 1
 			clear(failed)
 			continue
 		case errors.Is(tooFew, errs.DataLoss):
@@ -170,7 +173,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		filled := s.pageFraction(pages)
 		records, last, err := s.mergeAndRepair(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
-			continue // it was found just now, and the next pages will end before it
+			// The corruption was discovered just now. On a retry, the owners' pages end before it.
+			continue
 		} else if err != nil {
 			return nil, false, err
 		}
@@ -184,7 +188,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 	return nil, false, f.Because(fmt.Errorf("%w: owners failed again and again", errs.Timeout))
 }
 
-// advance goes on behind the key last or, if that is nil, behind the token hi.
+// advance moves the scan past the key last or, if last is nil, past the token hi.
 func (s *Scan) advance(hi uint64, last []byte) {
 	if last == nil {
 		s.lo = hi + 1
@@ -193,8 +197,8 @@ func (s *Scan) advance(hi uint64, last []byte) {
 	}
 }
 
-// noteFailedOwners notes who gave no page: those that failed are not asked for it again, unless they only have to be
-// asked for whole values.
+// noteFailedOwners records the owners that returned no page. An owner that failed is not asked for this page again,
+// unless it merely runs an older version.
 func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, failed map[uint64]error) {
 	waited := false
 	for i, a := range answers {
@@ -217,10 +221,12 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 	}
 }
 
-// chooseOwners gives the owners of partition p to ask: no more than the level needs, those with the
-// fewest strikes and stalls and with room, in an order that is the same for partitions with the same owners. spare says
-// that there are others. If too few are left and all the rest are damaged it gives those that
-// are left along with the error, since it matters whether any of them has a good copy.
+// chooseOwners returns a minimal set of owners to ask for partition p. It prefers owners that have not failed,
+// stalled or filled up, and picks the same for all partitions with the same owners. spare reports whether other
+// owners are available.
+//
+// If corruption leaves too few owners, it returns them along with the error, so that the caller can check whether
+// any copy is intact.
 func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
 	f.stranded = s.coord.Stranded(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
@@ -266,8 +272,8 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	return chosen, spare, err
 }
 
-// scanRank is Target.Rank, in which an owner with a full volume follows the near ones. It may lack many values, each of
-// which would be read again.
+// scanRank is like Target.Rank, but ranks an owner with a full volume after the other nearby owners. It may lack
+// many values, each of which would need a reread.
 func scanRank(t *cluster.Target) int {
 	const near = 1
 	if t.Full && t.Rank() <= near {
@@ -276,7 +282,7 @@ func scanRank(t *cluster.Target) int {
 	return 2 * t.Rank()
 }
 
-// rangeAt gives the run of partitions for which the same owners are chosen, from the token lo and before
+// rangeAt returns the run of partitions for which the same owners are chosen, from the token lo and before
 // the partition end.
 func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	first := v.Ring.Partition(lo)
@@ -294,30 +300,30 @@ func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Tar
 	return &tokenRange{lo: lo, hi: min(hi, s.end), owners: chosen}
 }
 
-// Position is where the next page begins: behind a key, and not before a token.
+// Position returns where the next page begins: after the given key, and at or after the given token.
 func (s *Scan) Position() (after string, token uint64) { return s.after, s.lo }
 
-// Resume has a new scan, which was given the key of a Position, go on at its token.
+// Resume continues a scan at the token returned by Position. Query.After must be the key from the same call.
 func (s *Scan) Resume(token uint64) { s.lo = max(s.lo, token) }
 
-// With more nodes than replicas the owners change every few partitions, so most ranges fill only a small
-// part of a page. A page therefore goes on with the ranges behind its first one, and asks for many at
-// once. Tokens are hashes, so what it has read predicts how many will fit.
+// With more nodes than replicas, the owners change every few partitions, so one token range rarely fills a page. A
+// page therefore reads ahead, requesting many ranges at once. Tokens are hashes, so the data read so far predicts
+// how many ranges will fit.
 
 const (
-	// readAheadGrowth is how many times as many tokens as it has read a page asks for at once.
+	// readAheadGrowth limits one read-ahead to this multiple of the tokens already read for the page.
 	readAheadGrowth = 32
-	// readAheadFill is the share of a page that it aims at. The rest allows for a wrong prediction.
+	// readAheadFill is the fraction of a page that read-ahead aims to fill. The rest allows for a wrong prediction.
 	readAheadFill = 0.75
-	// readAheadBytes bounds the answers that it holds at once. Further ones are dropped.
+	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// An owner does not tell how many keys it has passed over for a prefix. So that the work of a page stays
-	// bounded, a range with any key counts as this share of a page at least.
+	// minPrefixedFraction is the least fraction of a page that a non-empty range counts for in a prefix scan. It
+	// limits the work per page, because owners do not report how many keys they skipped.
 	minPrefixedFraction = 1.0 / 64
 )
 
-// readAhead adds further ranges to the records of a page, whose first range had the tokens from first
-// up to s.lo and filled a share of it. It stops at the first trouble, which the next page then deals with.
+// readAhead appends further token ranges to a page. The tokens from first to s.lo have filled the given fraction of
+// it. It stops at the first error or delay, which the next page then handles.
 func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, filled float64, began, deadline time.Time) []Scanned {
 	// The first range has shown how long owners take. The page has to arrive well before its deadline.
 	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
@@ -354,7 +360,7 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 	return records
 }
 
-// planReadAhead gives the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
+// planReadAhead returns the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
 func (s *Scan) planReadAhead(v *cluster.View, end int, reach float64) (wave []*tokenRange) {
 	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < end; {
 		f := Failure{Op: OpScan, Level: s.level}
@@ -372,7 +378,7 @@ func (s *Scan) planReadAhead(v *cluster.View, end int, reach float64) (wave []*t
 	return wave
 }
 
-// pageFraction is the share of a page that the owners' answers for one range fill.
+// pageFraction returns the fraction of a page that the owners' replies for one range fill.
 func (s *Scan) pageFraction(pages []page) (share float64) {
 	for _, p := range pages {
 		share = max(share, float64(p.bytes)/float64(p.maxBytes), float64(len(p.Records))/owner.PageRecords)

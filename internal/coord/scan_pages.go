@@ -17,17 +17,17 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// smallPageBytes is the size up to which a page should come as soon as the answer to a read.
+// smallPageBytes is the largest page that should arrive as fast as a point read, and so serves as a latency sample.
 const smallPageBytes = 64 << 10
 
 // A page is one owner's answer to a scan.
 type page struct {
 	replica.ScanReply
-	memory   *owner.Memory // of the records; merge frees it
+	memory   *owner.Memory // backs the records; mergeAndRepair frees it
 	incoming bool          // see cluster.Target
 	maxBytes int           // the bytes that were asked for
-	keyBytes int           // of the keys
-	bytes    int           // of the keys and values
+	keyBytes int
+	bytes    int // total size of the keys and values
 }
 
 // computeSizes sets the page's sizes.
@@ -42,13 +42,13 @@ func (p *page) computeSizes() {
 type tokenRange struct {
 	lo, hi  uint64
 	owners  []cluster.Target
-	step    pace.Step // for which the page is short enough at all owners
+	step    pace.Step // selects a page size that suits all owners
 	asked   time.Time
-	replies chan pageReply // has room for all owners; never closed
+	replies chan pageReply // buffered for all owners; never closed
 }
 
 type pageReply struct {
-	from int // among the owners
+	from int // index in tokenRange.owners
 	page page
 	err  error
 }
@@ -113,8 +113,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 	}
 }
 
-// pageMemory gives the memory for a page that is asked for among so many ranges. Hundreds of short pages would
-// otherwise keep as many memories alive, each as large as the longest page that it has ever held.
+// pageMemory returns the buffer for one page of a request for the given number of ranges. Only a single range uses
+// the pool, or hundreds of short pages would each pin a large pooled buffer.
 func pageMemory(ranges int) *owner.Memory {
 	if ranges > 1 {
 		return new(owner.Memory)
@@ -122,8 +122,8 @@ func pageMemory(ranges int) *owner.Memory {
 	return owner.NewMemory()
 }
 
-// pageSizeStep gives the step at which a page is short enough for all owners. If one of them can only send full pages, all
-// do, since the shortest page decides how much of the others is used.
+// pageSizeStep returns how far pages must shrink to suit the slowest owner. If any owner can only send full pages,
+// it returns 0, because the shortest page limits how much of the others is used.
 func (s *Scan) pageSizeStep(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.older[t.UID] || s.coord.Stranded(s.level) {
@@ -143,12 +143,13 @@ func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
 	return !s.coord.Stranded(s.level)
 }
 
-// send asks another node for a page, which it puts into m. Somebody waits for the listing of a group as for any call, so
-// only a scan of all keys counts as bulk.
+// send requests a page from another node and decodes it into m. Only a scan of all keys is bulk traffic, because
+// listing a group is latency-sensitive.
 func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error)) {
 	op, msg := s.encodeRequest(to, q, form)
 	answered := func(a cluster.Answer) {
-		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil { // it has no handler
+		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil {
+			// The owner runs an older version without this operation.
 			a.Err = errs.Older
 		}
 		got, err := cluster.Decode(a, func(b []byte) (replica.ScanReply, error) { return replica.DecodeScanReplyInto(m.Records, b) })
@@ -166,7 +167,7 @@ func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, f
 	}
 }
 
-// encodeRequest gives the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
+// encodeRequest returns the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.Form) (replica.Op, []byte) {
 	switch {
 	case s.coord.Stranded(s.level):
@@ -177,7 +178,7 @@ func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owne
 	return owner.OpScanKeys, q.Append(form.Append(nil))
 }
 
-// awaitPages waits for the owners until the given time. It gives the pages that came, and what each owner did.
+// awaitPages waits for the owners until the given time. It returns the pages that came, and what each owner did.
 func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
 	answers = make([]Answer, len(tr.owners))
 	for range tr.owners {
@@ -193,8 +194,8 @@ func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []
 	return pages, answers
 }
 
-// shrinkPages has the next pages of the other owners be shorter, in later scans too. A link may be too thin to carry a full
-// page in the time of a call, or a disk too slow to repair it. With answers, only the owners that are late are meant.
+// shrinkPages reduces the page size of remote owners after a slow page, for later scans too. A link or disk may be
+// too slow to deliver or repair a full page in time. If answers is not nil, only late owners are affected.
 func (tr *tokenRange) shrinkPages(answers []Answer) {
 	if run.Since(tr.asked) < firstPageWait {
 		return
@@ -209,22 +210,22 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 
 // noteFullPage lets pages grow again, if this one was full and twice its size would come well within firstPageWait.
 func (tr *tokenRange) noteFullPage() {
-	usual := 2 * firstPageWait >> tr.step // An allowance doubles the time with each step, but that wait stays.
+	// Answered doubles the expected time with each step. The shift cancels that, because firstPageWait is fixed.
+	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
 	}
 }
 
-// pageMakesProgress reports whether a page that ends with the key last has gone on from where q
-// begins, and not beyond its end.
+// pageMakesProgress reports whether a page's last key lies after the start of q and within its token range.
 func pageMakesProgress(q *replica.ScanRequest, last []byte) bool {
 	token := lsm.Token(last)
 	return token >= q.Lo && token <= q.Hi && (len(q.After) == 0 || store.CompareKeys(last, q.After) > 0)
 }
 
-// mergeAndRepair joins the owners' pages up to the key last, where the shortest one ends; nil if all are
-// whole. A key on which the owners differ is read again, which repairs it. The records of pages may be
-// abridged, so nothing is ever repaired from them. The result ends before a key whose read has run out of time.
+// mergeAndRepair merges the owners' pages up to last, the key at which the shortest page ends. last is nil if all
+// pages cover the whole range. Pages may hold truncated values, so a key on which the owners differ is repaired by
+// a normal read. If that read times out, the result ends before the key.
 func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page) (records []Scanned, last []byte, err error) {
 	for _, p := range pages {
 		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
@@ -252,8 +253,8 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page)
 	return records, last, nil
 }
 
-// readAgain replaces some of the records by what a read gives. The reads run side by side, so that their repairs share
-// syncs. It gives the error of the first that has failed, and how many records precede the first that was not replaced.
+// readAgain rereads the records at the given indexes, in parallel so that their repairs share syncs. It returns the
+// number of leading records that are now valid, and the first error.
 func (s *Scan) readAgain(ctx context.Context, records []Scanned, indexes []int) (good int, err error) {
 	if len(indexes) == 0 {
 		return len(records), nil

@@ -15,7 +15,7 @@ const reorderAbove = maxBatchTime / 5
 // maxSharedLease limits the lease that a function gets because earlier ones were slow.
 const maxSharedLease = 4 * time.Second
 
-// A runTimeEstimate estimates how long the functions of a key's Updates take. It follows a slower run at once.
+// A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
 type runTimeEstimate struct{ nanos atomic.Int64 }
 
 func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
@@ -36,7 +36,7 @@ func (q *keyQueue) reorderLocked() {
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// A call that is in doubt must stay in front, or it could lose its receipt: see markWritesSentLocked.
+	// A call that has sent a write must stay in front, or it could lose its receipt. See markWritesSentLocked.
 	if anyHasSentWrite(q.calls) {
 		return
 	}

@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Stopwatch tells whether an Update has lost its time in its function, and so not in the cluster.
+// A Stopwatch measures an Update's function, to tell whether it or the cluster caused a timeout.
 type Stopwatch struct {
 	began time.Time
 	ran   time.Duration
@@ -17,14 +17,14 @@ type Stopwatch struct {
 // StartStopwatch is called when the Update begins.
 func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
 
-// Ran notes a run of the function, which ends now.
+// NoteRun records a run of the function that began at since and has just ended.
 func (s *Stopwatch) Ran(since time.Time) {
 	s.ran += run.Since(since)
 	s.runs++
 }
 
-// Blame gives the cause of a failure if the function has had nearly all the time until the deadline, and else nil.
-// With more time left, it is the owners that have failed.
+// SlowFunctionError returns an explanatory error if the function used over 80% of the time until the deadline.
+// Otherwise it returns nil, and the owners are to blame.
 func (s *Stopwatch) Blame(deadline time.Time) error {
 	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil

@@ -14,14 +14,14 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Answer is one owner's part in a call.
+// An Answer is the status and latency of one owner's reply.
 type Answer struct {
 	Done bool
 	Err  error
 	Took time.Duration
 }
 
-// ReplicaErrors tells the part of each target in a call that began at start.
+// ReplicaErrors returns each target's error and latency for a call that began at start.
 func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) []ReplicaError {
 	out := make([]ReplicaError, len(targets))
 	for i, t := range targets {
@@ -34,19 +34,21 @@ func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) 
 	return out
 }
 
-// An writeReply is what one owner said to a write.
+// A writeReply is one owner's answer to a write.
 type writeReply struct {
-	err          error      // nil if it has the write
-	unsure       bool       // it may have the write in spite of err
-	newer        vclock.Dot // what it holds, if err is Superseded
-	parentStatus paxos.Use  // what it knows of the write then
-	epoch        uint64     // that it knows
-	contested    bool       // it has a causal write, but beside an open promise
-	// overwritten says that a newer write came before a write-back, whose own call may thus make it again.
+	err          error      // nil if the owner has the write
+	unsure       bool       // the owner may have the write despite err
+	newer        vclock.Dot // the conflicting dot, if err is Superseded
+	parentStatus paxos.Use  // valid if err is Superseded
+	epoch        uint64     // the owner's epoch
+	contested    bool       // the owner stored a causal write while a ballot was open
+	// overwritten means that a newer write arrived before this read repair, so the original writer may retry with a
+	// new timestamp.
 	overwritten bool
 }
 
-// newWriteReply reads an owner's reply. It is the one place that takes the paxos.Use out of an objection's stamp.
+// newWriteReply interprets an owner's reply. It is the only place that decodes the paxos.ParentStatus of a
+// rejection.
 func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epoch uint64) writeReply {
 	switch {
 	case status == replica.OK:
@@ -54,14 +56,15 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 	case status == replica.Superseded && !defences.Restamp:
 		return writeReply{}
 	case status == replica.Superseded && c.store.Clock.Observe(newer.Stamp) != nil:
-		return writeReply{err: errs.ClockSkew, unsure: true} // it took a stamp that others refuse
+		// The owner holds a timestamp that is too far in the future.
+		return writeReply{err: errs.ClockSkew, unsure: true}
 	}
 	return writeReply{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, parentStatus: paxos.UseOf(newer), epoch: epoch}
 }
 
-// A tally counts the owners' answers to one write, made alone or in a batch. An owner votes for the write,
-// objects to it, or fails. One that objects has stored the write too, but holds or has promised something above it.
-// Sets of owners have a bit for each target.
+// A tally counts the owners' answers to one write. Each owner votes for the write, rejects it, or fails. An owner
+// that rejects the write still stores it, but holds or has promised something newer. Sets of owners are bit masks
+// over the targets.
 type tally struct {
 	replica.Write
 	need  replica.Need
@@ -69,29 +72,29 @@ type tally struct {
 
 	// These describe the write, and are set before the first answer.
 
-	// respectsBallots says that the write is ordered with strong calls. It is not simply stamped above a ballot
-	// that stands against it, since a strong write may have been built on it already (rule: plain-once).
+	// respectsBallots means that the write is ordered with strong calls. It must not simply be retried above a
+	// conflicting ballot, which may already have built on it (rule: plain-once).
 	respectsBallots      bool
-	underBallot          bool           // the record is a ballot's, and so is never stamped again
-	isReadRepair         bool           // the record is one that a read has found
+	underBallot          bool // the record is a ballot's, and so is never retried with a new timestamp
+	isReadRepair         bool
 	ignoresRangePromises bool           // see Level.ignoresRangePromises
 	heard                uint64         // the owners that have answered an earlier attempt: see plainWrite.heard
 	earlier              *parentReports // what owners have told in earlier attempts under the same dot, or nil
 
-	// These sum up the answers.
+	// The remaining fields summarize the answers.
 
 	answers []Answer // by target
 	pending int
-	stored  uint64 // the owners that have voted or objected
-	// used, unused and overtaken are the owners that have told that paxos.Use. A vote counts as Used.
+	stored  uint64 // the owners that have voted or rejected the write
+	// These masks hold the owners that reported each paxos.ParentStatus. A vote counts as Used.
 	used, unused, supersededUnseen uint64
 
-	preempted     bool   // an owner has objected with a ballot, or to one
-	overwritten   bool   // a newer write has reached an owner before this write-back
+	preempted     bool   // a rejection named a ballot, or rejected a ballot's record
+	overwritten   bool   // a newer write has reached an owner before this read repair
 	belowLowWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
 	unsure        bool   // an owner that has not voted may have the write
-	stale         bool   // an owner has refused it for its epoch
-	epoch         uint64 // the newest that a refusal named
+	stale         bool   // an owner refused the write's epoch as outdated
+	epoch         uint64 // the newest epoch reported in a refusal
 }
 
 // respectsBallots reports whether the write f is ordered with strong calls.
@@ -107,7 +110,7 @@ func (t *tally) reset(need replica.Need, owners int, start time.Time) {
 
 func (t *tally) noteAnswer(i int, a writeReply) { t.noteTimedAnswer(run.Since(t.start), i, a) }
 
-// noteTimedAnswer counts the answer of target i, which took so long.
+// noteTimedAnswer counts the answer of target i and records its latency.
 func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 	a = t.reinterpretReply(a)
 	t.noteParentStatus(i, a)
@@ -122,7 +125,8 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 		t.Fail(i)
 		t.preempted = true
 		t.unsure = true
-	case rejects && heardBefore: // What supersedes the write there has come since the call began, so it is concurrent.
+	case rejects && heardBefore:
+		// The newer write reached this owner after the call began, so it is concurrent and the answer counts as a vote.
 		a.err = nil
 		t.Ack(i)
 	case rejects:
@@ -138,7 +142,8 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 	t.pending--
 }
 
-// reinterpretReply decides whether an answer is an objection, where the owner cannot know what matters to the write.
+// reinterpretReply turns a vote into a rejection, or the reverse, based on properties of the write that the owner
+// does not know.
 func (t *tally) reinterpretReply(a writeReply) writeReply {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
 	if rejectedByRangePromise && t.ignoresRangePromises {
@@ -156,8 +161,8 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteParentStatus counts the answer of target i to the question whether the write has ever been the newest at that owner. A vote
-// says yes. An objection carries a paxos.Use, and with Untraced the owner counts for neither side. See usage.
+// noteParentStatus records whether the write was ever the newest at target i. A vote means yes. A rejection carries
+// a paxos.ParentStatus, and Untraced counts for neither side. See parentReports.
 func (t *tally) noteParentStatus(i int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
@@ -174,7 +179,7 @@ func (t *tally) noteParentStatus(i int, a writeReply) {
 	}
 }
 
-// result sums up the answers so far.
+// result summarizes the answers so far.
 func (t *tally) result(targets []cluster.Target) writeResult {
 	out := writeResult{Verdict: t.verdict(targets), newer: t.Newer(), epoch: t.epoch}
 	if out.Verdict == replica.Done {
@@ -190,15 +195,13 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 	return out
 }
 
-// isDecided reports whether more answers are of no use. An owner that knows a newer epoch decides
-// that the write goes on in it.
+// isDecided reports whether the attempt has a verdict, or must be repeated in a newer epoch.
 func (t *tally) isDecided(targets []cluster.Target) bool {
 	return t.verdict(targets) != replica.Pending || t.stale
 }
 
-// mayYetSucceed reports whether a write that an owner has objected to can still get its votes, or those of
-// a majority, from owners that are not known to be slow. They are worth a short wait: the write may have
-// been read at them already, and would then take effect a second time if it were made again.
+// mayYetSucceed reports whether responsive owners can still give a rejected write its level or a majority. They are
+// worth a short wait: the write may already have been read there, and a retry would apply it twice.
 func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
@@ -214,8 +217,8 @@ func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 	return t.need.Met(hopeful) || mayGainMajority
 }
 
-// shouldAwaitMoreAnswers reports whether the answers that are missing can change what the caller of a write that has
-// not succeeded is told.
+// shouldAwaitMoreAnswers reports whether the missing answers could change the outcome of a write that has not
+// succeeded.
 func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 	if !t.isReadRepair && t.refusedSoFar() {
 		return true
@@ -226,7 +229,7 @@ func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 	return t.mayYetSucceed(targets) || t.mayYetLearnParentStatus(targets)
 }
 
-// votes has a bit for each target that has acknowledged the write.
+// votes returns a mask with a bit for each target that has acknowledged the write.
 func (t *tally) votes() (set uint64) {
 	for i, a := range t.answers {
 		if a.Done && a.Err == nil {
@@ -236,23 +239,22 @@ func (t *tally) votes() (set uint64) {
 	return set
 }
 
-// isOrderedByMajority reports whether a write at a level above a majority has its place in the key's order, although
-// an owner holds a newer one. A majority has voted for this write, so reads may have shown it, and the newer
-// one cannot have been acknowledged before it began. That would not follow if the newer one had a low level
-// (rule: superseded).
+// isOrderedByMajority reports whether a write can keep its timestamp although some owner holds a newer write. If a
+// majority voted for it, reads may have returned it, and the newer write cannot have been acknowledged before it
+// began. This does not hold if the newer write needed no majority (rule: superseded).
 func (t *tally) isOrderedByMajority(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, t.votes())
 }
 
-// mayHaveBeenRead reports whether a write that is to be stamped again has too few objections to be sure that no
+// mayHaveBeenRead reports whether a write that is to be retried with a new timestamp has too few rejections to be sure that no
 // read has shown it (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.parentStatusMasks(targets)
 	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
 }
 
-// verdict is Verdict, but for a write that may have been read and lacks answers that its level needs in any
-// case. These tell whether it has taken effect, so it waits for them, or fails, and is not stamped again on a guess.
+// verdict is like Verdict, except for a write that may have been read and still lacks answers that its level needs.
+// Those answers show whether it took effect, so the write waits or fails instead of retrying with a new timestamp.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -284,8 +286,8 @@ func (t *tally) refusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
-// fillFailure puts into f how a write stands that has not met its level. An owner that holds a
-// newer write may keep this one as well.
+// fillFailure copies the state of a failed write into f. A superseded write has an unknown outcome, because owners
+// store it anyway.
 func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	f.Received = t.Acked()
 	f.Replicas = ReplicaErrors(targets, t.answers, t.start)
@@ -295,8 +297,8 @@ func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	}
 }
 
-// noteSilent counts a wait in vain for an owner's vote as a slow read. The next writes that meet an objection
-// then do without that owner, long before the failure detector gives it up.
+// noteSilent marks owners as slow if a rejected write waited for them in vain. Later rejected writes then do not
+// wait for them, long before the failure detector reacts.
 func (t *tally) noteSilent(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
@@ -306,7 +308,7 @@ func (t *tally) noteSilent(targets []cluster.Target) {
 	}
 }
 
-// ownersThatStored are the owners that have stored the write, and told whether they hold a newer one.
+// ownersThatStored returns the owners that have stored the write, and told whether they hold a newer one.
 func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)
@@ -317,7 +319,7 @@ func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// maskOfUIDs has a bit for each of the targets that is named.
+// maskOfUIDs returns a bit mask of the targets whose UID is in uids.
 func maskOfUIDs(targets []cluster.Target, uids []uint64) (set uint64) {
 	for i := 0; len(uids) > 0 && i < len(targets); i++ {
 		if slices.Contains(uids, targets[i].UID) {
@@ -327,7 +329,7 @@ func maskOfUIDs(targets []cluster.Target, uids []uint64) (set uint64) {
 	return set
 }
 
-// ownersNeedingHint are the owners for which a hint of the write is of use.
+// ownersNeedingHint returns the UIDs of the owners that may have neither the write nor a newer one.
 func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		voted := a.Done && a.Err == nil
@@ -339,20 +341,21 @@ func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// A parentReports is what the owners have told of a plain write that has met a ballot, in all attempts under
-// one dot. It decides whether a write that another plain one has replaced is made again (rule: plain-once).
+// parentReports collects the owners' reports of whether a plain write was ever visible, over all attempts under one
+// dot. It decides whether an overwritten write is repeated (rule: plain-once).
 //
-// If a majority has had the write as its newest, the one that replaced it cannot have been acknowledged
-// before the call began, so the write counts as made. If a majority never has, nobody can have read it.
-// One owner's word proves neither.
+// If the write was the newest at a majority, its successor cannot have been acknowledged before the call began, so
+// the write counts as applied. If a majority never had it as the newest, nobody can have read it. A single report
+// proves neither.
 type parentReports struct {
-	// used has the UIDs of the owners that have said Used once, and unused of those that have said Unused
-	// or refused it each time. An owner may forget a vote, so one whose answer was missed is in neither.
+	// used lists the UIDs of the owners that ever answered Used. unused lists those that answered Unused, or
+	// refused the write, in every attempt. Owners can forget votes, so one missed answer excludes an owner from
+	// unused.
 	used, unused []uint64
 	verdict      paxos.Use
 }
 
-// parentStatusMasks joins the answers so far with those of earlier attempts.
+// parentStatusMasks merges the answers so far with those of earlier attempts.
 func (t *tally) parentStatusMasks(targets []cluster.Target) (used, unused uint64) {
 	if t.earlier == nil {
 		return t.used, t.unused
@@ -360,7 +363,7 @@ func (t *tally) parentStatusMasks(targets []cluster.Target) (used, unused uint64
 	return t.used | maskOfUIDs(targets, t.earlier.used), t.unused & maskOfUIDs(targets, t.earlier.unused)
 }
 
-// majorityParentStatus is what a majority has told of the write, or Untraced.
+// majorityParentStatus returns the status that a majority has reported, or Untraced.
 func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.Use {
 	switch used, unused := t.parentStatusMasks(targets); {
 	case isMajority(targets, used):
@@ -371,7 +374,7 @@ func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.Use {
 	return paxos.Untraced
 }
 
-// parentReports gives what the next attempt must know of this one and the earlier ones.
+// parentReports returns the owners' reports so far, for use by the next attempt.
 func (t *tally) parentReports(targets []cluster.Target) *parentReports {
 	u := &parentReports{verdict: t.majorityParentStatus(targets)}
 	used, unused := t.parentStatusMasks(targets)
@@ -387,8 +390,9 @@ func (t *tally) parentReports(targets []cluster.Target) *parentReports {
 	return u
 }
 
-// mayYetLearnParentStatus reports whether a plain write has met a ballot, no majority has used it, and an owner that
-// is not known to be slow has yet to answer. Without that answer the owner counts for nothing in later attempts.
+// mayYetLearnParentStatus reports whether a plain write that met a ballot should wait for a responsive owner,
+// because no majority has answered Used. If its answer is missed, that owner cannot count as Unused in later
+// attempts.
 func (t *tally) mayYetLearnParentStatus(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlier != nil && t.wasRejected())
 	if !metBallot || t.underBallot || t.stale || t.majorityParentStatus(targets) == paxos.Used {

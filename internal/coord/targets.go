@@ -16,9 +16,9 @@ import (
 // targetBuffer holds the targets of a call on its stack, unless there are unusually many.
 type targetBuffer [8]cluster.Target
 
-// chooseTargets gives, in dst's memory, the owners of partition p that the call f goes to, and which
-// of them must answer. It fills in the numbers of f, and fails if too few are up. A read at a
-// local level stays in this data centre; a write goes to all owners.
+// chooseTargets returns the owners of partition p to ask, reusing dst, and the answers that f's level requires. It
+// fills in the counts of f, and fails if too few owners are up. A read at a local level stays in this data centre,
+// but a write goes to all owners.
 func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	targets := v.Targets(dst, p)
 	moving := v.Moving(p)
@@ -55,8 +55,8 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 	return targets, need, nil
 }
 
-// sameOwners reports whether two partitions have the same owners, in any order, and neither is moving. What choose
-// gives for one then serves for the other.
+// sameOwners reports whether two partitions have the same owners and neither is moving. They can then share a
+// result of chooseTargets.
 func sameOwners(v *cluster.View, p, q int) bool {
 	these := v.Holders(p)
 	those := v.Holders(q)
@@ -71,8 +71,8 @@ func sameOwners(v *cluster.View, p, q int) bool {
 	return true
 }
 
-// planInitialTargets gives how many targets a read asks at its start. That is one more than it needs if it is time to
-// try a slow owner again. That one is moved up; the read does not wait for it.
+// planInitialTargets returns how many targets a read asks at first. If a slow owner is due for a probe, it is moved
+// forward and asked in addition. The read does not wait for it.
 func planInitialTargets(targets []cluster.Target, need replica.Need, moving bool, now time.Time) int {
 	switch {
 	case moving:
@@ -90,14 +90,14 @@ func planInitialTargets(targets []cluster.Target, need replica.Need, moving bool
 	return n
 }
 
-// hedgeDelay is how long the answers of healthy targets are waited for, if the call can do without them.
+// hedgeDelay returns how long to wait for healthy targets before trying to do without them.
 func hedgeDelay(targets []cluster.Target) time.Duration {
 	return cluster.HedgeAfter + cluster.LongestRoundTrip(targets)
 }
 
 func isInOtherCentre(t cluster.Target) bool { return !t.Near }
 
-// findStandIns finds, for each owner that is down, a live member to keep a counted hint: the
+// findStandIns finds, for each owner that is down, a live member to keep a sloppy-quorum hint: the
 // next fallback, or else this node, in the owner's data centre if the level counts by centre.
 // Each stands in for one owner, so that there are as many copies as the level counts.
 func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target) {
@@ -141,7 +141,7 @@ func sortHealthyFirst(targets []cluster.Target) {
 	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(class(&a), class(&b)) })
 }
 
-// uidsOf names the targets in a set.
+// uidsOf returns the UIDs of the targets in the bit mask set.
 func uidsOf(targets []cluster.Target, set uint64) (uids []uint64) {
 	for i, t := range targets {
 		if set>>i&1 == 1 {
@@ -151,7 +151,7 @@ func uidsOf(targets []cluster.Target, set uint64) (uids []uint64) {
 	return uids
 }
 
-// maskWhere has a bit for each target that meets a condition.
+// maskWhere returns a mask with a bit for each target that meets a condition.
 func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set uint64) {
 	for i, t := range targets {
 		if meets(t) {
@@ -161,8 +161,8 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// targetsToAvoid has a bit for each target that a read should not wait for, if a ballot can end it instead. These are
-// the owners that are down or stand still, and those that stall while enough others do not.
+// targetsToAvoid returns a mask with a bit for each target that a read should not wait for, if a ballot can end it instead. These are
+// the owners that are down or are frozen, and those that stall while enough others do not.
 func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
@@ -171,8 +171,9 @@ func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// optionalReadTimeout is how long a read waits for owners that may spare it a ballot or a write-back. Where most owners
-// are slow, those are slower still, and would add to their load. So only the time for one is kept back.
+// optionalReadTimeout returns how long a read waits for owners whose answers could avoid a ballot or read repair.
+// If most owners are slow, it allows half of the remaining time, because a ballot or repair would be slower still
+// and add load.
 func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {
@@ -185,7 +186,7 @@ func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline t
 // (rule: joint-quorum). A new owner answers reads with what it has so far, like any owner that
 // is behind: the old ones have the value, and its answer proves that the move has not ended.
 
-// oldAndNewOwners gives the old and the new owners among the targets, a bit each.
+// oldAndNewOwners returns bit masks of the targets that own the partition before and after its move.
 func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
 	for i := range targets {
 		if !targets[i].Incoming {
@@ -200,7 +201,8 @@ func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
 
 func isIncoming(t cluster.Target) bool { return t.Incoming }
 
-// jointNeed is Level.need for the call f on a moving partition.
+// jointNeed returns the answers that the call f requires from both the old and the new owners of a moving
+// partition.
 func jointNeed(f *Failure, targets []cluster.Target) (replica.Need, error) {
 	before, after := oldAndNewOwners(targets)
 	switch {
@@ -214,8 +216,8 @@ func jointNeed(f *Failure, targets []cluster.Target) (replica.Need, error) {
 	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, decodeErr)
 }
 
-// chooseJointTargets orders the targets so that the first ones are enough, and as few as can be, and
-// gives the need in that order. Owners that stay count twice, so they come first.
+// chooseJointTargets moves a minimal sufficient set of targets to the front, and returns the required answers for
+// that order. It prefers owners that stay, because they count towards both the old and the new quorum.
 func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherCentre)
@@ -251,9 +253,9 @@ func JointRank(t *cluster.Target) int {
 	return 0
 }
 
-// holdersNeeded is which of the targets must hold what a read returns: a majority if the read
-// needs as many answers, else none (rule: write-back). During a move that goes for each side,
-// but not for the new one if the record is settled: all old owners have it, so the pull brings it.
+// holdersNeeded returns which targets must hold a record before a read returns it: a majority if the read needs
+// one, and otherwise none (rule: write-back). During a move this applies to both the old and the new owners. New
+// owners are exempt for a record behind the horizon, which all old owners have and will stream to them.
 func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, behindHorizon bool) (holders replica.Need) {
 	if len(need.Groups) == 0 {
 		if majority := replica.Majority(len(targets)); need.Count >= majority {
@@ -274,7 +276,7 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, beh
 	return holders
 }
 
-// ReadNeed gives the owners that a read of partition p may ask, up or not, and which must answer.
+// ReadNeed returns the owners that a read of partition p may ask, up or not, and which must answer.
 func ReadNeed(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
 	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherCentre(t) })
 	need, err := jointNeed(&Failure{Op: OpGet, Level: level}, targets)

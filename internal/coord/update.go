@@ -24,8 +24,8 @@ const MaxReruns = 8
 
 var errQueuedTooLong = errors.New("earlier calls of the key through this node were not over")
 
-// A Change is the function of an Update. It makes a write of a key's siblings, whose expiry it judges by
-// now. It may close the node.
+// A Change is the function of an Update. It returns the write that replaces the siblings in held, and checks their
+// expiry against now. It may close the node.
 type Change func(held vclock.Set, now time.Time) (Write, error)
 
 // Updated is what an Update has written.
@@ -34,8 +34,8 @@ type Updated struct {
 	Version vclock.Version
 }
 
-// Update has change make the next value of w's key, at w's level. It enters run.Lifecycle.Calls itself, and
-// leaves that while change runs.
+// Update replaces the value of w's key with the result of change, at w's level. It enters run.Lifecycle.Calls
+// itself, and leaves while change runs.
 func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrote Updated, err error) {
 	path := c.writePathOf(w)
 	if w.Step != nil && path != ballotPath {
@@ -56,7 +56,8 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	}
 	if f, ok := err.(*Failure); ok && f.Kind == errs.Timeout {
 		deadline, _ := ctx.Deadline()
-		if slow := watch.Blame(deadline); slow != nil { // The count of answers would point at the owners.
+		if slow := watch.Blame(deadline); slow != nil {
+			// Omit the answer counts, which would wrongly suggest that the owners were slow.
 			err = &Failure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
 		}
 	}
@@ -66,23 +67,23 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	return wrote, err
 }
 
-// A strongUpdate is an Update between its batches.
+// A strongUpdate is the state that an Update keeps between Paxos attempts.
 type strongUpdate struct {
 	*strongCall
 	change Change
 
 	runs  int
-	shown []vclock.Sibling // to the last run of change
-	write Write            // which that has made
-	abort error            // or the error that it has given
+	shown []vclock.Sibling // the input of the last run of change
+	write Write            // the result of the last run
+	abort error            // the error of the last run
 
 	added strongMutation // what a Step has added to a counter or set
 
 	ofEarlierRuns []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
 }
 
-// updateStrong is an Update as one step in the key's order. change runs between the two phases of a
-// ballot, and again only if the key has changed before the second one.
+// updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
+// if the key has changed.
 func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change) (Updated, error) {
 	if !c.life.Calls.Enter() {
 		return Updated{}, errs.Closed
@@ -118,7 +119,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	case out.answer != nil:
 		noteReadInSession(ctx, w.Key, out.held)
 		return Updated{}, Abort{Err: u.abort}
-	case out.wrote == nil: // it has deleted what was not there
+	case out.wrote == nil:
+		// The function deleted a key that was already absent.
 		noteReadInSession(ctx, w.Key, out.held)
 		return Updated{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
@@ -131,7 +133,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	return Updated{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
 
-// errAborted stands for the error of the function while that is not the answer yet.
+// errAborted is a placeholder for the function's error until the batch is chosen.
 var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, error) {
@@ -140,8 +142,8 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, erro
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {
-		// Callers keep what the last run has seen. So none may follow a run whose write can still take effect
-		// (rule: last-run).
+		// Callers assume that the function's last run is the run that took effect. So it must not run again while
+		// an earlier write can still be chosen (rule: last-run).
 		if u.writeMayResurface && defences.LastRun {
 			return callDecision{postpone: true}, nil
 		}
@@ -161,7 +163,7 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, erro
 		}
 		u.runs = u.runs + 1
 		u.shown = alive
-		own := cloneValues(f.Set) // the function may write into them
+		own := cloneValues(f.Set) // The function may modify the values.
 		u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })
 	}
 	u.added.Mutation = nil
@@ -193,23 +195,24 @@ func cloneValues(set vclock.Set) vclock.Set {
 	return set
 }
 
-// A Step makes an Update what the Redis protocol needs for its scripts. The Update takes a ballot under
-// any resolver, or fails with ErrNoBallot; its function chooses the expiry; and its delete is written
-// even if no value was found, since an owner that was not asked may have one.
+// A Step adapts an Update for Redis scripts. The Update takes a ballot under any resolver, or fails with
+// ErrNoBallot. Its function chooses the expiry. A delete is written even if no value was found, because an owner
+// that was not asked may have one.
 type Step struct {
 	// Expires is set by the function, for the value that it returns. Zero is never.
 	Expires time.Time
-	// SparesUnseen is set by the function, for its delete. That then leaves the changes at a low level that the
-	// ballot has not found.
+	// SparesUnseen is set by the function to make its delete causal, so that changes which the ballot did not find
+	// survive.
 	SparesUnseen bool
 }
 
-// ErrNoBallot says that the level of a Step is below a majority, or that format 3 has not begun.
+// ErrNoBallot means that a Step cannot use Paxos, because its level is below a majority or the cluster's data
+// format is older than 3.
 var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid)
 
 type redisKey struct{}
 
-// ForRedis gives a context in which DB.MutateAndGet sets Write.StrictType. It is here for version 0.3.0
+// ForRedis returns a context in which DB.MutateAndGet sets Write.StrictType. It is here for version 0.3.0
 // of contrib/resp; newer code uses package bridge.
 func ForRedis(ctx context.Context) context.Context { return context.WithValue(ctx, redisKey{}, true) }
 

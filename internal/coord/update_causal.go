@@ -24,7 +24,7 @@ type Abort struct {
 	Unknown bool // an earlier attempt was stored and not taken back
 }
 
-// Error is that of the function, and tells the outcome if that is unknown.
+// Error returns the function's error message, with a note if the outcome is unknown.
 func (e Abort) Error() string {
 	if !e.Unknown {
 		return e.Err.Error()
@@ -32,26 +32,26 @@ func (e Abort) Error() string {
 	return fmt.Sprintf("%v; what Update wrote before it ran again was not taken back; outcome: unknown", e.Err)
 }
 
-// Unwrap gives the error of the function.
+// Unwrap returns the error of the function.
 func (e Abort) Unwrap() error { return e.Err }
 
-// A causalUpdate is an Update between its attempts.
+// A causalUpdate is the state that a causal Update keeps between attempts.
 type causalUpdate struct {
 	coord   *Coordinator
 	key     string
 	options Options
 	held    replica.Record // what the owners were last seen to hold
-	// stored is the dot of the last attempt that was stored but met other values, or zero. The
-	// next one takes it back, so the function must see what it replaced instead of its value.
+	// stored is the dot of the last attempt that was stored but conflicted, or zero. The next attempt supersedes
+	// it, so the function is shown the values in replaced instead.
 	stored   vclock.Dot
 	replaced []vclock.Sibling
 
-	unlock    func() // nil unless it has the key's turn
+	unlock    func() // nil unless the key's lock is held
 	lockLease time.Duration
 }
 
-// updateCausal reads a key, has change make a write of its siblings, and stores that unless it meets
-// values that change has not seen; then it runs change again.
+// updateCausal reads a key, calls change, and stores the result as a causal write. It repeats this if the write
+// conflicts with values that change has not seen.
 func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, change Change) (Updated, error) {
 	u := causalUpdate{coord: c, key: key, options: o, lockLease: initialLockLease}
 	wrote, err := u.run(ctx, change)
@@ -88,8 +88,8 @@ func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error)
 	return nil, &Conflict{Key: u.key, Held: u.held}
 }
 
-// lockAndRead waits for the earlier Updates of the key through this node and then reads the key, unless the
-// call has the turn already.
+// lockAndRead acquires this node's update lock for the key and reads the key. It does nothing if the lock is
+// already held.
 func (u *causalUpdate) lockAndRead(ctx context.Context) (err error) {
 	if u.unlock != nil {
 		return nil
@@ -118,8 +118,8 @@ func (u *causalUpdate) unlockKey() {
 	}
 }
 
-// runChange runs the caller's function. If that is slow the turn goes to the next Update, since it may hang.
-// It does so at the call's deadline at the latest.
+// runChange runs the caller's function. Since the function may hang, the key's lock is released after lockLease or
+// at the call's deadline.
 func (u *causalUpdate) runChange(ctx context.Context, change Change, shown vclock.Set) (Write, error) {
 	began := run.Now()
 	deadline, _ := ctx.Deadline()
@@ -145,16 +145,17 @@ func (c *Coordinator) probeFirstOwner(key string) {
 	}
 }
 
-// ReadBase reads what a write with these options is made from. It reads at Options.Read, so that the write builds on
-// what a read would show. If that fails or keeps it waiting it reads at the write's own level, since the write
-// must be as available as that level says. A stranded node's copy will not do.
+// ReadBeforeWrite reads the record on which a read-modify-write builds. It first tries the node's default read
+// level, so that the write sees what a read would. If that fails or is slow, it falls back to the write's own
+// level, to be as available as that level promises. It fails on a node that has reached no majority since it
+// started.
 func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (replica.Record, error) {
 	if c.cluster.IsStrandedWithoutMajority() {
 		return replica.Record{}, c.cluster.NotReady()
 	}
 	wanted := strongAsQuorum(c.cfg.Read)
 	fallback := strongAsQuorum(o.Level)
-	switch { // hints count for a sloppy write, and cannot be read
+	switch { // Hints count towards a sloppy write, but cannot be read.
 	case o.Sloppy && fallback.isLocal():
 		fallback = LocalOne
 	case o.Sloppy:
@@ -171,7 +172,6 @@ func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (rep
 	return got.Record, err
 }
 
-// strongAsQuorum is the level of a read that no strong write follows.
 func strongAsQuorum(level Level) Level {
 	if level == Strong {
 		return Quorum
@@ -179,8 +179,9 @@ func strongAsQuorum(level Level) Level {
 	return level
 }
 
-// readBeforeWriteTimeout is how long ReadBase waits for owners that the write does not need, since a split takes
-// seconds to be noticed. It allows for spare owners and a write-back, and leaves the write half of its time.
+// readBeforeWriteTimeout returns how long ReadBeforeWrite waits for owners that the write does not need, since a
+// network split takes seconds to detect. It allows for hedging and read repair, and leaves the write at least half
+// of its time.
 func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
@@ -191,7 +192,7 @@ func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings gives what the function is to see. Some of the values that an earlier attempt
+// visibleSiblings returns what the function is to see. Some of the values that an earlier attempt
 // replaced may have been superseded by others too, which cannot be told any more.
 func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
@@ -206,7 +207,7 @@ func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 
 func (u *causalUpdate) isStored(s vclock.Sibling) bool { return s.Dot == u.stored }
 
-// write makes one attempt. It gives nil if that met other values.
+// write makes one attempt. It returns nil, nil after a conflict that calls for a rerun.
 func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*Updated, error) {
 	if !u.coord.life.Calls.Enter() {
 		return nil, errs.Closed
@@ -236,7 +237,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 		return nil, nil
 	case i >= 0:
 		wrote.Deadline = set.Siblings[i].Deadline
-	case w.Expires != 0: // it is gone already, so whoever replaced it has seen it
+	case w.Expires != 0:
+		// The write was already replaced by a writer that saw it, so reconstruct its deadline.
 		wrote.Deadline = w.Expires
 	case w.TTL > 0:
 		wrote.Deadline = vclock.StampTime(u.stored.Stamp).Add(w.TTL).UnixMilli()
@@ -244,8 +246,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	return wrote, nil
 }
 
-// finalError makes the error of a step that of the whole Update, which is unknown if an attempt
-// was stored and not taken back.
+// finalError converts the error of one step to the Update's error. The outcome is unknown if an earlier attempt was
+// stored.
 func (u *causalUpdate) finalError(err error) error {
 	err = withOpName(OpUpdate, err)
 	if u.stored.IsZero() {

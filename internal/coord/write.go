@@ -20,23 +20,23 @@ type Write struct {
 	Options
 	// A Causal write supersedes Seen and nothing else.
 	Causal bool
-	// A Mutation makes the value, of the counter, set or map that the key holds. With StrictType an empty
-	// value that a plain put has stored is of the wrong type, and does not count as none.
-	Mutation   *crdt.Mutation
+	// Mutation, if not nil, is the change to apply to the key's counter, set or map.
+	Mutation *crdt.Mutation
+	// StrictType treats an empty value from a plain put as the wrong type for Mutation, rather than as absent.
 	StrictType bool
-	// Reports says that the caller is given the value that the Mutation has made.
+	// Reports means that the caller is given the value that the Mutation has made.
 	Reports bool
-	// Step is nil but for an Update of the Redis protocol.
+	// Step is nil except for an Update of the Redis protocol.
 	Step *Step
 
-	above vclock.Dot // it must be stamped above this
+	above vclock.Dot // the write's timestamp must exceed this dot
 
 	plainWrite
 
-	// These belong to a causal write.
+	// The remaining fields are used only by causal writes.
 	failOnUnseen  bool           // a value that Seen does not cover is a Conflict
 	priorRead     replica.Record // what was read for a Mutation
-	supersededDot vclock.Dot     // of the Mutation's earlier attempt, which a plain write has superseded
+	supersededDot vclock.Dot     // an earlier attempt of Mutation that a plain write superseded
 	from          string         // the address of the node that forwarded it, or ""
 	onOwnerHang   func()         // if not nil it is called when the owner that has the write hangs
 }
@@ -45,7 +45,7 @@ func (w *Write) failure() Failure {
 	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.tried, sloppy: w.Sloppy}
 }
 
-// Put carries out a put or a delete and gives its version.
+// Put performs a put or a delete and returns its version.
 func (c *Coordinator) Put(ctx context.Context, w *Write) (vclock.Version, error) {
 	c.countWrite(w)
 	return c.put(ctx, w)
@@ -95,8 +95,8 @@ func isConditionFailure(err error) bool {
 	return err == errs.NotFound
 }
 
-// newTimestamp issues a stamp, unless other nodes would refuse it or the deadline has passed. The time is
-// read last: the process may stand still anywhere before (rule: not-late).
+// newTimestamp issues a timestamp, unless other nodes would refuse it or the deadline has passed. It checks the
+// deadline last, because the process may be paused at any earlier point (rule: not-late).
 func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
 	if err := c.cluster.CheckStamps(); err != nil {
 		return 0, err
@@ -108,7 +108,7 @@ func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline t
 	return stamp, err
 }
 
-// expiryDeadline is the deadline of a value that is stamped now. It reads the clock only if it must.
+// expiryDeadline returns the deadline of a value that is stamped now. It reads the clock only if it must.
 func (c *Coordinator) expiryDeadline(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
@@ -124,12 +124,12 @@ const (
 	plainPath writePath = iota
 	// causalPath supersedes what its author has seen: causal.go.
 	causalPath
-	// ballotPath is one step in the key's order, by Paxos: propose.go.
+	// ballotPath makes the write linearizable by Paxos: propose.go.
 	ballotPath
 )
 
-// chooseWritePath is the one place that chooses the path of a write. ballots says that the cluster's format has
-// them, and owners is how many the key has.
+// chooseWritePath is the only place that decides a write's path. hasBallots says whether the cluster's format
+// supports Paxos, and owners is the key's number of owners.
 func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	mayPropose := hasBallots && !w.Sloppy && w.Level.Majority(owners)
 	switch {
@@ -150,35 +150,36 @@ func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	return ballotPath
 }
 
-// writePathOf is chooseWritePath in the present epoch.
+// writePathOf is chooseWritePath in the current epoch.
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
-	if v == nil || w.Op != OpUpdate { // a put or a delete does not depend on it
+	if v == nil || w.Op != OpUpdate {
+		// The path of a put or delete does not depend on the epoch.
 		return chooseWritePath(w, false, 0)
 	}
 	return chooseWritePath(w, c.store.Place().Strong(), len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
-// Options are all that the caller of a write has said besides its key and value. They travel as one
-// value, from the caller to the node that carries the write out, so that none is dropped on the way.
+// Options holds the caller's settings for a write. They are passed as one value all the way to the coordinator, so
+// that none is dropped.
 type Options struct {
 	Level   Level
-	TTL     time.Duration // 0 is for ever
+	TTL     time.Duration // 0 means no expiry
 	Expires int64         // in Unix milliseconds; if not 0 it takes the place of TTL
 	Sloppy  bool
-	// Replaces says that the caller gave Seen: what a causal write supersedes.
+	// Replaces means that the caller gave Seen: what a causal write supersedes.
 	Replaces bool
 	Seen     vclock.Version
 
-	// Messages carry the rest by AppendMore, without looking into it.
+	// Messages carry the remaining fields as opaque bytes. See AppendMore.
 
-	// IfAbsent and IfUnchanged are conditions. The version of the second is Seen.
+	// IfAbsent requires that the key has no value. IfUnchanged requires that its version is still Seen.
 	IfAbsent, IfUnchanged bool
 	// KeepTTL keeps the deadline of the value that is replaced. Touch keeps all but the deadline.
 	KeepTTL, Touch bool
 }
 
-// Deadline is when a value expires that is written now, in Unix milliseconds; 0 is never.
+// Deadline returns when a value expires that is written now, in Unix milliseconds; 0 is never.
 func (o *Options) Deadline(now time.Time) int64 {
 	if o.Expires != 0 || o.TTL == 0 {
 		return o.Expires
@@ -216,7 +217,8 @@ func (o *Options) AppendMore(b []byte) []byte {
 
 var errNewerOption = errs.Invalidf("the write has an option that this node does not know; upgrade the node")
 
-// DecodeMore is the reverse. It refuses what it does not know, since that would change the meaning.
+// DecodeMore decodes the output of AppendMore. It rejects unknown options, because ignoring them would change the
+// write's meaning.
 func (o *Options) DecodeMore(b []byte) error {
 	all := o.moreFlags()
 	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {

@@ -21,11 +21,11 @@ import (
 // A writeCall is one record on its way to a set of owners, under one dot and in one epoch.
 type writeCall struct {
 	call
-	local          store.Write    // this node's share
-	self           int            // its index among the targets
+	local          store.Write    // the write to this node's store
+	self           int            // this node's index among the targets, or -1
 	heard          uint64         // for the next send: see tally.heard
 	earlier        *parentReports // for the next send: see tally.earlier
-	localContested bool           // for the next send of a causal write: see ack.open
+	localContested bool           // the local writeReply.contested for the next causal write
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
 	// value is the memory for the value of the hint, or for one that was encoded for this call.
@@ -34,25 +34,25 @@ type writeCall struct {
 	// Guarded by mu.
 	tally      tally
 	ownersHold replica.Record
-	inBacklog  bool // it counts in Coordinator.backlog
+	inBacklog  bool // the write is counted in Coordinator.backlog
 }
 
-// A writeResult is how a writeCall stood when the coordinator stopped waiting.
+// A writeResult is the state of a writeCall when the coordinator stopped waiting.
 type writeResult struct {
 	replica.Verdict
-	newer         vclock.Dot     // to restamp above
-	heard         []uint64       // the owners that hold nothing above that
+	newer         vclock.Dot     // a retry must use a timestamp above this dot
+	heard         []uint64       // UIDs of the owners that hold nothing above newer
 	parentReports *parentReports // matters only for a plain write
-	// supersededUnseen says that as many owners as it needs have said paxos.Overtaken.
+	// supersededUnseen is set if a quorum answered paxos.SupersededUnseen.
 	supersededUnseen bool
-	preempted        bool           // see tally.outbid
-	ballotAbove      bool           // see Coordinator.hasBallotAbove; only a plain write asks
-	inOrder          bool           // see tally.inOrder
-	mayHaveBeenRead  bool           // see tally.mayHaveBeenRead
-	overwritten      bool           // see tally.overwritten
-	ownerReconnected bool           // see call.returned
-	epoch            uint64         // the newest that a refusal named
-	ownersHold       replica.Record // what owners hold that a causal write did not send, joined
+	preempted        bool // see tally.preempted
+	ballotAbove      bool // see Coordinator.hasBallotAbove; only a plain write asks
+	inOrder          bool // see tally.isOrderedByMajority
+	mayHaveBeenRead  bool // see tally.mayHaveBeenRead
+	overwritten      bool // see tally.overwritten
+	ownerReconnected bool
+	epoch            uint64         // the newest epoch reported in a refusal
+	ownersHold       replica.Record // the merge of the owners' records that differ from a causal write
 }
 
 func (c *Coordinator) newWriteCall() *writeCall {
@@ -71,9 +71,8 @@ func (c *writeCall) recordOf(set vclock.Set) replica.Record {
 	return replica.Record{Dot: set.Max(), Causal: true, Value: *memory}
 }
 
-// send sends q to the targets and waits until enough of them have synced it, or that has become
-// impossible, or the time is over. Unless it succeeds it reports to f. A causal record that is
-// no write-back has been synced here already. Afterwards c must not be used.
+// send sends q to the targets and waits until enough have synced it, that becomes impossible, or the deadline
+// passes. On failure it fills in f. A causal write must already be synced locally. send releases c.
 func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time) writeResult {
 	defer c.release()
 	c.coord.watchdog.wake()
@@ -88,7 +87,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.tally.ignoresRangePromises = f.Level.ignoresRangePromises()
 	c.tally.heard, c.heard = c.heard, 0
 	c.tally.earlier, c.earlier = c.earlier, nil
-	// An objection to a copy matters only if the answer of a read rests on that copy.
+	// A rejected repair matters only if a read's result depends on that repair.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.heard = math.MaxUint64
@@ -120,7 +119,8 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	if mayNeedHint && !f.Level.Majority(len(targets)) {
 		c.throttleLocked(ctx, deadline)
 	}
-	c.ownersHold = replica.Record{} // after the last wait: the next write of this call has another key
+	// Clear this after the last wait, so that no late answer leaks into the pooled call's next write.
+	c.ownersHold = replica.Record{}
 	c.mu.Unlock()
 	if mayNeedHint {
 		c.hint.Key = append(c.hint.Key[:0], q.Key...)
@@ -130,7 +130,7 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	return out
 }
 
-// fanOut asks every target, this node last. Each leads to one call of note.
+// fanOut sends the write to every target, this node last. Each target leads to one call of noteAnswer.
 func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Need, deadline time.Time) {
 	op := replica.OpWrite
 	if q.Record.Causal && !q.Repair && !q.Record.Dot.Strong() {
@@ -161,7 +161,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	case c.self < 0:
 	case op == replica.OpCausal:
 		c.noteAnswer(c.self, writeReply{contested: c.localContested})
-	case unsent != 0 && !need.Possible(unsent, len(c.targets)): // a copy here would only make the outcome unknown
+	case unsent != 0 && !need.Possible(unsent, len(c.targets)):
+		// The write cannot succeed, and storing it locally would only make its outcome unknown.
 		c.noteAnswer(c.self, writeReply{err: refusal})
 	default:
 		c.local.Records[0] = replica.KeyRecord{Key: q.Key, Record: q.Record}
@@ -174,8 +175,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// askCentre asks target i, and all later ones behind the same link, with one copy of the write. It gives a
-// bit for each. Those in skip have been asked.
+// askCentre multicasts the write to target i and all later targets behind the same link, except those in skip. It
+// returns a bit mask of the targets that it asked.
 func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
 	var to []*cluster.Node
 	var tags []uint64
@@ -191,7 +192,7 @@ func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, d
 	return asked
 }
 
-// askStandIn has a counted hint kept in the place of target i.
+// askStandIn asks the stand-in for target i to store a sloppy-quorum hint.
 func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadline time.Time) {
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
@@ -206,7 +207,7 @@ func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadli
 	}
 }
 
-// Complete takes the answer of another node. It must not block.
+// Complete handles the answer of another node. It must not block.
 func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 	if err != nil {
 		c.noteAnswer(int(tag), writeReply{err: errs.FromCall(err), unsure: errs.MayHaveActed(err)})
@@ -226,7 +227,7 @@ func (c *writeCall) Complete(tag uint64, body []byte, err error) {
 	c.noteAnswer(int(tag), a)
 }
 
-// mergeOwnerRecord takes in what an owner holds beside a causal write.
+// mergeOwnerRecord merges the record that an owner returned for a causal write into c.ownersHold.
 func (c *writeCall) mergeOwnerRecord(rec replica.Record) error {
 	if rec.Digest {
 		return replica.ErrMalformed
@@ -244,12 +245,12 @@ func (c *writeCall) mergeOwnerRecord(rec replica.Record) error {
 	return err
 }
 
-// localDone takes this node's answer.
+// localDone handles this node's answer.
 func (c *writeCall) localDone(logErr error) {
 	c.local.Records[0] = replica.KeyRecord{}
 	a := c.coord.newWriteReply(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.coord.store.Place().Number)
 	if logErr != nil {
-		a.err = logErr // it says more than the status
+		a.err = logErr // The WAL's error is more specific than the status.
 	}
 	c.noteAnswer(c.self, a)
 }
@@ -275,7 +276,7 @@ func (c *writeCall) shortenWaitLocked() {
 	if !decided && !t.preempted {
 		return
 	}
-	// A write that is outbid goes on with an inquiry, for which enough owners should have stored it.
+	// A preempted write next reads the key to learn its outcome, so enough owners should have stored it first.
 	mayGoOn := decided || t.need.Met(t.stored)
 	if mayGoOn && !t.shouldAwaitMoreAnswers(c.targets) {
 		c.wakeLocked()
@@ -300,18 +301,18 @@ func (c *writeCall) release() {
 }
 
 const (
-	// maxBacklogWrites is how many writes may be ahead before their callers are held back.
+	// maxBacklogWrites is the size of the replication backlog above which writers are throttled.
 	maxBacklogWrites = 512
-	// maxThrottleDelay bounds how long one is.
+	// maxThrottleDelay limits how long one write is throttled.
 	maxThrottleDelay = 100 * time.Millisecond
 )
 
-// A replicationBacklog counts the writes that are ahead: acknowledged at a low level, while a majority of their
-// owners in this data centre has yet to answer. Callers that wait for no other node would
-// otherwise fill the queues to those, and what overflows would become hints.
+// A replicationBacklog counts the acknowledged writes that a majority of their owners in this data centre has yet
+// to answer. Without throttling, writers at One would fill the queues to the other owners, and the overflow would
+// become hints.
 type replicationBacklog struct {
 	writes atomic.Int32
-	// stuck says that a caller was held in vain, and that no write has caught up since.
+	// stuck suspends throttling after a wait has timed out, until some write leaves the backlog successfully.
 	stuck atomic.Bool
 }
 
@@ -332,8 +333,8 @@ func (c *writeCall) awaitsLocalMajorityLocked() bool {
 	return pending > 0 && acked < replica.Majority(near)
 }
 
-// throttleLocked counts an acknowledged write that is ahead. If too many are, it waits until this
-// one has caught up, without mu.
+// throttleLocked adds an acknowledged write to the backlog if it lacks a local majority. If the backlog is too
+// long, it releases mu and waits for that majority.
 func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 	c.inBacklog = c.awaitsLocalMajorityLocked()
 	if !c.inBacklog {
@@ -345,7 +346,8 @@ func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 	}
 	now := run.Now()
 	if deadline.Sub(now) < 2*maxThrottleDelay {
-		return // a success must not come too late
+		// Throttling must not push a successful write past its deadline.
+		return
 	}
 	c.waiting, c.deadline = true, now.Add(maxThrottleDelay)
 	c.mu.Unlock()
@@ -355,7 +357,8 @@ func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 	}
 }
 
-// updateBacklogLocked takes an answer to a write that is ahead.
+// updateBacklogLocked handles a late answer, and removes the write from the backlog once it no longer awaits a
+// local majority.
 func (c *writeCall) updateBacklogLocked(a writeReply) {
 	c.inBacklog = c.awaitsLocalMajorityLocked()
 	if c.inBacklog {

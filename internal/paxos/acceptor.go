@@ -17,33 +17,35 @@ import (
 )
 
 const (
-	// MaxPromises bounds the keys with a promise, and the prepares that wait, of one owner.
+	// MaxPromises limits the total number of promised keys and waiting prepares at one owner.
 	MaxPromises = 1 << 18
-	// The tokens are cut into 1<<rangeBits ranges, each with a blanket promise, and these share the locks.
+	// The token space is divided into 1<<rangeBits ranges, each with a range promise, and into 1<<lockBits lock
+	// shards.
 	rangeBits, lockBits = 12, 6
 )
 
-// An Acceptor has the promises of one owner. They are only in memory. The zero Acceptor is ready.
+// An Acceptor holds the Paxos promises of one owner, in memory only. The zero value is ready to use.
 //
-// The promise of a key is the higher of the ballot in its entry and the blanket promise of its token's range.
-// A blanket promise stands for promises that were forgotten, or that another owner may have given.
+// A key's promise is the higher of the ballot in its entry and its range promise. A range promise applies to a
+// whole token range. It stands in for promises that this owner has forgotten, or that another owner may have given.
 //
-// A promise is open until the key's record covers it, or the horizon has passed it. Then it is obsolete. While it is
-// open, its ballot may get a value chosen that is made without what this owner has stored since.
-// An answer is firm if that cannot be so: the promise is obsolete, or was given along with this record.
-// Doubts has the reasons why one is not.
+// A promise is open until the key's record covers it or the tombstone GC horizon passes it. Then it is obsolete. An
+// open ballot may still get a value chosen that ignores what this owner has stored since the promise. An answer is
+// uncontested if that cannot happen, because the promise is obsolete or its proposer was shown the same record. See
+// Doubts.
 //
-// So that proposers do not outbid each other for ever, a ballot holds its key for a short time, its lease.
-// Higher ones wait in their order until its record has come. Nothing but progress rests on that.
+// To keep proposers from preempting each other forever, a ballot gets a short lease on its key. Higher ballots wait
+// in order until its record arrives. Leases matter only for progress, never for safety.
 type Acceptor struct {
 	ranges [1 << rangeBits]struct {
 		promise atomic.Uint64
-		entries atomic.Int32 // lets calls for other ranges go without a lock
+		// entries counts the range's promise entries. While it is zero, lookups need no lock.
+		entries atomic.Int32
 		// maxForgotten is the highest ballot whose entry was dropped.
 		maxForgotten atomic.Uint64
 	}
-	// parentWrites and copies are the plain writes that strong ones began with, and the writes that came
-	// by repair. See Objection.
+	// parentWrites remembers the plain writes on which strong writes were built. repairedWrites remembers the
+	// writes that arrived by repair.
 	parentWrites, repairedWrites writeHistory
 	votes                        recentVotes
 	shards                       [1 << lockBits]struct {
@@ -52,31 +54,32 @@ type Acceptor struct {
 	}
 	size            atomic.Int64  // entries and waiting prepares
 	waiters         atomic.Int64  // prepares and writes that wait for the end of a lease
-	forgetCount     atomic.Uint64 // see Drops
-	maxRangePromise atomic.Uint64 // the highest blanket promise
-	ownRangePromise atomic.Uint64 // see NoteOwnBlanket
-	restartStamp    atomic.Uint64 // see NoteStart
+	forgetCount     atomic.Uint64 // see ForgetCount
+	maxRangePromise atomic.Uint64
+	ownRangePromise atomic.Uint64 // see NoteOwnRangePromise
+	restartStamp    atomic.Uint64 // see NoteRestart
 }
 
-// An promiseEntry is the promise of one key. The lock of its shard guards it.
+// A promiseEntry is the promise of one key. The lock of its shard guards it.
 type promiseEntry struct {
-	key  string
-	next *promiseEntry // of another key with the same token
+	key string
+	// next links the entries of keys with the same token.
+	next *promiseEntry
 
-	// prevBallot is what the promise goes back to if the ballot is released.
+	// ballot is the promised ballot. If it is released, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
-	prepareID          uint64 // of the prepare that has the ballot
-	// shown names a record, if hasShown: every open promise was given with that record, or will be
-	// with a newer one. See answerFingerprint.
+	prepareID          uint64
+	// If hasShown is set, shown is the answerFingerprint of a record. The proposer of every open ballot was shown
+	// that record, or will be shown a newer one.
 	shown    vclock.Dot
 	hasShown bool
-	// shownExpired says that all proposers that were shown that record find it expired.
+	// shownExpired is set if all proposers that were shown the record consider it expired.
 	shownExpired bool
-	// readPending says that the record for the prepare that has the ballot is yet to be read.
+	// readPending is set until the key's record has been read for the promised prepare.
 	readPending bool
 
-	leasedUntil time.Time     // zero if the key is not held
-	waiting     []*Prepare    // by ascending ballot; only while the key is held
+	leasedUntil time.Time     // zero if the key is not leased
+	waiting     []*Prepare    // sorted by ballot; empty unless the key is leased
 	leaseEnded  chan struct{} // closed when the lease ends; nil unless a write waits for that
 }
 
@@ -84,21 +87,21 @@ type promiseEntry struct {
 type Prepare struct {
 	Key           string
 	Token, Ballot uint64
-	// ID tells it from another proposer's prepare of the same ballot.
+	// ID distinguishes the prepares of two proposers that picked the same ballot.
 	ID uint64
-	// Lease is how long the ballot is to hold the key.
+	// Lease is how long other ballots and writes should wait for this ballot's record.
 	Lease time.Duration
-	// FindsExpired says that the proposer is certain to find the record expired. The owner sets it before NoteShown.
+	// FindsExpired means that the proposer is certain to consider the record expired. The owner sets it before
+	// NoteRecordShown.
 	FindsExpired bool
-	// Decided is called once, at once or when the prepare has had its turn, and without a lock. With
-	// OK the ballot is promised, and the key must be read for NoteShown next. With Superseded, higher is
-	// the promise that stands against it. It must not block.
+	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. After
+	// OK, the owner must read the key and call NoteRecordShown. With Superseded, higher is the conflicting promise.
 	Decided func(status replica.Status, higher uint64)
 
-	prevBallot uint64 // the promise that this one has replaced
+	prevBallot uint64 // the promise that this prepare replaced
 }
 
-// A prepareDecision is a call of Decided that waits until the lock is given up.
+// A prepareDecision is a call of Prepare.Decided that is deferred until the shard is unlocked.
 type prepareDecision struct {
 	*Prepare
 	status replica.Status
@@ -118,14 +121,14 @@ func rangeIndex(token uint64) uint64 {
 	return token >> (64 - rangeBits)
 }
 
-// lockShard locks the shard of a token, and gives the first entry of that token, or nil.
+// lockShard locks the shard of a token, and returns the first entry of that token, or nil.
 func (a *Acceptor) lockShard(token uint64) (first *promiseEntry, mu *sync.Mutex) {
 	s := &a.shards[token>>(64-lockBits)]
 	s.Lock()
 	return s.entries[token], &s.Mutex
 }
 
-// find gives the entry of a key among those of its token, or nil.
+// find returns the entry of a key among those of its token, or nil.
 func (e *promiseEntry) find(key string) *promiseEntry {
 	for e != nil && e.key != key {
 		e = e.next
@@ -133,7 +136,8 @@ func (e *promiseEntry) find(key string) *promiseEntry {
 	return e
 }
 
-// Prepare promises a ballot if it is above the key's promise. While the key is held it waits.
+// Prepare promises p's ballot if it is above the key's promise. If the key is leased, p is queued until the lease
+// ends.
 func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	var decisions []prepareDecision
@@ -172,8 +176,8 @@ func (a *Acceptor) addLocked(first *promiseEntry, token uint64, key string) *pro
 	return e
 }
 
-// promiseLocked decides about a prepare whose turn it is. An equal ballot is refused too, so that a
-// ballot belongs to one proposer, and its dot to one record.
+// promiseLocked grants or refuses a prepare. It also refuses a ballot equal to the promise, so that each ballot
+// belongs to one proposer and names one record.
 func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) prepareDecision {
 	promise := max(e.ballot, a.ranges[rangeIndex(p.Token)].promise.Load())
 	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
@@ -190,7 +194,7 @@ func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) pre
 	return prepareDecision{Prepare: p, status: replica.OK}
 }
 
-// endLeaseLocked lets waiting writes go on, and gives the key to the lowest waiting ballot.
+// endLeaseLocked wakes the waiting writes and promises the lowest waiting ballot.
 func (a *Acceptor) endLeaseLocked(now time.Time, e *promiseEntry) (decisions []prepareDecision) {
 	e.leasedUntil = time.Time{}
 	if e.leaseEnded != nil {
@@ -211,19 +215,19 @@ func (a *Acceptor) removeWaitingLocked(e *promiseEntry, i int) {
 	a.waiters.Add(-1)
 }
 
-// NoteShown takes the record that was read after p was promised, with the horizon of before the read.
-// It reports whether no earlier ballot can replace that record any more.
+// NoteRecordShown records that r was read for the promised prepare p. horizon must have been loaded before the
+// read. It reports whether r is safe from replacement by earlier ballots.
 func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
 	e := first.find(p.Key)
 	earlierObsolete := isPromiseObsolete(p.prevBallot, r, horizon)
 	earlierShown := e.allBallotsHaveSeen(r, horizon)
-	// Only the prepare that has the ballot tells what that ballot has seen. TestLateReadOfAReleasedPrepare stages why:
+	// Only the prepare that holds the promise may update the entry. See TestLateReadOfAReleasedPrepare:
 	//
 	//  1. Owner A promises ballot 20 to proposer P, and begins to read the key from its disk. P gives up and releases it.
 	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
-	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is not firm.
+	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is contested.
 	if e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
 		e.shown = answerFingerprint(r, horizon)
 		e.hasShown = earlierObsolete || earlierShown
@@ -239,13 +243,14 @@ func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (unc
 	return earlierObsolete && isRangePromiseObsolete(a.Blanket(p.Token), r, horizon)
 }
 
-// allBallotsHaveSeen reports whether all open promises of the entry, which may be nil, were given with r.
+// allBallotsHaveSeen reports whether the proposers of all open ballots were shown r. e may be nil.
 func (e *promiseEntry) allBallotsHaveSeen(r *replica.Record, horizon uint64) bool {
 	return e != nil && e.hasShown && e.shown == answerFingerprint(r, horizon)
 }
 
-// answerFingerprint tells one answer from another. Without a record that is the horizon: under a higher one a
-// delete may have come and gone. Causal records with one dot can differ, so their skeletons count too.
+// answerFingerprint identifies an owner's answer for a key. An absent record is identified by the horizon, because
+// a delete may have been written and purged under a higher horizon. Causal records with the same dot can differ, so
+// their structure is hashed.
 func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	switch {
 	case !r.Found() && defences.ShownHorizon:
@@ -257,9 +262,11 @@ func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete is like obsolete, for a blanket promise. That does not count against a causal record above it that
-// has never met a ballot, or every causal write after a heal or a move would need a ballot. A causal delete
-// does need one, since the blanket promise may stand for a seal that would bring the value back.
+// isRangePromiseObsolete is like isPromiseObsolete for a range promise.
+//
+// A newer causal record that has never met a ballot is exempt. Otherwise every causal write after a recovery or
+// move would need a ballot. A causal delete is not exempt, because a forgotten no-op could resurrect the deleted
+// value.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -271,8 +278,8 @@ func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint
 	return err == nil && (exempt || set.Contains(Dot(rangePromise)))
 }
 
-// isPromiseObsolete reports whether a record, or the horizon, leaves no room for the value of a ballot. A causal
-// write with a higher stamp still does: the value would stand beside it.
+// isPromiseObsolete reports whether r or the horizon already covers anything written under the ballot. For a causal
+// record a higher timestamp is not enough, because the ballot's value could become its sibling.
 func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	switch {
 	case ballot <= horizon:
@@ -284,7 +291,7 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	return err == nil && set.Contains(Dot(ballot))
 }
 
-// Release takes back a prepare whose proposer will never send a record under its ballot.
+// Release withdraws a prepare whose proposer will never send a record under its ballot.
 func (a *Acceptor) Release(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
@@ -304,10 +311,10 @@ func (a *Acceptor) Release(now time.Time, p *Prepare) {
 	deliverDecisions(decisions)
 }
 
-// Blanket is the blanket promise of a token's range: the least that is promised for any of its keys.
+// RangePromise returns the ballot that counts as promised for every key in the token's range.
 func (a *Acceptor) Blanket(token uint64) uint64 { return a.ranges[rangeIndex(token)].promise.Load() }
 
-// RaiseBlanket promises a stamp for all keys with tokens from lo to hi, and for some around them.
+// RaiseRangePromise promises timestamp for all tokens from lo to hi, rounded outwards to whole ranges.
 func (a *Acceptor) RaiseBlanket(lo, hi, stamp uint64) {
 	storeMax(&a.maxRangePromise, stamp)
 	for i := rangeIndex(lo); i <= rangeIndex(hi); i++ {
@@ -315,31 +322,31 @@ func (a *Acceptor) RaiseBlanket(lo, hi, stamp uint64) {
 	}
 }
 
-// NoteOwnBlanket says that blanket promises up to a stamp may stand for ballots that this owner has promised
-// itself. Higher ones follow a copy of all owners' records, which has brought those of the ballots too.
+// NoteOwnRangePromise records that range promises up to stamp may stand in for ballots that this owner promised
+// itself. Higher range promises follow a copy of all owners' data, which included the records of those ballots.
 func (a *Acceptor) NoteOwnBlanket(stamp uint64) { storeMax(&a.ownRangePromise, stamp) }
 
-// OwnBlanket is the highest stamp that NoteOwnBlanket was told.
+// OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
 func (a *Acceptor) OwnBlanket() uint64 { return a.ownRangePromise.Load() }
 
-// MayHaveMissed reports whether a ballot for which a blanket promise stands may have been promised before the record r came, and
-// may replace it with an older value.
+// MayHaveMissed reports whether a forgotten ballot may have been promised before r arrived, and may replace r with
+// an older value. See TestSimForgottenBallot:
 //
 //  1. A write fails, and only owner A has its record.
-//  2. B and C promise a higher ballot, and show the value before that write. The ballot's record reaches only B.
-//  3. C gets A's record by repair. It crashes before or after that, and so forgets its promise.
-//  4. A and C now agree, but a read must not return their record, since that of B wins when they meet.
-//
-// TestSimForgottenBallot stages this. No ballot has missed a record behind the horizon (rule:
-// missed-record). A plain write at a low level has no order with ballots, and a seal of it would only put others at risk.
+//  2. B and C promise a higher ballot, and return the previous value. The ballot's record reaches only B.
+//  3. C gets A's record by repair. It crashes before or after that, and forgets its promise.
+//  4. A and C now agree, but a read must not return their record, because B's record wins the merge.
 func (a *Acceptor) MayHaveMissed(token uint64, r *replica.Record, horizon uint64) bool {
 	rangePromise := a.Blanket(token)
 	switch {
 	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
+		// No ballot has missed a record behind the horizon (rule: missed-record).
 		return false
 	case Proposed(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
 	case !r.Causal && FinalityOf(r.Dot) == Low:
+		// A plain write below a majority is not ordered with ballots, and re-proposing it would only endanger other
+		// writes.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.OwnBlanket()), r, horizon)
@@ -351,14 +358,17 @@ func storeMax(n *atomic.Uint64, to uint64) {
 	}
 }
 
-// Below reports whether all promises are below a stamp. It is all that a node without ballots pays.
+// AllPromisesBelow reports whether there are no per-key promises and all range promises are below stamp. It is the
+// fast path for nodes without strong calls.
 func (a *Acceptor) Below(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// Vote must be called when a client's write with the dot d has become visible, not before: a ballot
-// that is promised until then may not have seen it. It gives the promise that stands against the
-// write, or 0. The key is not at hand by then, so those of other keys with the token count too.
+// Vote returns the promise that forbids a vote for the client write d, or 0. The key is not available here, so all
+// keys with the token count.
+//
+// Vote must be called after the write has become visible, because a ballot promised until then may not have seen
+// it.
 func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (higher uint64) {
 	if a.Below(d.Stamp) {
 		return 0
@@ -375,7 +385,7 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 		}
 		mu.Unlock()
 	}
-	// The blanket promise is read last, since an entry may turn into it.
+	// Read the range promise last, because an entry may be folded into it concurrently.
 	higher = max(higher, r.promise.Load())
 	if !d.Less(Dot(higher)) {
 		higher = 0
@@ -384,8 +394,8 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 	return higher
 }
 
-// Leased gives a channel that is closed when no ballot holds a key any more, or nil if none does now.
-// Other writes wait for it, or a stream of them would overtake every ballot.
+// LeaseEnd returns a channel that is closed when the key's lease ends, or nil if the key is not leased. Other
+// writes wait on the channel, because a stream of them would otherwise supersede every ballot.
 func (a *Acceptor) Leased(token uint64, key []byte, now func() time.Time) <-chan struct{} {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return nil
@@ -403,29 +413,31 @@ func (a *Acceptor) Leased(token uint64, key []byte, now func() time.Time) <-chan
 	return e.leaseEnded
 }
 
-// Drops counts the times that promises were forgotten. It must be taken before a record is read, for Doubts.
+// ForgetCount returns how often Forget was called. Load it before reading a record, and pass it to
+// DoubtsAboutRecord.
 func (a *Acceptor) Drops() uint64 { return a.forgetCount.Load() }
 
-// Doubts are the reasons why an answer is not firm.
+// Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
 type Doubts struct {
-	// Contested says that a ballot is open which has not seen the record, and may replace it with an
+	// Contested means that a ballot is open which has not seen the record, and may replace it with an
 	// older value.
 	Contested bool
-	// Blanket says that such a ballot may have been promised and forgotten.
+	// UnderRangePromise means that a conflicting ballot may have been promised and forgotten.
 	Blanket bool
-	// Missed says that such a ballot may not have seen the record. See MayHaveMissed.
+	// Missed means that a forgotten ballot may not have seen the record. See MayHaveMissed.
 	Missed bool
-	// Lapsed says that a ballot is open which has seen the record, but no longer holds the key. Its call
-	// may have failed, and have left a write at other owners that would appear later.
+	// LeaseExpired means that an open ballot has seen the record, but has lost its lease. Its call may have failed
+	// and left a write at other owners, which could appear later.
 	Lapsed bool
-	// Swept says that a promise was dropped during the read, which a newer record may have made obsolete.
+	// PromiseDropped means that a promise was forgotten during the read, perhaps because a newer record made it
+	// obsolete.
 	Swept bool
 }
 
-// Any reports whether the answer is not firm.
+// Any reports whether at least one doubt is set.
 func (d Doubts) Any() bool { return d != Doubts{} }
 
-// Doubts tells why the answer r, which was just read along with a horizon, is not firm.
+// DoubtsAboutRecord returns the reasons why a ballot might undo r, which was just read together with horizon.
 func (a *Acceptor) Doubts(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
 	if a.Below(horizon + 1) {
 		return Doubts{Swept: forgetCount != a.forgetCount.Load()}
@@ -434,7 +446,8 @@ func (a *Acceptor) Doubts(forgetCount, token uint64, key []byte, r *replica.Reco
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allBallotsHaveSeen(r, horizon)
-			// A ballot that has followed a lapsed one may end without a record, so its lease says nothing of that one.
+			// The lease counts only if the previous ballot is obsolete. The current ballot may be released, leaving
+			// the previous ballot open.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.Lapsed = !d.Contested && !held && defences.Lapsed
 		}
@@ -446,7 +459,7 @@ func (a *Acceptor) Doubts(forgetCount, token uint64, key []byte, r *replica.Reco
 	return d
 }
 
-// Contests reports whether a ballot above d is promised for a key with the token. Blanket promises do not count.
+// Contests reports whether a ballot above d is promised for a key with the token. Range promises do not count.
 func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -459,7 +472,7 @@ func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 	return e != nil
 }
 
-// Held reports whether the key is promised to a ballot whose record or release has yet to come.
+// IsLeased reports whether the key is promised to a ballot whose record or release has not yet arrived.
 func (a *Acceptor) Held(token uint64, key string) bool {
 	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -470,7 +483,7 @@ func (a *Acceptor) Held(token uint64, key string) bool {
 	return e != nil && !e.leasedUntil.IsZero()
 }
 
-// Size is the number of keys with a promise, and of prepares that wait.
+// Size returns the number of keys with a promise, and of prepares that wait.
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
 // Waiting reports whether anybody waits for the end of a lease. EndLeases must then be called soon.
@@ -490,12 +503,13 @@ func (a *Acceptor) forEachEntry(visit func(token uint64, e *promiseEntry)) {
 	}
 }
 
-// EndLeases ends the leases whose time is over, as those of dead proposers.
+// EndLeases ends all expired leases, such as those of crashed proposers.
 func (a *Acceptor) EndLeases(now time.Time) {
 	a.EndLeasesEarly(now, func(uint64) bool { return false })
 }
 
-// EndLeasesEarly is EndLeases, and also ends the leases that wait in vain for a record. Their promises stay.
+// EndLeasesEarly is like EndLeases, but also ends the leases of tokens for which endsEarly returns true. The
+// promises remain.
 func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bool) {
 	var decisions []prepareDecision
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
@@ -506,19 +520,20 @@ func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bo
 			decisions = append(decisions, a.endLeaseLocked(now, e)...)
 		}
 	})
-	slices.SortStableFunc(decisions, func(x, y prepareDecision) int { // so that a simulation can be replayed
+	// A deterministic order keeps simulations reproducible.
+	slices.SortStableFunc(decisions, func(x, y prepareDecision) int {
 		return cmp.Or(cmp.Compare(x.Token, y.Token), cmp.Compare(x.Ballot, y.Ballot))
 	})
 	deliverDecisions(decisions)
 }
 
-// A Promise is the entry of a key at one moment.
+// A Promise is a snapshot of the ballot promised for one key.
 type Promise struct {
 	Key           string
 	Token, Ballot uint64
 }
 
-// Promises gives all entries, in the order of their tokens.
+// Promises returns all entries, in the order of their tokens.
 func (a *Acceptor) Promises() []Promise {
 	all := make([]Promise, 0, a.Size())
 	a.forEachEntry(func(token uint64, e *promiseEntry) { all = append(all, Promise{e.key, token, e.ballot}) })
@@ -526,7 +541,7 @@ func (a *Acceptor) Promises() []Promise {
 	return all
 }
 
-// Answered gives the entries with a promise above a stamp for which the record has been read.
+// AnsweredPromises returns the promises above a timestamp for which the key's record has already been read.
 func (a *Acceptor) Answered(above uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if e.prevBallot > above || (e.ballot > above && !e.readPending) {
@@ -536,14 +551,16 @@ func (a *Acceptor) Answered(above uint64) (all []Promise) {
 	return all
 }
 
-// Obsolete reports whether the key's record, or the horizon of before it was read, makes the promise obsolete.
+// IsObsolete reports whether the key's record r or the horizon covers the promise. horizon must have been loaded
+// before r.
 func (p Promise) Obsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
-// Forget drops promises that are obsolete, or that a blanket promise stands for, unless they have changed. All
-// writes that were visible when they were found obsolete must have had their Vote: from now on only
-// the record speaks against a lower write, and only against one that comes after it.
+// Forget drops the given promises, unless they have changed. Each must be obsolete or covered by a range promise.
+//
+// Vote must already have run for all writes that were visible when the promises were found obsolete. Afterwards
+// only the stored record can reject a lower write, and only if that write arrives later.
 func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 	a.forgetCount.Add(1)
 	for _, p := range promises {
@@ -578,7 +595,7 @@ func (a *Acceptor) removeLocked(first *promiseEntry, token uint64, e *promiseEnt
 	a.size.Add(-1)
 }
 
-// Highest is the highest promise that is known, open or not.
+// Highest returns the highest promise that is known, open or not.
 func (a *Acceptor) Highest() (stamp uint64) {
 	a.forEachEntry(func(_ uint64, e *promiseEntry) { stamp = max(stamp, e.ballot) })
 	return max(stamp, a.maxRangePromise.Load())

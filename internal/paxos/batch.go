@@ -1,46 +1,53 @@
 package paxos
 
-// BatchFacts are what a proposer knows when all calls that share its ballot have decided.
+// BatchFacts describes a batch, the calls that share a ballot, after all of them have decided what to write.
 //
-// A batch is one attempt of single-decree Paxos. Its calls go on to another batch until one is chosen.
+// A batch is one attempt of single-decree Paxos. Its calls retry in new batches until one is chosen.
 //
 //	          promised             all have decided            accepted
 //	prepare -----------> decide --------------------> accept -----------> chosen
 //	 ^  |                 |  |                          |                   ^
-//	 |  | outbid          |  +--------------------------|-------------------+
-//	 |  |                 |     settled                 |
-//	 |  v                 v released                    v outbid
+//	 |  | preempted       |  +--------------------------|-------------------+
+//	 |  |                 |     no accept needed        |
+//	 |  v                 v released                    v preempted
 //	 +--+-----------------+-----------------------------+
 type BatchFacts struct {
-	Void   bool // a call whose write it has is gone, or nobody waits for it any more
-	Writes bool // a call has written
-	Low    bool // its ballot is as low as the owners allow
-	Lapsed bool // its lease has ended
+	// Cancelled is set if a call whose write is in the batch has left, or if nobody waits for the batch.
+	Void bool
+	// Writes is set if any call has written.
+	Writes bool
+	// Low is set if the ballot is the lowest that the owners allow, rather than the current time.
+	Low    bool
+	Lapsed bool
 
-	Settled  bool // see Proposal.NeedsNoSeal, which holds for all calls
-	Sealable bool // see Found.Sealable
-	// MaySealLow says that a low ballot would do, and that the queue has not tried too many of them.
+	// CanSkipAccept is set if Proposal.CanSkipAccept holds for all calls.
+	Settled bool
+	// HasStampsForNoOp is the result of PrepareResult.HasStampsForNoOp.
+	Sealable bool
+	// CanUseLowBallot is set if a ballot just above the record would suffice, and not too many such ballots have
+	// failed.
 	MaySealLow bool
-	Expires    bool // a call has found a value whose time is over
+	// Expires is set if a call found an expired value that must be deleted.
+	Expires bool
 }
 
-// A BatchStep is how a batch goes on when its calls have decided.
+// A BatchStep is the action that a batch takes after its calls have decided.
 type BatchStep uint8
 
 const (
-	// These release the ballot, and another batch follows.
+	// The first four steps release the ballot and start another batch.
 	BatchAbandon     BatchStep = iota
-	BatchRetryHigh             // with a ballot of the present time
+	BatchRetryHigh             // with a ballot at the current time
 	BatchRetryLonger           // with a longer lease
 	BatchRetryLow              // with a ballot just above the record
 
 	// BatchAnswer releases the ballot, and ends the calls with what was found.
 	BatchAnswer
 
-	// These ask the owners to accept a record.
+	// The remaining steps ask the owners to accept a record.
 	BatchSendWrites
 	BatchSendExpiry
-	BatchSendSeal // of what was found, which is Paxos's proposal without a change
+	BatchSendSeal // re-proposes the values that were found
 )
 
 // Retries reports whether the batch's calls must decide again in another one.
@@ -49,14 +56,15 @@ func (s BatchStep) Retries() bool { return s < BatchAnswer }
 // Sends reports whether a record goes out under the batch's ballot.
 func (s BatchStep) Sends() bool { return s > BatchAnswer }
 
-// Next is the batch's decision.
+// Next returns the step that the batch must take.
 func (f BatchFacts) Next() BatchStep {
 	switch {
 	case f.Void: // rule: not-late
 		return BatchAbandon
 	case f.Writes && f.Low:
 		return BatchRetryHigh
-	case f.Writes && f.Lapsed: // Others may have written, and what is not sent is not in doubt.
+	case f.Writes && f.Lapsed:
+		// Others may have written since the lease ended. Retrying before anything is sent avoids an unknown outcome.
 		return BatchRetryLonger
 	case f.Writes:
 		return BatchSendWrites
@@ -64,7 +72,7 @@ func (f BatchFacts) Next() BatchStep {
 		return BatchAnswer
 	case !f.Sealable:
 		return BatchRetryLow
-	case !f.Low && f.MaySealLow: // A high seal would supersede writes that it has not seen (rule: low-seal).
+	case !f.Low && f.MaySealLow: // A high no-op would supersede writes that it has not seen (rule: low-seal).
 		return BatchRetryLow
 	case f.Expires:
 		return BatchSendExpiry

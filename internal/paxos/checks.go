@@ -7,10 +7,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These checks compare an owner's short memory with an exact one in the shadow of package invariants. They do nothing
-// unless a simulation keeps that. The callers test invariants.Enabled.
+// These checks compare an owner's lossy memory with exact ghost state, which only simulations keep. Callers test
+// invariants.Enabled first.
 
-// ghostWriteKey is the fact that a write was noted in some traces or votes.
+// A ghostWriteKey records in the ghost state that a write was added to a writeHistory or to recentVotes.
 type ghostWriteKey struct {
 	in    any
 	token uint64
@@ -23,7 +23,7 @@ func noteGhostWrite(in any, token uint64, d vclock.Dot) {
 	}
 }
 
-// checkLookup checks that traces invent no write, and forget none without saying so.
+// checkLookup asserts that a lookup result other than Untraced is correct.
 func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, told Use) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && told != Untraced {
 		noted := ghost.Has(ghostWriteKey{h, token, d})
@@ -38,19 +38,19 @@ func (v *recentVotes) checkRemembered(token uint64, d vclock.Dot) {
 	}
 }
 
-// ghostPromisesKey names, in the shadow, the promises for a token that an owner has told a proposer of, and that still bind it.
+// A ghostPromisesKey identifies, in the ghost state, an owner's binding promises for one token.
 type ghostPromisesKey struct {
 	owner *Acceptor
 	token uint64
 }
 
-// A ghostPromise is one of these. The value of the map in which they are kept is the ID of the prepare.
+// A ghostPromise is a promise that was sent to a proposer. The ghost state maps it to the ID of the prepare.
 type ghostPromise struct {
 	key    string
 	ballot uint64
 }
 
-// ghostPromises gives a copy of them, or nil without a shadow.
+// ghostPromises returns a copy of the token's binding promises, or nil if there is no ghost state.
 func (a *Acceptor) ghostPromises(token uint64) map[ghostPromise]uint64 {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -75,7 +75,8 @@ func (a *Acceptor) checkPromiseLocked(p *Prepare) {
 	invariants.CurrentGhostState().Store(ghostPromisesKey{a, p.Token}, told)
 }
 
-// dropGhostPromisesLocked takes in that some promises for a token no longer bind the owner. The shard is locked.
+// dropGhostPromisesLocked removes the promises for which ended returns true from the ghost state. The shard must be
+// locked.
 func (a *Acceptor) dropGhostPromisesLocked(token uint64, ended func(p ghostPromise, id uint64) bool) {
 	if told := a.ghostPromises(token); told != nil {
 		maps.DeleteFunc(told, ended)
@@ -83,8 +84,8 @@ func (a *Acceptor) dropGhostPromisesLocked(token uint64, ended func(p ghostPromi
 	}
 }
 
-// checkVote checks that a first vote for the write d breaks no promise. So neither a release nor a blanket promise has
-// left the owner with too low a one.
+// checkVote asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
+// released or forgotten.
 func checkVote(d vclock.Dot, told map[ghostPromise]uint64) {
 	for p := range told {
 		invariants.Check(!d.Less(Dot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)

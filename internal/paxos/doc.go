@@ -1,26 +1,27 @@
-// Package paxos has the decisions by which the owners of a key agree on its next value: CASPaxos
-// (Rystsov 2018) in which the ballot is the record's dot. It does no I/O and reads no clock.
-// BALLOTS.md in package coord has the reasons.
+// Package paxos contains the decisions by which the owners of a key agree on its next value. The algorithm is
+// CASPaxos (Rystsov 2018), with the ballot as the record's dot. The package does no I/O and reads no clock.
+// BALLOTS.md in package coord explains the design.
 //
-// A proposer takes a stamp as its ballot and asks the owners to promise it. With the promises of a
-// majority come their records. It makes a new record of the join of these, with the ballot as its
-// dot, and sends that as an ordinary write. An owner stores it as always, and votes for it if it
-// holds and has promised nothing higher. A majority of votes chooses it.
+// A proposer picks a timestamp as its ballot and asks the owners to promise it. Each promise comes with the owner's
+// record. The proposer merges the records of a majority, builds a new record with the ballot as its dot, and sends
+// it as an ordinary write. An owner stores the record as usual, and votes for it unless it holds or has promised
+// something higher. A record with a majority of votes is chosen.
 //
-// A join keeps the highest dot, as an acceptor does. So hints, exchanges, moves and purging carry
-// accepted values without knowing of them. The price is that a copy is not a vote: repair may bring
-// a record that has lost to every owner. A read therefore needs a majority of firm answers.
+// Merging records keeps the highest dot, just as a Paxos acceptor does. Hints, anti-entropy, partition moves and
+// tombstone GC therefore handle accepted values without special cases. The price is that a copy is not a vote:
+// repair may copy a losing record to every owner. A read therefore needs a majority of uncontested answers, which
+// no open ballot can undo.
 //
-//	batch.go     the states of a ballot, and how it goes on when its calls have decided
-//	write.go     the states of a plain write, and what it does when it meets a ballot
-//	finality.go  what the dot of a plain write tells of its level
-//	objection.go what an owner says against a write, and whether that write was used before
-//	acceptor.go  an owner's promises, its votes, and whether its answer is firm
-//	renewal.go   whether a ballot may still renew a value that has expired
-//	proposal.go  the records that a proposer sends, and what has become of those that it has sent
-//	late.go      plain writes that have come too late for the causal record of a ballot
-//	replaced.go  seals of values that a causal write has replaced without meeting them
-//	header.go    what a strong record has in front of its value, and how callers see it
-//	message.go   a prepare on the wire
-//	checks.go    what an owner remembers, against what has happened, under the tag invariants
+//	proposal.go    the records that a proposer sends, and whether they took effect
+//	header.go      the header of a strong value, and how callers see the value
+//	batch.go       the states of a ballot, and its next step after its calls have decided
+//	acceptor.go    an owner's promises and votes, and whether its answer is contested
+//	rejection.go   how an owner rejects a write, and whether that write was ever visible
+//	write.go       the states of a plain write, and what it does when it meets a ballot
+//	retryclass.go  what the dot of a plain write reveals about its consistency level
+//	renewal.go     whether a ballot may still renew an expired value
+//	late.go        plain writes that arrived too late for a ballot's causal record
+//	replaced.go    no-ops of values that a concurrent causal write has replaced
+//	message.go     the encoding of a prepare
+//	checks.go      assertions, under the build tag invariants
 package paxos

@@ -9,29 +9,29 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Dot is the dot of a ballot. All proposers share its actor: no stamp is promised twice.
+// Dot returns the dot of a ballot. All proposers can share one actor, because no timestamp is promised twice.
 func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vclock.StrongActor} }
 
-// stampsPerBallot is how many stamps belong to a ballot: its own, and those just below it, which are for
-// the further siblings of a seal. That is more than a causal write may leave.
+// stampsPerBallot is how many timestamps a ballot owns: its own and those just below. A no-op needs one for each
+// sibling, and this is more than the number of siblings that a causal write may leave.
 const stampsPerBallot = 128
 
-// BallotAbove gives the lowest ballot above a stamp, after skipping some.
+// BallotAbove returns the lowest ballot above stamp, advanced by skip further ballots.
 func BallotAbove(stamp, skip uint64) uint64 {
 	return (stamp/stampsPerBallot + 1 + skip) * stampsPerBallot
 }
 
-// deleteDeadline is the deadline of a strong delete. A tombstone has no room for a header, so a delete is
-// a value that expired long ago, and is purged like one.
+// deleteDeadline marks a strong delete. A tombstone cannot carry a header, so the delete is stored and purged as a
+// value that expired long ago.
 const deleteDeadline = 1
 
-// DeleteKeeping returns a delete that keeps some bytes until it is purged. Shown returns them as the value of a
-// tombstone, and the seal of a causal record preserves them.
+// DeleteKeeping returns a delete that retains some bytes until it is purged. VisibleSibling returns them as the
+// value of a tombstone, and a causal no-op preserves them.
 func DeleteKeeping(d vclock.Dot, kept []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: kept}
 }
 
-// maxReceipts bounds the receipts of one header.
+// maxReceipts limits the receipts of one header.
 const maxReceipts = 64
 
 // A Header begins the value of every sibling with a strong dot.
@@ -40,27 +40,29 @@ const maxReceipts = 64
 //
 // Integers are little-endian. Flag bit 0 is SincePlain, and bit 1 is Expiry.
 type Header struct {
-	// Version is the dot under which the value was first written, and the one that callers see.
-	// A seal writes the same value under a new ballot, and keeps it.
+	// Version is the dot under which the value was first written, and the version that callers see. A no-op
+	// preserves it.
 	Version vclock.Dot
-	// Receipts name every strong write above Since from which the value descends, but only the last
-	// one of each node, oldest first.
+	// Receipts lists the strong writes above Since from which the value descends, oldest first. Only each node's
+	// last write is kept.
 	Receipts []Receipt
-	// Since is the dot of the record that the first of these writes replaced, or the horizon if there
-	// was none. It rises when receipts are dropped. SincePlain says that it is a plain write's.
-	Since      vclock.Dot
+	// Since is the dot above which Receipts is complete. It starts as the dot of the record that the first strong
+	// write replaced, or as the horizon if there was none. It rises when receipts are dropped.
+	Since vclock.Dot
+	// SincePlain is set if Since is the dot of a plain write, called the parent write.
 	SincePlain bool
-	// Expiry marks the delete of a value that had expired. Its version is a low ballot, and does not tell when.
+	// Expiry marks the delete of an expired value. Its version is a low ballot, which does not reflect the time of
+	// the delete.
 	Expiry bool
 }
 
-// A Receipt tells a proposer that its write under a ballot has taken effect. One of Node 0 is nobody's:
-// it keeps a ballot in the version of a causal record that is sealed.
+// A Receipt proves to a proposer that its write under a ballot took effect. A receipt with Node 0 belongs to
+// nobody. It only keeps a ballot in the version of a causal no-op.
 type Receipt struct{ Node, Ballot uint64 }
 
 const headerBytes, receiptBytes = 1 + 16 + 16 + 1, 16
 
-// encode gives the header with the value behind it.
+// encode returns the header with the value behind it.
 func (h *Header) encode(value []byte) []byte {
 	b := make([]byte, 1, headerBytes+receiptBytes*len(h.Receipts)+len(value))
 	if h.SincePlain {
@@ -79,8 +81,8 @@ func (h *Header) encode(value []byte) []byte {
 	return append(b, value...)
 }
 
-// headerLen is the size of a sibling's header, or 0 if it has none. Repair makes tombstones under
-// the dots of purged values, so a strong dot alone does not promise one.
+// headerLen returns the size of a sibling's header, or 0 if it has none. A strong dot does not imply a header,
+// because repair creates tombstones under the dots of purged values.
 func headerLen(s *vclock.Sibling) int {
 	if !s.Dot.Strong() || len(s.Value) < headerBytes {
 		return 0
@@ -95,13 +97,13 @@ func decodeDot(b []byte) vclock.Dot {
 	return vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}
 }
 
-// decodeHeader decodes the header of a sibling. One without is its own version, and has no receipts.
+// decodeHeader returns the header of s. If s has none, the result has the dot of s as its version, and no receipts.
 func decodeHeader(s *vclock.Sibling) Header { return decodeHeaderInto(nil, s) }
 
 // receiptBuffer holds the receipts of a header on a stack, unless there are unusually many.
 type receiptBuffer [8]Receipt
 
-// decodeHeaderInto is decodeHeader with the receipts in the memory of room, as far as that goes.
+// decodeHeaderInto is like decodeHeader, but stores the receipts in buf if they fit.
 func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
 	h := decodeHeaderWithoutReceipts(s)
 	n := headerLen(s)
@@ -116,7 +118,7 @@ func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
 	return h
 }
 
-// decodeHeaderWithoutReceipts is the part of decodeHeader that allocates nothing.
+// decodeHeaderWithoutReceipts returns the part of decodeHeader that allocates nothing.
 func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 	if headerLen(s) == 0 {
 		return Header{Version: s.Dot, Since: s.Dot}
@@ -124,8 +126,8 @@ func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 	return Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:])}
 }
 
-// Shown is a sibling as callers see it: a strong one without its header, under its version, and as a
-// tombstone if it is a delete. It shares the value's memory.
+// VisibleSibling returns s as callers see it. A strong value loses its header and gets its version as its dot, and
+// a strong delete becomes a tombstone. The result aliases s.Value.
 func Shown(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
 	switch {
@@ -141,7 +143,8 @@ func Shown(s vclock.Sibling) vclock.Sibling {
 	return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Deadline: s.Deadline, Value: s.Value[n:]}
 }
 
-// distinctVersions gives a copy of siblings that has each value once. A seal has the value beside it until it is chosen.
+// distinctVersions returns a copy of siblings with each version only once. Duplicates arise because a value stays
+// next to its no-op copy until the no-op is chosen.
 func distinctVersions(siblings []vclock.Sibling) (once []vclock.Sibling) {
 	for _, s := range siblings {
 		same := func(earlier vclock.Sibling) bool { return Shown(earlier).Dot == Shown(s).Dot }
@@ -155,8 +158,7 @@ func distinctVersions(siblings []vclock.Sibling) (once []vclock.Sibling) {
 // IsExpiry reports whether a sibling is the delete of a value that had expired.
 func IsExpiry(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
-// ShownRecord is Shown for a record that is not causal. A key that was sealed while it had no record
-// has none again.
+// VisibleRecord applies VisibleSibling to a record that is not causal. The no-op of an absent key reads as absent.
 func ShownRecord(r replica.Record) replica.Record {
 	if r.Causal || !r.Dot.Strong() {
 		return r
@@ -165,8 +167,8 @@ func ShownRecord(r replica.Record) replica.Record {
 	return replica.Record{Dot: s.Dot, Tombstone: s.Tombstone, Deadline: s.Deadline, Value: s.Value}
 }
 
-// VersionOf is the version that callers get of a set. A seal does not change it: of the ballots in a
-// causal history it has only those up to the last receipt, and a seal leaves none of its own.
+// VersionOf returns the version that callers see for set. A no-op does not change it, because the version includes
+// ballots only up to the last receipt, and a no-op adds no receipt.
 func VersionOf(set vclock.Set) vclock.Version {
 	if set.IsPlain() {
 		return vclock.Version{Past: vclock.History{Floor: Shown(set.Siblings[0]).Dot}}
@@ -180,7 +182,7 @@ func VersionOf(set vclock.Set) vclock.Version {
 	if len(receipts) > 0 {
 		last = Dot(receipts[len(receipts)-1].Ballot)
 	}
-	if slices.Contains(set.V, last) { // No seal has followed the last write.
+	if slices.Contains(set.V, last) { // No no-op has followed the last write.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -190,8 +192,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 	return vclock.Version{Past: past}
 }
 
-// strongSiblingIndex gives the index of the first sibling with a strong dot, or -1. All such are of one
-// ballot and have the same receipts, since the history of its record covers all lower ballots.
+// strongSiblingIndex returns the index of the first sibling with a strong dot, or -1. All strong siblings come from
+// one ballot and have the same receipts, because a ballot's record supersedes all lower ballots.
 func strongSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
@@ -202,14 +204,14 @@ func hasHeader(set vclock.Set) bool {
 	return i >= 0 && headerLen(&set.Siblings[i]) > 0
 }
 
-// Proposed reports whether a record holds a value that was sent under a ballot, and so may be one
-// that has lost.
+// HasProposedValue reports whether r holds a value that was sent under a ballot. Such a value may not have been
+// chosen.
 func Proposed(r *replica.Record) bool {
 	_, found := strongSiblingOf(r)
 	return found
 }
 
-// strongSiblingOf gives the first sibling with a strong dot in a record, if it has one and is not damaged.
+// strongSiblingOf returns the first sibling with a strong dot in a record, if it has one and is not damaged.
 func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	if !r.Causal {
 		return vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}, r.Dot.Strong()
@@ -221,8 +223,8 @@ func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	return vclock.Sibling{}, false
 }
 
-// AddsNothing reports whether all that the record of a ballot holds are deletes, seals, and the older siblings that stay
-// beside these until they are chosen. A write has a receipt of its own ballot, and a seal has none.
+// AddsNoValue reports whether a ballot's record holds only deletes, no-ops, and the older siblings that remain
+// until it is chosen. A new write is recognized by the receipt for its own ballot.
 func AddsNothing(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
@@ -230,8 +232,8 @@ func AddsNothing(set vclock.Set) bool {
 	})
 }
 
-// WithoutSeen gives a set without the seals of what the author of a causal write has seen. To the
-// author those are the same values, and they must not outlive the write.
+// WithoutSeenNoOps removes the no-op copies of the values that seen covers. A causal write that replaces a value
+// must also replace its copies, although they have other dots.
 func WithoutSeen(set vclock.Set, seen vclock.Version) vclock.Set {
 	if strongSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isNoOpSeenBy(s, seen) })
@@ -243,8 +245,8 @@ func isNoOpSeenBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(Shown(s).Dot)
 }
 
-// Replace is vclock.Set.Replace for a set that may have seals. The version that it gives covers no
-// sealed value that the author has not seen.
+// Replace is like vclock.Set.Replace for a set that may contain no-ops. The returned version covers no re-proposed
+// value that the author has not seen.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutSeen(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isNoOpSeenBy(s, version) }) {

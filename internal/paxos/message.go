@@ -29,7 +29,8 @@ func (p *Prepare) Append(request []byte) []byte {
 	return request
 }
 
-// DecodePrepare is the reverse. The request's key aliases b, and that of the prepare does not.
+// DecodePrepare decodes a message built by Prepare.Append. The request's key aliases b, and the prepare's key is a
+// copy.
 func DecodePrepare(b []byte) (replica.Request, Prepare, error) {
 	if len(b) < prepareBytes {
 		return replica.Request{}, Prepare{}, replica.ErrMalformed

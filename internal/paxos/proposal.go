@@ -7,24 +7,61 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Found is what a majority has answered when it promised a ballot.
+// This file is the proposer's side of Paxos. It answers two questions.
+//
+// First, which record does the proposer send after its prepare? There are three kinds:
+//
+//   - A write (Proposal.Write, PendingRecord.Finish) has a new value and adds a receipt.
+//   - A no-op (NoOpRecord) re-proposes the values that were found, with their versions, to make sure that they are
+//     chosen.
+//   - An expiry (ExpiryRecord) deletes a value whose TTL has passed.
+//
+// Second, did an earlier write take effect although its ballot failed? Another proposer may have found the write at
+// a single owner and built on it. Repeating it blindly would then apply it twice. So each strong value has a Header
+// that lists its ancestors as receipts, which are pairs of node and ballot:
+//
+//	write                    Since  Receipts
+//	plain put at 5           (no header)
+//	node A under ballot 10   5      A:10
+//	node B under ballot 20   5      A:10 B:20
+//	node A under ballot 30   5      B:20 A:30
+//	plain put at 35          (no header)
+//
+// If the value of ballot 30 is found and chosen, B sees its receipt, so its write was Applied. A write of node C
+// under ballot 15 was Lost, because the list is complete back to 5 and lacks it. After the put at 35, both writes
+// are Overwritten: the evidence is gone.
+//
+// Any change must preserve these invariants:
+//
+//   - The receipts name each node's last write above Since from which the value descends. Code that cannot
+//     guarantee this must raise Since. Too high a Since only causes unknown outcomes, but too low a Since applies a
+//     write twice.
+//   - A no-op changes no value or version that callers see, and adds no receipt for its own ballot.
+//   - Any record may be stored at some owners and then lose. Merging it with the winner must not destroy a causal
+//     write.
+//
+// TestSearch runs this code through all interleavings of a few calls and faults. The switches of package defences
+// are true in production. Tests disable them to prove that each rule is needed.
+
+// A PrepareResult is what a majority of the owners returned when they promised a ballot.
 type Found struct {
 	Ballot uint64
-	// Set is the join of their records. Everything in it is below the ballot.
+	// Set is the merge of the owners' records. All of its dots are below Ballot.
 	vclock.Set
-	// Horizon is a stamp up to which all that Set lacks has been deleted and purged.
+	// Horizon is the tombstone GC horizon. A write up to this timestamp that Set lacks was deleted and purged.
 	Horizon uint64
-	// Chosen says that a majority holds just this, and was firm: no other ballot can undo it.
+	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts are those of the strong values that Replace has taken away.
+	// replacedReceipts preserves the receipts of the strong values that ReplaceSet has removed.
 	replacedReceipts []Receipt
 }
 
-// Replace makes set the one to be sealed, instead of what was found. It keeps the receipts, since the author of a
-// strong value that a causal write has replaced may still be waiting for one. It does not if set has a higher ballot or
-// floor, which may have superseded that value unseen.
+// ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
 func (f *Found) Replace(set vclock.Set) {
+	// Keep the receipts, because the author of a strong value that a causal write replaced may still look for its
+	// receipt. If set has a higher ballot or floor, that may have superseded the value unseen, and the receipts
+	// would wrongly prove success.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -32,27 +69,32 @@ func (f *Found) Replace(set vclock.Set) {
 	f.Chosen = false
 }
 
-// inheritedHeader is the header that a write on top of f inherits.
+// inheritedHeader returns the header from which the next record starts. Its Since and Receipts describe the
+// ancestry of the values in f.
 func (f *Found) inheritedHeader() Header { return f.inheritedHeaderInto(nil) }
 
-// inheritedHeaderInto is since with the receipts in the memory of room, as far as that goes.
+// inheritedHeaderInto is like inheritedHeader, but stores the receipts in buf if they fit.
 func (f *Found) inheritedHeaderInto(buf []Receipt) Header {
 	i := strongSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
+		// The key has no record. Earlier writes may have been purged, so nothing is known up to the horizon.
 		return Header{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
+		// The key holds only plain or causal writes. A new list of receipts starts at the newest of them.
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// A plain write that has come too late stands beside a causal record, but nobody sees it or builds on it. At a low
-	// level that goes only for a delete.
+	// Look for a visible sibling that no ballot wrote. A plain write that arrived too late for the ballot does not
+	// count, because nobody sees it or builds on it (see late.go). Among writes below a majority, only late deletes
+	// are ignored.
 	isSeenBeside := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isSeenBeside) {
-		// Those causal writes may descend from strong writes of which no receipt tells.
+		// Such a sibling may descend from strong writes that the receipts do not list, so a missing receipt proves
+		// nothing.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -60,9 +102,11 @@ func (f *Found) inheritedHeaderInto(buf []Receipt) Header {
 	return h
 }
 
-// Seal is the record that makes f chosen, without a change that callers could see. f must be Sealable.
+// NoOpRecord returns a record that re-proposes the values in f under f's ballot. Callers see no change of value or
+// version. HasStampsForNoOp must be true.
 func (f *Found) Seal() vclock.Set {
 	h := f.inheritedHeader()
+	// A key without a record is proposed as a delete with the zero version, which reads as no record again.
 	shown := vclock.Sibling{Tombstone: true}
 	if len(f.Siblings) > 0 && !f.IsPlain() {
 		return f.causalNoOpRecord(h)
@@ -77,20 +121,26 @@ func (f *Found) Seal() vclock.Set {
 	return vclock.Plain(f.encodeSibling(&h, shown))
 }
 
-// causalNoOpRecord gives each sibling one of the ballot's stamps. Under its own dot it would be superseded by
-// the record of a lower ballot that has lost, which the seal supersedes in turn: nothing would be left.
+// causalNoOpRecord builds the no-op for a causal record. Each sibling gets one of the ballot's timestamps as its
+// new dot.
+//
+// The old dots would not be safe. The record of a lower, losing ballot may supersede them, and the no-op supersedes
+// that record in turn. Merging the two would then leave no value at all.
 func (f *Found) causalNoOpRecord(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
-	case hasHeader(f.Set):
+	case hasHeader(f.Set): // h already has the receipts.
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
+		// Causal writes have replaced all strong values. A receipt without a node keeps their ballot in the result
+		// of VersionOf.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLate(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
 		shown := Shown(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
+			// encodeSibling would drop the bytes that this delete retains.
 			shown = DeleteKeeping(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
@@ -100,17 +150,21 @@ func (f *Found) causalNoOpRecord(h Header) vclock.Set {
 	return noOp
 }
 
-// Beside gives what is to be sent for a record that was made of f: the record, with the causal writes that it
-// has taken in left beside it. Such a write may be at one owner only. If the record replaced it, and then lost
-// to a ballot that has not seen the write, the join of the two would have its dot and not its value
-// (rule: replace-when-chosen).
+// WithCausalSiblings returns record, which was built from f, with the causal writes that it replaces added back as
+// siblings. The proposer sends this form, and removes those siblings once the record is chosen (rule:
+// replace-when-chosen).
+//
+// A causal write may exist at only one owner. If record replaced it there, and then lost to a ballot that had not
+// seen the write, the write's value would be gone everywhere.
 func (f *Found) Beside(record vclock.Set) vclock.Set {
-	if f.Chosen || !defences.Beside { // every higher ballot finds them too
+	if f.Chosen || !defences.Beside {
+		// A majority holds the causal writes, so every higher ballot finds them too.
 		return record
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// What is below the floor was replaced on purpose, or is behind the horizon and so at all owners.
+		// A sibling at or below the floor was either replaced on purpose, or is behind the horizon and thus at all
+		// owners.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -120,13 +174,14 @@ func (f *Found) Beside(record vclock.Set) vclock.Set {
 	return record
 }
 
-// Sealable reports whether the stamps that a seal would use are above all that was found. If not, a
-// higher ballot is needed.
+// HasStampsForNoOp reports whether enough timestamps lie between the newest dot in f and the ballot to give one to
+// each sibling. If not, a no-op needs a higher ballot.
 func (f *Found) Sealable() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
-// Expire is the record that deletes what f holds, on nobody's behalf.
+// ExpiryRecord returns a record that deletes the expired values in f. It adds no receipt, because no caller asked
+// for the delete.
 func (f *Found) Expire() vclock.Set {
 	h := f.inheritedHeader()
 	h.Version = Dot(f.Ballot)
@@ -134,68 +189,77 @@ func (f *Found) Expire() vclock.Set {
 	return vclock.Plain(f.encodeSibling(&h, vclock.Sibling{Tombstone: true}))
 }
 
-// encodeSibling is the value v under the ballot.
+// encodeSibling returns the stored form of v, with the ballot as its dot and h in front of its value.
 func (f *Found) encodeSibling(h *Header, v vclock.Sibling) vclock.Sibling {
 	if v.Tombstone {
+		// A real tombstone cannot carry a header, so a delete is stored as a value that expired long ago.
 		v.Deadline = deleteDeadline
 		v.Value = nil
 	}
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// BuiltOn reports whether the plain or causal write with the dot d is what f holds, or is what the
-// strong writes in f began with.
+// IsBuiltOn reports whether the plain or causal write d is the newest value in f, or the parent of the strong
+// writes in f.
 func (f *Found) BuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
-// MayHaveSeen reports whether a strong write may have seen the causal write with the dot d, which lies below the
-// floor of f. A header names only the newest of the siblings that were found, and any other write wipes it out.
+// MayHaveSeen reports whether a strong write may have read the causal write d, which lies below f's floor. The
+// answer cannot be exact: a header names only the newest sibling that was read, and any write without a ballot
+// erases the header.
 func (f *Found) MayHaveSeen(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
 
-// HasMergedSince reports whether f, or a strong write in it, has taken in a write of no ballot that is above d.
+// HasMergedSince reports whether f may contain, or descend from, a plain or causal write newer than d.
 func (f *Found) HasMergedSince(d vclock.Dot) bool { return d.Less(f.inheritedHeader().Since) }
 
-// Including joins f with the record of a causal write, and leaves out seals of what its author has seen. The result
-// must be sealed.
+// MergeCausalWrite merges f with the record of a causal write. It omits the no-op copies of values that the write's
+// author has seen, since the write replaces those. The caller must propose the result as a no-op.
 func (f *Found) Including(write vclock.Set, seen vclock.Version) vclock.Set {
 	return WithoutSeen(vclock.Join(f.Set, write), seen)
 }
 
-// HasLost reports whether f has the causal write with the dot d only in its history, below a ballot. A ballot that has
-// lost may have sealed the write, and a higher one have superseded that unseen. The write must then be made again under
-// a new dot, since callers may have been given a version that covers d without its value.
+// HasLost reports whether the causal write d is in f's history, below a ballot, while its value is missing.
+//
+// This can happen if a losing ballot re-proposed the write, and a higher ballot superseded that no-op unseen. The
+// write must then be repeated under a new dot, because callers may hold a version that covers d without having seen
+// its value.
 func (f *Found) HasLost(d vclock.Dot) bool {
 	return f.Contains(d) && slices.ContainsFunc(f.V, func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }) &&
 		!slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return Shown(s).Dot == d })
 }
 
-// MayHaveReplaced reports whether the causal write with the dot d seems lost although a later write is there, whose
-// author may have seen it. Nothing tells that from a write that was lost with a seal.
+// MayHaveReplaced reports whether the causal write d looks lost, but f has a later write whose author may have read
+// and replaced d. The two cases cannot be distinguished, so repeating d is unsafe.
 func (f *Found) MayHaveReplaced(d vclock.Dot) bool {
 	return f.HasLost(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(Shown(s).Dot) })
 }
 
-// FateOfPlain tells what has become of the plain write with the dot d, if f is chosen and contains d.
-// With Overwritten only the owners can tell whether it was seen before: see Use.
+// OutcomeOfPlainWrite returns whether the plain write d took effect. f must be chosen and have d in its history. If
+// the result is Overwritten, only the owners know whether d was ever visible: see ParentStatus.
 //
-// A write that nobody has seen can count as made just before a plain write that has replaced it, but not before a ballot
-// or a causal write, which rest on what they have found. So if causal writes have wiped out the header, its fate is Unknown.
+// An unseen write can be ordered just before a plain write that replaced it. It cannot be ordered before a strong
+// or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased the
+// header.
 func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	var h Header
 	i := strongSiblingIndex(f.Set)
 	if i >= 0 {
 		h = decodeHeader(&f.Siblings[i])
 	}
+	// The floor of a history is the newest write that superseded everything below it.
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	standsLate := atFloor && lateWriteIndex(f.Set) >= 0
-	// A plain write below a ballot may have come too late for it, and then has replaced nothing. Only the header tells.
+	// A later plain write below a ballot may have arrived too late to replace anything. So if there is a ballot,
+	// only the header can prove that a plain write replaced d.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
+		// d is still the key's value, or is the parent of the strong writes.
 		return Applied
-	case standsLate, i >= 0 && h.Since.Less(d): // The strong writes in f began with another record, and so have not seen d.
+	case standsLate, i >= 0 && h.Since.Less(d):
+		// The strong writes in f were built on another record, so they have not seen d.
 		return Lost
 	case replacedByPlain:
 		return Overwritten
@@ -203,42 +267,46 @@ func (f *Found) FateOfPlain(d vclock.Dot) Fate {
 	return Unknown
 }
 
-// A Proposal is one call's attempts to have a write chosen. A header has one receipt for each node. So
-// a proposal that is in doubt must take part in each Draft of its node and key, or be interrupted.
+// A Proposal tracks one call's attempts to get a write chosen.
 //
-// Once sent, a write is in doubt until some ballot at or above it is chosen: an owner may have it,
-// and another proposer may find it there and build on it.
+// Once a write is sent, its outcome is open until a ballot at or above it is chosen. Until then an owner may hold
+// the write, and another proposer may find it there and build on it.
+//
+// A header keeps only the last receipt of each node. So a proposal that has sent a write must take part in every
+// PendingRecord of its node and key, or else NoteInterrupted must be called.
 type Proposal struct {
 	// Node names the proposer in receipts.
 	Node uint64
-	// ReceiptsFrom is a stamp below which no proposer waits for a receipt any more.
+	// ReceiptsFrom is the timestamp below which receipts may be dropped, because their calls have ended.
 	ReceiptsFrom uint64
 
-	sentBallots []uint64 // the ballots of its writes, ascending
-	// interruptedAfter is the first of them, if another proposal of the node may have followed it.
+	// sentBallots lists the ballots under which the write was sent, in ascending order.
+	sentBallots []uint64
+	// interruptedAfter is sentBallots[0] if another call of this node may have overwritten the proposal's receipt,
+	// and otherwise 0.
 	interruptedAfter uint64
-	// firstMaybeSeen is the first of them that was not Overtaken, or 0.
+	// firstMaybeSeen is the lowest sent ballot whose record may have been read, or 0. See NoteSupersededUnseen.
 	firstMaybeSeen uint64
 }
 
-// A Value is what a proposal writes in the place of all that was found.
+// A Value is the new content of a key. It replaces all values that the prepare found.
 type Value struct {
-	// Sibling has the bytes, or is a tombstone. Its dot is the version to keep, or zero for a new one.
+	// Sibling holds the bytes, or is a tombstone. Its dot is the version to keep, or zero to assign a new version.
 	vclock.Sibling
-	// Causal leaves causal writes that were not found beside the value. Otherwise it supersedes all
-	// that is stamped below the ballot.
+	// Causal lets causal writes that the prepare did not find survive as siblings. Otherwise the value supersedes
+	// every write below the ballot.
 	Causal bool
 	// Expiry marks the delete of a value that has expired.
 	Expiry bool
 }
 
-// Write gives the record to send under f's ballot, and notes that it is in doubt from now on.
+// Write returns the record that writes v under f's ballot, and marks the write as sent.
 func (p *Proposal) Write(f *Found, v Value) vclock.Set {
 	p.Sent(f.Ballot)
 	return p.buildRecord(f, v)
 }
 
-// buildRecord gives the record that holds v under f's ballot, with the receipt of the proposal's node.
+// buildRecord returns the record that holds v under f's ballot, with a receipt for the proposal's node.
 func (p *Proposal) buildRecord(f *Found, v Value) vclock.Set {
 	var buf receiptBuffer
 	h := f.inheritedHeaderInto(buf[:])
@@ -247,7 +315,10 @@ func (p *Proposal) buildRecord(f *Found, v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		h.Version = Dot(f.Ballot)
 	}
+	// The new receipt replaces this node's previous receipt.
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
+	// Drop the oldest receipts while there are too many or nobody needs them. Since must rise to each dropped
+	// ballot, or its proposer would take the missing receipt as proof that its write was lost.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
@@ -263,7 +334,7 @@ func (p *Proposal) buildRecord(f *Found, v Value) vclock.Set {
 	return vclock.Plain(next)
 }
 
-// Sent notes that the call's write is part of the record that goes out under a ballot.
+// NoteSent records that the call's write is being sent under the given ballot.
 func (p *Proposal) Sent(ballot uint64) {
 	p.sentBallots = append(p.sentBallots, ballot)
 	if p.firstMaybeSeen == 0 {
@@ -271,26 +342,27 @@ func (p *Proposal) Sent(ballot uint64) {
 	}
 }
 
-// Overtaken notes that a majority held a plain write above the record of the last ballot when that
-// came, and had promised nothing since. Nobody can have seen the record, or built on it.
+// NoteSupersededUnseen records that nobody can have read or built on the record that was sent last. That is certain
+// if a majority already held a newer plain write when the record arrived, and had promised no higher ballot.
 func (p *Proposal) Overtaken() {
+	// If an earlier attempt may have been seen, that remains true.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
 	}
 }
 
-// Interrupt notes that another proposal of the node may run from now on.
+// NoteInterrupted records that another call of this node may now write the key, and so overwrite this proposal's
+// receipt.
 func (p *Proposal) Interrupt() {
 	if p.InDoubt() {
 		p.interruptedAfter = p.sentBallots[0]
 	}
 }
 
-// InDoubt reports whether a write has been sent.
+// HasSentWrite reports whether the proposal has sent a write, which may or may not have taken effect.
 func (p *Proposal) InDoubt() bool { return len(p.sentBallots) > 0 }
 
-// Settled reports whether the proposal may end with what f says, without a write: f is chosen,
-// and no write that was sent can still take its place.
+// IsResolvedBy reports whether f is chosen and no write that the proposal has sent can still replace it.
 func (p *Proposal) Settled(f *Found) bool {
 	if !defences.Seal {
 		return true
@@ -298,52 +370,57 @@ func (p *Proposal) Settled(f *Found) bool {
 	return f.Chosen && (!p.InDoubt() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
-// NeedsNoSeal reports whether a call that writes nothing may end with what f says. With final, a write that f
-// lacks must never appear.
-//
-// No record at a majority proves that nothing has been chosen. A write that appears later then simply counts
-// as later. A seal of nothing would supersede the changes at a low level that it cannot reach (rule: low-seal).
+// CanSkipAccept reports whether a call that writes nothing may answer from f without proposing a no-op.
+// absenceIsFinal demands that a write which f lacks never appears later.
 func (p *Proposal) NeedsNoSeal(f *Found, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.InDoubt()
 	if foundNothing && !absenceIsFinal {
+		// If a majority has no record, nothing was chosen, and a write that appears later is simply ordered later.
+		// A no-op would do harm: it would supersede writes that only a minority holds (rule: low-seal).
 		return true
 	}
 	return p.Settled(f)
 }
 
-// A Fate is what has become of a proposal's writes, if what was found gets chosen.
+// An Outcome says whether a write took effect, provided that the result of the prepare gets chosen.
 type Fate uint8
 
 const (
-	// Lost: none has taken effect, or none was sent.
+	// Lost means that the write did not take effect or was never sent, so it is safe to retry.
 	Lost Fate = iota
-	// Applied: one has.
+	// Applied means that the write took effect.
 	Applied
-	// Overwritten: one may have, but a plain write has replaced it since, so nothing of it is left.
+	// Overwritten means that the write may have taken effect, but a plain write has completely replaced it since.
 	Overwritten
-	// Unknown: one may have, and may have left its effect in what was found.
+	// Unknown means that the write may have taken effect, and that the current value may depend on it.
 	Unknown
 )
 
-// Fate looks for the proposal's writes in f. With Applied or Overwritten it gives the ballot of the
-// one that was.
+// Outcome determines from the receipts in f whether one of the proposal's writes took effect (rule: receipts). With
+// Applied or Overwritten it also returns the ballot of that write.
 func (p *Proposal) Fate(f *Found) (outcome Fate, ballot uint64) {
 	if !p.InDoubt() || !defences.Receipts {
 		return Lost, 0
 	}
 	h := f.inheritedHeader()
+	// first is the earliest attempt that may have had an effect.
 	first := Dot(p.sentBallots[0])
 	if h.SincePlain {
+		// A plain write has erased the older receipts. Attempts that nobody can have seen before that do not
+		// matter.
 		first = Dot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
 		if r.Node == p.Node && slices.Contains(p.sentBallots, r.Ballot) {
 			return Applied, r.Ballot
 		}
-		if r.Node == p.Node && p.interruptedAfter != 0 && r.Ballot > p.interruptedAfter { // it may stand in the place of ours
+		if r.Node == p.Node && p.interruptedAfter != 0 && r.Ballot > p.interruptedAfter {
+			// A later call of this node left this receipt, and may have overwritten ours.
 			return Unknown, 0
 		}
 	}
+	// There is no receipt. That proves a loss only if no attempt was visible, if the receipts are complete back to
+	// the first attempt, or if the key's history does not contain that attempt.
 	neverExposed := first.Stamp == 0
 	receiptsReachBack := h.Since.Less(first)
 	notInHistory := len(f.Siblings) > 0 && !f.Contains(first)
@@ -356,50 +433,56 @@ func (p *Proposal) Fate(f *Found) (outcome Fate, ballot uint64) {
 	return Unknown, 0
 }
 
-// A Draft lets several calls of one node share a ballot. Each decides on what those before it have made,
-// and only the last value is sent, with one receipt that stands for all. Each call has one of the
-// ballot's stamps for its version, so versions rise in the order of the calls.
+// A PendingRecord lets several calls of one node share a ballot. Each call sees the writes of the calls before it.
+// Only the last value is sent, with one receipt for all calls. Each call uses one of the ballot's timestamps as its
+// version, so versions increase in call order.
 type Draft struct {
-	// Found is what the next call is to see. Its Ballot is that call's stamp.
+	// PrepareResult is the state that the next call sees. Its Ballot is that call's timestamp.
 	Found
 
-	ballot    uint64
-	writer    Proposal
-	lastValue Value // Its dot is zero if nothing was written.
+	// ballot is the ballot that the owners promised.
+	ballot uint64
+	writer Proposal
+	// lastValue is the most recent write. Its dot is zero if no call has written.
+	lastValue Value
 }
 
-// MaxBatch bounds the calls that share a ballot.
+// MaxBatch is the maximum number of calls that share a ballot.
 const MaxBatch = stampsPerBallot
 
-// Room is how many calls can share f's ballot.
+// BatchCapacity returns how many calls can share f's ballot. Each needs its own timestamp above the newest dot in
+// f.
 func (f *Found) Room() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
-// NewDraft begins with what a ballot has found. node and receiptsFrom are as in a Proposal.
+// NewPendingRecord starts from the result of a prepare. See Proposal for node and receiptsFrom.
 func NewDraft(f Found, node, receiptsFrom uint64) Draft {
 	return Draft{Found: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
 }
 
-// Next gives the turn to a call that at most so many others will follow.
+// BeginCall assigns the next call its timestamp, and reserves higher timestamps for callsAfter further calls.
 func (r *Draft) Next(callsAfter int) { r.Ballot = r.ballot - uint64(callsAfter) }
 
-// Write makes v the key's value for the calls that follow, and gives the record as its author sees it.
+// Write makes v the value that the following calls see, and returns the resulting record.
 func (r *Draft) Write(v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = Dot(r.Ballot)
 	}
 	r.Set = r.writer.buildRecord(&r.Found, v)
 	r.lastValue = v
-	r.lastValue.Value = Shown(r.Siblings[0]).Value // the author may leave, and use its memory again
+	// Refer to the encoded copy, because the caller may return and reuse the memory of v.
+	r.lastValue.Value = Shown(r.Siblings[0]).Value
 	return r.Set
 }
 
-// Wrote reports whether any call has written.
+// HasWrite reports whether any call has written.
 func (r *Draft) Wrote() bool { return !r.lastValue.Dot.IsZero() }
 
-// Record ends a batch that has written, and gives what is to be sent under the ballot. Each call whose
-// write is part of it must note that by Proposal.Sent.
+// Finish returns the record to send. HasWrite must be true. Each call whose write is included must call
+// Proposal.NoteSent.
 func (r *Draft) Record() vclock.Set {
 	if r.Max().Stamp != r.ballot {
+		// The last writer used a lower timestamp, but the record's dot must be the promised ballot. The version
+		// stays the same.
 		r.Next(0)
 		r.Write(r.lastValue)
 	}

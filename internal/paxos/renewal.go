@@ -8,8 +8,8 @@ import (
 // Fingerprint distinguishes a record from the other records of its key.
 func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) }
 
-// MayRenew reports whether this owner may have promised a ballot that has found a value of the key alive, and can still
-// replace the expired record r (rule: read-expiry). Its arguments are like those of Doubts.
+// MayRenew reports whether an open ballot may have read the key before it expired, and could still replace the
+// expired record r (rule: read-expiry). See DoubtsAboutRecord for the arguments.
 func (a *Acceptor) MayRenew(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
@@ -19,7 +19,8 @@ func (a *Acceptor) MayRenew(forgetCount, token uint64, key []byte, r *replica.Re
 	if isOpen && !foundExpired {
 		return true
 	}
-	// The blanket promise is read last, since an entry may turn into it. It counts as it does in MayHaveMissed.
+	// Read the range promise last, because an entry may be folded into it concurrently. It counts as in
+	// MayHaveMissed.
 	rangePromise := a.Blanket(token)
 	if !Proposed(r) {
 		rangePromise = min(rangePromise, a.OwnBlanket())

@@ -9,12 +9,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A causal write below a majority may replace a value whose seal it has not met. The seal has another dot, so a join
-// keeps it, and nothing in the result tells that it was replaced. The record from before the join still does
-// (rule: missed-seal).
+// A causal write below a majority may replace a value without knowing that a no-op has re-proposed it. The no-op
+// copy has another dot, so a merge keeps it. Only the owner's record from before the merge shows that the value was
+// replaced (rule: missed-seal).
 
-// WithoutReplaced joins sealed with own, which is the record of one owner, and leaves out the seals of values that
-// own has replaced. If there are none, dropped is false and the result is of no use.
+// WithoutReplacedNoOps merges incoming with one owner's record, own, and omits the no-op copies of values that own
+// has replaced. merged is valid only if dropped is true.
 func WithoutReplaced(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
 		return merged, false
@@ -33,7 +33,7 @@ func WithoutReplaced(incoming, own replica.Record) (merged replica.Record, dropp
 	return replica.FromSet(set), true
 }
 
-// HasSeal reports whether a record holds a value that a ballot has sealed, and not written.
+// HasNoOp reports whether r holds a value that a ballot has re-proposed unchanged.
 func HasSeal(r *replica.Record) bool {
 	if !r.Causal {
 		return isNoOpOfValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
@@ -42,7 +42,8 @@ func HasSeal(r *replica.Record) bool {
 	return err == nil && slices.ContainsFunc(set.Siblings, isNoOpOfValue)
 }
 
-// isNoOpOfValue tells a seal from a write by the last receipt, which for a write is that of its own ballot.
+// isNoOpOfValue reports whether s is a re-proposed value. In a new write, the last receipt names the write's own
+// ballot.
 func isNoOpOfValue(s vclock.Sibling) bool {
 	end := headerLen(&s)
 	if end == 0 || s.Deadline == deleteDeadline {
@@ -51,37 +52,38 @@ func isNoOpOfValue(s vclock.Sibling) bool {
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// hasReplacedNoOpValue reports whether it is certain that a causal write in set has replaced the value of a seal, which is
-// a sibling of sealed. The trap "a low put misses a seal" of package coord stages the race:
+// hasReplacedNoOpValue reports whether a causal write in own has certainly replaced the value of noOp, a sibling of
+// incoming. The race is as follows (see TestSimTraps):
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
-//  2. A and B seal the value under ballot 20.
+//  2. A and B re-propose the value under ballot 20.
 //  3. A causal put at One replaces the value at C, under the dot 30. C's history has 10 and 30, but not 20.
-//  4. The seal reaches C. A join keeps both siblings, so the value that was replaced would be back.
+//  4. The no-op reaches C. A merge keeps both siblings, so the value that was replaced would be back.
 //
 // C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
-// But a ballot that has lost may have removed the value as well, and then the seal is its only copy. So this says no
+// But a ballot that has lost may have removed the value as well, and then the no-op is its only copy. So this says no
 // wherever that may be so. TestWithoutReplaced has a row for each such case.
 func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
 	if !isNoOpOfValue(noOp) || own.Contains(noOp.Dot) {
 		return false
 	}
 	h := decodeHeader(&noOp)
-	// The owner must have had the very value. All ballots share one actor, so a history with the lost ballot 15 also
-	// contains a version 12 that it has never seen. Its highest ballot must therefore be the one that last wrote the value.
+	// The owner must have held this exact value. All ballots share one actor, so a history with the lost ballot 15
+	// also contains a version 12 that it never saw. The owner's highest ballot must therefore be the ballot that
+	// last wrote the value.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// What a floor has superseded may be the work of a ballot that has lost.
+	// A value below the floor may have been removed by a losing ballot rather than by a causal write.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Any sibling that is newer than the value, and was not sealed with it, may have replaced it. None may be of a ballot,
-	// which may have lost. None may lie below the seal either, where a lost ballot could still wipe it out.
+	// Any newer sibling that the no-op did not include may be the replacement. Give up if such a sibling comes from
+	// a ballot, which may have lost, or lies below the no-op, where a losing ballot could still erase it.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := Shown(s).Dot; {
@@ -103,9 +105,8 @@ func hasVersionUnderBallot(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Shown(s).Dot == d })
 }
 
-// HasMissedBallot reports whether an owner that holds theirs has met a ballot of which the causal write own knows
-// nothing. Its history tells that, and not its siblings: the seal may be gone there, and still stand at other owners
-// (rule: missed-ballot).
+// HasMissedBallot reports whether an owner's record, theirs, includes a ballot that the causal write own lacks. It
+// checks the history too, because a no-op may be gone at this owner and survive at others (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
 	if i := strongSiblingIndex(theirs); i >= 0 { // A history no longer names a ballot that is behind its floor.
@@ -114,7 +115,7 @@ func HasMissedBallot(own, theirs vclock.Set) bool {
 	return ballot != 0 && !own.Contains(Dot(ballot))
 }
 
-// highestBallot gives the stamp of the highest ballot that a history names, or 0.
+// highestBallot returns the timestamp of the highest ballot that a history names, or 0.
 func highestBallot(h vclock.History) uint64 {
 	if i := slices.IndexFunc(h.V, vclock.Dot.Strong); i >= 0 {
 		return h.V[i].Stamp

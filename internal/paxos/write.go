@@ -4,10 +4,10 @@ import "example.com/kvstore/replica"
 
 // A WriteState says what a plain write does in its next attempt.
 //
-// Nearly every write is stamped, sent and acknowledged. If the owners hold a newer write, it must go above
-// that one, under a new dot. But a read or a strong write may have seen it meanwhile, and it would then take
-// effect twice (rule: plain-once). So it first inquires what the key holds. If another plain write has
-// replaced it, which leaves no receipt, it is sent once more to trace what each owner remembers of it.
+// Nearly every write succeeds at once. If the owners hold a newer write, it needs a higher timestamp. But if a read
+// or a strong write has already seen it, a retry would apply it twice (rule: plain-once). So the coordinator first
+// reads the key (inquiring). If another plain write has erased the evidence, it resends the write to ask each owner
+// whether it was ever visible (tracing).
 //
 //	resend, restamp, follow epoch
 //	  +-----+
@@ -19,40 +19,40 @@ import "example.com/kvstore/replica"
 //	        | +-----------------------|------------------------+   |
 //	        |     restamp, remake     |                            |
 //	        v                         v                            v
-//	 acknowledge, fail    spread, propose, give up  acknowledge, spread, propose, give up, fail
+//	 acknowledge, fail replicate, propose, give up  acknowledge, replicate, propose, give up, fail
 type WriteState uint8
 
 const (
-	// Sending says that the write goes to the owners. If it has no dot it is stamped first.
+	// Sending sends the write to the owners, after assigning a timestamp if it has none.
 	Sending WriteState = iota
-	// Inquiring says that a read at Quorum finds out what has become of it.
+	// Inquiring reads the key at Quorum to learn whether the write took effect.
 	Inquiring
-	// Tracing says that it goes to the owners again under the same dot, so that they tell whether it was used.
+	// Tracing resends the write under the same dot, so that the owners report its ParentStatus.
 	Tracing
 )
 
-// MaxRemakes is how often a write that ballots keep superseding is stamped again. Then it takes a ballot
-// itself, and so gets its turn.
+// MaxRemakes limits the retries of a plain write that ballots keep superseding. After that the write takes a ballot
+// of its own, so that it cannot starve.
 const MaxRemakes = 2
 
-// WriteFacts are what one attempt of a plain write has found, and what the earlier ones have.
+// WriteFacts summarizes the attempts of a plain write so far.
 type WriteFacts struct {
 	State WriteState
 
-	// These are known after the write was sent.
+	// The following fields are set after the write was sent.
 	Verdict     replica.Verdict
-	Outbid      bool // an owner has promised or stored a ballot above it
-	BallotAbove bool // this node has promised one since it answered
-	InOrder     bool // a majority has voted for it, and what supersedes it elsewhere is concurrent
-	InDoubt     bool // too few have objected to be sure that no read has shown it
-	OtherOwners bool // an owner has refused it for its epoch, or one that it has missed is back
+	Outbid      bool // an owner has promised or stored a higher ballot
+	BallotAbove bool // this node has promised a higher ballot since it answered
+	InOrder     bool // a majority voted for the write, so newer writes are concurrent
+	InDoubt     bool // too few owners rejected the write to rule out a read
+	OtherOwners bool // an owner knows a newer epoch, or has reconnected
 
-	// These are known after an inquiry. The fate matters only if what the key holds covers the write's dot.
+	// Covered is set if an inquiry found the write's dot in the key's history. Only then is Outcome valid.
 	Covered bool
 	Fate    Fate
 
-	Use       Use  // what a majority has told of the write under its present dot
-	MetBallot bool // a ballot has stood against that dot in an earlier attempt
+	Use       Use  // reported by a majority for the current dot
+	MetBallot bool // a ballot conflicted with the current dot in an earlier attempt
 	Remakes   int
 }
 
@@ -60,26 +60,26 @@ type WriteFacts struct {
 type WriteStep uint8
 
 const (
-	// These lead to another attempt.
+	// These steps lead to another attempt.
 	WriteResend      WriteStep = iota // under the same dot
-	WriteFollowEpoch                  // under the same dot, to the owners that there are by now
+	WriteFollowEpoch                  // under the same dot, to the current owners
 	WriteRestamp                      // above the newer write that owners hold
 	WriteRemake                       // above the strong write that has superseded it unseen
 	WriteInquire
 	WriteTrace
 
-	// These end the call.
+	// These steps end the call.
 	WriteAcknowledge
-	WriteSpread  // it has taken effect, so what has followed it is brought to the call's level
-	WritePropose // it is made under a ballot of its own
-	WriteGiveUp  // nobody can tell whether it has taken effect
+	WriteSpread  // the write took effect; copy the key's record to enough owners
+	WritePropose // repeat the write under a ballot of its own
+	WriteGiveUp  // the outcome is unknown
 	WriteFail
 )
 
 // Ends reports whether no further attempt follows the step.
 func (s WriteStep) Ends() bool { return s >= WriteAcknowledge }
 
-// Next is the plain write's decision.
+// Next returns the step that the plain write must take.
 func (f WriteFacts) Next() WriteStep {
 	if f.State == Inquiring {
 		return f.stepAfterInquiry()
@@ -106,13 +106,14 @@ func (f WriteFacts) Next() WriteStep {
 
 func (f WriteFacts) stepAfterInquiry() WriteStep {
 	switch {
-	case !f.Covered: // Only a promise has stood against the write.
+	case !f.Covered: // Only a promise has conflicted with the write.
 		return WriteResend
 	case f.Fate == Applied:
 		return WriteSpread
 	case f.Fate == Overwritten && f.Use == Used:
 		return WriteSpread
-	case f.Fate == Overwritten: // Whatever was built on the write is at a majority by now, and owners can tell of it.
+	case f.Fate == Overwritten:
+		// Any strong write built on this write has reached a majority by now, so the owners can report it.
 		return WriteTrace
 	case f.Fate == Unknown:
 		return WriteGiveUp
@@ -132,7 +133,7 @@ func (f WriteFacts) stepAfterTracing() WriteStep {
 	return f.retryOrPropose()
 }
 
-// retryOrPropose is the step of a write that is known not to have taken effect.
+// retryOrPropose returns the step of a write that is known not to have taken effect.
 func (f WriteFacts) retryOrPropose() WriteStep {
 	if f.Remakes < MaxRemakes {
 		return WriteRemake

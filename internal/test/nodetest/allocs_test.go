@@ -20,7 +20,7 @@ var backgroundWork = []string{
 	"internal/inspect/limits.",
 	"internal/cluster.(*membership).",
 	"internal/cluster.(*clockMonitor).",
-	"internal/coord.(*Coordinator).tick",
+	"internal/coord.(*Coordinator).runWatchdog",
 	"lsm.(*Tree).flushLoop",
 	"lsm.(*Tree).compactLoop",
 	"lsm.(*Tree).surveyLoop",

@@ -15,32 +15,35 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A write can reach an owner after it has taken effect through the others, and has been replaced. Its
-// coordinator must not make it again then. A plain write wipes out the header that would tell, so each
-// owner remembers for a while which plain writes have been used (rule: plain-once).
+// A write can reach an owner after it has already taken effect through other owners and been replaced. Its
+// coordinator must not repeat it then. A later plain write erases the header that would prove this, so each owner
+// remembers for a while which plain writes were visible or were the parent of a strong write (rule: plain-once).
 
-// A Use is what an owner knows of a write that it objects to. It travels as the objection's stamp modulo
-// stampsPerBallot. That is 0 for a ballot, and small for the blanket promises that version 0.3.0 tells as they are.
+// A ParentStatus says whether a rejected write was ever visible at an owner, directly or as the parent of a strong
+// write.
+//
+// It is sent as the rejection's timestamp modulo stampsPerBallot. The values avoid small remainders, which version
+// 0.3.0 sends for range promises.
 type Use uint8
 
 const (
-	// Unused says that the owner has never had as its newest the plain write, or a strong one that began with it.
+	// Unused means that neither the plain write nor a strong write built on it was ever the owner's newest record.
 	Unused Use = 0
-	// Used says that it has.
+	// Used means that the plain write, or a strong write built on it, has been the owner's newest record.
 	Used Use = 101
-	// Untraced says that it cannot tell.
+	// Untraced means that the owner may have forgotten whether the write was visible.
 	Untraced Use = 102
-	// Overtaken says of a record under a ballot that the owner has never had it as its newest, since a
-	// plain write at a majority came first, and that it has promised no higher ballot.
+	// SupersededUnseen means that a ballot's record was never the owner's newest, because a plain write at a
+	// majority arrived first, and that the owner has promised no higher ballot.
 	Overtaken Use = 103
 )
 
-// rejectionWithStatus gives the objection that tells a Use, and lies at the first ballot from a stamp on.
+// rejectionWithStatus encodes a rejection as the first ballot at or above stamp, plus the status.
 func rejectionWithStatus(stamp uint64, use Use) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(use))
 }
 
-// UseOf reads an objection.
+// ParentStatusOf extracts the status that is encoded in a rejection.
 func UseOf(rejection vclock.Dot) Use {
 	if use := Use(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= use && use <= Overtaken {
 		return use
@@ -48,12 +51,12 @@ func UseOf(rejection vclock.Dot) Use {
 	return Unused
 }
 
-// writeHistory remember recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is only
-// forgotten when later writes have taken both. They can tell that they may have forgotten it.
+// A writeHistory remembers recent writes in fixed memory. Each write has two slots, as in a Bloom filter, and is
+// forgotten only when both are overwritten. A lookup detects when it may have forgotten a write.
 type writeHistory [1 << historySlotBits]writeHistorySlot
 
-// A writeHistorySlot has the hash of the write that was noted last in its slot, and the highest stamp of any. The stamp
-// alone would not do, since writes of different keys and nodes can have the same.
+// A writeHistorySlot holds the hash of its latest write and the highest timestamp of all its writes. The hash is
+// needed because different writes can have the same timestamp.
 type writeHistorySlot struct{ hash, stamp atomic.Uint64 }
 
 const historySlotBits = 13
@@ -99,8 +102,8 @@ func (h *writeHistory) lookup(token uint64, d vclock.Dot) Use {
 	return use
 }
 
-// recentVotes remember recent writes in fixed memory, each by its hash in one slot. Unlike traces they cannot tell
-// what they have forgotten, but they cost each write only one store.
+// recentVotes remembers the hashes of writes that the owner voted for. Unlike a writeHistory it cannot detect what
+// it has forgotten, but it costs only one store per write.
 type recentVotes [1 << 14]atomic.Uint64
 
 func (v *recentVotes) slot(hash uint64) *atomic.Uint64 {
@@ -127,17 +130,19 @@ func (v *recentVotes) has(token uint64, d vclock.Dot) bool {
 	return has
 }
 
-// PrefetchVote makes the Objection to a write cheaper, if that follows within microseconds.
+// PrefetchVote loads the cache line that VoteOrReject will need for d. It helps if that call follows within
+// microseconds.
 func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
 	prefetch.ToWrite(a.votes.slot(hashWrite(token, d)))
 }
 
-// hasVoted reports whether the owner remembers a vote for the plain write d, or a copy that stands for one.
+// hasVoted reports whether the owner remembers voting for the plain write d. Receiving d by repair counts as a
+// vote.
 func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == Used
 }
 
-// BaseOf gives the plain write with which a record under a ballot began, or zero.
+// ParentWriteOf returns the dot of the plain write on which the strong value in r was built, or zero.
 func BaseOf(r *replica.Record) vclock.Dot {
 	s, found := strongSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
@@ -146,7 +151,7 @@ func BaseOf(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// CarriedBy gives the dot of the ballot whose value a causal write carries as a sibling, or zero.
+// CarriedBy returns the dot of the ballot whose value a causal write carries as a sibling, or zero.
 func CarriedBy(r *replica.Record) vclock.Dot {
 	if s, found := strongSiblingOf(r); found {
 		return s.Dot
@@ -154,33 +159,35 @@ func CarriedBy(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// NoteStart tells of an earlier process of this owner, which may have had writes up to a stamp. Its traces are gone.
+// NoteRestart records that a previous process of this owner may have seen writes up to stamp, whose history is
+// lost.
 func (a *Acceptor) NoteStart(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// NoteBase must be called with the BaseOf each record under a ballot that has become the newest at this
-// owner, before the owner answers.
+// NoteParentWrite remembers that a strong write was built on parent. The owner must call it before answering
+// whenever a ballot's record becomes its newest.
 func (a *Acceptor) NoteBase(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}
 }
 
-// NoteCopy must be called when repair has made the write d the newest at this owner, or a causal write has carried it
-// there, so that reads may see it. For a plain write that is a vote, which stands when the write itself arrives later.
+// NoteRepairedWrite must be called when repair or a causal write has made the write d visible at this owner. For a
+// plain write this counts as a vote, which is repeated if the original write arrives later.
 func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.repairedWrites.add(token, d)
 	} else {
-		a.parentWrites.add(token, d) // reads count it once the promise is released
+		// A promise forbids the vote, but reads will count the write if that promise is released.
+		a.parentWrites.add(token, d)
 	}
 }
 
-// Objection is the owner's answer to a client's write with the dot d, which has just become visible. It
-// is zero for a vote. newer is zero, or the dot above d that the owner holds.
+// VoteOrReject returns the owner's answer to the client write d, which has just become visible. newer is the dot
+// above d that the owner holds, or zero.
 //
-// Any other answer is a dot at or above all that stands against the write. It is strong if d is, or if a
-// ballot above d has been promised or stored. That holds even if a plain write has followed, since the
-// ballot may have seen d.
+// A zero result is a vote. A rejection is a dot at or above every conflicting write and promise. That dot is strong
+// if d is strong, or if a ballot above d was promised or stored. This holds even after a later plain write, since
+// the ballot may have seen d.
 func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var told map[ghostPromise]uint64
 	if invariants.Enabled { // This precedes Vote, which may promise the next ballot and show it the write.
@@ -222,9 +229,9 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	return rejectionWithStatus(max(promise, newer.Stamp), use)
 }
 
-// rejectionFacts are what an owner knows of a write against which a promise or a newer write stands.
+// rejectionFacts is what an owner knows about a write that conflicts with a promise or a newer write.
 //
-//	sent under a ballot? --yes--> name a ballot: Overtaken, or Unused
+//	sent under a ballot? --yes--> name a ballot: SupersededUnseen, or Unused
 //	  | no
 //	voted for it before? --yes--> vote again, or name a ballot, Used, if a strong write was built on it
 //	  | no
@@ -236,36 +243,38 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 //	  | yes
 //	name a ballot: Unused, or Untraced if the owner may have forgotten
 type rejectionFacts struct {
-	underBallot      bool // the write is a ballot's record, and no plain or causal one
+	underBallot      bool // the write is a ballot's record
 	superseded       bool // the owner holds a newer write
-	newerMayBeCausal bool // that may be a causal one, beside which the record can be seen
-	metBallot        bool // it has promised or stored a ballot above the write
-	mayHaveForgotten bool // it may have lost its votes and traces since the write was stamped
-	voted            bool // it remembers a vote for the write
-	// asParent tells whether a strong write began with the write, and copied whether repair has brought it.
+	newerMayBeCausal bool // the newer write may be causal, which leaves the record visible
+	metBallot        bool // the owner has promised or stored a ballot above the write
+	mayHaveForgotten bool // the owner may have lost its history since the write began
+	voted            bool // the owner remembers voting for the write
+	// asParent says whether a strong write was built on the write. asRepair says whether the write arrived by
+	// repair.
 	asParent, asRepair Use
 }
 
-// A responseKind is the kind of dot with which an owner answers a write that is opposed.
+// A responseKind says how an owner answers a conflicting write.
 type responseKind uint8
 
 const (
 	repeatVote responseKind = iota
 	rejectWithWrite
-	rejectWithBallot // and tell a Use
+	rejectWithBallot // also carries a ParentStatus
 )
 
-// chooseResponse is the owner's decision. The coordinator makes a plain write again if a majority says that it is unused. So an owner
-// must never say that of a write which a read or a strong call may have seen there. This is the race, which
-// TestSimPlainDeleteReleasesOnce brings about:
+// chooseResponse decides the owner's answer. The coordinator repeats a plain write if a majority answers Unused, so
+// an owner must never say that about a write that a read or strong call may have seen there. See
+// TestSimPlainDeleteReleasesOnce:
 //
 //  1. The delete that releases a lock reaches owner A, which votes for it. It is slow on its way to B and C.
-//  2. A waiter's ballot finds the delete at A, and takes the lock. B and C store that record, and note its base.
-//  3. The delete reaches B and C, which object. Made again under a new dot, it would remove the waiter's lock.
+//  2. A waiter's ballot finds the delete at A, and takes the lock. B and C store that record, and note its parent write.
+//  3. The delete reaches B and C, which reject it. Made again under a new dot, it would remove the waiter's lock.
 //
 // So B and C answer Used. TestObjectionDecision has a row for each case below.
 func (f rejectionFacts) chooseResponse() (responseKind, Use) {
-	if f.underBallot { // Its proposer goes by receipts, and needs to know only whether nobody can have seen the record here.
+	if f.underBallot {
+		// A proposer relies on receipts. It only needs to know whether its record was certainly never visible here.
 		neverSeen := !f.metBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.asRepair == Unused
 		if neverSeen {
 			return rejectWithBallot, Overtaken
@@ -274,13 +283,17 @@ func (f rejectionFacts) chooseResponse() (responseKind, Use) {
 	}
 	builtOn := f.superseded && f.voted && f.asParent != Unused
 	switch {
-	case builtOn: // The write comes again since its coordinator traces it. A vote would not tell of the strong write.
+	case builtOn:
+		// The coordinator has resent the write to learn its status. A mere vote would not reveal the strong write.
 		return rejectWithBallot, Used
-	case f.voted, f.asRepair == Used: // It was in time when it first came, and what opposes it now has come since.
+	case f.voted, f.asRepair == Used:
+		// The write was in time when it first arrived, and the conflict arose later.
 		return repeatVote, Unused
-	case !f.superseded: // Only a promise opposes it. It is the newest here, and reads count it once that promise is released.
+	case !f.superseded:
+		// Only a promise conflicts. The write is the newest here, and reads will count it if the promise is released.
 		return rejectWithBallot, Used
-	case f.asParent == Used: // A strong write that began with it has come first, as in step 3.
+	case f.asParent == Used:
+		// A strong write built on this write arrived first, as in step 3.
 		return rejectWithBallot, Used
 	case f.mayHaveForgotten: // Any of the cases above may have held before a restart.
 		return rejectWithBallot, Untraced
@@ -289,11 +302,12 @@ func (f rejectionFacts) chooseResponse() (responseKind, Use) {
 	case f.asRepair == Untraced: // A read may have seen the write here.
 		return rejectWithBallot, Untraced
 	}
-	return rejectWithBallot, f.asParent // That is Unused, or Untraced if other bases have taken the write's slots.
+	// The status is Unused, or Untraced if the write's history slots were overwritten.
+	return rejectWithBallot, f.asParent
 }
 
-// MayObject reports whether the plain write d, which is not the newest here, may have got or may yet get an
-// objection that counts. With final only that of a ballot does.
+// MayReject reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If final
+// is set, only rejections caused by a ballot count.
 func (a *Acceptor) MayObject(token uint64, d vclock.Dot, final bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !final) && !a.hasVoted(token, d)

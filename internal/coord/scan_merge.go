@@ -17,13 +17,14 @@ type Scanned struct {
 
 var scannedSlices run.SlicePool[Scanned]
 
-// FreePage ends the use of the slice that Scan.Page has given. The keys and values stay the caller's.
+// FreePage recycles a slice returned by Scan.Page. The keys and values remain valid.
 func FreePage(records []Scanned) { scannedSlices.Put(records) }
 
-// mergePages takes the records from the owners' pages up to the key last, or all if that is nil, and joins those of
-// each key. differ has the indexes of those on which the owners do not agree.
+// mergePages merges the owners' records key by key, up to last, or to the end if last is nil. differ lists the
+// indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ []int) {
-	var horizon uint64 // new owners may lack what lies behind it: see holdersNeeded
+	// Incoming owners may lack records behind this horizon. See holdersNeeded.
+	var horizon uint64
 	for _, p := range pages {
 		if !p.incoming {
 			horizon = max(horizon, p.Dot.Stamp)
@@ -38,7 +39,8 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ 
 		var key []byte
 		var rec *replica.Record
 		agreed := true
-		if common := popCommonRecord(pages); common != nil { // A key that all pages have cannot lie behind last.
+		if common := popCommonRecord(pages); common != nil {
+			// A key that is in all pages cannot come after last.
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
@@ -62,8 +64,8 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ 
 	}
 }
 
-// popCommonRecord takes the first record from all pages if it is the same plain one in each, as it mostly is. Otherwise it
-// gives nil.
+// popCommonRecord is the fast path of mergePages. If all pages begin with the same plain record, it removes and
+// returns that record. Otherwise it returns nil.
 func popCommonRecord(pages []page) *replica.KeyRecord {
 	if len(pages[0].Records) == 0 || pages[0].Records[0].Causal {
 		return nil
@@ -84,16 +86,17 @@ func popCommonRecord(pages []page) *replica.KeyRecord {
 	return first
 }
 
-// popAndMergeKey takes the records of a key from the pages that begin with it, and joins them in r. It reports whether the
-// owners agree, of which new ones need not have what lies behind the horizon.
+// popAndMergeKey removes key from the front of the pages and merges its records in r. It reports whether the owners
+// agree. Incoming owners may lack records behind the horizon.
 func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon uint64) (agreed bool) {
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {
 		if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
-			r.Answer(i, s.detail.Abridge(p.Records[0].Record)) // not every owner has done that
+			r.Answer(i, s.detail.Abridge(p.Records[0].Record)) // Some owners send full values.
 			p.Records = p.Records[1:]
 		} else {
-			r.Absent(i, p.Dot.Stamp) // it agrees with a delete behind its horizon, and with no value
+			// An absent record agrees with a delete behind the owner's horizon, but never with a value.
+			r.Absent(i, p.Dot.Stamp)
 		}
 	}
 	agreed = r.Verdict() == replica.Done
@@ -104,7 +107,7 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon
 	return agreed
 }
 
-// firstKey gives the key that comes first in any of the pages, or nil if they are all used up.
+// firstKey returns the key that comes first in any of the pages, or nil if they are all used up.
 func firstKey(pages []page) (first []byte) {
 	for i := range pages {
 		if len(pages[i].Records) == 0 {

@@ -11,15 +11,16 @@ import (
 	"example.com/kvstore/internal/paxos"
 )
 
-// ballotRetryTimeout is how long a read waits for an owner that promises nothing yet. A crash leaves its blanket promise about two
-// seconds ahead of the time, unless its disk is slow.
+// ballotRetryTimeout is how long a read retries a ballot that owners cannot promise yet. After a crash, an owner
+// promises nothing for about two seconds, or longer with a slow disk.
 const ballotRetryTimeout = 3 * time.Second
 
-// resolveReadWithBallot ends a read that has not found a firm majority by taking a ballot. That ballot goes above the stamp of
-// the record that the read has seen.
+// resolveReadWithBallot completes a read whose record is not known to be chosen, by running a Paxos ballot above
+// that record.
 func (c *Coordinator) resolveReadWithBallot(ctx context.Context, key string, level Level, read *readResult, deadline time.Time) (Found, error) {
 	if level != Strong {
-		level = Quorum // the read has had its answers
+		// The read has already met its level, so the ballot needs only a majority.
+		level = Quorum
 	}
 	record := read.Record
 	above := read.Dot.Stamp
@@ -34,7 +35,8 @@ func (c *Coordinator) resolveReadWithBallot(ctx context.Context, key string, lev
 			switch {
 			case level == Strong:
 				return decideWithoutWrite(f.Set, now, nil), nil
-			case call.waitsForAll && !includesRecord(f.Set, record): // The owner that has it has gone down since.
+			case call.waitsForAll && !includesRecord(f.Set, record):
+				// The owner with the record has gone down since the read.
 				return callDecision{}, call.failure.Because(errs.Unavailable)
 			}
 			return callDecision{}, nil
@@ -43,8 +45,8 @@ func (c *Coordinator) resolveReadWithBallot(ctx context.Context, key string, lev
 	})
 }
 
-// readByBallot gives what the strong call of a read has had chosen. A read that has had its majority must not fail
-// because a ballot is out of reach for a moment, so the call is made anew meanwhile.
+// readByBallot runs the call that newCall creates and returns the chosen record. It retries transient errors, so
+// that a read which has reached a majority does not fail needlessly.
 func readByBallot(newCall func() *strongCall) (Found, error) {
 	for began := run.Now(); ; {
 		call := newCall()
@@ -53,12 +55,12 @@ func readByBallot(newCall func() *strongCall) (Found, error) {
 		if !waits || !hasTime(call.ctx, call.deadline) {
 			return foundFromSet(out.chosen, out.horizon), err
 		}
-		_ = run.Pause(call.ctx, maxBackoff) // The next call judges the context.
+		_ = run.Pause(call.ctx, maxBackoff) // The next call checks the context.
 	}
 }
 
-// isTransientBallotError reports whether the ballot of a read has failed for a cause that soon ends. An owner answers reads a moment
-// before it promises ballots again. And all readers of a key meet in its queue when the value has just expired.
+// isTransientBallotError reports whether a read's ballot is worth retrying. A restarted owner answers reads shortly
+// before it promises ballots. Also, a key's queue can overflow briefly when all readers find its value expired.
 func isTransientBallotError(call *strongCall, err error) bool {
 	if errors.Is(err, errQueueFull) {
 		return !call.absenceIsFinal

@@ -12,11 +12,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// OneByOne bounds the keys of a GetMany or an Apply that are read or written by
-// themselves at the same time.
+// MaxParallelKeys limits the concurrency of a multi-key call that falls back to single-key requests.
 const OneByOne = 32
 
-// A ownerBatch is what one owner is asked in a call for many keys.
+// An ownerBatch is the part of a multi-key call that is sent to one owner.
 type ownerBatch struct {
 	to       *cluster.Node
 	owners   uint64 // see remoteOwnersID
@@ -24,7 +23,7 @@ type ownerBatch struct {
 	slots    []keySlot // by record
 	keyBytes int
 	sent     time.Time
-	// memory has the records of the request, and the reply. Only a share that has come back may be freed.
+	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
 	memory *owner.Memory
 
 	// The owner's answer: a reply, or why there is none.
@@ -37,10 +36,10 @@ type keySlot struct{ key, target int }
 
 var slotSlices run.SlicePool[keySlot]
 
-// ownerBatches are in the order in which they turn up.
+// ownerBatches lists the batches of one call, in order of creation.
 type ownerBatches []*ownerBatch
 
-// findOrAdd gives the share of an owner, for the keys with these owners in its data centre; 0 is any.
+// findOrAdd returns the batch for node n and the given remoteOwnersID, creating it if necessary.
 func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
 	if i := slices.IndexFunc(*ss, func(s *ownerBatch) bool { return s.to == n && s.owners == owners }); i >= 0 {
 		return (*ss)[i]
@@ -49,8 +48,8 @@ func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
 	return (*ss)[len(*ss)-1]
 }
 
-// remoteOwnersID names the targets in the data centre of n by the sum of their random UIDs, or is 0 if that is
-// this node's. Writes to another centre are split by it, so that all these owners can share one copy.
+// remoteOwnersID identifies the targets in n's data centre by the sum of their random UIDs. It returns 0 for the
+// local data centre. Writes are grouped by this ID, so that one copy per group crosses the link.
 func remoteOwnersID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 	for i := 0; !n.Near && i < len(targets); i++ {
 		if targets[i].Centre == n.Centre {
@@ -60,7 +59,7 @@ func remoteOwnersID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 	return sum
 }
 
-// hedgeDelay is hedgeDelay the owners of the shares.
+// hedgeDelay returns how long to wait for the batches' owners before asking others.
 func (ss ownerBatches) hedgeDelay() time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
@@ -70,14 +69,14 @@ func (ss ownerBatches) hedgeDelay() time.Duration {
 	return hedgeDelay(targets)
 }
 
-// reserveKeys makes room for n keys in an empty share.
+// reserveKeys preallocates an empty batch for n keys.
 func (s *ownerBatch) reserveKeys(n int) {
 	if s.slots == nil && s.owners == 0 {
 		s.slots, s.memory.Records = slotSlices.Get(n)[:0], slices.Grow(s.memory.Records, n)
 	}
 }
 
-// free ends the use of a share that has come back, and of the values in its reply.
+// free recycles an answered batch, which invalidates the values in its reply.
 func (s *ownerBatch) free() {
 	slotSlices.Put(s.slots)
 	s.memory.Free()
@@ -89,7 +88,7 @@ func (s *ownerBatch) add(at keySlot, key string, rec replica.Record) {
 	s.keyBytes = s.keyBytes + len(key)
 }
 
-// replyMemory is the memory that the values of the reply take.
+// replyMemory returns the memory that the values of the reply take.
 func (s *ownerBatch) replyMemory() (n int) {
 	for i := range s.reply.Answers {
 		n += RoomFor(&s.reply.Answers[i].Record)
@@ -97,8 +96,8 @@ func (s *ownerBatch) replyMemory() (n int) {
 	return n
 }
 
-// sendOwnerBatches sends each share by OpReadMany, OpWriteMany or OpConfirmExpiry. Each comes back on answered, which
-// must have room, unless the local disk hangs.
+// sendOwnerBatches sends each batch as OpReadMany, OpWriteMany or OpConfirmExpiry. Each batch is later delivered on
+// answered, unless the local disk hangs. The channel must have capacity for all of them.
 func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all ownerBatches, answered chan<- *ownerBatch, deadline time.Time) {
 	now := run.Now()
 	for _, s := range all {
@@ -145,7 +144,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all owner
 	}
 }
 
-// sendOwnerBatch sends a share to another node. The body of the answer lies in the share's memory.
+// sendOwnerBatch sends a batch to another node. The reply is stored in the batch's memory.
 func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time.Time, done func(cluster.Answer)) error {
 	request := owner.NewMemory()
 	defer request.Free()
@@ -157,8 +156,8 @@ func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time
 	return c.cluster.SendInto(s.memory.Message, s.to, s.to.Peer, op, request.Message, nil, deadline, done)
 }
 
-// deliver hands over a share that has its answer. One that was read counts for its owner's health, even if nobody
-// waits for it any more, and as one read of an average key: a large share does not make its owner slow.
+// deliver sends the batch on answered. For a read it also records the owner's latency, even if nobody waits any
+// more. The latency is per key, so that a large batch does not make its owner look slow.
 func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	if op == replica.OpReadMany && s.failed.err == nil {
 		took := run.Since(s.sent)
@@ -168,8 +167,8 @@ func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	answered <- s
 }
 
-// writeToCentre sends a share, and those of the others that have the same keys and lie behind the same link, as
-// one copy. It gives the rest.
+// writeToCentre multicasts first together with the other batches that have the same keys and use the same link. It
+// returns the batches that it did not send.
 func (c *Coordinator) writeToCentre(first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time) (rest ownerBatches) {
 	same := ownerBatches{first}
 	to := []*cluster.Node{first.to}

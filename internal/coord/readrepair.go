@@ -17,12 +17,12 @@ import (
 
 var errOverwritten = errors.New("newer writes have overtaken what was read")
 
-// readRepair waits until enough of the targets hold what a read has joined, and repairs the
-// others without waiting. Otherwise a write that reached few owners could be seen by one read
-// and not by the next (I4). If that took long the caller must read again: an owner that held
-// the record may have lost it since, and healed without it. So it must if an owner has lost its
-// connection meanwhile, and is back. The error is errPreempted if a ballot may take the record's place, and
-// errOverwritten if a newer write has come first.
+// readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Otherwise
+// one read could see a partial write and the next read miss it (I4).
+//
+// again asks the caller to repeat the read. That happens if an owner has reconnected, or if the repair took so long
+// that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
+// replace the record, and errOverwritten if a newer write arrived first.
 func (c *Coordinator) readRepair(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
@@ -61,7 +61,8 @@ func (c *Coordinator) readRepair(ctx context.Context, v *cluster.View, targets [
 	}
 	c.Counts.WriteBacks.Add(1)
 	if read.needsBallot {
-		call.heard = math.MaxUint64 // copies are enough
+		// A ballot follows, so the owners only need to store the record, not vote for it.
+		call.heard = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
 	f.Unknown = false // A read stores nothing new.
@@ -86,13 +87,14 @@ func (c *Coordinator) readRepair(ctx context.Context, v *cluster.View, targets [
 
 var errPossiblyPurged = errors.New("holds a value that another owner has deleted and purged")
 
-// A ownerUIDs is the owners, by UID, that have answered one read with a value which another owner
-// lacks behind its horizon. Writing that back could bring a deleted key back. So the read is made
-// again without them, and gives the value only if a majority turns out to hold it (rule: disputed).
+// ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addDisputedHolders notes the targets that hold a disputed value. again says that they are too few so far, and
-// err that they will not become more.
+// addDisputedHolders adds the holders of a value that another owner lacks behind its GC horizon. Repairing that
+// value could resurrect a deleted key, so the read returns it only if a majority holds it (rule: disputed).
+//
+// again means that the holders are too few so far, and the read must be repeated without them. An error means that
+// no more can be found.
 func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (again bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
@@ -115,8 +117,8 @@ func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64,
 	return false, errs.Unavailable
 }
 
-// excludeIfPossible are the owners that the next attempt leaves out. If it cannot do without them it asks
-// them again: one whose answer was merely old has the delete by now.
+// excludeIfPossible returns d if the level can be met without these owners, and otherwise nil. Asking them again is
+// still useful, because a stale owner may have received the delete by now.
 func (d ownerUIDs) excludeIfPossible(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil
