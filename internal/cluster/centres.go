@@ -94,7 +94,7 @@ func (m *membership) updateConfinement() {
 func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.expireLocked()
+	c.expireReadingsLocked()
 	others := 0
 	kept := false
 	agree := true

@@ -253,7 +253,7 @@ func (c *clockMonitor) isExpired(at time.Time) bool {
 	return run.Since(at) > readingLifetimeIntervals*c.cluster.cfg.GossipInterval
 }
 
-func (c *clockMonitor) expireLocked() {
+func (c *clockMonitor) expireReadingsLocked() {
 	v := c.cluster.View()
 	oldest := run.Now().Add(-readingLifetimeIntervals * c.cluster.cfg.GossipInterval)
 	isStale := func(id string, at time.Time) bool { return at.Before(oldest) || !v.isVoter(id) }
@@ -265,7 +265,7 @@ func (c *clockMonitor) expireLocked() {
 // evaluateClockLocked recomputes the clock offset and the agreed time from the readings. It reports whether a
 // quorum confirms the local clock, both at the time of each reading and now.
 func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
-	c.expireLocked()
+	c.expireReadingsLocked()
 	wall := c.cluster.life.Clock()
 	now := run.Now()
 	bound := c.cluster.life.MaxClockOffset
@@ -380,7 +380,7 @@ func sharedTimeFromStamp(stamp uint64, ago time.Duration) clock.SharedTime {
 func (c *clockMonitor) knownClockCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.expireLocked()
+	c.expireReadingsLocked()
 	if c.isSamplingLocked() {
 		return c.cluster.View().Voters() - len(c.mu.sample.refusals)
 	}

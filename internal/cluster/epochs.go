@@ -214,7 +214,7 @@ func (m *membership) askForEpoch(addr string) {
 func (m *membership) forgetDismissed(old *View) {
 	for _, n := range old.Nodes {
 		if m.cluster.View().Node(n.UID) == nil && !n.Local() {
-			// Register the address so that closeIdle eventually stops redialing it.
+			// Register the address so that closeIdleConns eventually stops redialing it.
 			m.lastUse[n.Addr] = run.Now()
 			m.cluster.clocks.forgetMember(&n)
 		}
@@ -323,13 +323,13 @@ func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstSt
 	return e.Time.Add(run.Since(e.At))
 }
 
-// expiredBefore returns a cutoff in Unix milliseconds. The contents of values that expired before it may be
+// expiredValueCutoff returns a cutoff in Unix milliseconds. The contents of values that expired before it may be
 // discarded. The cutoff has passed according to the local clock, the last time that a majority agreed on, and the
 // monotonic clock (rule: deadline-stays).
 //
 // It returns 0 until a majority has agreed on the time, and while the horizon is recent. It also returns 0 while a
 // member runs an older version, which would never return such a stripped value but would not purge it either.
-func (m *membership) expiredBefore() int64 {
+func (m *membership) expiredValueCutoff() int64 {
 	v := m.cluster.View()
 	agreed := m.cluster.clocks.agreed.Load()
 	if agreed == nil {

@@ -371,7 +371,7 @@ func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, 
 		return false, nil
 	}
 	if id, ok := m.findOwnMemberID(e, from); ok {
-		return true, m.retireForClaim(store.Claim{ID: id, Epoch: e})
+		return true, m.retireAsMemberOfOtherCluster(store.Claim{ID: id, Epoch: e})
 	}
 	return true, nil
 }
@@ -408,9 +408,9 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 	return id, ok
 }
 
-// retireForClaim takes the node out of service because another cluster lists it as a member. It saves the claim so
+// retireAsMemberOfOtherCluster takes the node out of service because another cluster lists it as a member. It saves the claim so
 // that it survives restarts, and returns the error to report.
-func (m *membership) retireForClaim(c store.Claim) error {
+func (m *membership) retireAsMemberOfOtherCluster(c store.Claim) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
 	if err := m.cluster.store.SaveClaim(c); err != nil {

@@ -33,7 +33,7 @@ const (
 	// flagFormat3 means that the node supports epoch format 3 and Paxos ballots.
 	flagFormat3
 	// flagStrips means that the node can compare and purge expired values whose contents were discarded (see
-	// expiredBefore).
+	// expiredValueCutoff).
 	flagStrips
 	// flagFormat4 means that the node supports epoch format 4 and standbys.
 	flagFormat4
@@ -47,8 +47,8 @@ const (
 // moreFlagWatermarks says that the node respects expiry watermarks, and knows the deletes of emptied sets and maps.
 const moreFlagWatermarks = 1
 
-// isBeforeWatermarks reports whether b comes from a node without moreFlagWatermarks.
-func (b gossipMeta) isBeforeWatermarks() bool {
+// lacksWatermarkSupport reports whether b comes from a node without moreFlagWatermarks.
+func (b gossipMeta) lacksWatermarkSupport() bool {
 	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&moreFlagWatermarks == 0)
 }
 

@@ -247,9 +247,9 @@ func (m *membership) tick() error {
 		m.tickGossip(now)
 		m.cluster.clocks.pollClocks()
 		m.askSeedForEpoch()
-		m.cluster.store.SetExpiredBefore(m.expiredBefore())
+		m.cluster.store.SetExpiredBefore(m.expiredValueCutoff())
 		m.noteConnections(now)
-		m.closeIdle(now)
+		m.closeIdleConns(now)
 	}
 	if m.awaitsStartingVoters() {
 		m.cluster.clocks.pollStartingVoters()
@@ -307,8 +307,8 @@ func (m *membership) send(addr string, op replica.Op, body []byte) {
 	_ = m.cluster.mux.Peer(addr).Send(op, nil, body)
 }
 
-// closeIdle closes unused connections to addresses that are neither a member's nor a seed's.
-func (m *membership) closeIdle(now time.Time) {
+// closeIdleConns closes unused connections to addresses that are neither a member's nor a seed's.
+func (m *membership) closeIdleConns(now time.Time) {
 	keep := m.seeds.addrs()
 	for _, n := range m.cluster.View().Nodes {
 		keep = append(keep, n.Addr)

@@ -66,7 +66,7 @@ func (rs *relayMatcher) init(c *Cluster) {
 	rs.cluster = c
 	rs.mu.waiting = map[uint64]*pendingRelayPart{}
 	c.Handle(opRelay, rs.serveRelay)
-	c.Handle(opPassOn, rs.servePassOn)
+	c.Handle(opPassOn, rs.serveForwardedWrite)
 	c.Handle(opClaim, rs.serveClaim)
 }
 
@@ -101,7 +101,7 @@ func (rs *relayMatcher) serveRelay(r Request) {
 	rs.cluster.handlers[r.Op](r)
 }
 
-func (rs *relayMatcher) servePassOn(r Request) {
+func (rs *relayMatcher) serveForwardedWrite(r Request) {
 	if len(r.Body) > 8 && isRelayable(r.Body[8], r.Body[9:]) {
 		rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{request: bytes.Clone(r.Body[8:])})
 	}

@@ -91,7 +91,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 	case r.Op == replica.OpClock:
 		r.Reply(c.clocks.buildTimeReply(r.Body), nil)
 	case r.Op == replica.OpReach:
-		c.members.answerReach(r)
+		c.members.answerReachabilityQuery(r)
 	case r.Op == replica.OpGossip, r.Op == replica.OpTopology:
 		c.members.receive(r.Op, r.Body)
 	default:

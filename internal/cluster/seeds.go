@@ -143,14 +143,14 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 // hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". The peer's certificate may be
 // issued for either the name or the address. If newcomers is set, the first dns:// seed is assumed for unknown
 // addresses, because the last lookup may have missed a new instance.
-func (s *seedList) hostnameFor(addr string, newcomers bool) (fallback string) {
+func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (fallback string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
 		switch host, _, err := net.SplitHostPort(name); {
 		case !ok || err != nil:
 		case slices.Contains(n.cachedAddrs(), addr):
 			return host
-		case newcomers && fallback == "":
+		case expectNewInstances && fallback == "":
 			fallback = host
 		}
 	}
@@ -377,9 +377,9 @@ func (m *membership) isNonMember(addr string) bool {
 	return m.cluster.mux.Peer(addr).Remote().Cluster == [16]byte{}
 }
 
-// answerReach tells the sender whether this node can connect to it. It runs on the connection's reader goroutine
+// answerReachabilityQuery tells the sender whether this node can connect to it. It runs on the connection's reader goroutine
 // and must not wait for a dial, so it may reply Reaching. The sender then asks again.
-func (m *membership) answerReach(r *transport.Request) {
+func (m *membership) answerReachabilityQuery(r *transport.Request) {
 	if r.From.Addr == "" {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return

@@ -24,8 +24,8 @@ const (
 
 // Distant reports whether the round-trip time trip is significantly longer than shortest. For smaller differences
 // it is better to spread the load evenly. A zero duration means unknown.
-func Distant(trip, shortest time.Duration) bool {
-	return shortest > 0 && trip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
+func Distant(roundTrip, shortest time.Duration) bool {
+	return shortest > 0 && roundTrip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
 }
 
 // LongestRoundTrip returns the round-trip time to the furthest live target. A timeout for the targets' replies must

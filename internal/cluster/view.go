@@ -231,7 +231,7 @@ func (m *membership) publishView() {
 			n.Degraded = gossipMeta(g.Meta).hasFlag(flagDegraded)
 			n.Full = gossipMeta(g.Meta).hasFlag(flagFull)
 			n.SlowSyncs = gossipMeta(g.Meta).hasFlag(flagSlowSyncs)
-			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).isBeforeWatermarks()
+			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).lacksWatermarkSupport()
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
 		n.OffLimits = !n.Near && m.cluster.Confined()

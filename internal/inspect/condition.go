@@ -173,8 +173,8 @@ func markEssentialVoters(v *cluster.View, all []Condition) {
 
 // assessPartition returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
 // p depends on. side holds either the old or the new owners.
-func assessPartition(v *cluster.View, side []int32, p int, all []Condition) (risk quorumRisk) {
-	for n, owners := range v.Quorums(side) {
+func assessPartition(v *cluster.View, ownerSet []int32, p int, all []Condition) (risk quorumRisk) {
+	for n, owners := range v.Quorums(ownerSet) {
 		serving := 0
 		busy := 0
 		majority := replica.Majority(len(owners))
@@ -250,8 +250,8 @@ func decodeConditionWithGrants(b []byte) (a conditionWithGrants, err error) {
 
 // OthersAreSlow reports whether at least half of the other live members that store data have a slow WAL. wait
 // limits how long it waits for their replies.
-func (in *Inspector) OthersAreSlow(wait time.Duration) bool {
-	ctx, cancel := context.WithTimeout(in.life.Context(), wait)
+func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(in.life.Context(), timeout)
 	defer cancel()
 	var others []*cluster.Node
 	v := in.cluster.View()

@@ -12,7 +12,7 @@ import (
 
 // Risks returns human-readable warnings about the partitions that a membership change endangers. The change removes
 // the given members and results in the ring after.
-func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []string) (sentences []string) {
+func Risks(reader wording.Reader, v *cluster.View, newRing *ring.Ring, removed []string) (sentences []string) {
 	lost := 0
 	minority := 0
 	fewer := 0
@@ -39,7 +39,7 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 		if alive < len(owners) && alive == replica.Majority(len(owners)) {
 			bareQuorum++
 		}
-		if len(after.Owners(p)) < len(owners) {
+		if len(newRing.Owners(p)) < len(owners) {
 			fewer++
 		}
 	}
@@ -51,7 +51,7 @@ func Risks(reader wording.Reader, v *cluster.View, after *ring.Ring, removed []s
 		{minority, "keep less than a majority of their owners: those that go must stay up until the change has ended"},
 		{bareQuorum, "have a dead owner, and lose their quorum if another one goes meanwhile"},
 		{fewer, fmt.Sprintf(reader.Of("would have fewer replicas than now: "+
-			"calls at {AtLeast(|level }%d{)|} or more fail from the start of the change"), len(after.Owners(0))+1)},
+			"calls at {AtLeast(|level }%d{)|} or more fail from the start of the change"), len(newRing.Owners(0))+1)},
 	} {
 		if r.partitions > 0 {
 			sentences = append(sentences, fmt.Sprintf("%d partitions %s", r.partitions, r.text))

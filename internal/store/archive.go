@@ -40,28 +40,28 @@ type HoldTail struct {
 	Closed bool
 }
 
-// A holdFileHeader starts the retention pin's file. It is followed by the horizons and a CRC-32.
-type holdFileHeader struct {
+// A pinFileHeader starts the retention pin's file. It is followed by the horizons and a CRC-32.
+type pinFileHeader struct {
 	UID, Starts uint64
 	HoldTail
 }
 
-func (h *RetentionPin) path() string { return path.Join(h.store.cfg.Dir, "archived") }
+func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
 
 // Resume restores the retention pin of the previous run, and returns the tail that was saved with it. It must be
 // called before LoadEpochs, which lets compactions start purging. A run that does not call Resume invalidates the
 // file.
-func (h *RetentionPin) Resume() (left HoldTail) {
+func (h *RetentionPin) Resume() (savedTail HoldTail) {
 	s := h.store
-	b, err := readFile(s.cfg.FS, h.path())
+	b, err := readFile(s.cfg.FS, h.filePath())
 	end := len(b) - crc32.Size
 	if err != nil || end < 0 || crc32.ChecksumIEEE(b[:end]) != binary.LittleEndian.Uint32(b[end:]) {
-		return left
+		return savedTail
 	}
-	var head holdFileHeader
+	var head pinFileHeader
 	n, err := binary.Decode(b[:end], binary.LittleEndian, &head)
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
-		return left
+		return savedTail
 	}
 	p := &PinPoint{head.HoldTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
 	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // The slice was made to fit the bytes.
@@ -82,11 +82,11 @@ func (h *RetentionPin) CurrentPoint() *PinPoint {
 	if s.Damage.Incomplete().Len() > 0 {
 		return nil
 	}
-	p.Horizons = h.horizons()
+	p.Horizons = h.currentHorizons()
 	return p
 }
 
-func (h *RetentionPin) horizons() []uint64 {
+func (h *RetentionPin) currentHorizons() []uint64 {
 	recorded := h.store.Horizons.currentTable().recorded
 	all := make([]uint64, len(recorded))
 	for p := range all {
@@ -105,13 +105,13 @@ func (h *RetentionPin) MoveTo(p *PinPoint) {
 		return
 	}
 	first := h.point.CompareAndSwap(nil, p)
-	if first && s.Place() != nil && !slices.Equal(p.Horizons, h.horizons()) {
+	if first && s.Place() != nil && !slices.Equal(p.Horizons, h.currentHorizons()) {
 		h.point.Store(nil)
 		return
 	}
-	b, _ := binary.Append(nil, binary.LittleEndian, holdFileHeader{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
+	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
-	if err := replaceFile(s.cfg.FS, h.path(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
+	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
 		_ = h.releaseLocked() // If this fails too, the old hold stays.
 		return
 	}
@@ -131,7 +131,7 @@ func (h *RetentionPin) releaseLocked() error {
 	if h.Point() == nil {
 		return nil
 	}
-	if err := s.cfg.FS.Remove(h.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := s.cfg.FS.Remove(h.filePath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if err := s.cfg.FS.SyncDir(s.cfg.Dir); err != nil {
@@ -145,7 +145,7 @@ func (h *RetentionPin) releaseLocked() error {
 // Tap registers the archive's permanent write observer, which Observe does not replace. It must be called while the
 // node is opening.
 func (s *Store) Tap(observer func(lsm.Record)) {
-	s.tap = observer
+	s.archiveObserver = observer
 	s.tree.Observe(observer)
 }
 
@@ -153,13 +153,13 @@ func (s *Store) Tap(observer func(lsm.Record)) {
 // lsm.Tree.Observe.
 func (s *Store) Observe(observer func(lsm.Record)) {
 	switch {
-	case s.tap == nil:
+	case s.archiveObserver == nil:
 		s.tree.Observe(observer)
 	case observer == nil:
-		s.tree.Observe(s.tap)
+		s.tree.Observe(s.archiveObserver)
 	default:
 		s.tree.Observe(func(r lsm.Record) {
-			s.tap(r)
+			s.archiveObserver(r)
 			observer(r)
 		})
 	}

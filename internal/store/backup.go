@@ -27,8 +27,8 @@ import (
 // metadataFileName is the name of a checkpoint's metadata file, next to the engine's directory.
 const metadataFileName = series.NoteName
 
-// keyCopied is the system key that keeps Self.FromCopy set across restarts.
-const keyCopied = "node/copied"
+// keyFromBackup is the system key that keeps Self.FromCopy set across restarts.
+const keyFromBackup = "node/copied"
 
 // BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
 // contain the same information. It is written first, so metadata without a finished engine directory indicates
@@ -54,9 +54,9 @@ type BackupMetadata struct {
 
 // Checkpoint copies the node's data to dir, using hard links for tables if link is set. The caller must fill in
 // note.Ready and note.Lacking, which depend on the cluster's state.
-func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note BackupMetadata) error {
+func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metadata BackupMetadata) error {
 	copyTo := s.tree.Backup
-	if link {
+	if hardLink {
 		copyTo = s.tree.CheckpointContext
 	}
 	if err := checkOutsideEngineDir(s.cfg.FS, dir); err != nil {
@@ -67,13 +67,13 @@ func (s *Store) Checkpoint(ctx context.Context, dir string, link bool, note Back
 			"{call BackupIncremental|run 'kvctl backup' with --keep} to add one, or name a new directory", dir)
 	}
 	err := vfs.MakeDir(s.cfg.FS, dir)
-	if err == nil && !hasEngine(s.cfg.FS, dir) { // keep an existing backup's metadata; the engine refuses to overwrite it below
-		err = writeMetadata(s.cfg.FS, dir, s.fillMetadata(note))
+	if err == nil && !hasEngineSubdir(s.cfg.FS, dir) { // keep an existing backup's metadata; the engine refuses to overwrite it below
+		err = writeMetadata(s.cfg.FS, dir, s.fillMetadata(metadata))
 	}
 	if err == nil {
 		err = copyTo(ctx, DataDir(dir))
 	}
-	return copyError(ctx, err)
+	return publicBackupError(ctx, err)
 }
 
 // checkOutsideEngineDir rejects a backup target inside the engine directory of a node or backup. The new files
@@ -90,8 +90,8 @@ func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	return nil
 }
 
-// copyError converts an error from making a backup to the corresponding public error.
-func copyError(ctx context.Context, err error) error {
+// publicBackupError converts an error from making a backup to the corresponding public error.
+func publicBackupError(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -111,11 +111,11 @@ func copyError(ctx context.Context, err error) error {
 	}
 }
 
-// hasEngine reports whether dir holds the data of a node, or a finished checkpoint.
-func hasEngine(fsys vfs.FS, dir string) bool { return isEngine(fsys, DataDir(dir)) }
+// hasEngineSubdir reports whether dir holds the data of a node, or a finished checkpoint.
+func hasEngineSubdir(fsys vfs.FS, dir string) bool { return isEngineDir(fsys, DataDir(dir)) }
 
-// isEngine reports whether dir itself has the files of an engine.
-func isEngine(fsys vfs.FS, dir string) bool {
+// isEngineDir reports whether dir itself has the files of an engine.
+func isEngineDir(fsys vfs.FS, dir string) bool {
 	names, _ := fsys.List(dir) // the engine reports a listing error later
 	return slices.Contains(names, "manifest") || slices.Contains(names, "checkpoint")
 }
@@ -194,7 +194,7 @@ func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (BackupMetadata
 // CheckFinished returns an error if dir has a checkpoint's metadata file but not its data. Such a directory would
 // otherwise open as a new, empty node.
 func CheckFinished(fsys vfs.FS, dir string) error {
-	if _, err := fsys.Stat(path.Join(dir, metadataFileName)); err != nil || hasEngine(fsys, dir) {
+	if _, err := fsys.Stat(path.Join(dir, metadataFileName)); err != nil || hasEngineSubdir(fsys, dir) {
 		return nil
 	}
 	if _, err := fsys.List(DataDir(dir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -209,7 +209,7 @@ func CheckFinished(fsys vfs.FS, dir string) error {
 func (s *Store) checkNotBackupParent() error {
 	fsys := s.cfg.FS
 	dir := s.cfg.Dir
-	if hasEngine(fsys, dir) {
+	if hasEngineSubdir(fsys, dir) {
 		return nil
 	}
 	if _, err := s.readIdentity(); err == nil { // This is a node that has lost its data.
@@ -228,17 +228,17 @@ func (s *Store) checkNotBackupParent() error {
 	return nil
 }
 
-// checkDirDepth returns an error if dir is one level above or below a node's directory. It would otherwise open as
+// checkNotParentOrChildOfNode returns an error if dir is one level above or below a node's directory. It would otherwise open as
 // a new, empty node and might replace the intended node.
-func checkDirDepth(fsys vfs.FS, dir string) error {
+func checkNotParentOrChildOfNode(fsys vfs.FS, dir string) error {
 	above := path.Join(filename.Portable(dir), "..")
 	below := DataDir(dir)
 	switch {
-	case hasEngine(fsys, dir):
+	case hasEngineSubdir(fsys, dir):
 		return nil
-	case isEngine(fsys, dir) && hasEngine(fsys, above):
+	case isEngineDir(fsys, dir) && hasEngineSubdir(fsys, above):
 		return errs.Invalidf("%s is only a part of the node in %s; {open|give as --dir} that directory", dir, above)
-	case hasEngine(fsys, below):
+	case hasEngineSubdir(fsys, below):
 		return errs.Invalidf("%s holds no node, but %s does; {open|give as --dir} that directory", dir, below)
 	}
 	return nil
@@ -263,18 +263,18 @@ func (s *Store) isUnstartedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.Number(keyStarts) // loadOrCreateIdentity reports the error
 	uid, _ := s.Keys.Number(keyUID)
-	hasOwnNote := err == nil && n.UID == uid
-	return hasOwnNote && starts > 0 && n.Starts == starts
+	hasOwnMetadata := err == nil && n.UID == uid
+	return hasOwnMetadata && starts > 0 && n.Starts == starts
 }
 
-// adoptBackup turns a backup into a node's directory by replacing its metadata file with the system key keyCopied.
-func (s *Store) adoptBackup() error {
+// convertBackupToNodeDir turns a backup into a node's directory by replacing its metadata file with the system key keyFromBackup.
+func (s *Store) convertBackupToNodeDir() error {
 	if s.Self.FromCopy {
-		if err := s.Keys.setOrDefer(flagSetting(keyCopied)); err != nil {
+		if err := s.Keys.setOrDefer(flagSetting(keyFromBackup)); err != nil {
 			return err
 		}
 	}
-	s.Self.FromCopy = s.Self.FromCopy || s.Keys.Get(keyCopied) != nil
+	s.Self.FromCopy = s.Self.FromCopy || s.Keys.Get(keyFromBackup) != nil
 	name := path.Join(s.cfg.Dir, metadataFileName)
 	if _, err := s.cfg.FS.Stat(name); err == nil {
 		_ = s.cfg.FS.Remove(name) // a leftover metadata file is ignored
@@ -285,10 +285,10 @@ func (s *Store) adoptBackup() error {
 // ConfirmCopy records that a node started from a backup has been checked against its cluster, so that later starts
 // do not set Self.FromCopy.
 func (s *Store) ConfirmCopy() error {
-	if s.Keys.Get(keyCopied) == nil {
+	if s.Keys.Get(keyFromBackup) == nil {
 		return nil
 	}
-	return errs.FromEngine(s.Keys.Remove(keyCopied))
+	return errs.FromEngine(s.Keys.Remove(keyFromBackup))
 }
 
 // ErrNoMember means that a directory has no Contents because it never joined a cluster.
@@ -327,9 +327,9 @@ func (c *Contents) Owned(newest *Contents) ring.Set {
 	return c.Place.Owned.Without(newest.Place.reassignedWithoutMove(c.Place.Epoch, newest.Chain))
 }
 
-// loadContents installs the last epoch of an offline store and describes the store. damaged lists the engine's
+// loadDirSummary installs the last epoch of an offline store and describes the store. damaged lists the engine's
 // corrupt ranges, and the metadata file is read from fsys.
-func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
+func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
 	c = &Contents{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
 	c.Chain, _, err = s.LoadEpochs()
 	if err != nil || len(c.Chain) == 0 {
@@ -344,7 +344,7 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 	s.Moves.load(c.Place)
 	c.Horizons = s.provenHorizons(damaged)
 	c.Incomplete = partitionsInRanges(c.Place, damaged)
-	c.Lost = s.lostSynced(damaged)
+	c.Lost = s.partitionsMissingSyncedData(damaged)
 	if unloaded := ring.Set(s.Keys.Get(keyLoading)); unloaded.Len() > 0 {
 		c.Incomplete = c.Incomplete.Union(unloaded)
 		c.Lost = c.Lost.Union(unloaded)
@@ -360,15 +360,15 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 	if st := s.Moves.state.Load(); st != nil {
 		pending = pending.Without(st.received)
 	}
-	note, err := readCheckpointMetadata(fsys, c.Dir, c.UID)
+	metadata, err := readCheckpointMetadata(fsys, c.Dir, c.UID)
 	if err != nil {
 		return nil, err
 	}
-	c.Lacking = max(note.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
+	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
-	case note.Ready:
+	case metadata.Ready:
 		// Trust the recorded time only if the node was ready. Otherwise it may have been running on a stale directory.
-		c.Taken = note.Taken
+		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.ResumedFrom() > 0:
 		c.Taken = vclock.StampTime(s.Clock.ResumedFrom()).UTC()
@@ -378,18 +378,18 @@ func (s *Store) loadContents(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err
 
 // Inspect verifies and describes a checkpoint or a stopped node's directory, without writing to it. files is nil if
 // verification could not run. An error explains why Restore would reject the directory.
-func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, cold string) (c *Contents, files *lsm.Report, err error) {
+func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, coldDir string) (c *Contents, files *lsm.Report, err error) {
 	if err := CheckFinished(fsys, dir); err != nil {
 		return nil, nil, err
 	}
 	if _, err := fsys.Stat(DataDir(dir)); dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, errs.Invalidf("%q holds no data; name a backup, a checkpoint or the directory of a stopped node", dir)
 	}
-	report, system, err := lsm.Inspect(fsys, DataDir(dir), cold)
+	report, system, err := lsm.Inspect(fsys, DataDir(dir), coldDir)
 	switch {
 	case errors.Is(err, lsm.ErrLocked):
 		return nil, nil, fmt.Errorf("%w: %s; stop the node, or check a checkpoint of it", errs.Locked, dir)
-	case errors.Is(err, fs.ErrNotExist) && !hasEngine(fsys, dir):
+	case errors.Is(err, fs.ErrNotExist) && !hasEngineSubdir(fsys, dir):
 		return nil, nil, fmt.Errorf("%w: %s has neither a manifest nor a finished checkpoint; it was cut short, or only partly copied",
 			errs.Corrupt, dir)
 	case err != nil:
@@ -410,7 +410,7 @@ func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, cold string) (c *Contents, f
 	}
 	err = s.openClock()
 	if err == nil {
-		c, err = s.loadContents(fsys, report.Damaged)
+		c, err = s.loadDirSummary(fsys, report.Damaged)
 	}
 	if err != nil {
 		return nil, &report, ExplainSource(dir, err)

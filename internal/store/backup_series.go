@@ -29,14 +29,14 @@ func (inc *IncrementalResult) warnf(format string, a ...any) {
 
 // BackupIncremental adds a backup to the series in dir, and then removes all but the newest keep backups. The node
 // must be a member. note is used as in Checkpoint.
-func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, note BackupMetadata) (inc IncrementalResult, err error) {
+func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, metadata BackupMetadata) (inc IncrementalResult, err error) {
 	fsys := s.cfg.FS
 	work := path.Join(dir, series.UnfinishedName)
-	if err := checkSeries(fsys, dir); err != nil {
+	if err := checkSeriesDir(fsys, dir); err != nil {
 		return inc, err
 	}
 	if err := vfs.MakeDir(fsys, dir); err != nil {
-		return inc, copyError(ctx, err)
+		return inc, publicBackupError(ctx, err)
 	}
 	lock, err := lockSeries(ctx, fsys, dir)
 	if err != nil {
@@ -44,35 +44,35 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, not
 	}
 	defer lock.Close()
 
-	note = s.fillMetadata(note)
-	found, next, err := series.List(fsys, dir, note.Taken)
+	metadata = s.fillMetadata(metadata)
+	found, next, err := series.List(fsys, dir, metadata.Taken)
 	if err != nil {
-		return inc, copyError(ctx, err)
+		return inc, publicBackupError(ctx, err)
 	}
-	earlier, err := filterOwnBackups(fsys, found, note, &inc)
+	earlier, err := filterOwnBackups(fsys, found, metadata, &inc)
 	if err != nil {
 		return inc, err
 	}
-	note.Numbering = path.Base(next)
+	metadata.Numbering = path.Base(next)
 	if earlier != nil {
-		note.Numbering = cmp.Or(earlier[0].Numbering, note.Numbering)
+		metadata.Numbering = cmp.Or(earlier[0].Numbering, metadata.Numbering)
 	}
 	if err := renameForDeletion(fsys, work); err != nil {
 		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
 	// Free space for the new backup. Failures are reported by the second attempt, in pruneSeries.
 	deleteDiscarded(fsys, dir)
-	err = s.writeIncremental(ctx, work, earlier, note, &inc)
+	err = s.writeIncremental(ctx, work, earlier, metadata, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
 	}
 	if err != nil {
 		_ = RemoveAll(fsys, work) // If this fails, the next backup removes it.
-		return IncrementalResult{}, copyError(ctx, err)
+		return IncrementalResult{}, publicBackupError(ctx, err)
 	}
 	inc.Dir = next
 
-	made := series.Backup{Dir: next, Note: series.Note{Ready: note.Ready, Lacking: note.Lacking}}
+	made := series.Backup{Dir: next, Note: series.Note{Ready: metadata.Ready, Lacking: metadata.Lacking}}
 	pruneSeries(fsys, slices.Insert(earlier, 0, made), keep, &inc)
 	return inc, nil
 }
@@ -93,12 +93,12 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 		return inc, err
 	}
 	defer lock.Close()
-	note := s.fillMetadata(BackupMetadata{})
-	found, _, err := series.List(fsys, dir, note.Taken)
+	metadata := s.fillMetadata(BackupMetadata{})
+	found, _, err := series.List(fsys, dir, metadata.Taken)
 	if err != nil {
-		return inc, copyError(ctx, err)
+		return inc, publicBackupError(ctx, err)
 	}
-	own, err := filterOwnBackups(fsys, found, note, &IncrementalResult{}) // BackupIncremental has already reported the warnings
+	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalResult{}) // BackupIncremental has already reported the warnings
 	if err != nil {
 		return inc, err
 	}
@@ -116,7 +116,7 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 	if errors.Is(err, vfs.ErrLocked) {
 		return nil, fmt.Errorf("%w: another backup is being written to %s; wait for its end", errs.Locked, dir)
 	}
-	return lock, copyError(ctx, err)
+	return lock, publicBackupError(ctx, err)
 }
 
 // pruneSeries removes all but the first keep backups in all. It always keeps the newest complete backup.
@@ -138,9 +138,9 @@ func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalRes
 	inc.Warnings = append(inc.Warnings, deleteDiscarded(fsys, path.Dir(all[0].Dir))...)
 }
 
-// checkSeries returns an error if dir is unsuitable for a backup series, because the series would be confused with
+// checkSeriesDir returns an error if dir is unsuitable for a backup series, because the series would be confused with
 // a node or with other backups.
-func checkSeries(fsys vfs.FS, dir string) error {
+func checkSeriesDir(fsys vfs.FS, dir string) error {
 	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err
 	}
@@ -151,7 +151,7 @@ func checkSeries(fsys vfs.FS, dir string) error {
 		return errs.Invalidf("%s lies among the incremental backups of one node; name a directory outside of %s", dir, parent)
 	}
 	names, _ := fsys.List(dir) // a listing error surfaces when the directory is used
-	if hasEngine(fsys, dir) || slices.Contains(names, metadataFileName) {
+	if hasEngineSubdir(fsys, dir) || slices.Contains(names, metadataFileName) {
 		return errs.Invalidf("%s holds a node or a plain backup; incremental backups need a directory of their own", dir)
 	}
 	if inside := findBackupSubdir(fsys, dir); inside != "" {
@@ -185,19 +185,19 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 }
 
 // writeIncremental writes a backup to the directory work, sharing unchanged files with earlier[0].
-func (s *Store) writeIncremental(ctx context.Context, work string, earlier []series.Backup, note BackupMetadata, inc *IncrementalResult) error {
+func (s *Store) writeIncremental(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalResult) error {
 	fsys := s.cfg.FS
 	base := ""
 	if earlier != nil {
 		base = DataDir(earlier[0].Dir)
 	}
-	err := vfs.MakeDir(fsys, work)
+	err := vfs.MakeDir(fsys, workDir)
 	if err == nil {
-		err = writeMetadata(fsys, work, note)
+		err = writeMetadata(fsys, workDir, metadata)
 	}
 	var sharing lsm.Sharing
 	if err == nil {
-		sharing, err = s.tree.BackupBeside(ctx, DataDir(work), base)
+		sharing, err = s.tree.BackupBeside(ctx, DataDir(workDir), base)
 	}
 	inc.CopiedBytes = sharing.Copied
 	inc.SharedBytes = sharing.Shared
@@ -205,7 +205,7 @@ func (s *Store) writeIncremental(ctx context.Context, work string, earlier []ser
 		inc.warnf("%s is damaged, and so may be those before it, but not the new one; check the volume: %v", earlier[0].Dir, sharing.Damage)
 	}
 	if sharing.Unlinked {
-		inc.warnf("the volume of %s makes no hard links, so every backup is a full copy; use one that does", path.Dir(work))
+		inc.warnf("the volume of %s makes no hard links, so every backup is a full copy; use one that does", path.Dir(workDir))
 	}
 	return err
 }

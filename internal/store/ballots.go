@@ -61,7 +61,7 @@ func (b *Ballots) load() error {
 	return cmp.Or(err, bad)
 }
 
-func (b *Ballots) resume() {
+func (b *Ballots) restoreRangePromise() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
 			b.NoteOwnBlanket(b.previousRunBound)
@@ -103,8 +103,8 @@ func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time
 
 // reserveLocked is Reserve with Store.changing held. own is true if the promise counts as made by this node rather
 // than by a former owner.
-func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, deadline time.Time) error {
-	promised := own || b.everPromised.Load()
+func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
+	promised := isOwnPromise || b.everPromised.Load()
 	if !b.markedInUse.Load() || promised != b.everPromised.Load() {
 		var mark uint64
 		if promised {
@@ -129,19 +129,19 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, own bool, de
 // lost, or that former owners made. partial means that this node may have skipped an owner when it copied the
 // records, and so may lack the record of such a ballot. The promises then count as its own. Store.changing must be
 // held.
-func (b *Ballots) promiseRangesLocked(partitions ring.Set, stamp uint64, partial bool) error {
+func (b *Ballots) promiseRangesLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil
 	}
-	if err := b.reserveLocked(b.store.life.Context(), stamp, partial, run.Forever); err != nil {
+	if err := b.reserveLocked(b.store.life.Context(), ballot, maySkipOwner, run.Forever); err != nil {
 		return err
 	}
-	if partial {
-		b.NoteOwnBlanket(stamp)
+	if maySkipOwner {
+		b.NoteOwnBlanket(ballot)
 	}
 	for lo, hi := range place.tokenRanges(partitions) {
-		b.RaiseBlanket(lo, hi, stamp)
+		b.RaiseBlanket(lo, hi, ballot)
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func (b *Ballots) promiseRangesLocked(partitions ring.Set, stamp uint64, partial
 // is Superseded, higher is the timestamp that a ballot must exceed.
 func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
-	if s.entering.Load() {
+	if s.installingEpoch.Load() {
 		// This check comes first so that the placement loaded below is not about to be replaced.
 		return replica.Stale, 0
 	}
@@ -191,10 +191,10 @@ func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.StampIn(time.Millisecond) < b.Blanket(token)
 }
 
-// vote returns the dot that supersedes a client write that has just become visible, or zero if the write is
+// voteOnWrite returns the dot that supersedes a client write that has just become visible, or zero if the write is
 // accepted. Causal writes without a ballot get no vote. They are checked by whether the local record is contested
 // instead.
-func (b *Ballots) vote(rec *lsm.Record) vclock.Dot {
+func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
 	}
@@ -210,7 +210,7 @@ func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.callIsOver(d) || !b.MayObject(token, d, finality == paxos.Final) {
+	if b.store.hasClientCallEnded(d) || !b.MayObject(token, d, finality == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer
@@ -225,11 +225,11 @@ const (
 
 // Sweep discards obsolete promises. If the table is over half full, it also replaces promises older than the
 // request timeout with range promises. It may block on the disk.
-func (b *Ballots) Sweep() { b.sweep(b.sweeps.Add(1)%fullSweepEvery == 0) }
+func (b *Ballots) Sweep() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
-// sweep implements Sweep. Unless thorough is set, it keeps old promises that it cannot check without reading the
+// sweepPromises implements Sweep. Unless thorough is set, it keeps old promises that it cannot check without reading the
 // disk.
-func (b *Ballots) sweep(thorough bool) {
+func (b *Ballots) sweepPromises(thorough bool) {
 	s := b.store
 	promises := b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
@@ -239,11 +239,11 @@ func (b *Ballots) sweep(thorough bool) {
 	var key []byte
 	for i, p := range promises {
 		if i%lsm.PrefetchTokens == 0 {
-			b.prefetch(promises[i:])
+			b.prefetchPromisedKeys(promises[i:])
 		}
 		key = append(key[:0], p.Key...)
 		switch {
-		case b.isObsolete(p, key, thorough || crowded || p.Ballot > young):
+		case b.isPromiseObsolete(p, key, thorough || crowded || p.Ballot > young):
 			obsolete = append(obsolete, p)
 		case crowded && p.Ballot < abandoned:
 			b.NoteOwnBlanket(p.Ballot)
@@ -262,8 +262,8 @@ func (b *Ballots) sweep(thorough bool) {
 	b.Forget(run.Now(), obsolete)
 }
 
-// prefetch warms the CPU cache for looking up the keys of the first few promises.
-func (b *Ballots) prefetch(promises []paxos.Promise) {
+// prefetchPromisedKeys warms the CPU cache for looking up the keys of the first few promises.
+func (b *Ballots) prefetchPromisedKeys(promises []paxos.Promise) {
 	tokens := make([]uint64, 0, lsm.PrefetchTokens)
 	for _, p := range promises[:min(len(promises), lsm.PrefetchTokens)] {
 		tokens = append(tokens, p.Token)
@@ -271,8 +271,8 @@ func (b *Ballots) prefetch(promises []paxos.Promise) {
 	b.store.Prefetch(tokens...)
 }
 
-// isObsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
-func (b *Ballots) isObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
+// isPromiseObsolete reports whether the promise of a key is known to be obsolete, or concerns a partition that has moved away.
+func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk bool) bool {
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
@@ -289,15 +289,15 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 	if inMemory || !mayReadDisk {
 		return met
 	}
-	err := b.store.visit(key, test)
+	err := b.store.visitRecord(key, test)
 	return err == nil && met
 }
 
-// blocksHorizon reports whether a new horizon for the partitions would pass a record that an open ballot above the
+// blocksHorizonAdvance reports whether a new horizon for the partitions would pass a record that an open ballot above the
 // horizon has not seen. After a crash, reads trust all records below the horizon, so such a horizon must not be
 // recorded. The next round's horizon will be above that ballot and make it obsolete (rule: missed-record).
-// blocksHorizon may block on the disk.
-func (b *Ballots) blocksHorizon(partitions ring.Set, horizon uint64) bool {
+// blocksHorizonAdvance may block on the disk.
+func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.At(p).Recorded < horizon })
 	if rising.Len() == 0 || !defences.MissedRecords {
@@ -316,6 +316,6 @@ func (b *Ballots) close() error {
 	if !b.markedInUse.Load() {
 		return nil
 	}
-	b.sweep(true)
+	b.sweepPromises(true)
 	return errs.FromEngine(b.store.Keys.Set(Number(keyBallots, b.Highest())))
 }

@@ -11,28 +11,28 @@ import (
 // These checks compare an owner's replies with what it has really stored, according to the ghost state in package
 // invariants. They do nothing unless a simulation maintains that state. Callers must test invariants.Enabled.
 
-// A keyDot identifies one write to one key.
-type keyDot struct {
+// A writeID identifies one write to one key.
+type writeID struct {
 	token uint64
 	dot   vclock.Dot
 }
 
 // These types are keys in the simulation's ghost state.
 type (
-	// wasSubmitted records that some node has submitted the write to its WAL.
-	wasSubmitted keyDot
+	// submittedWriteKey records that some node has submitted the write to its WAL.
+	submittedWriteKey writeID
 	// contentHashKey is the key for the hash of the value that a coordinator sent with a dot.
-	contentHashKey keyDot
-	// wasNewest records that a write was at some point the newest version at an owner.
-	wasNewest struct {
+	contentHashKey writeID
+	// wasNewestKey records that a write was at some point the newest version at an owner.
+	wasNewestKey struct {
 		store *Store
-		keyDot
+		writeID
 	}
-	// wasParentWrite records that an owner's newest version was at some point a strong write built on this plain
+	// wasParentWriteKey records that an owner's newest version was at some point a strong write built on this plain
 	// write.
-	wasParentWrite wasNewest
-	// arrivedSuperseded records that an owner already stored a higher dot when it accepted the write.
-	arrivedSuperseded wasNewest
+	wasParentWriteKey wasNewestKey
+	// arrivedSupersededKey records that an owner already stored a higher dot when it accepted the write.
+	arrivedSupersededKey wasNewestKey
 	// highestDotKey is the key for the highest dot of a plain or strong write that an owner has stored for a user
 	// key. It includes the generation, because a data loss or a new epoch may remove records.
 	highestDotKey struct {
@@ -42,77 +42,77 @@ type (
 	}
 )
 
-// highestStored returns the highest dot stored for token in the current generation, or zero, together with its key
+// highestStoredDot returns the highest dot stored for token in the current generation, or zero, together with its key
 // in the ghost state.
-func (s *Store) highestStored(token uint64) (name highestDotKey, dot vclock.Dot) {
-	shadow := invariants.CurrentGhostState()
+func (s *Store) highestStoredDot(token uint64) (name highestDotKey, dot vclock.Dot) {
+	ghost := invariants.CurrentGhostState()
 	place := s.Place()
-	if shadow == nil || place == nil {
+	if ghost == nil || place == nil {
 		return name, dot
 	}
 	name = highestDotKey{s, s.Generation(place.Number), token}
-	kept, _ := shadow.Load(name)
+	kept, _ := ghost.Load(name)
 	dot, _ = kept.(vclock.Dot)
 	return name, dot
 }
 
-// checkSubmitted asserts, for a record on its way to the WAL, that its dot identifies the same write at all owners
+// assertDotIsUnique asserts, for a record on its way to the WAL, that its dot identifies the same write at all owners
 // (invariant I6).
-func (s *Store) checkSubmitted(w *Write, rec *lsm.Record) {
-	shadow := invariants.CurrentGhostState()
-	if shadow == nil {
+func (s *Store) assertDotIsUnique(w *Write, rec *lsm.Record) {
+	ghost := invariants.CurrentGhostState()
+	if ghost == nil {
 		return
 	}
-	write := keyDot{rec.Token, rec.Max}
-	shadow.Note(wasSubmitted(write))
+	write := writeID{rec.Token, rec.Max}
+	ghost.Note(submittedWriteKey(write))
 	if w.Source != replica.Fresh || rec.Kind == lsm.Causal {
 		return
 	}
 	content := lsm.Token(rec.Value) ^ uint64(rec.Kind) // Any hash will do.
-	first, _ := shadow.LoadOrStore(contentHashKey(write), content)
+	first, _ := ghost.LoadOrStore(contentHashKey(write), content)
 	invariants.Check(first == content, "one-dot", "%q has two values under the dot %v", string(rec.Key), rec.Max)
-	if _, highest := s.highestStored(rec.Token); rec.Max.Less(highest) {
-		shadow.Note(arrivedSuperseded{s, write})
+	if _, highest := s.highestStoredDot(rec.Token); rec.Max.Less(highest) {
+		ghost.Note(arrivedSupersededKey{s, write})
 	}
 }
 
-// checkStored verifies the reply to a write that has just become visible. rec.Key may no longer be valid.
-func (s *Store) checkStored(w *Write, rec *lsm.Record, n acceptedRecord, answer vclock.Dot) {
-	shadow := invariants.CurrentGhostState()
-	if shadow == nil {
+// assertReplyMatchesHistory verifies the reply to a write that has just become visible. rec.Key may no longer be valid.
+func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedRecord, answer vclock.Dot) {
+	ghost := invariants.CurrentGhostState()
+	if ghost == nil {
 		return
 	}
-	here := wasNewest{s, keyDot{rec.Token, rec.Max}}
+	here := wasNewestKey{s, writeID{rec.Token, rec.Max}}
 	if n.tracksHistory && rec.Kind != lsm.Causal && !s.Damage.Any() {
-		s.checkNewer(shadow, rec)
+		s.assertNewerDotIsExact(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
 		use := paxos.UseOf(answer)
-		deniesBase := use == paxos.Unused && shadow.Has(wasParentWrite(here))
+		deniesBase := use == paxos.Unused && ghost.Has(wasParentWriteKey(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
-		deniesRecord := use == paxos.Overtaken && shadow.Has(here)
+		deniesRecord := use == paxos.Overtaken && ghost.Has(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
 	if rec.Newer.IsZero() {
-		shadow.Note(here)
-		shadow.Note(wasParentWrite{s, keyDot{rec.Token, n.parent}})
+		ghost.Note(here)
+		ghost.Note(wasParentWriteKey{s, writeID{rec.Token, n.parent}})
 	}
-	name, highest := s.highestStored(rec.Token)
+	name, highest := s.highestStoredDot(rec.Token)
 	if rec.Kind != lsm.Causal && name.generation == w.checksums.generation && highest.Less(rec.Max) {
-		shadow.Store(name, rec.Max)
+		ghost.Store(name, rec.Max)
 	}
 }
 
-// checkNewer asserts that the engine computed rec.Newer exactly for a write that is voted on. If Newer were too
+// assertNewerDotIsExact asserts that the engine computed rec.Newer exactly for a write that is voted on. If Newer were too
 // low, the owner would accept a write that a newer record hides. If it were too high, a write that reads have
 // already returned would be retried.
-func (s *Store) checkNewer(shadow *invariants.GhostState, rec *lsm.Record) {
+func (s *Store) assertNewerDotIsExact(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
-		late := shadow.Has(arrivedSuperseded{s, keyDot{rec.Token, rec.Max}})
+		late := ghost.Has(arrivedSupersededKey{s, writeID{rec.Token, rec.Max}})
 		invariants.Check(!late, "superseded", "takes %v for its newest, but has stored a higher dot", rec.Max)
 		return
 	}
-	exists := shadow.Has(wasSubmitted{rec.Token, rec.Newer})
+	exists := ghost.Has(submittedWriteKey{rec.Token, rec.Newer})
 	invariants.Check(exists, "plain-once", "objects to %v with %v, which is no write of that key", rec.Max, rec.Newer)
 }
 
@@ -124,7 +124,7 @@ type readCheck struct {
 
 func (s *Store) beginReadCheck(token uint64) (check readCheck) {
 	if invariants.Enabled {
-		check.highestDotKey, check.stored = s.highestStored(token)
+		check.highestDotKey, check.stored = s.highestStoredDot(token)
 	}
 	return check
 }
@@ -134,7 +134,7 @@ func (r *readCheck) verify(c *LocalRecord) {
 	if !c.Dot.Less(r.stored) || c.Causal {
 		return
 	}
-	now, _ := r.store.highestStored(r.token)
+	now, _ := r.store.highestStoredDot(r.token)
 	mayBePurged := !r.store.Horizons.purgeableUpTo(r.token).Less(r.stored)
 	mayBeLost := now != r.highestDotKey || r.store.Damage.Any()
 	invariants.Check(mayBePurged || mayBeLost, "synced-visible", "reads %v of a key for which it has stored %v", c.Dot, r.stored)

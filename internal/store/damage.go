@@ -34,11 +34,11 @@ type Damage struct {
 	// asyncSync is set if writes are acknowledged before they are synced. keyAsyncSync records that on disk.
 	asyncSync bool
 
-	assessed    atomic.Pointer[Loss]
-	losses      atomic.Uint64 // number of times that data loss was detected
-	lossSignal  run.Signal    // set whenever data loss is detected
-	quarantined run.Signal    // set when the engine has quarantined a corrupt file
-	keysLost    atomic.Bool
+	underRecovery atomic.Pointer[Loss]
+	losses        atomic.Uint64 // number of times that data loss was detected
+	lossSignal    run.Signal    // set whenever data loss is detected
+	quarantined   run.Signal    // set when the engine has quarantined a corrupt file
+	keysLost      atomic.Bool
 	// unwritable holds the partitions that a replacement node has not recovered yet, or nil.
 	unwritable atomic.Pointer[ring.Set]
 
@@ -170,12 +170,12 @@ func (d *Damage) Assess() (Loss, error) {
 	if err != nil {
 		return Loss{}, err
 	}
-	d.assessed.Store(&l)
+	d.underRecovery.Store(&l)
 	return l, nil
 }
 
 // Assessed returns the last result of Assess, or the zero Loss.
-func (d *Damage) Assessed() Loss { return *cmp.Or(d.assessed.Load(), &Loss{}) }
+func (d *Damage) Assessed() Loss { return *cmp.Or(d.underRecovery.Load(), &Loss{}) }
 
 // RecoveryDelay returns how long recovery from l must still wait. The other owners must not set a closed timestamp
 // that is ahead of their clocks.
@@ -194,7 +194,7 @@ func (d *Damage) DismissUnowned() error {
 	}
 	err := d.store.tree.Healed(ranges...)
 	if d.Replacing() {
-		d.refuseWrites(place)
+		d.updateUnwritablePartitions(place)
 	}
 	return err
 }
@@ -217,7 +217,7 @@ func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Do
 	// l.UpTo covers every ballot and closed timestamp that this node has lost. A node that it replaced may have had
 	// higher ones, so also use the sources' horizons.
 	for p := range partitions.All() {
-		t.closeUpTo(p, max(l.UpTo, horizons[p].Stamp))
+		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.recorded[p].Store(horizons[p].Stamp)
 	}
 	err := s.Horizons.saveLocked(partitions) // also syncs the records fetched during recovery
@@ -233,7 +233,7 @@ func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Do
 		t.purgeable[p].Store(horizons[p].Stamp)
 	}
 	if d.Replacing() {
-		d.refuseWrites(s.Place())
+		d.updateUnwritablePartitions(s.Place())
 	}
 	return nil
 }
@@ -251,8 +251,8 @@ const (
 // until RestoreKeys succeeds.
 func (d *Damage) KeysLost() bool { return d.keysLost.Load() }
 
-// loadKeys loads the node's system keys, salvaging what it can if files are corrupt.
-func (d *Damage) loadKeys() error {
+// loadSystemKeys loads the node's system keys, salvaging what it can if files are corrupt.
+func (d *Damage) loadSystemKeys() error {
 	s := d.store
 	d.signalLoss()
 	for range maxSalvageAttempts {
@@ -271,7 +271,7 @@ func (d *Damage) loadKeys() error {
 			// The new record must supersede the old one. If the old dot is unreadable, the current time is the best
 			// guess for a higher dot.
 			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keySalvaged))
-			mark := keyRecord(flagSetting(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
+			mark := systemKeyRecord(flagSetting(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
 				return err
 			}
@@ -304,11 +304,11 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 		return nil
 	}
 	var closed uint64
-	err := s.Keys.rewrite()
+	err := s.Keys.rewriteAll()
 	if err == nil && d.KeysLost() {
 		all := s.Place().Ring.Select(func(int) bool { return true })
 		s.changing.Lock()
-		s.Horizons.currentTable().closeAll(all, l.UpTo)
+		s.Horizons.currentTable().advanceClosedTimestamps(all, l.UpTo)
 		closed = l.UpTo
 		err = s.Horizons.saveLocked(all)
 		s.changing.Unlock()
@@ -333,13 +333,13 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 // or merging several checkpoints would resurrect deleted keys.
 func (d *Damage) markUnsyncedLoss() (err error) {
 	s := d.store
-	lazy := s.cfg.Sync != lsm.SyncAlways
-	wasLazy := s.Keys.Get(keyAsyncSync) != nil
-	crashedLazy := wasLazy && !s.Self.FromCopy
-	mayHaveLostFlag := lazy && d.KeysLost()
-	mayLackWrites := crashedLazy || mayHaveLostFlag
+	isAsync := s.cfg.Sync != lsm.SyncAlways
+	wasAsync := s.Keys.Get(keyAsyncSync) != nil
+	crashedWhileAsync := wasAsync && !s.Self.FromCopy
+	mayHaveLostFlag := isAsync && d.KeysLost()
+	mayLackWrites := crashedWhileAsync || mayHaveLostFlag
 	if mayLackWrites && d.replicated && defences.DoubtUnsynced {
-		chain, err := s.storedChain()
+		chain, err := s.storedEpochs()
 		hasOthers := err == nil && len(chain) > 0 && len(chain[len(chain)-1].Members) > 1
 		if hasOthers { // a single node has no peer to recover the writes from
 			err = s.tree.Doubt(0, LastToken, true)
@@ -350,15 +350,15 @@ func (d *Damage) markUnsyncedLoss() (err error) {
 		}
 	}
 	switch {
-	case lazy && !wasLazy:
+	case isAsync && !wasAsync:
 		err = s.Keys.setOrDefer(flagSetting(keyAsyncSync))
-	case !lazy && wasLazy:
+	case !isAsync && wasAsync:
 		err = s.Keys.Remove(keyAsyncSync)
 		if errors.Is(err, lsm.ErrNoSpace) {
 			err = nil // The next start removes the key.
 		}
 	}
-	d.asyncSync = lazy && err == nil
+	d.asyncSync = isAsync && err == nil
 	return err
 }
 
@@ -376,13 +376,13 @@ func (d *Damage) close() error {
 // old node.
 func (d *Damage) Replacing() bool { return d.unwritable.Load() != nil }
 
-func (d *Damage) refusesWrites(p int) bool {
+func (d *Damage) isUnwritable(p int) bool {
 	set := d.unwritable.Load()
 	return set != nil && set.Has(p)
 }
 
-// refuseWrites sets the unwritable partitions to exactly the incomplete ones.
-func (d *Damage) refuseWrites(place *Place) {
+// updateUnwritablePartitions sets the unwritable partitions to exactly the incomplete ones.
+func (d *Damage) updateUnwritablePartitions(place *Place) {
 	if lost := partitionsInRanges(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
 		d.unwritable.Store(&lost)
 	} else {
@@ -390,9 +390,9 @@ func (d *Damage) refuseWrites(place *Place) {
 	}
 }
 
-// beginReplacing marks all partitions as incomplete if this node joins to replace a lost directory. The returned
-// settings must be saved together with the epoch. Until then it is safe to call beginReplacing again.
-func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
+// beginReplacingLostNode marks all partitions as incomplete if this node joins to replace a lost directory. The returned
+// settings must be saved together with the epoch. Until then it is safe to call beginReplacingLostNode again.
+func (d *Damage) beginReplacingLostNode(place *Place) ([]Setting, error) {
 	s := d.store
 	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
 		return nil, nil
@@ -405,7 +405,7 @@ func (d *Damage) beginReplacing(place *Place) ([]Setting, error) {
 	}
 	s.JoinFence.MarkHasData()
 	d.keysLost.Store(true) // The promises and closed timestamps of the old directory are lost with it.
-	d.refuseWrites(place)
+	d.updateUnwritablePartitions(place)
 	d.signalLoss()
 	return []Setting{flagSetting(keyReplacing), flagSetting(keySalvaged)}, nil
 }
@@ -419,7 +419,7 @@ func (d *Damage) CheckReplacing() error {
 	if !begun && !presumed {
 		return nil
 	}
-	d.refuseWrites(s.Place())
+	d.updateUnwritablePartitions(s.Place())
 	switch {
 	case !d.Replacing():
 		return s.Keys.Remove(keyReplacing)

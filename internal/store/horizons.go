@@ -89,7 +89,7 @@ func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, e
 	s.Clock.Adopt(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	h.currentTable().closeAll(partitions, stamp)
+	h.currentTable().advanceClosedTimestamps(partitions, stamp)
 	actor = s.Self.CausalActor()
 	if stamp < s.Self.formerActorsUpTo.Load() {
 		actor = 0
@@ -112,7 +112,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
 	s := h.store
 	t := h.currentTable()
-	if s.Ballots.blocksHorizon(partitions, stamp) {
+	if s.Ballots.blocksHorizonAdvance(partitions, stamp) {
 		return errs.Superseded
 	}
 	s.changing.Lock()
@@ -173,7 +173,7 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 // classifyWrite decides how to handle a record of partition p, based on the closed timestamp and the horizon. The
 // caller must be inside the write barrier.
 func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
-	if rec.Min.Stamp > h.currentTable().highest.Load() || !defences.ClosedStamp {
+	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
 	at := h.At(p)
@@ -212,8 +212,8 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	return HorizonDot(stamp)
 }
 
-// horizonChunk is the number of partitions whose horizons are stored in one system key.
-const horizonChunk = 64
+// partitionsPerHorizonKey is the number of partitions whose horizons are stored in one system key.
+const partitionsPerHorizonKey = 64
 
 // A horizonTable holds the per-partition state of Horizons. Writers must hold Store.changing.
 type horizonTable struct {
@@ -224,9 +224,9 @@ type horizonTable struct {
 	// confirmed holds the time up to which the last horizon round found all owners equal. Age uses it.
 	confirmed partitionStamps
 	ended     []atomic.Pointer[endedActors]
-	// highest is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
+	// maxClosed is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
 	// which is usually a cache miss.
-	highest atomic.Uint64
+	maxClosed atomic.Uint64
 }
 
 type partitionStamps []atomic.Uint64
@@ -251,20 +251,20 @@ func (h *Horizons) currentTable() *horizonTable {
 }
 
 // horizonKey returns the system key that stores the horizon of partition p.
-func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/horizonChunk) }
+func horizonKey(p int) string { return fmt.Sprintf("%s%05d", keyHorizon, p/partitionsPerHorizonKey) }
 
 // load reads the horizon table and advances the clock past all closed timestamps.
 func (h *Horizons) load(partitions int) error {
 	t := newHorizonTable(partitions)
-	for first := 0; first < partitions; first += horizonChunk {
+	for first := 0; first < partitions; first += partitionsPerHorizonKey {
 		b := h.store.Keys.Get(horizonKey(first))
-		if size := 16 * min(horizonChunk, partitions-first); b != nil && len(b) != size {
+		if size := 16 * min(partitionsPerHorizonKey, partitions-first); b != nil && len(b) != size {
 			return fmt.Errorf("%w: system key %q has %d bytes, expected %d", errs.Corrupt, horizonKey(first), len(b), size)
 		}
 		for p := first; len(b) > 0; p, b = p+1, b[16:] {
 			closed := binary.LittleEndian.Uint64(b)
 			recorded := binary.LittleEndian.Uint64(b[8:])
-			t.closeUpTo(p, closed)
+			t.advanceClosedTimestamp(p, closed)
 			t.recorded[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
 			h.store.Clock.Resume(closed)
@@ -282,8 +282,8 @@ func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Se
 		if p < end {
 			continue
 		}
-		first := p - p%horizonChunk
-		end = min(first+horizonChunk, len(t.closed))
+		first := p - p%partitionsPerHorizonKey
+		end = min(first+partitionsPerHorizonKey, len(t.closed))
 		var b []byte
 		for q := first; q < end; q++ {
 			if invariants.Enabled {
@@ -301,15 +301,15 @@ func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Se
 	return settings
 }
 
-// closeUpTo advances the closed timestamp of partition p. All updates of t.closed must go through it.
-func (t *horizonTable) closeUpTo(p int, stamp uint64) {
-	t.highest.Store(max(t.highest.Load(), stamp))
+// advanceClosedTimestamp advances the closed timestamp of partition p. All updates of t.closed must go through it.
+func (t *horizonTable) advanceClosedTimestamp(p int, stamp uint64) {
+	t.maxClosed.Store(max(t.maxClosed.Load(), stamp))
 	t.closed[p].Store(max(t.closed[p].Load(), stamp))
 }
 
-func (t *horizonTable) closeAll(partitions ring.Set, stamp uint64) {
+func (t *horizonTable) advanceClosedTimestamps(partitions ring.Set, stamp uint64) {
 	for p := range partitions.All() {
-		t.closeUpTo(p, stamp)
+		t.advanceClosedTimestamp(p, stamp)
 	}
 }
 
@@ -410,7 +410,7 @@ func (h *Horizons) AdvanceAlone() {
 		return
 	}
 	if run.Since(h.alone.at) >= s.life.MaxRequest {
-		t.closeAll(partitions, h.alone.stamp)
+		t.advanceClosedTimestamps(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		if invariants.Enabled {
 			h.pruneLedger(partitions, h.alone.stamp)

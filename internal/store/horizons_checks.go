@@ -27,7 +27,7 @@ func (t *horizonTable) checkOrder(p int) {
 	}
 }
 
-// checkLogged asserts that no new write has become visible below the purge horizon, and adds w to the ledger. It
+// assertAbovePurgeHorizon asserts that no new write has become visible below the purge horizon, and adds w to the ledger. It
 // guards against this sequence:
 //
 //  1. A put is held up on its way to owner A.
@@ -35,7 +35,7 @@ func (t *horizonTable) checkOrder(p int) {
 //  3. The put arrives. If A stored it, the key would be back.
 //
 // The test scenario lateHint in package repair reproduces it.
-func (w *Write) checkLogged(err error) {
+func (w *Write) assertAbovePurgeHorizon(err error) {
 	s := w.store
 	isNew := err == nil && w.Source == replica.Fresh
 	t := s.Horizons.currentTable()
@@ -72,16 +72,16 @@ func (h *Horizons) checkOwnersAgree(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
 	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
-		for uid, holder := range l.accounts {
+		for uid, holder := range l.nodes {
 			for _, w := range holder.writes {
 				p := place.Ring.Partition(w.token)
-				owners := place.uids(place.Ring.Owners(p))
+				owners := place.memberUIDs(place.Ring.Owners(p))
 				passed := partitions.Has(p) && w.dot.Stamp <= stamp
-				if !passed || !slices.Contains(owners, uid) || !holder.stillHas(w) {
+				if !passed || !slices.Contains(owners, uid) || !holder.stillHasWrite(w) {
 					continue
 				}
 				for _, other := range owners {
-					invariants.Check(l.account(other).mayHave(w), "horizon",
+					invariants.Check(l.ledgerForNode(other).mayHaveWrite(w), "horizon",
 						"the horizon %d of partition %d passes the write %v, which %016x has and %016x lacks", stamp, p, w.dot, uid, other)
 				}
 			}
@@ -94,7 +94,7 @@ func (h *Horizons) checkOwnersAgree(partitions ring.Set, stamp uint64) {
 func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
-		for _, a := range l.accounts {
+		for _, a := range l.nodes {
 			a.writes = slices.DeleteFunc(a.writes, func(w loggedWrite) bool {
 				return partitions.Has(place.Ring.Partition(w.token)) && w.dot.Stamp <= stamp
 			})
@@ -106,7 +106,7 @@ func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
 // that a check can examine other nodes without reading their disks. When in doubt, it avoids false alarms.
 type writeLedger struct {
 	sync.Mutex
-	accounts map[uint64]*nodeLedger // keyed by node UID
+	nodes map[uint64]*nodeLedger // keyed by node UID
 }
 
 // A nodeLedger is the part of a writeLedger for one data directory.
@@ -133,25 +133,25 @@ type ledgerKey struct{ cluster [16]byte }
 // withLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
 // simulation.
 func (s *Store) withLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
-	shadow := invariants.CurrentGhostState()
-	if shadow == nil {
+	ghost := invariants.CurrentGhostState()
+	if ghost == nil {
 		return
 	}
-	entry, found := shadow.Load(ledgerKey{place.Cluster})
+	entry, found := ghost.Load(ledgerKey{place.Cluster})
 	if !found {
-		entry, _ = shadow.LoadOrStore(ledgerKey{place.Cluster}, &writeLedger{accounts: map[uint64]*nodeLedger{}})
+		entry, _ = ghost.LoadOrStore(ledgerKey{place.Cluster}, &writeLedger{nodes: map[uint64]*nodeLedger{}})
 	}
 	l := entry.(*writeLedger)
 	l.Lock()
 	defer l.Unlock()
-	f(l, l.account(s.Self.UID))
+	f(l, l.ledgerForNode(s.Self.UID))
 }
 
-func (l *writeLedger) account(uid uint64) *nodeLedger {
-	if l.accounts[uid] == nil {
-		l.accounts[uid] = &nodeLedger{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
+func (l *writeLedger) ledgerForNode(uid uint64) *nodeLedger {
+	if l.nodes[uid] == nil {
+		l.nodes[uid] = &nodeLedger{seen: map[uint64]vclock.Dot{}, received: map[int]bool{}}
 	}
-	return l.accounts[uid]
+	return l.nodes[uid]
 }
 
 func (a *nodeLedger) noteSeen(rec *lsm.Record) {
@@ -160,16 +160,16 @@ func (a *nodeLedger) noteSeen(rec *lsm.Record) {
 	}
 }
 
-// mayHave reports whether the directory may have w, or something that supersedes it.
-func (a *nodeLedger) mayHave(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
+// mayHaveWrite reports whether the directory may have w, or something that supersedes it.
+func (a *nodeLedger) mayHaveWrite(w loggedWrite) bool { return !a.seen[w.token].Less(w.dot) }
 
-// stillHas reports whether the directory has lost no data since it logged w.
-func (a *nodeLedger) stillHas(w loggedWrite) bool {
+// stillHasWrite reports whether the directory has lost no data since it logged w.
+func (a *nodeLedger) stillHasWrite(w loggedWrite) bool {
 	return a.store.Damage.losses.Load() == w.generation.losses
 }
 
-// uids converts member indexes to UIDs.
-func (pl *Place) uids(members []int32) (uids []uint64) {
+// memberUIDs converts member indexes to UIDs.
+func (pl *Place) memberUIDs(members []int32) (uids []uint64) {
 	for _, i := range members {
 		uids = append(uids, pl.Members[i].UID)
 	}

@@ -144,9 +144,9 @@ func (s *Store) loadOrCreateIdentity() error {
 		Number(keyUID, uid), Number(keyStarts, self.Starts), Number(keyCausal, causal)))
 }
 
-// checkWiped detects a directory that has an identity file but no engine data. It returns an error unless other
+// checkDataNotWiped detects a directory that has an identity file but no engine data. It returns an error unless other
 // owners can restore the data or the data is not needed.
-func (s *Store) checkWiped() error {
+func (s *Store) checkDataNotWiped() error {
 	data := DataDir(s.cfg.Dir)
 	file := s.identityPath()
 	if files, err := s.cfg.FS.List(data); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -92,7 +92,7 @@ func (k *Keys) load() error {
 			return err
 		}
 		if rec.Token == lsm.SystemToken {
-			k.mu.records[string(rec.Key)] = keyRecord(Setting{string(rec.Key), bytes.Clone(rec.Value)}, rec.Kind, rec.Max.Stamp)
+			k.mu.records[string(rec.Key)] = systemKeyRecord(Setting{string(rec.Key), bytes.Clone(rec.Value)}, rec.Kind, rec.Max.Stamp)
 		}
 	}
 	return nil
@@ -184,7 +184,7 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	batch := make([]lsm.Record, len(settings))
 	k.mu.Lock()
 	for i, x := range settings {
-		batch[i] = keyRecord(x, kind, k.mu.records[x.key].Max.Stamp+1)
+		batch[i] = systemKeyRecord(x, kind, k.mu.records[x.key].Max.Stamp+1)
 	}
 	k.mu.Unlock()
 	began := run.Now()
@@ -200,8 +200,8 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	return nil
 }
 
-// rewrite stores every key again with its existing dot, so that a concurrent Set takes precedence.
-func (k *Keys) rewrite() error {
+// rewriteAll stores every key again with its existing dot, so that a concurrent Set takes precedence.
+func (k *Keys) rewriteAll() error {
 	for batch := range slices.Chunk(k.sortedRecords(), 256) {
 		if err := k.tree.ApplySync(batch); err != nil {
 			return err
@@ -210,7 +210,7 @@ func (k *Keys) rewrite() error {
 	return nil
 }
 
-func keyRecord(x Setting, kind lsm.Kind, stamp uint64) lsm.Record {
+func systemKeyRecord(x Setting, kind lsm.Kind, stamp uint64) lsm.Record {
 	dot := vclock.Dot{Stamp: stamp}
 	return lsm.Record{Token: lsm.SystemToken, Key: []byte(x.key), Min: dot, Max: dot, Kind: kind, Value: x.value}
 }

@@ -107,15 +107,15 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 		}
 	}
 	if gains.Len() > 0 {
-		s.Horizons.table.Load().closeAll(gains, place.Move.Stamp)
+		s.Horizons.table.Load().advanceClosedTimestamps(gains, place.Move.Stamp)
 	}
 	s.JoinFence.MarkHasData()
 	return st, gains, nil
 }
 
-// checkRead returns an error unless the node has stored the tokens lo to hi continuously since the state before. A
+// checkStoredThroughoutRead returns an error unless the node has stored the tokens lo to hi continuously since the state before. A
 // read that overlapped with dropping the partition would wrongly report "not found".
-func (m *Moves) checkRead(before *moveState, lo, hi uint64) error {
+func (m *Moves) checkStoredThroughoutRead(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
 		return nil
@@ -226,7 +226,7 @@ func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, los
 	for p, h := range horizons {
 		done.Add(p)
 		if !place.Owned.Has(p) {
-			t.closeUpTo(p, h.Promised)
+			t.advanceClosedTimestamp(p, h.Promised)
 			t.recorded[p].Store(min(h.Recorded, place.Move.Stamp))
 		}
 	}
@@ -252,7 +252,7 @@ func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, los
 	if err != nil {
 		t.resetHorizons(gains)
 	} else if s.Damage.Replacing() {
-		s.Damage.refuseWrites(place)
+		s.Damage.updateUnwritablePartitions(place)
 	}
 	return err
 }

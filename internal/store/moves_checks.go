@@ -49,12 +49,12 @@ func (in *Intake) noteStreamed(rec lsm.Record) {
 func (m *Moves) checkStreamed(place *Place, partitions ring.Set) {
 	m.store.withLedger(place, func(l *writeLedger, own *nodeLedger) {
 		for i, member := range place.Members {
-			source := l.account(member.UID)
+			source := l.ledgerForNode(member.UID)
 			for _, w := range source.writes {
 				p := place.Ring.Partition(w.token)
 				isSource := slices.Contains(place.Ring.Owners(p), int32(i)) && !place.Standing(i).Lost
-				if partitions.Has(p) && isSource && w.generation.Epoch < place.MoveID() && source.stillHas(w) {
-					invariants.Check(own.mayHave(w), "pull-all",
+				if partitions.Has(p) && isSource && w.generation.Epoch < place.MoveID() && source.stillHasWrite(w) {
+					invariants.Check(own.mayHaveWrite(w), "pull-all",
 						"%016x has pulled partition %d without the write %v, which %s has", m.store.Self.UID, p, w.dot, member.ID)
 				}
 			}

@@ -181,7 +181,7 @@ func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
 
 // LoadEpochs reads the known epochs, oldest first, and the topology agent's saved state.
 func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) {
-	chain, err = s.storedChain()
+	chain, err = s.storedEpochs()
 	if err != nil {
 		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
 	}
@@ -204,7 +204,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 	return chain, s.Keys.Get(keyTopology), nil
 }
 
-func (s *Store) storedChain() (chain []*topology.Epoch, err error) {
+func (s *Store) storedEpochs() (chain []*topology.Epoch, err error) {
 	if b := s.Keys.Get(keyNewest); b != nil {
 		e, err := topology.DecodeEpoch(b)
 		if err != nil {
@@ -241,7 +241,7 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 
 // SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before Resume.
 func (s *Store) SaveFirstEpoch(chain []*topology.Epoch) error {
-	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.begin(newPlace(chain, s.Self.UID))...)...))
+	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.beginLoading(newPlace(chain, s.Self.UID))...)...))
 }
 
 func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) {
@@ -268,7 +268,7 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 		s.Moves.checkNewEpoch(nil, s.Place())
 	}
 	s.Moves.load(s.Place())
-	err := s.Loading.resume(s.Place())
+	err := s.Loading.resumeLoading(s.Place())
 	if err == nil {
 		err = s.Damage.CheckReplacing()
 	}
@@ -296,11 +296,11 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 	learned := chain
 	var more []Setting
 	if old == nil {
-		more, err = s.Damage.beginReplacing(place)
+		more, err = s.Damage.beginReplacingLostNode(place)
 		if err != nil {
 			return err
 		}
-		more = append(more, s.Loading.begin(place)...)
+		more = append(more, s.Loading.beginLoading(place)...)
 	} else if !place.Movable() {
 		learned = chain[old.Number:]
 	}
@@ -332,8 +332,8 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 		save = reset
 	}
 	more = slices.Concat(more, t.encodeSettings(save, reset), moves.encodeSettings())
-	s.entering.Store(true)
-	defer s.entering.Store(false)
+	s.installingEpoch.Store(true)
+	defer s.installingEpoch.Store(false)
 	s.barrier.Drain()
 	if err := s.Keys.Set(append(epochSettings(state, learned), more...)...); err != nil {
 		return errs.FromEngine(err)

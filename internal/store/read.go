@@ -62,7 +62,7 @@ func (s *Store) Peek(key []byte, use func(LocalRecord)) (used bool) {
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
 	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
-		if s.Moves.checkRead(moves, token, token) != nil {
+		if s.Moves.checkStoredThroughoutRead(moves, token, token) != nil {
 			return
 		}
 		c := LocalRecord{Horizon: HorizonDot(horizon)}
@@ -88,7 +88,7 @@ func (s *Store) SyncsAsynchronously() bool { return s.Damage.asyncSync }
 
 // Read returns the local replica of key, reading the disk if necessary. The caller owns the value.
 func (s *Store) Read(key []byte) (c LocalRecord, err error) {
-	err = s.visit(key, c.cloneFrom)
+	err = s.visitRecord(key, c.cloneFrom)
 	return c, err
 }
 
@@ -98,8 +98,8 @@ func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 	c.Value = bytes.Clone(borrowed.Value)
 }
 
-// visit is like Peek but reads the disk if necessary. It calls use unless it returns an error.
-func (s *Store) visit(key []byte, use func(LocalRecord)) error {
+// visitRecord is like Peek but reads the disk if necessary. It calls use unless it returns an error.
+func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // loaded before the record, as in Peek
 	drops := s.Ballots.Drops()
@@ -107,7 +107,7 @@ func (s *Store) visit(key []byte, use func(LocalRecord)) error {
 	check := s.beginReadCheck(token)
 	var moved error
 	err := s.tree.Visit(token, key, func(rec lsm.Record, found bool) {
-		moved = s.Moves.checkRead(moves, token, token)
+		moved = s.Moves.checkStoredThroughoutRead(moves, token, token)
 		if moved != nil {
 			return
 		}
@@ -123,7 +123,7 @@ func (s *Store) visit(key []byte, use func(LocalRecord)) error {
 		use(c)
 	})
 	if err != nil {
-		return cmp.Or(s.Moves.checkRead(moves, token, token), errs.FromEngine(err))
+		return cmp.Or(s.Moves.checkStoredThroughoutRead(moves, token, token), errs.FromEngine(err))
 	}
 	return moved
 }
@@ -137,7 +137,7 @@ func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(LocalRecor
 		return errs.Overloaded
 	}
 	defer s.readQueue.Leave(turn)
-	return s.visit(key, use)
+	return s.visitRecord(key, use)
 }
 
 // ReadForCall is like VisitForCall but returns a LocalRecord whose value the caller owns.
@@ -164,7 +164,7 @@ func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 // returns an error unless the node stored the whole token range throughout.
 func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 	moves := s.Moves.state.Load()
-	return func() error { return s.Moves.checkRead(moves, lo, hi) }
+	return func() error { return s.Moves.checkStoredThroughoutRead(moves, lo, hi) }
 }
 
 // Go runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if

@@ -61,9 +61,9 @@ func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecor
 // milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
 func (s *Store) SetExpiredBefore(millis int64) { s.expiredBefore.Store(millis) }
 
-// headerBytes returns how many bytes of an expired value to keep when its contents are discarded. The header of a
+// expiredValueBytesToKeep returns how many bytes of an expired value to keep when its contents are discarded. The header of a
 // strong write is kept, because proposers use it to learn whether their writes took effect.
-func headerBytes(r *lsm.Record) int {
+func expiredValueBytesToKeep(r *lsm.Record) int {
 	s := vclock.Sibling{Dot: r.Max, Deadline: r.Deadline, Value: r.Value}
 	return len(r.Value) - len(paxos.Shown(s).Value)
 }

@@ -68,7 +68,7 @@ func isRemovedIn(e *topology.Epoch, uid uint64) bool {
 // epochToRejoin returns an epoch of the cluster that the node should join with an empty directory, or nil if it
 // should keep its data.
 func (s *Store) epochToRejoin() *topology.Epoch {
-	chain, err := s.storedChain()
+	chain, err := s.storedEpochs()
 	if err != nil || len(chain) == 0 || s.cfg.Listen == "" {
 		return nil
 	}
@@ -86,9 +86,9 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	return nil
 }
 
-// setAside closes the store and moves the engine's directory into formerDir. The rename is the commit point. After
+// setDataAside closes the store and moves the engine's directory into formerDir. The rename is the commit point. After
 // a crash before it, the next start repeats all steps.
-func (s *Store) setAside(join *topology.Epoch) error {
+func (s *Store) setDataAside(join *topology.Epoch) error {
 	former := path.Join(s.cfg.Dir, formerDir)
 	err := s.prepareFormerDir(former, join)
 	err = cmp.Or(err, s.Close())
@@ -110,7 +110,7 @@ func (s *Store) setAside(join *topology.Epoch) error {
 func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 	fsys := s.cfg.FS
 	engine := s.tree.Identity()
-	chain, err := s.storedChain()
+	chain, err := s.storedEpochs()
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func (s *Store) moveEngine(former string) error {
 // loadFormerIdentity gives an empty engine the node ID and cluster from the identity file of the directory's
 // previous data. It does so at every start until the node has joined.
 func (s *Store) loadFormerIdentity() {
-	if chain, err := s.storedChain(); err != nil || len(chain) > 0 || s.Damage.KeysLost() {
+	if chain, err := s.storedEpochs(); err != nil || len(chain) > 0 || s.Damage.KeysLost() {
 		return
 	}
 	id, err := s.readIdentity()

@@ -23,8 +23,8 @@ const (
 	// complete.
 	UnfinishedDir = "restore.tmp"
 	// IdleSlices is the number of token slices in a restored engine, the same as in every node.
-	IdleSlices      = 8
-	idleMemoryBytes = 16 << 20
+	IdleSlices         = 8
+	offlineMemoryBytes = 16 << 20
 )
 
 // An OfflineStore serves no requests and purges nothing. Package restore uses it for both its
@@ -34,7 +34,7 @@ type OfflineStore struct{ Store *Store }
 // OpenOffline opens the engine in dir.
 func OpenOffline(life *run.Lifecycle, cfg Config, dir string) (_ *OfflineStore, err error) {
 	s := &Store{life: life, cfg: cfg, Self: Self{ID: cfg.NodeID}}
-	o := &lsm.Options{FS: cfg.FS, MemoryBytes: idleMemoryBytes, Slices: IdleSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,
+	o := &lsm.Options{FS: cfg.FS, MemoryBytes: offlineMemoryBytes, Slices: IdleSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,
 		Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }}
 	s.tree, err = lsm.Open(dir, o)
 	if err != nil {
@@ -58,7 +58,7 @@ func (s *OfflineStore) Close() error { return s.Store.tree.Close() }
 // Describe returns the Contents of a restore source, reading its metadata file from fsys. It flushes the memtables,
 // so that only one source's WAL is in memory at a time.
 func (s *OfflineStore) Describe(fsys vfs.FS) (*Contents, error) {
-	c, err := s.Store.loadContents(fsys, s.Store.tree.Damaged())
+	c, err := s.Store.loadDirSummary(fsys, s.Store.tree.Damaged())
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (l *Loading) Pending() ring.Set {
 	return nil
 }
 
-func (l *Loading) set(pending ring.Set) {
+func (l *Loading) setPending(pending ring.Set) {
 	if pending.Len() == 0 {
 		l.pending.Store(nil)
 	} else {
@@ -156,9 +156,9 @@ func (l *Loading) set(pending ring.Set) {
 	}
 }
 
-// begin returns the settings to save with a directory's first epoch. A restored cluster has data from the start, so
+// beginLoading returns the settings to save with a directory's first epoch. A restored cluster has data from the start, so
 // only its initial members and replacement nodes own partitions in their first epoch.
-func (l *Loading) begin(first *Place) []Setting {
+func (l *Loading) beginLoading(first *Place) []Setting {
 	s := l.store
 	if first.Origin == "" {
 		return nil
@@ -167,14 +167,14 @@ func (l *Loading) begin(first *Place) []Setting {
 	if first.Predecessors(s.Self.UID) != nil {
 		return []Setting{{keyLoading, first.Ring.NewSet()}}
 	}
-	l.set(first.Owned)
+	l.setPending(first.Owned)
 	return []Setting{{keyLoading, first.Owned}}
 }
 
-// resume continues loading where an earlier run stopped. If corruption may have destroyed the record that loading
+// resumeLoading continues loading where an earlier run stopped. If corruption may have destroyed the record that loading
 // finished, the node recovers from the other owners instead. It may be missing partitions, but loading again could
 // resurrect deleted keys.
-func (l *Loading) resume(place *Place) error {
+func (l *Loading) resumeLoading(place *Place) error {
 	s := l.store
 	if place.Origin == "" {
 		return nil
@@ -183,7 +183,7 @@ func (l *Loading) resume(place *Place) error {
 	pending := ring.Set(s.Keys.Get(keyLoading))
 	notedAsLoaded := pending != nil && pending.Len() == 0
 	if notedAsLoaded || !s.Damage.KeysLost() {
-		l.set(pending)
+		l.setPending(pending)
 		return nil
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -214,7 +214,7 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	if err := s.Keys.Set(Setting{keyLoading, rest}); err != nil {
 		return errs.FromEngine(err)
 	}
-	l.set(rest)
+	l.setPending(rest)
 	s.tree.HorizonMoved() // wake compactions, which wait until the last partition is loaded
 	return nil
 }

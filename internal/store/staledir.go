@@ -79,9 +79,9 @@ func (h *Horizons) ProvenDots() []vclock.Dot {
 	return horizons
 }
 
-// lostSynced returns the partitions that have lost synced data, as opposed to being stale or missing unsynced
+// partitionsMissingSyncedData returns the partitions that have lost synced data, as opposed to being stale or missing unsynced
 // writes.
-func (s *Store) lostSynced(damaged []lsm.Range) ring.Set {
+func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
 	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().realLosses(damaged), unsynced))
 }
@@ -117,9 +117,9 @@ func (s *Store) markStale() error {
 
 // AboveClosed reports whether another owner's horizon for any of the partitions is above this node's closed
 // timestamp. That proves that this node's directory is stale (rule: older-copy).
-func (h *Horizons) AboveClosed(partitions ring.Set, theirs []vclock.Dot) bool {
+func (h *Horizons) AboveClosed(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
-		if theirs[p].Stamp > h.At(p).Promised {
+		if peerHorizons[p].Stamp > h.At(p).Promised {
 			return defences.OldCopy
 		}
 	}

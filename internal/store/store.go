@@ -68,14 +68,14 @@ type Store struct {
 	Loading   Loading
 	Throttle  throttle.Throttle
 
-	life        *run.Lifecycle
-	cfg         Config
-	tree        *lsm.Tree
-	readers     *run.Workers
-	peerReaders *run.Workers
-	readQueue   throttle.ReadQueue
-	noOpChecks  *run.Workers
-	tap         func(lsm.Record) // the archive's write observer
+	life            *run.Lifecycle
+	cfg             Config
+	tree            *lsm.Tree
+	readers         *run.Workers
+	peerReaders     *run.Workers
+	readQueue       throttle.ReadQueue
+	noOpChecks      *run.Workers
+	archiveObserver func(lsm.Record) // the archive's write observer
 
 	place atomic.Pointer[Place] // nil before the first epoch is known
 	// noSpaceAt is when the file system last reported no space although the engine saw free bytes.
@@ -84,8 +84,8 @@ type Store struct {
 	// completed.
 	walActiveAt   atomic.Int64
 	expiredBefore atomic.Int64 // set by SetExpiredBefore
-	// entering is set while a new epoch is being installed.
-	entering atomic.Bool
+	// installingEpoch is set while a new epoch is being installed.
+	installingEpoch atomic.Bool
 	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the
 	// state that they were validated against must drain it.
 	barrier run.Barrier
@@ -104,7 +104,7 @@ func Open(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if join == nil {
 		return s, nil
 	}
-	if err := s.setAside(join); err != nil {
+	if err := s.setDataAside(join); err != nil {
 		return nil, err
 	}
 	return openDir(life, cfg)
@@ -147,11 +147,11 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if err := s.checkNotBackupParent(); err != nil {
 		return nil, err
 	}
-	if err := checkDirDepth(cfg.FS, cfg.Dir); err != nil {
+	if err := checkNotParentOrChildOfNode(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
 	s.Self.FromCopy = isCheckpoint(cfg.FS, cfg.Dir)
-	if err := s.checkWiped(); err != nil {
+	if err := s.checkDataNotWiped(); err != nil {
 		return nil, err
 	}
 	if err := s.openEngine(); err != nil {
@@ -185,7 +185,7 @@ func (s *Store) openEngine() (err error) {
 		Horizon:             s.Horizons.purgeableUpTo,
 		Loading:             func() bool { return s.Loading.Pending() != nil },
 		ExpiredBefore:       s.expiredBefore.Load,
-		HeaderBytes:         headerBytes,
+		HeaderBytes:         expiredValueBytesToKeep,
 		Vital:               isAllowedOnFullDisk,
 		Stagger:             s.Damage.replicated,
 		Isolate:             s.Damage.replicated,
@@ -208,14 +208,14 @@ func (s *Store) openEngine() (err error) {
 func (s *Store) load() error {
 	s.Keys.tree = s.tree
 	s.Keys.flushing = run.NewSemaphore(1)
-	if err := s.Damage.loadKeys(); err != nil {
+	if err := s.Damage.loadSystemKeys(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	s.Self.FromCopy = s.Self.FromCopy || s.isUnstartedBackup()
 	if err := s.Damage.markUnsyncedLoss(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	if err := s.adoptBackup(); err != nil { // must precede loadOrCreateIdentity, which may reject the options
+	if err := s.convertBackupToNodeDir(); err != nil { // must precede loadOrCreateIdentity, which may reject the options
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewest) != nil
@@ -252,11 +252,11 @@ func (s *Store) openClock() error {
 	if err != nil {
 		return err
 	}
-	s.Clock.Open(s.life, clock.Ceiling{Stamp: stamp, SlowLead: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveCeiling)
+	s.Clock.Open(s.life, clock.Ceiling{Stamp: stamp, SlowLead: time.Duration(slowLead)}, &s.Keys.SyncTime, s.saveClockCeiling)
 	return nil
 }
 
-func (s *Store) saveCeiling(c clock.Ceiling) error {
+func (s *Store) saveClockCeiling(c clock.Ceiling) error {
 	settings := []Setting{Number(keyCeiling, c.Stamp)}
 	if c.SlowLead > 0 || s.Keys.Get(keySlowLead) != nil {
 		settings = append(settings, Number(keySlowLead, uint64(c.SlowLead)))
@@ -268,7 +268,7 @@ func (s *Store) saveCeiling(c clock.Ceiling) error {
 func (s *Store) Start() {
 	if !s.Place().Alone() {
 		// A single node skips this step. It was the only proposer, so no ballot from an earlier run is still active.
-		s.Ballots.resume()
+		s.Ballots.restoreRangePromise()
 	}
 	if s.Place().Alone() {
 		s.Horizons.alone.stamp = s.Clock.OldCeiling() // no earlier run issued a higher timestamp

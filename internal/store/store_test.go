@@ -183,7 +183,7 @@ func TestKeysRewrite(t *testing.T) {
 
 	require.NoError(t, s.tree.DropRange(lsm.SystemToken, lsm.SystemToken))
 	require.NoError(t, s.tree.ApplySync(slices.DeleteFunc(older, func(r lsm.Record) bool { return string(r.Key) == "loaded" })))
-	require.NoError(t, errors.Join(s.Keys.rewrite(), s.Keys.load()))
+	require.NoError(t, errors.Join(s.Keys.rewriteAll(), s.Keys.load()))
 	for key, want := range map[string]uint64{"loaded": 1, "changed": 2, "removed": 0} {
 		got, err := s.Keys.Number(key)
 		require.NoError(t, err)

@@ -98,11 +98,11 @@ func (w *Watermark) MayBeLost() bool {
 // MayHaveForgotten reports whether the node's previous process may have confirmed the expiry of a value in r that the
 // present watermark does not cover. That is possible only for MaxClockOffset after a restart.
 func (w *Watermark) MayHaveForgotten(r *replica.Record) bool {
-	return w.lost.Load() != nil && w.lostCovers(r)
+	return w.lost.Load() != nil && w.lostWatermarkMayCover(r)
 }
 
-// lostCovers is the slow path of MayHaveForgotten.
-func (w *Watermark) lostCovers(r *replica.Record) bool {
+// lostWatermarkMayCover is the slow path of MayHaveForgotten.
+func (w *Watermark) lostWatermarkMayCover(r *replica.Record) bool {
 	lost := w.lost.Load()
 	if lost == nil || run.Since(lost.keepUntil) > 0 {
 		w.lost.Store(nil)

@@ -79,8 +79,8 @@ type acceptedRecord struct {
 	carried       vclock.Dot // the ballot whose value a causal write carries as a sibling
 }
 
-// accept adds rec, the engine form of w.Records[i], to the batch.
-func (w *Write) accept(i int, rec lsm.Record, tracksHistory bool) {
+// addToBatch adds rec, the engine form of w.Records[i], to the batch.
+func (w *Write) addToBatch(i int, rec lsm.Record, tracksHistory bool) {
 	n := acceptedRecord{index: i, tracksHistory: tracksHistory}
 	if tracksHistory && rec.Max.Strong() {
 		n.parent = paxos.BaseOf(&w.Records[i].Record)
@@ -125,7 +125,7 @@ func (s *Store) Take(w *Write) WriteResult {
 	w.reset()
 	turn := s.barrier.Enter()
 	defer s.barrier.Leave(turn)
-	if s.entering.Load() {
+	if s.installingEpoch.Load() {
 		return EpochChanging
 	}
 	place := s.Place()
@@ -153,9 +153,9 @@ func (s *Store) Take(w *Write) WriteResult {
 		case j == replica.Take:
 			s.checkNoOpProposals(w.Epoch, &w.Records[i])
 			if invariants.Enabled {
-				s.checkSubmitted(w, &rec)
+				s.assertDotIsUnique(w, &rec)
 			}
-			w.accept(i, rec, s.tracksHistoryOf(w, &rec))
+			w.addToBatch(i, rec, s.tracksHistoryOf(w, &rec))
 			w.checksums.addRecord(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
 			return Reread
@@ -163,7 +163,7 @@ func (s *Store) Take(w *Write) WriteResult {
 			w.Answers[i].Status = replica.Behind
 		}
 	}
-	s.submit(w)
+	s.submitToWAL(w)
 	return Handled
 }
 
@@ -174,11 +174,11 @@ func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
-	return w.Origin != Background || !s.callIsOver(rec.Max)
+	return w.Origin != Background || !s.hasClientCallEnded(rec.Max)
 }
 
-// callIsOver reports whether the call that issued the dot d must have ended, allowing for clock skew.
-func (s *Store) callIsOver(d vclock.Dot) bool {
+// hasClientCallEnded reports whether the call that issued the dot d must have ended, allowing for clock skew.
+func (s *Store) hasClientCallEnded(d vclock.Dot) bool {
 	return d.Stamp < s.Clock.StampIn(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
@@ -201,8 +201,8 @@ func (s *Store) TakeAndWait(w *Write) error {
 // After OK, the node is considered to have data.
 func (s *Store) WriteAdmission() replica.Status {
 	s.Clock.MarkInUse()
-	lazyNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
-	if lazyNotRecorded && !s.Place().Alone() {
+	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
+	if asyncNotRecorded && !s.Place().Alone() {
 		// Unsynced writes must not be acknowledged before keyAsyncSync is on disk. Otherwise the node would not
 		// know after a crash that it may have lost them.
 		return replica.NoSpace
@@ -216,7 +216,7 @@ func (s *Store) WriteAdmission() replica.Status {
 
 // AwaitOpen waits for the end of the epoch change that made Take return EpochChanging.
 func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
-	if err := s.JoinFence.Await(ctx, deadline); err != nil || !s.entering.Load() {
+	if err := s.JoinFence.Await(ctx, deadline); err != nil || !s.installingEpoch.Load() {
 		return err
 	}
 	if err := s.changing.LockBefore(ctx, deadline); err != nil {
@@ -245,7 +245,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	}
 	fresh := w.Source == replica.Fresh
 	switch {
-	case w.Source != replica.Exchanged && s.Damage.refusesWrites(p):
+	case w.Source != replica.Exchanged && s.Damage.isUnwritable(p):
 		// A node that replaces a lost directory accepts only recovery writes until the partition is complete.
 		return rec, replica.NotReady
 	case s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
@@ -292,7 +292,7 @@ func (s *Store) ConfirmFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
 	// Validate after the read. That proves that the record was stored before any epoch in which it would be
 	// rejected.
-	if err != nil || s.WriteAdmission() != replica.OK || s.entering.Load() || s.Damage.Incomplete() != nil {
+	if err != nil || s.WriteAdmission() != replica.OK || s.installingEpoch.Load() || s.Damage.Incomplete() != nil {
 		return false
 	}
 	rec, status := s.validateRecord(s.Place(), w, &w.Records[0])
@@ -334,8 +334,8 @@ func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	return ballotInTheWay && defences.ContestedReads
 }
 
-// submit passes the accepted records to the WAL. w may already have been reused when submit returns.
-func (s *Store) submit(w *Write) {
+// submitToWAL passes the accepted records to the WAL. w may already have been reused when submit returns.
+func (s *Store) submitToWAL(w *Write) {
 	if len(w.batch) == 0 {
 		w.Done(nil)
 		return
@@ -354,7 +354,7 @@ func (s *Store) submit(w *Write) {
 			w.batch[i].Owed = true
 		}
 	} else if s.tree.Refuses() {
-		s.refuseValues(w)
+		s.rejectPutsOnFullDisk(w)
 	}
 	if s.mayAckImmediately(w) {
 		if tried, err := s.tree.TryApply(w.batch); tried {
@@ -366,10 +366,10 @@ func (s *Store) submit(w *Write) {
 	s.tree.Submit(w.batch, w.logged)
 }
 
-// refuseValues removes the values from a batch and answers them with NoSpace. A full engine would otherwise reject
+// rejectPutsOnFullDisk removes the values from a batch and answers them with NoSpace. A full engine would otherwise reject
 // the whole batch, including the deletes that free space. A batch without deletes is left unchanged, because the
 // engine's error is more informative.
-func (s *Store) refuseValues(w *Write) {
+func (s *Store) rejectPutsOnFullDisk(w *Write) {
 	isAllowed := func(rec lsm.Record) bool { return s.tree.AcceptsWhenFull(&rec) }
 	if !slices.ContainsFunc(w.batch, isAllowed) {
 		return
@@ -428,7 +428,7 @@ func (w *Write) finish(err error) {
 		w.store.walActiveAt.Store(w.Began.UnixNano())
 	}
 	if invariants.Enabled {
-		w.checkLogged(err)
+		w.assertAbovePurgeHorizon(err)
 	}
 	if err == nil {
 		w.store.Sums.add(&w.checksums)
@@ -446,7 +446,7 @@ func (w *Write) finish(err error) {
 			w.store.Ballots.NoteBase(rec.Token, n.parent)
 		}
 		if client && w.Source == replica.Fresh {
-			a.Dot = w.store.Ballots.vote(rec)
+			a.Dot = w.store.Ballots.voteOnWrite(rec)
 		}
 		if !a.Dot.IsZero() {
 			// A newer write or a higher promise exists (rules: superseded, vote-when-visible).
@@ -458,11 +458,11 @@ func (w *Write) finish(err error) {
 		if w.Source != replica.Fresh && n.tracksHistory && isNewest {
 			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
 		}
-		if !n.carried.IsZero() && !w.store.callIsOver(n.carried) {
+		if !n.carried.IsZero() && !w.store.hasClientCallEnded(n.carried) {
 			w.store.Ballots.NoteCopy(rec.Token, n.carried)
 		}
 		if invariants.Enabled {
-			w.store.checkStored(w, rec, n, a.Dot)
+			w.store.assertReplyMatchesHistory(w, rec, n, a.Dot)
 		}
 	}
 	clear(w.batch)

@@ -46,12 +46,12 @@ const briefAbsence = 10 * time.Second
 // The voters' absences restart whenever a voter disappears or returns, because an unstable network proves nothing.
 // However, a brief absence does not restart a long absence. Otherwise a machine that stalls occasionally would
 // prevent a dead owner from ever being replaced.
-func (a Absences) Advance(tick time.Duration, e *topology.Epoch, away func(i int) bool) Absences {
+func (a Absences) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) Absences {
 	next := Absences{}
 	changed := false
 	longOneEnded := false
 	for i, m := range e.Members {
-		if away(i) {
+		if isUnreachable(i) {
 			next[m.UID] = a[m.UID] + tick
 		}
 		if e.Standing(i).Votes() && (a[m.UID] > 0) != (next[m.UID] > 0) {

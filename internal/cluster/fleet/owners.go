@@ -130,7 +130,7 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	case !m.Answered:
 		// An unresponsive successor keeps its role, and the data that it has copied, unless a stopping owner cannot
 		// wait for it.
-		if st.Goal.Weight > 0 && !(p.missedByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
+		if st.Goal.Weight > 0 && !(p.isUnreachableByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
 			return rankStaying
 		}
 		return rankIneligible
@@ -154,7 +154,7 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 	// An owner with a persistent volume normally waits for its turn to stop. It hands over its data only if another
 	// stopping or missing owner would delay that turn.
 	blocksTurn := func(j int) bool {
-		missingOwner := p.isOwner(j) && p.missedByMajority(j, urgentReplaceAfter)
+		missingOwner := p.isOwner(j) && p.isUnreachableByMajority(j, urgentReplaceAfter)
 		return j != i && (p.isWaitingToStop(j) || missingOwner)
 	}
 	switch {

@@ -66,10 +66,10 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 }
 
 // HasMajority reports whether most voters of e are up.
-func HasMajority(e *topology.Epoch, up func(i int) bool) bool {
+func HasMajority(e *topology.Epoch, isUp func(i int) bool) bool {
 	reached := 0
 	for i := range e.Members {
-		if up(i) && e.Standing(i).Votes() {
+		if isUp(i) && e.Standing(i).Votes() {
 			reached++
 		}
 	}
@@ -101,7 +101,9 @@ func (p *rolePlanner) recordStops() {
 // needed to replace another owner. Doing so cancels the current move, so it is skipped if that move can finish. An
 // owner removed by an operator still has a goal weight, and stays lost.
 func (p *rolePlanner) reinstateReturnedOwners() {
-	blocked := p.anyMember(func(i int) bool { return p.isOwner(i) && !p.next[i].Lost && p.missedByMajority(i, urgentReplaceAfter) })
+	blocked := p.anyMember(func(i int) bool {
+		return p.isOwner(i) && !p.next[i].Lost && p.isUnreachableByMajority(i, urgentReplaceAfter)
+	})
 	for i, m := range p.members {
 		st := &p.next[i]
 		givenUp := p.isOwner(i) && st.Lost && !st.Expelled && st.Goal.Weight == 0
@@ -129,7 +131,7 @@ func membersByCentre(e *topology.Epoch) (all [][]int) {
 func (p *rolePlanner) dropStandbys() {
 	for i, m := range p.members {
 		closedPermanently := m.Silent && p.stopsWithEphemeralDisk(i)
-		if !p.HoldsData(i) && (closedPermanently || p.missedByMajority(i, p.policy.ReplaceAfter)) {
+		if !p.HoldsData(i) && (closedPermanently || p.isUnreachableByMajority(i, p.policy.ReplaceAfter)) {
 			p.next[i].Leaving = true
 			p.next[i].Lost = true
 		}
@@ -167,9 +169,9 @@ func (p *rolePlanner) anyMember(matches func(i int) bool) bool {
 	return false
 }
 
-// missedByMajority reports whether a majority of the voters have each been unable to reach member i for longer than
+// isUnreachableByMajority reports whether a majority of the voters have each been unable to reach member i for longer than
 // d (rule: majority-replaces).
-func (p *rolePlanner) missedByMajority(i int, d time.Duration) bool {
+func (p *rolePlanner) isUnreachableByMajority(i int, d time.Duration) bool {
 	votes := 0
 	for j, m := range p.members {
 		if p.next[j].Votes() && m.Missed[p.Members[i].UID] > d {
@@ -198,12 +200,12 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 	switch {
 	case !p.canSpare(unavailable):
 		return fmt.Errorf("%s is not replaced while other owners of its keys are away or lack data; start them", owner.ID)
-	case (p.stopsWithEphemeralDisk(i) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.missedByMajority(i, urgentReplaceAfter):
+	case (p.stopsWithEphemeralDisk(i) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(i, urgentReplaceAfter):
 		return nil
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
 			"start an instance there, or if that is gone for good, use {DB.Remove|'kvctl remove'}", owner.ID, describeLocation(owner))
-	case !p.missedByMajority(i, p.policy.ReplaceAfter):
+	case !p.isUnreachableByMajority(i, p.policy.ReplaceAfter):
 		return fmt.Errorf("%s does not answer; a standby takes its place once most owners have missed it for %v",
 			owner.ID, p.policy.ReplaceAfter)
 	}

@@ -21,19 +21,19 @@ const (
 
 // NextStep returns the next shutdown step for the member self. stop identifies its process, and up reports whether
 // it can reach member i.
-func NextStep(e *topology.Epoch, self int, stop uint64, up func(i int) bool) Step {
+func NextStep(e *topology.Epoch, self int, stopID uint64, isUp func(i int) bool) Step {
 	staying := 0
 	for i := range e.Members {
 		st := e.Standing(i)
-		if up(i) && st.Goal.Weight > 0 && st.Stop == 0 {
+		if isUp(i) && st.Goal.Weight > 0 && st.Stop == 0 {
 			staying++
 		}
 	}
 	keepsDisk := e.Policy.Owners == 0 || e.Policy.Persistent
 	switch own := e.Standing(self); {
-	case keepsDisk && !HasMajority(e, up):
+	case keepsDisk && !HasMajority(e, isUp):
 		return Close
-	case own.Stop != stop:
+	case own.Stop != stopID:
 		return Announce
 	case !e.HoldsData(self):
 		return Retire
@@ -56,9 +56,9 @@ func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 
 // StoppingOwner returns the ID of a stopping owner that has neither handed over its data nor been given the turn to
 // stop, or "". It considers only members for which matters returns true.
-func StoppingOwner(e *topology.Epoch, matters func(i int) bool) string {
+func StoppingOwner(e *topology.Epoch, include func(i int) bool) string {
 	for i, m := range e.Members {
-		if isHandingOver(e, i) && matters(i) {
+		if isHandingOver(e, i) && include(i) {
 			return m.ID
 		}
 	}
@@ -100,9 +100,9 @@ func IsMoveFutile(e *topology.Epoch) bool {
 
 // countStopping returns how many of the members selected by counts are stopping, and how many are selected in
 // total.
-func countStopping(e *topology.Epoch, counts func(i int) bool) (stopping, all int) {
+func countStopping(e *topology.Epoch, include func(i int) bool) (stopping, all int) {
 	for i := range e.Members {
-		if !counts(i) {
+		if !include(i) {
 			continue
 		}
 		all++

@@ -57,8 +57,8 @@ type Clock struct {
 	// resumed is the timestamp from which this run continued: oldCeiling, or a higher closed timestamp.
 	resumed uint64
 	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
-	inherited atomic.Uint64
-	reached   atomic.Uint64
+	inherited    atomic.Uint64
+	durableStamp atomic.Uint64
 	// lastAtSave is the value that Last had when the ceiling was last saved.
 	lastAtSave atomic.Uint64
 	// used is set if timestamps were issued or writes accepted since the ceiling was last saved.
@@ -96,7 +96,7 @@ func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime
 	c.ceiling = old
 	c.stamps = vclock.NewClock(c.Time, life.MaxClockOffset, old)
 	c.stamps.SetCeiling(old)
-	c.reached.Store(old)
+	c.durableStamp.Store(old)
 	c.lastAtSave.Store(old)
 }
 
@@ -130,9 +130,9 @@ func (c *Clock) Adopt(stamp uint64) { c.stamps.Adopt(stamp) }
 func (c *Clock) Current() uint64 { return c.stamps.Now() }
 
 // TryNext is a non-blocking Next that discards the timestamp. It returns false if Next would wait or fail.
-func (c *Clock) TryNext(above uint64) bool {
+func (c *Clock) TryNext(lowerBound uint64) bool {
 	c.MarkInUse()
-	_, err := c.stamps.Next(above)
+	_, err := c.stamps.Next(lowerBound)
 	return err == nil
 }
 
@@ -156,7 +156,7 @@ func (c *Clock) StampAhead(lead time.Duration) uint64 {
 // bound after a crash. It returns 0 if the skew is larger than a crash can explain, which suggests that the wall
 // clock was set back.
 func (c *Clock) SkewAfterCrash() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowLead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= restartSlack+c.oldSlowLead {
 		return max(d, 0)
 	}
 	return 0
@@ -173,7 +173,7 @@ func (c *Clock) PreviousRunEnd() uint64 {
 
 // DurableStamp returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
 // detect a stale copy of this node's directory (see RolledBack).
-func (c *Clock) DurableStamp() uint64 { return c.reached.Load() }
+func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
 
 // UsedUntil returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
 // not change while the node is idle.
@@ -185,13 +185,15 @@ func (c *Clock) UsedUntil() uint64 {
 }
 
 // RolledBack reports whether the data directory is stale, given a value that DurableStamp returned in an earlier run.
-func (c *Clock) RolledBack(reached uint64) bool { return reached > c.oldCeiling }
+func (c *Clock) RolledBack(earlierDurableStamp uint64) bool {
+	return earlierDurableStamp > c.oldCeiling
+}
 
 // StartupDelay returns how long the node must still wait after a crash for the time to pass its earlier timestamps.
 // It returns 0 if the wait would be longer than a crash can explain. Other nodes then coordinate its writes in the
 // meantime.
 func (c *Clock) StartupDelay() time.Duration {
-	if d := vclock.StampTime(c.oldCeiling).Sub(c.publicTime(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
+	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
 		return max(d, 0)
 	}
 	return 0
@@ -212,7 +214,7 @@ func (c *Clock) At(now time.Time) uint64 {
 
 func (c *Clock) stampAt(now time.Time) uint64 {
 	wall := c.life.WallAt(now)
-	t := c.publicTime(now, wall)
+	t := c.timeKnownToPeers(now, wall)
 	last := c.Last()
 	if vclock.StampTime(c.oldCeiling).After(t) || c.excessSkewAt(last, wall, t) > 0 {
 		return 0
@@ -251,10 +253,10 @@ func (c *Clock) ObserveRecord(r *replica.Record) error {
 
 // Next issues a timestamp higher than above and than all timestamps issued or observed so far. It waits if a higher
 // Ceiling must be synced first.
-func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
+func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
 	for {
-		_ = c.Observe(above)
-		switch stamp, err := c.stamps.Next(above); {
+		_ = c.Observe(lowerBound)
+		switch stamp, err := c.stamps.Next(lowerBound); {
 		case err == nil:
 			c.MarkInUse()
 			return stamp, nil
@@ -263,7 +265,7 @@ func (c *Clock) Next(ctx context.Context, above uint64, deadline time.Time) (uin
 		case !errors.Is(err, vclock.ErrCeiling):
 			return 0, err
 		}
-		r := c.startCeilingUpdate(func() error { return c.raiseCeilingAbove(above) })
+		r := c.startCeilingUpdate(func() error { return c.raiseCeilingAbove(lowerBound) })
 		if r == nil {
 			return 0, fmt.Errorf("%w: %d requests wait for the disk", errs.Overloaded, run.MaxWorkers)
 		}
@@ -400,7 +402,7 @@ func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)
 	}
-	c.reached.Store(max(reached, c.reached.Load()))
+	c.durableStamp.Store(max(reached, c.durableStamp.Load()))
 	c.lastAtSave.Store(c.Last())
 	c.used.Store(false)
 	c.ceiling = ceiling.Stamp

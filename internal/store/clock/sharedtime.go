@@ -90,8 +90,8 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	return wall
 }
 
-// publicTime is like timeAt but ignores local timestamps, which other nodes may not have seen.
-func (c *Clock) publicTime(now, wall time.Time) time.Time {
+// timeKnownToPeers is like timeAt but ignores local timestamps, which other nodes may not have seen.
+func (c *Clock) timeKnownToPeers(now, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall
 	}
@@ -104,7 +104,7 @@ func (c *Clock) SendStamp() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
 	}
-	return vclock.NewStamp(c.publicTime(run.Now(), c.life.Clock()))
+	return vclock.NewStamp(c.timeKnownToPeers(run.Now(), c.life.Clock()))
 }
 
 // Age returns a lower bound on how long ago another member issued the timestamp.

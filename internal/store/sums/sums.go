@@ -92,22 +92,22 @@ func Decode(b []byte) Sum {
 	return Sum{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])}
 }
 
-// maxSlots limits the number of time buckets per partition.
-const maxSlots = 8
+// maxBuckets limits the number of time buckets per partition.
+const maxBuckets = 8
 
 // Slots holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass the
 // same bucket width. If the horizon stalls, the oldest buckets are merged.
-type Slots []slot
+type Slots []timeBucket
 
-// A slot holds the checksum of the records with timestamps from low to high.
-type slot struct {
+// A timeBucket holds the checksum of the records with timestamps from low to high.
+type timeBucket struct {
 	low, high uint64
 	sum       Sum
 }
 
 // add adds x, which must lie within one time bucket. Slots are never merged across the closed timestamp, which
 // separates the checksums of the current and the next horizon round.
-func (s *Slots) add(x slot, width, closed uint64) {
+func (s *Slots) add(x timeBucket, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
 	for i > 0 && (*s)[i-1].high >= first {
@@ -117,7 +117,7 @@ func (s *Slots) add(x slot, width, closed uint64) {
 		(*s)[i] = (*s)[i].mergedWith(x)
 		return
 	}
-	if len(*s) == maxSlots {
+	if len(*s) == maxBuckets {
 		s.mergeOldest(width, closed)
 		s.add(x, width, closed)
 		return
@@ -125,8 +125,8 @@ func (s *Slots) add(x slot, width, closed uint64) {
 	*s = slices.Insert(*s, i, x)
 }
 
-func (a slot) mergedWith(b slot) slot {
-	return slot{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
+func (a timeBucket) mergedWith(b timeBucket) timeBucket {
+	return timeBucket{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
 // mergeOldest merges the two oldest adjacent slots that lie on the same side of the bucket containing the closed
@@ -152,7 +152,7 @@ func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
 
 // Drop removes the slots that lie entirely at or below horizon.
 func (s *Slots) Drop(horizon uint64) {
-	*s = slices.DeleteFunc(*s, func(x slot) bool { return x.high <= horizon })
+	*s = slices.DeleteFunc(*s, func(x timeBucket) bool { return x.high <= horizon })
 	if len(*s) == 0 {
 		*s = nil
 	}
@@ -178,13 +178,13 @@ type Table struct {
 	buffer  []Term
 	// newest holds, per partition, the checksum that has not been moved to slots yet. It covers a single time
 	// bucket.
-	newest []slot
-	slots  []Slots
+	newest  []timeBucket
+	buckets []Slots
 }
 
 // NewTable returns an empty table in which each time bucket spans width timestamp units.
 func NewTable(partitions int, width uint64, horizon func(partition int) replica.Horizon) *Table {
-	return &Table{width: width, horizon: horizon, newest: make([]slot, partitions), slots: make([]Slots, partitions)}
+	return &Table{width: width, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]Slots, partitions)}
 }
 
 // Add adds record checksums to the table. Their timestamps must not be 0.
@@ -199,7 +199,7 @@ func (t *Table) Add(terms []Term) {
 func (t *Table) Slots(partition int) *Slots {
 	t.flushBuffer()
 	t.flushNewest(partition)
-	return &t.slots[partition]
+	return &t.buckets[partition]
 }
 
 func (t *Table) flushBuffer() {
@@ -208,7 +208,7 @@ func (t *Table) flushBuffer() {
 	}
 	for _, x := range t.buffer {
 		newest := &t.newest[x.Partition]
-		added := slot{x.Stamp, x.Stamp, x.Sum}
+		added := timeBucket{x.Stamp, x.Stamp, x.Sum}
 		if newest.low != 0 && newest.low/t.width == x.Stamp/t.width {
 			*newest = newest.mergedWith(added)
 			continue
@@ -222,7 +222,7 @@ func (t *Table) flushBuffer() {
 // flushNewest moves the newest sum of a partition into its slots.
 func (t *Table) flushNewest(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
-		t.slots[partition].add(x, t.width, at.Promised)
+		t.buckets[partition].add(x, t.width, at.Promised)
 	}
-	t.newest[partition] = slot{}
+	t.newest[partition] = timeBucket{}
 }
