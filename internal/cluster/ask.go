@@ -84,9 +84,9 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskStep sends one request of a background job, which may carry large records, and waits for the timeout that step
-// allows. It normally behaves like AskWhileUp. If an earlier timeout has raised step, it uses the bulk connection
-// so that it does not delay foreground requests.
+// AskWithAdaptiveTimeout is like AskWhileUp, for background requests that may carry large records. step selects the
+// timeout, and grows when requests time out. After a timeout, requests use the bulk connection so that they do not
+// delay foreground requests.
 func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
 	deadline := began.Add(step.Time(c.life.MaxRequest))

@@ -114,7 +114,8 @@ const (
 	redialWait         = 3 * time.Second
 )
 
-// startGrowthCheck sets the deadline until which clusterMayHaveGrown treats the stored epoch e as possibly out of date.
+// startGrowthCheck starts the period in which a node that is the only voter in its stored epoch e looks for members
+// that joined later. See clusterMayHaveGrown.
 func (m *membership) startGrowthCheck(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -245,8 +246,9 @@ func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(
 
 // An Origin chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
 type Origin interface {
-	// Choose returns the values for topology.Epoch.Origin and topology.Terms.Source. If mayWait is false, it
-	// returns NotReady until they are known. Errors other than NotReady and Unavailable are permanent.
+	// Choose selects the archived data to restore, and returns its description for topology.Epoch.Origin and
+	// topology.Terms.Source. If mayWait is false, it returns NotReady until the choice is made. Errors other than
+	// NotReady and Unavailable are permanent.
 	Choose(mayWait bool) (origin string, source uint64, err error)
 	// Entered is called for each new epoch, before any request is served in that epoch.
 	Entered(*topology.Epoch)

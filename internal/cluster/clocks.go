@@ -68,7 +68,8 @@ type clockReading struct {
 	// not passed the timestamps of its previous run.
 	starting bool
 
-	// horizons holds the member's horizons. It is nil unless they were requested and the member sent them.
+	// horizons holds the member's tombstone GC horizons. It is nil unless they were requested and the member sent
+	// them.
 	horizons []replica.FloorRun
 	// fromCopy is set if the member was started from a backup. It is sent only together with horizons.
 	fromCopy bool
@@ -114,7 +115,8 @@ func (c *Cluster) ClockCompared() bool {
 // ClockWrong reports whether this node's wall clock is far from most others.
 func (c *Cluster) ClockWrong() bool { return c.clocks.wrong.Load() }
 
-// Time returns the time used to evaluate TTLs: the wall time, or the expiry watermark if that is later.
+// Time returns the time used to evaluate TTLs. It is the wall time, unless another member has already seen a later
+// TTL deadline pass.
 func (c *Cluster) Time() time.Time { return c.atLeastWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
@@ -130,7 +132,7 @@ func (c *Cluster) wallTime() time.Time {
 // expire more than MaxClockOffset early or late (rule: agreed-expiry).
 func (c *Cluster) AgreedTime() time.Time { return c.atLeastWatermark(c.agreedWallTime()) }
 
-// agreedWallTime is AgreedTime without the expiry watermark.
+// agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
 func (c *Cluster) agreedWallTime() time.Time {
 	wall := c.wallTime()
 	agreed := c.clocks.agreed.Load()
@@ -297,7 +299,7 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
-	// Store split before offset, because writes check split after they have read the time.
+	// Store c.split first. A write reads c.offset and then c.split, so it notices if the offset is unreliable.
 	c.split.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)

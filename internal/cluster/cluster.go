@@ -254,7 +254,7 @@ type ClientServer interface {
 // ServeClients sets the server for client requests. It must be called before Listen.
 func (c *Cluster) ServeClients(s ClientServer) { c.clients = s }
 
-// HangUp closes every inbound connection for whose peer unwanted returns true.
+// HangUp closes the inbound connections from all peers that match the predicate.
 func (c *Cluster) HangUp(unwanted func(transport.Identity) bool) {
 	if c.mux != nil {
 		c.mux.HangUp(unwanted)

@@ -183,7 +183,8 @@ func isLoopbackAddr(addr string) bool {
 // These are the optional feature bits of the handshake. They include the node's location, because a connection may
 // be opened before the node knows any epoch.
 const (
-	// featureWatermarks means that the node adopts an expiry watermark in front of a reply.
+	// featureWatermarks means that the node accepts replies that are prefixed with an expiry watermark (see
+	// watermark.go).
 	featureWatermarks = 1 << 4
 	// featureShortPages means that the node understands a request for a short page of a scan.
 	featureShortPages = 1 << 5

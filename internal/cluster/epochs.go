@@ -98,7 +98,7 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		return err
 	}
 	if m.unfence {
-		// The join fence may be lowered only now that the epoch for which it was raised is installed.
+		// Unblock writes only now that the epoch with the joining node is installed.
 		m.unfence = false
 		m.cluster.store.JoinFence.Lower()
 	}
@@ -298,14 +298,15 @@ func (m *membership) isNotReplacing(member topology.Member) bool {
 // slowest acceptable clock passes the expiry time. Any call that saw the value unexpired has finished by then.
 const stripAfter = 10 * time.Second
 
-// stalledHorizonAge is how far the horizon must lag before the contents of expired values are discarded early. A
-// horizon that lags less purges the values soon enough. Purging is preferable, because it is confirmed by every
-// owner's clock and leaves nothing behind that an older version would keep.
+// stalledHorizonAge is how far tombstone GC must lag before the contents of expired values are discarded early.
+// Normal GC is preferable, because every owner's clock confirms the expiry, and no stub remains that an older
+// version would keep.
 const stalledHorizonAge = time.Minute
 
-// A monotonicTime advances with the monotonic clock, so wall clock jumps do not affect it. It only jumps forward to
-// a horizon, which every owner's clock has confirmed. It starts at the majority's wall time on a directory's first
-// start. After a restart it starts at the horizon, because the clocks may then be wrong.
+// A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic
+// clock, and only jumps forward to the GC horizon, which every owner's clock has confirmed. A new node starts it at
+// the majority's wall time. A restarted node starts it at the horizon, because the clocks may be wrong after a
+// reboot.
 type monotonicTime struct{ clock.SharedTime }
 
 func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstStart bool) time.Time {

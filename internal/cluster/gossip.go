@@ -44,10 +44,11 @@ const (
 	flagSlowSyncs
 )
 
-// moreFlagWatermarks says that the node respects expiry watermarks, and knows the deletes of emptied sets and maps.
+// moreFlagWatermarks is a bit in the second flag byte. It means that the node supports expiry watermarks and the
+// deletion of sets and maps that have become empty.
 const moreFlagWatermarks = 1
 
-// lacksWatermarkSupport reports whether b comes from a node without moreFlagWatermarks.
+// lacksWatermarkSupport reports whether b comes from a version that predates expiry watermarks.
 func (b gossipMeta) lacksWatermarkSupport() bool {
 	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&moreFlagWatermarks == 0)
 }

@@ -25,15 +25,14 @@ import (
 // Ready reports whether this node coordinates calls.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// Trusted reports whether this node has checked with a majority that its data directory is not stale, using their
-// horizons and the timestamps that they remember from it. Until then, quorum reads do not use this node
-// (rule: older-copy).
+// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy.
+// The check uses the peers' GC horizons and the timestamps that they remember from this node. Until then, quorum
+// reads do not use this node (rule: older-copy).
 func (c *Cluster) Trusted() bool { return c.trusted.Load() }
 
-// IsStrandedWithoutMajority reports whether this member has failed to reach a majority since it started,
-// for longer than the failure
-// detection timeout. It then serves reads at level One, which may be stale anyway, so that the surviving data can
-// be exported (rule: stranded).
+// IsStrandedWithoutMajority reports whether this member has reached no majority since it started, and the failure
+// detection timeout has passed. It then serves reads at level One, which may be stale anyway, so that the surviving
+// data can be exported (rule: stranded).
 func (c *Cluster) IsStrandedWithoutMajority() bool {
 	return !c.Ready() && !c.isLoadingRestore() &&
 		run.Since(c.startedAt) > c.cfg.deadAfter() &&

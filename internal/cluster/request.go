@@ -26,7 +26,7 @@ type Request struct {
 	Op       replica.Op
 	// TakesSkeletons is set if the sender's version supports replica.Record.AsSkeletonDigest.
 	TakesSkeletons bool
-	// TakesWatermarks says that the sender adopts an expiry watermark in front of the reply.
+	// TakesWatermarks is set if the sender's version accepts a reply that is prefixed with an expiry watermark.
 	TakesWatermarks bool
 
 	sender   string // the sender's node ID

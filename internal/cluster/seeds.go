@@ -141,8 +141,8 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 }
 
 // hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". The peer's certificate may be
-// issued for either the name or the address. If newcomers is set, the first dns:// seed is assumed for unknown
-// addresses, because the last lookup may have missed a new instance.
+// issued for either the name or the address. With expectNewInstances, an unknown address gets the first dns://
+// seed's name, because the last lookup may have missed a new instance.
 func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (fallback string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")

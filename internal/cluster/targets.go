@@ -22,8 +22,8 @@ const (
 	slowSlack  = 5 * time.Millisecond
 )
 
-// Distant reports whether the round-trip time trip is significantly longer than shortest. For smaller differences
-// it is better to spread the load evenly. A zero duration means unknown.
+// IsMuchFarther reports whether roundTrip is significantly longer than the shortest round-trip time. For smaller
+// differences it is better to spread the load evenly. A zero duration means unknown.
 func Distant(roundTrip, shortest time.Duration) bool {
 	return shortest > 0 && roundTrip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
 }
@@ -42,7 +42,8 @@ func LongestRoundTrip(targets []Target) (longest time.Duration) {
 // A Target is a member together with its state and role for one call.
 type Target struct {
 	*Node
-	// Down is set if the member was not Up, or was OffLimits, when the call began.
+	// Down is set if, when the call began, the member was unreachable or in a data centre that this node may not
+	// use.
 	Down bool
 	// Slow is set if the member answers reads much more slowly than the other owners.
 	Slow bool

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// An owner that has an expiry watermark sends it in front of its replies to reads (rule: read-expiry):
+// The expiry watermark is the latest TTL deadline known to have passed on some member's clock. A replica that has
+// one prefixes its read replies with a tag byte and the 8-byte watermark (rule: read-expiry):
 //
 //	0xFF | watermark 8 | reply
 //
@@ -15,8 +16,8 @@ const (
 	watermarkBytes = 1 + 8
 )
 
-// RaiseWatermark records that a deadline, in Unix milliseconds, has passed by some member's clock. It reports false if
-// the deadline is too far ahead for that.
+// RaiseWatermark records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns
+// false if the deadline is so far ahead that the member's clock must be wrong.
 func (c *Cluster) RaiseWatermark(deadline int64) bool {
 	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
 }
@@ -38,8 +39,8 @@ func (c *Cluster) TakeWatermark(reply []byte) []byte {
 	return reply[watermarkBytes:]
 }
 
-// WithWatermark returns the head of a reply with this node's watermark in front, if it has one and the sender
-// understands it. It uses the memory of scratch for that.
+// WithWatermark prefixes a reply header with this node's expiry watermark, using scratch as the buffer. It returns
+// head unchanged if there is no watermark or the requester's version does not support it.
 func (r *Request) WithWatermark(scratch, head []byte) []byte {
 	watermark := r.cluster.store.Watermark.Load()
 	if watermark == 0 || !r.TakesWatermarks {
@@ -50,8 +51,8 @@ func (r *Request) WithWatermark(scratch, head []byte) []byte {
 	return append(b, head...)
 }
 
-// TryReply is like transport.Responder.TryReply, but also sends the watermark. All reads, prepares, scans and links
-// are answered by it.
+// TryReply is like transport.Responder.TryReply, but also sends the expiry watermark. It is used for all replies to
+// reads, Paxos prepares, scans and watch links.
 func (r *Request) TryReply(head, body []byte) bool {
 	var scratch [96]byte
 	return r.Responder.TryReply(r.WithWatermark(scratch[:], head), body)

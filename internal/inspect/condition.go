@@ -29,7 +29,8 @@ type Condition struct {
 	Links []Link
 
 	reply *replica.ConditionReply // nil if the member did not reply
-	// pendingHints counts the hints and dirty marks that other nodes hold for the member.
+	// pendingHints counts the writes (hints) and whole partitions that other nodes still have to send to the
+	// member.
 	pendingHints int
 	// busy is set if the member replied only that it is overloaded.
 	busy bool
@@ -172,7 +173,7 @@ func markEssentialVoters(v *cluster.View, all []Condition) {
 }
 
 // assessPartition returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
-// p depends on. side holds either the old or the new owners.
+// p depends on. During a move, ownerSet holds either the old or the new owners.
 func assessPartition(v *cluster.View, ownerSet []int32, p int, all []Condition) (risk quorumRisk) {
 	for n, owners := range v.Quorums(ownerSet) {
 		serving := 0
@@ -248,8 +249,8 @@ func decodeConditionWithGrants(b []byte) (a conditionWithGrants, err error) {
 
 // The following methods give a node the facts about other members that it needs to assess its own health.
 
-// OthersAreSlow reports whether at least half of the other live members that store data have a slow WAL. wait
-// limits how long it waits for their replies.
+// OthersAreSlow reports whether at least half of the other live members that store data have a slow WAL. It waits
+// for their replies until the timeout.
 func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(in.life.Context(), timeout)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Risks returns human-readable warnings about the partitions that a membership change endangers. The change removes
-// the given members and results in the ring after.
+// MembershipChangeWarnings returns human-readable warnings about the partitions that a membership change endangers.
+// The change removes the given members and results in newRing.
 func Risks(reader wording.Reader, v *cluster.View, newRing *ring.Ring, removed []string) (sentences []string) {
 	lost := 0
 	minority := 0

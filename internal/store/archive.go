@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/lsm"
 )
 
-// A RetentionPin keeps compactions from purging tombstones that the archive may not have yet, even
-// across restarts (rule: archive-hold). It is stored in a separate file, which backups omit and which can be
-// dropped if the volume is full.
+// A RetentionPin keeps compactions from purging tombstones that may not have been uploaded to the archive yet
+// (rule: archive-hold). The pin survives restarts in a separate file, which backups omit and which can be deleted
+// if the volume is full.
 type RetentionPin struct {
 	store  *Store
 	saving run.Semaphore // held while the file is being changed
@@ -26,17 +26,19 @@ type RetentionPin struct {
 // is passed to RetentionPin.MoveTo.
 type PinPoint struct {
 	HoldTail
-	// Horizons holds each partition's horizon when the point was taken. All later writes have higher timestamps.
+	// Horizons holds each partition's tombstone GC horizon when the PinPoint was captured. All later writes have
+	// higher timestamps.
 	Horizons []uint64
 
 	losses uint64
 }
 
-// A HoldTail identifies the last log segment (tail) that had been archived at a PinPoint. See package archive.
+// An ArchivedTail identifies the last segment of this node's writes that had been uploaded when a PinPoint was
+// captured. Package archive calls such segments tails.
 type HoldTail struct {
 	Stream, Epoch  uint64
 	Began, Through int64
-	// Closed is set if the node has written nothing after this tail.
+	// Closed is set if the node has written nothing after this archived segment.
 	Closed bool
 }
 
@@ -48,9 +50,9 @@ type pinFileHeader struct {
 
 func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
 
-// Resume restores the retention pin of the previous run, and returns the tail that was saved with it. It must be
-// called before LoadEpochs, which lets compactions start purging. A run that does not call Resume invalidates the
-// file.
+// Resume reloads the retention pin that the previous process saved, and returns the last segment that was archived
+// then. Call Resume before LoadEpochs, which lets compactions start purging tombstones. The saved pin is valid only
+// for the very next start.
 func (h *RetentionPin) Resume() (savedTail HoldTail) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
@@ -73,9 +75,11 @@ func (h *RetentionPin) Resume() (savedTail HoldTail) {
 // Point returns the currently pinned point, or nil.
 func (h *RetentionPin) Point() *PinPoint { return h.point.Load() }
 
-// CurrentPoint returns a PinPoint with the current horizons. The caller fills in the tail once it has been
-// uploaded. CurrentPoint returns nil while the node is missing data, because recovery cannot bring back tombstones
-// that other owners have purged.
+// CapturePoint returns a PinPoint with the current tombstone GC horizons. The caller fills in ArchivedTail after
+// its upload.
+//
+// CapturePoint returns nil while the node is missing data. A pin would be useless then, because recovery cannot
+// bring back tombstones that other owners have purged.
 func (h *RetentionPin) CurrentPoint() *PinPoint {
 	s := h.store
 	p := &PinPoint{HoldTail: HoldTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
@@ -112,7 +116,7 @@ func (h *RetentionPin) MoveTo(p *PinPoint) {
 	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
-		_ = h.releaseLocked() // If this fails too, the old hold stays.
+		_ = h.releaseLocked() // If this fails too, the old pin stays.
 		return
 	}
 	h.point.Store(p)
@@ -142,8 +146,8 @@ func (h *RetentionPin) releaseLocked() error {
 	return nil
 }
 
-// Tap registers the archive's permanent write observer, which Observe does not replace. It must be called while the
-// node is opening.
+// SetArchiveObserver registers the function that passes every write to the archive. It is permanent and independent
+// of SetWriteObserver, and must be set while the node is opening.
 func (s *Store) Tap(observer func(lsm.Record)) {
 	s.archiveObserver = observer
 	s.tree.Observe(observer)

@@ -27,7 +27,7 @@ import (
 // metadataFileName is the name of a checkpoint's metadata file, next to the engine's directory.
 const metadataFileName = series.NoteName
 
-// keyFromBackup is the system key that keeps Self.FromCopy set across restarts.
+// keyFromBackup is the system key that records that the node was started from a backup (see LocalNode.FromCopy).
 const keyFromBackup = "node/copied"
 
 // BackupMetadata is the metadata file of a checkpoint. Most fields are for human readers, because the engine's files
@@ -41,19 +41,19 @@ type BackupMetadata struct {
 	Epoch     uint64    `json:"epoch"`
 	Members   []string  `json:"members"`
 	Taken     time.Time `json:"taken"`
-	// Starts is how many times the node had started. The counter in the backup's engine has the same value until
-	// the backup is opened as a node.
+	// Starts is how many times the node had started when the backup was made. A higher count in the backup's engine
+	// shows that the backup has since been opened as a node.
 	Starts uint64 `json:"starts"`
 	// Ready is set if the node had confirmed with a majority that its data directory was not stale.
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
-	// Numbering identifies the number sequence of an incremental backup. See series.Note.
+	// Numbering names the first incremental backup of the sequence that this backup continues. See series.Note.
 	Numbering string `json:"numbering,omitempty"`
 }
 
-// Checkpoint copies the node's data to dir, using hard links for tables if link is set. The caller must fill in
-// note.Ready and note.Lacking, which depend on the cluster's state.
+// Checkpoint copies the node's data to dir, linking tables instead of copying them if hardLink is set. The caller
+// must fill in metadata.Ready and metadata.Lacking, which depend on the cluster's state.
 func (s *Store) Checkpoint(ctx context.Context, dir string, hardLink bool, metadata BackupMetadata) error {
 	copyTo := s.tree.Backup
 	if hardLink {
@@ -256,9 +256,9 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// isUnstartedBackup reports whether the directory has a backup's metadata file and no start has been counted since
-// the backup. That identifies a backup whose first Open was interrupted after the engine had converted its
-// checkpoint to a manifest. The file alone is not enough, because version 0.2.0 does not remove it.
+// isUnstartedBackup reports whether the directory is a backup on which no node has finished starting. That happens
+// if the first Open crashes after the engine has converted its checkpoint to a manifest. The start counters are
+// compared because version 0.2.0 leaves the metadata file in place even after a successful start.
 func (s *Store) isUnstartedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.Number(keyStarts) // loadOrCreateIdentity reports the error
@@ -291,7 +291,7 @@ func (s *Store) ConfirmCopy() error {
 	return errs.FromEngine(s.Keys.Remove(keyFromBackup))
 }
 
-// ErrNoMember means that a directory has no Contents because it never joined a cluster.
+// ErrNoMember means that a directory cannot be restored because its node never joined a cluster.
 var ErrNoMember = errors.New("it holds no data of a cluster's member")
 
 // Contents describes a checkpoint or the directory of a stopped node.
@@ -311,18 +311,19 @@ type Contents struct {
 	// opposed to being stale or missing unsynced writes.
 	Incomplete, Lost ring.Set
 
-	// Horizons holds each partition's horizon. If the directory lacks a key that was written at or below the
-	// horizon, the key was deleted.
+	// Horizons holds each partition's tombstone GC horizon. If the directory lacks a key that was written at or
+	// below the horizon, the key was deleted.
 	Horizons []uint64
 }
 
-// Newest returns the copy with the highest epoch.
+// NewestByEpoch returns the directory with the highest membership epoch.
 func Newest(copies []*Contents) *Contents {
 	return slices.MaxFunc(copies, func(a, b *Contents) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// Owned returns the partitions for which c counts as an owner when it is restored together with the backup newest.
-// It excludes partitions that have since been given new owners without a move.
+// OwnedPartitions returns the partitions for which a restore may count c as a replica. The argument is the most
+// recent backup in the same restore. Partitions that were reassigned in between without copying their data are
+// excluded.
 func (c *Contents) Owned(newest *Contents) ring.Set {
 	return c.Place.Owned.Without(newest.Place.reassignedWithoutMove(c.Place.Epoch, newest.Chain))
 }

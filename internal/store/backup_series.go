@@ -27,8 +27,8 @@ func (inc *IncrementalResult) warnf(format string, a ...any) {
 	inc.Warnings = append(inc.Warnings, fmt.Sprintf(format, a...))
 }
 
-// BackupIncremental adds a backup to the series in dir, and then removes all but the newest keep backups. The node
-// must be a member. note is used as in Checkpoint.
+// BackupIncremental adds a backup to the series in dir and removes the oldest backups. keep is the number of
+// backups to retain. The node must be a cluster member, and metadata is used as in Checkpoint.
 func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, metadata BackupMetadata) (inc IncrementalResult, err error) {
 	fsys := s.cfg.FS
 	work := path.Join(dir, series.UnfinishedName)
@@ -77,8 +77,8 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	return inc, nil
 }
 
-// PruneBackups removes the backups that BackupIncremental would have removed with this keep when it created the
-// given backup. Newer backups are neither removed nor counted, because they may belong to a run that will fail.
+// PruneBackups removes old incremental backups. keep is the number to retain, counting back from the given backup.
+// Newer backups are neither removed nor counted, because they may belong to a backup job that will still fail.
 func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc IncrementalResult, err error) {
 	backup = path.Clean(backup)
 	fsys := s.cfg.FS
@@ -119,7 +119,8 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 	return lock, publicBackupError(ctx, err)
 }
 
-// pruneSeries removes all but the first keep backups in all. It always keeps the newest complete backup.
+// pruneSeries removes old backups from a list sorted newest first. keep is the number to retain. The newest
+// complete backup is never removed.
 func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalResult) {
 	best := slices.IndexFunc(all, series.Backup.Complete)
 	if best >= keep {
@@ -184,7 +185,7 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 	return earlier, nil
 }
 
-// writeIncremental writes a backup to the directory work, sharing unchanged files with earlier[0].
+// writeIncremental writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].
 func (s *Store) writeIncremental(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalResult) error {
 	fsys := s.cfg.FS
 	base := ""

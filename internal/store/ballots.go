@@ -30,12 +30,14 @@ type Ballots struct {
 	paxos.Acceptor
 
 	store *Store
-	// previousRunBound is an upper bound on the promises that earlier runs left open.
+	// previousRunBound is an upper bound on the unfinished Paxos ballots that this node promised before it
+	// restarted.
 	previousRunBound uint64
 	// markedInUse is set once ballotsInUse has been written to keyBallots.
 	markedInUse atomic.Bool
-	// everPromised is set if a range promise may represent a real promise by this node. Otherwise no ballot can
-	// have missed a plain write here, so a cluster that has never used Paxos does not need it after a crash either.
+	// everPromised is set if this node may ever have promised a Paxos ballot. After a crash, such a node must
+	// assume that a forgotten ballot conflicts with its recent plain writes. A cluster that never uses Paxos avoids
+	// that cost.
 	everPromised atomic.Bool
 	// restarted is set if an earlier process may have answered writes from other nodes.
 	restarted atomic.Bool
@@ -72,9 +74,11 @@ func (b *Ballots) restoreRangePromise() {
 	}
 }
 
-// SetStartTime tells the acceptor how long ago this process started. It must be called once the clock has been
-// compared with other members. Until then, the end of the previous process is estimated from the clock's saved
-// upper bound, which may be far ahead, or behind a write that an idle node accepted just before crashing.
+// SetStartTime tells the Paxos acceptor how long ago this process started. Call it once the clock has been compared
+// with other members.
+//
+// Until then, the restart time is estimated from the clock's saved upper bound. That estimate may be far too late,
+// or too early if an idle node accepted a write just before crashing.
 func (b *Ballots) SetStartTime(ago time.Duration) {
 	if !b.restarted.Load() {
 		return
@@ -101,8 +105,8 @@ func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time
 	return b.reserveLocked(ctx, ballot, true, deadline)
 }
 
-// reserveLocked is Reserve with Store.changing held. own is true if the promise counts as made by this node rather
-// than by a former owner.
+// reserveLocked implements Reserve. isOwnPromise is false for a promise that this node only inherits from a
+// partition's former owner. Store.changing must be held.
 func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise bool, deadline time.Time) error {
 	promised := isOwnPromise || b.everPromised.Load()
 	if !b.markedInUse.Load() || promised != b.everPromised.Load() {
@@ -125,10 +129,11 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise
 	return err
 }
 
-// promiseRangesLocked promises the ballot stamp for all keys of the partitions. That replaces promises that were
-// lost, or that former owners made. partial means that this node may have skipped an owner when it copied the
-// records, and so may lack the record of such a ballot. The promises then count as its own. Store.changing must be
-// held.
+// promiseRangesLocked promises a Paxos ballot for every key in the partitions, to cover promises that were lost or
+// that former owners made. Store.changing must be held.
+//
+// maySkipOwner means that the partitions may have been copied from only some of their owners. This node may then
+// lack a value that an old ballot wrote, so it treats the promises as its own.
 func (b *Ballots) promiseRangesLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -151,7 +156,8 @@ func (b *Ballots) promiseRangesLocked(partitions ring.Set, ballot uint64, maySki
 func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
 	if s.installingEpoch.Load() {
-		// This check comes first so that the placement loaded below is not about to be replaced.
+		// Check for an epoch change before loading the placement, so that no ballot is promised in an outgoing
+		// epoch.
 		return replica.Stale, 0
 	}
 	place := s.Place()
@@ -166,7 +172,8 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 	case ballot <= s.Horizons.At(p).Promised:
 		return replica.Superseded, s.Horizons.At(p).Promised
 	case ballot <= s.Clock.OldCeiling() && place.Alone():
-		// An empty single node has no closed timestamp, so its previous run's upper bound is used instead.
+		// A single node without data has no closed timestamp to reject old ballots. Reject every ballot that may
+		// date from before the restart instead.
 		return replica.Superseded, s.Clock.OldCeiling()
 	}
 	return replica.OK, 0
@@ -185,15 +192,16 @@ func (b *Ballots) endStaleLeases(old *Place) {
 	})
 }
 
-// MustWaitForClock reports whether stamp is at or below a range promise that still lies in the future, as happens
-// after a crash. The request must then wait, because returning that promise would push other nodes' clocks ahead.
+// MustWaitForClock reports whether a request with this timestamp must wait for the clock to catch up. After a
+// crash, the node promises a ballot in the near future for all keys. Rejecting a request with that ballot would
+// push the sender's clock into the future too.
 func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.StampIn(time.Millisecond) < b.Blanket(token)
 }
 
-// voteOnWrite returns the dot that supersedes a client write that has just become visible, or zero if the write is
-// accepted. Causal writes without a ballot get no vote. They are checked by whether the local record is contested
-// instead.
+// voteOnWrite casts this replica's vote on a client write that has just become visible. It returns zero to accept
+// the write, or the dot of the newer write or Paxos promise that supersedes it. Causal writes outside Paxos always
+// get zero, because their conflicts are detected through LocalRecord.Contested.
 func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
@@ -201,9 +209,9 @@ func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
 	return b.Objection(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// supersedingDot is used when a read repair with dot d finds the local record newer above it. It returns newer if
-// this node's answer could make the original writer retry with a new timestamp, and zero otherwise
-// (rule: read-once).
+// supersedingDot decides whether the reply to a read repair of write d must mention a newer local record. It must
+// if this node may reject the original write, which its coordinator would then repeat with a new timestamp (rule:
+// read-once). The result is the newer record's dot in that case, and zero otherwise.
 func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.FinalityOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.Low
@@ -216,15 +224,16 @@ func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	return newer
 }
 
-// A promise that survives its first sweeps usually stays open until the horizon passes it. So promises older than
-// youngPromiseAge are checked against the disk only once in fullSweepEvery sweeps, unless the table is crowded.
+// These constants limit the disk reads spent on discarding Paxos promises. A promise older than youngPromiseAge
+// rarely becomes obsolete before the GC horizon passes it. It is checked on disk only once per fullSweepEvery
+// sweeps, unless the promise table is over half full.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
 )
 
-// Sweep discards obsolete promises. If the table is over half full, it also replaces promises older than the
-// request timeout with range promises. It may block on the disk.
+// SweepPromises discards obsolete Paxos promises. If the promise table is over half full, it also frees the entries
+// older than the request timeout, by promising their ballots for a whole token range. It may block on the disk.
 func (b *Ballots) Sweep() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
 // sweepPromises implements Sweep. Unless thorough is set, it keeps old promises that it cannot check without reading the
@@ -257,7 +266,8 @@ func (b *Ballots) sweepPromises(thorough bool) {
 	s.changing.Lock()
 	s.barrier.Drain()
 	s.changing.Unlock()
-	// Wait until every accepted write has been voted on or has failed.
+	// Wait for the writes in flight, which must still be checked against the promises that are about to be
+	// discarded.
 	_ = s.tree.ApplySync(nil)
 	b.Forget(run.Now(), obsolete)
 }
@@ -276,7 +286,8 @@ func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk boo
 	if place := b.store.Place(); !place.Held.Has(place.Ring.Partition(p.Token)) {
 		return true
 	}
-	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) { // also covers a released first promise, whose ballot is reset to 0
+	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) {
+		// This also catches a promise that was released, if it was the key's first: its ballot is reset to 0.
 		return true
 	}
 	return b.localRecordSatisfies(key, mayReadDisk, func(c LocalRecord) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
@@ -293,10 +304,12 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 	return err == nil && met
 }
 
-// blocksHorizonAdvance reports whether a new horizon for the partitions would pass a record that an open ballot above the
-// horizon has not seen. After a crash, reads trust all records below the horizon, so such a horizon must not be
-// recorded. The next round's horizon will be above that ballot and make it obsolete (rule: missed-record).
-// blocksHorizonAdvance may block on the disk.
+// blocksHorizonAdvance reports whether an unfinished Paxos ballot prevents advancing the partitions' GC horizon
+// (rule: missed-record). It may block on the disk.
+//
+// A ballot above the new horizon may have missed a record below it, and could still overwrite that record. After a
+// crash, reads would not notice, because they trust all records below the horizon. The delay is temporary: the next
+// horizon will be above the ballot and make it obsolete.
 func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool {
 	s := b.store
 	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.At(p).Recorded < horizon })
@@ -307,11 +320,12 @@ func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool
 	hasMissed := func(p paxos.Promise) bool {
 		return rising.Has(s.Place().Ring.Partition(p.Token)) && b.localRecordSatisfies([]byte(p.Key), true, isMissed)
 	}
-	// Read the range promise last, because a concurrent sweep may merge a key's promise into it.
+	// Check per-key promises before the promise that covers all keys. A concurrent sweep may merge the former into
+	// the latter.
 	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnBlanket()
 }
 
-// close saves the highest open promise, so that the range promise after the restart is as low as possible.
+// close saves the highest outstanding Paxos promise, so that the restarted node rejects as few ballots as possible.
 func (b *Ballots) close() error {
 	if !b.markedInUse.Load() {
 		return nil

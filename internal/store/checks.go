@@ -8,8 +8,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These checks compare an owner's replies with what it has really stored, according to the ghost state in package
-// invariants. They do nothing unless a simulation maintains that state. Callers must test invariants.Enabled.
+// This file checks a replica's replies against what it has really stored. Simulation tests keep that history in a
+// global map, the ghost state of package invariants. The checks do nothing outside simulations, and callers must
+// test invariants.Enabled.
 
 // A writeID identifies one write to one key.
 type writeID struct {
@@ -17,7 +18,7 @@ type writeID struct {
 	dot   vclock.Dot
 }
 
-// These types are keys in the simulation's ghost state.
+// These types are the keys under which simulation tests record the history of writes (see invariants.GhostState).
 type (
 	// submittedWriteKey records that some node has submitted the write to its WAL.
 	submittedWriteKey writeID
@@ -28,13 +29,13 @@ type (
 		store *Store
 		writeID
 	}
-	// wasParentWriteKey records that an owner's newest version was at some point a strong write built on this plain
+	// wasParentWriteKey records that a replica's newest version was once a Paxos write derived from this plain
 	// write.
 	wasParentWriteKey wasNewestKey
 	// arrivedSupersededKey records that an owner already stored a higher dot when it accepted the write.
 	arrivedSupersededKey wasNewestKey
-	// highestDotKey is the key for the highest dot of a plain or strong write that an owner has stored for a user
-	// key. It includes the generation, because a data loss or a new epoch may remove records.
+	// highestDotKey is the key for the newest non-causal write that a replica has stored for a user key. It
+	// includes the Generation, because a data loss or a new epoch may remove records.
 	highestDotKey struct {
 		store      *Store
 		generation Generation
@@ -103,9 +104,9 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 	}
 }
 
-// assertNewerDotIsExact asserts that the engine computed rec.Newer exactly for a write that is voted on. If Newer were too
-// low, the owner would accept a write that a newer record hides. If it were too high, a write that reads have
-// already returned would be retried.
+// assertNewerDotIsExact verifies rec.Newer, in which the engine reports a stored version that supersedes rec. If
+// Newer were too low, the replica would accept a write that a newer record hides. If Newer were too high, a write
+// that reads have already returned would be retried.
 func (s *Store) assertNewerDotIsExact(ghost *invariants.GhostState, rec *lsm.Record) {
 	if rec.Newer.IsZero() {
 		late := ghost.Has(arrivedSupersededKey{s, writeID{rec.Token, rec.Max}})

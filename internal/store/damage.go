@@ -57,9 +57,9 @@ type Loss struct {
 	losses uint64
 }
 
-// MinRecoveryDelay returns the minimum time between a data loss and its recovery. By then all clocks have passed
-// Loss.UpTo, which is set MaxClockOffset in the future. A read that takes less than this delay can rely on an
-// owner's earlier reply, so the delay is also longer than a typical read.
+// MinRecoveryDelay returns the minimum time between a data loss and its recovery. The delay lets every clock pass
+// the timestamps of the lost records, which may be MaxClockOffset in the future. It also outlasts a typical read,
+// so a replica cannot lose and recover data between two steps of that read.
 func (d *Damage) MinRecoveryDelay() time.Duration {
 	return max(2*d.store.life.MaxClockOffset, time.Second)
 }
@@ -82,7 +82,7 @@ func (d *Damage) LossSignal() <-chan struct{} { return d.lossSignal }
 // Any reports whether any data or metadata needs to be recovered.
 func (d *Damage) Any() bool { return len(d.store.tree.Damaged()) > 0 || d.KeysLost() }
 
-// LostMoreSince reports whether more data was lost after l was assessed. It returns true for the zero Loss.
+// LostMoreSince reports whether more data was lost after the snapshot l was taken. It returns true if l is zero.
 func (d *Damage) LostMoreSince(l Loss) bool { return l.losses != d.losses.Load() }
 
 // Incomplete returns the partitions that may be missing data, or nil if there is no damage.
@@ -144,9 +144,10 @@ func (d *Damage) MarkStaleDirectory(why string) error {
 	return nil
 }
 
-// Assess must be called after a data loss, before the remaining data is read. It durably resets the horizons of the
-// affected partitions and replaces the causal actor. A partition that lost only unsynced writes keeps its horizon,
-// because all writes below a horizon have been synced (rule: kept-horizon).
+// PrepareRecovery must be called after a data loss, before the remaining data is read. It durably resets the
+// tombstone GC horizons of the affected partitions and picks a new writer ID for causal writes. A partition that
+// lost only unsynced writes keeps its horizon, because all writes below a horizon have been synced (rule:
+// kept-horizon).
 func (d *Damage) Assess() (Loss, error) {
 	s := d.store
 	l := Loss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
@@ -158,8 +159,8 @@ func (d *Damage) Assess() (Loss, error) {
 	}
 	err := s.Horizons.Forget(partitions)
 	if err == nil && partitions.Len() > 0 {
-		// The archive's retention pin is now useless, because recovery cannot bring back tombstones that other
-		// owners have purged.
+		// Stop retaining tombstones for the archive. Some may be lost, and recovery cannot bring them back if the
+		// other owners have purged them.
 		err = s.Hold.Release()
 	}
 	s.changing.Lock()
@@ -177,8 +178,8 @@ func (d *Damage) Assess() (Loss, error) {
 // Assessed returns the last result of Assess, or the zero Loss.
 func (d *Damage) Assessed() Loss { return *cmp.Or(d.underRecovery.Load(), &Loss{}) }
 
-// RecoveryDelay returns how long recovery from l must still wait. The other owners must not set a closed timestamp
-// that is ahead of their clocks.
+// RecoveryDelay returns how long to wait before recovering from l. Recovery makes the other owners reject writes up
+// to l.UpTo, so their clocks must have passed that time first.
 func (d *Damage) RecoveryDelay(l Loss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
@@ -199,8 +200,8 @@ func (d *Damage) DismissUnowned() error {
 	return err
 }
 
-// MarkRecovered makes this node a complete owner of the partitions again, adopting the horizons of the owners that
-// it recovered from. It fails if the epoch has changed or more data was lost since the generation began.
+// MarkRecovered records that the partitions have all their data again, and adopts the GC horizons of the replicas
+// that supplied it. It fails if the epoch has changed or more data was lost during the recovery.
 func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Dot, began Generation) error {
 	s := d.store
 	t := d.store.Horizons.currentTable()
@@ -214,8 +215,8 @@ func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Do
 			return err
 		}
 	}
-	// l.UpTo covers every ballot and closed timestamp that this node has lost. A node that it replaced may have had
-	// higher ones, so also use the sources' horizons.
+	// Reject all writes that this node may have promised to reject before the loss. l.UpTo covers its own promises.
+	// If it replaces a lost node, the other owners' horizons may be higher still.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.recorded[p].Store(horizons[p].Stamp)
@@ -225,7 +226,8 @@ func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Do
 		err = errs.FromEngine(s.tree.Healed(clipToPartitions(s.Place(), l.ranges, partitions)...))
 	}
 	if err != nil {
-		// Reset the horizons. Otherwise Take would ignore the tombstones fetched by the next attempt.
+		// Reset the horizons. Otherwise the next recovery attempt would skip the tombstones below them as already
+		// purged.
 		t.resetHorizons(partitions)
 		return err
 	}
@@ -294,9 +296,11 @@ func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
 	return parts
 }
 
-// RestoreKeys rewrites the system keys if some were lost on disk. If they are missing from memory too, they may
-// have included closed timestamps, so it closes all partitions up to l.UpTo. compensate lets other packages repair
-// their own lost state. It receives that closed timestamp, or 0.
+// RestoreSystemKeys rewrites the system keys if some were lost on disk. If they are missing from memory too, the
+// node no longer knows which writes it promised to reject, so it rejects all writes up to l.UpTo.
+//
+// The compensate callback lets other packages repair their own lost state. Its argument is l.UpTo in that case, and
+// 0 otherwise.
 func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error {
 	s := d.store
 	parts := d.damagedSystemRanges()
@@ -381,7 +385,7 @@ func (d *Damage) isUnwritable(p int) bool {
 	return set != nil && set.Has(p)
 }
 
-// updateUnwritablePartitions sets the unwritable partitions to exactly the incomplete ones.
+// updateUnwritablePartitions makes this node reject writes to exactly those partitions that are still missing data.
 func (d *Damage) updateUnwritablePartitions(place *Place) {
 	if lost := partitionsInRanges(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
 		d.unwritable.Store(&lost)

@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A JoinFence blocks reads and writes while an empty cluster agrees on an epoch that adds a member without moving
-// data. A member that has promised to accept the epoch cannot know whether others are already writing in it
-// (rule: empty-join). Only one goroutine may raise and lower the fence.
+// A JoinFence blocks reads and writes while a node joins an empty cluster. Such a join copies no data, so the
+// cluster must stay empty until it ends. A member that has voted for the join cannot know whether others already
+// write to the new owners (rule: empty-join). Only one goroutine may raise and lower the fence.
 //
 // Invariant: either Raise sees hasData, or every later admitWrite sees the fence raised. Each sets its own flag
 // before it reads the other's.
@@ -45,7 +45,7 @@ func (f *JoinFence) Raised() bool { return f.raised.Load() }
 // Raise raises the fence unless this node has ever accepted data. It reports whether the node has data.
 func (f *JoinFence) Raise() (hasData bool) {
 	if f.hasData.Load() {
-		// hasData is never cleared, so there is no need to block writers.
+		// A node with data always refuses this kind of join, so there is no need to block its writers.
 		return true
 	}
 	if !f.raised.Load() {

@@ -20,11 +20,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Horizons holds two timestamps per partition (rule: horizon). No new write is accepted at or below the closed
-// timestamp. The recorded horizon is the GC watermark: all owners are proven to hold the same writes up to it, so
-// older tombstones may be purged. Package repair advances both in periodic horizon rounds.
+// Horizons tracks when tombstones may be purged (rule: horizon). It holds two timestamps per partition:
+//   - The closed timestamp. This node accepts no new write at or below it.
+//   - The GC horizon. All replicas are proven to hold the same writes up to it, so older tombstones may be purged.
+//
+// Package repair advances both periodically, in what it calls a horizon round.
 type Horizons struct {
-	// Raised counts how often horizons were recorded, even if they did not change.
+	// Raised counts the updates of the GC horizons, including updates that left them unchanged.
 	Raised atomic.Uint64
 
 	store  *Store
@@ -52,7 +54,8 @@ func (s *Store) CheckGeneration(m Generation) error {
 	return nil
 }
 
-// HorizonDot returns the highest dot at or below the horizon stamp.
+// HorizonDot converts a timestamp to a dot (a write ID) that sorts after all writes with that timestamp. Zero stays
+// zero.
 func HorizonDot(stamp uint64) vclock.Dot {
 	if stamp == 0 {
 		return vclock.Dot{}
@@ -67,7 +70,7 @@ func (h *Horizons) At(p int) replica.Horizon {
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
-// Dot returns the horizon of partition p as a dot. Owners only need to compare records above it.
+// HorizonAsDot returns the GC horizon of partition p as a dot. Anti-entropy only needs to compare newer records.
 func (h *Horizons) Dot(p int) vclock.Dot { return HorizonDot(h.currentTable().recorded[p].Load()) }
 
 // Dots returns the horizon of every partition as a dot.
@@ -79,9 +82,11 @@ func (h *Horizons) Dots() []vclock.Dot {
 	return horizons
 }
 
-// CloseUpTo advances the closed timestamp of the partitions, so that new writes at or below stamp are rejected.
-// When it returns, all previously accepted writes are durable, visible to snapshots and included in the checksums.
-// It returns the current causal actor if stamp covers all writes by this node's earlier actors, and 0 otherwise.
+// AdvanceClosedTimestamp makes the partitions reject new writes at or below stamp. When it returns, all previously
+// accepted writes are durable, visible to snapshots and included in the checksums.
+//
+// actor is this node's current writer ID for causal writes. It is 0 if one of the node's earlier IDs may have
+// written above stamp.
 func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Advance the clock past the closed timestamp. Otherwise local writes would be rejected if the wall clock were
@@ -104,9 +109,9 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// Record advances the horizon of the partitions to stamp. It fails if the generation has changed since the round
-// called CloseUpTo, or if an open ballot blocks the horizon. actors holds the causal actors that the owners'
-// CloseUpTo calls returned, or nil if any returned none.
+// AdvanceHorizon durably advances the partitions' tombstone GC horizon to stamp. It fails if the epoch has changed
+// or data was lost since AdvanceClosedTimestamp, or if an unfinished Paxos ballot is in the way. actors holds each
+// owner's result from AdvanceClosedTimestamp, or nil if any result was 0.
 //
 // Compactions see the new horizon last, once all writes checked against the old horizon are in memtables.
 func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
@@ -141,7 +146,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Generation, a
 	return nil
 }
 
-// Forget sets horizons back to 0, durably. Closed timestamps stay.
+// ResetHorizons durably sets the partitions' GC horizons to 0. Their closed timestamps are unchanged.
 func (h *Horizons) Forget(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
@@ -149,8 +154,9 @@ func (h *Horizons) Forget(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// EndedActors returns which causal actors of partition p will write no more, according to the round that recorded
-// the given horizon in the given epoch. It returns nil if there was no such round or the next round has begun.
+// EndedActors returns which causal writer IDs of partition p will never write again. The answer is known only for
+// the latest advance of the GC horizon. EndedActors returns nil if the arguments do not match that advance, or if
+// the next advance has begun.
 func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
@@ -181,8 +187,8 @@ func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) re
 	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
 
-// horizonForToken returns the horizon of the token's partition. It does not convert it to a dot, because that would
-// branch on the value and stall the read on a cache miss.
+// horizonForToken returns the GC horizon of the token's partition as a plain timestamp. Converting to a dot would
+// branch on the loaded value, which stalls reads on a CPU cache miss.
 func (h *Horizons) horizonForToken(token uint64) uint64 {
 	t := h.table.Load()
 	if t == nil {
@@ -204,8 +210,8 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.Point(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// On a single node, use the wall-clock horizon only while idle, so that nothing is purged that a running call
-	// may have read.
+	// An idle single node may purge up to the wall clock. A busy node must not, because a running call may have
+	// read the records.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
@@ -219,9 +225,10 @@ const partitionsPerHorizonKey = 64
 type horizonTable struct {
 	shift            int // token >> shift is the token's partition
 	closed, recorded partitionStamps
-	// purgeable holds the horizons that compactions use. It is updated after recorded.
+	// purgeable holds the timestamps up to which compactions may purge tombstones. It trails the recorded field
+	// until the new values are durable.
 	purgeable partitionStamps
-	// confirmed holds the time up to which the last horizon round found all owners equal. Age uses it.
+	// confirmed holds the time up to which each partition's replicas were last found to be equal.
 	confirmed partitionStamps
 	ended     []atomic.Pointer[endedActors]
 	// maxClosed is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
@@ -231,7 +238,8 @@ type horizonTable struct {
 
 type partitionStamps []atomic.Uint64
 
-// endedActors records which causal actors a horizon round found to have stopped writing, and the round's epoch.
+// endedActors records which causal writer IDs are known to have stopped writing, and in which epoch that was
+// established.
 type endedActors struct {
 	epoch uint64
 	replica.Ended
@@ -313,7 +321,7 @@ func (t *horizonTable) advanceClosedTimestamps(partitions ring.Set, stamp uint64
 	}
 }
 
-// resetHorizons sets horizons back to 0. Closed timestamps stay.
+// resetHorizons sets the partitions' GC horizons to 0 in memory. Their closed timestamps are unchanged.
 func (t *horizonTable) resetHorizons(partitions ring.Set) {
 	for p := range partitions.All() {
 		t.recorded[p].Store(0)
@@ -327,9 +335,11 @@ func (s partitionStamps) raise(partitions ring.Set, to uint64) {
 	}
 }
 
-// Age returns how far the oldest horizon of an owned partition lags behind the current time. An idle cluster
-// reconfirms the same horizons, and the age then counts from the last confirmation. For a partition without a
-// horizon it counts from this node's start. Age returns 0 on a single node, which needs no horizon rounds.
+// OldestHorizonAge returns how far tombstone GC lags behind the current time in the slowest owned partition. It
+// returns 0 in a single-node cluster.
+//
+// In an idle cluster the horizons do not advance, so the age counts from when the replicas were last found equal.
+// For a partition without a horizon it counts from this node's start.
 func (h *Horizons) Age() (age time.Duration) {
 	place := h.store.Place()
 	if place == nil || place.Alone() {
@@ -366,8 +376,8 @@ func (h *Horizons) Lowest() uint64 {
 	return lowest
 }
 
-// noteRoundCompleted updates the confirmation times that Age uses, just before horizon is recorded. Store.changing
-// must be held.
+// noteRoundCompleted records that the partitions' replicas were found equal, for OldestHorizonAge. Call it before
+// storing the new horizon, with Store.changing held.
 func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
 	now := h.store.Clock.StampIn(0)
@@ -382,16 +392,16 @@ func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 
 // singleNodeState is the state that AdvanceAlone keeps between calls.
 type singleNodeState struct {
-	// stamp is the value that Clock.Last had at the time at. Store.changing guards both fields.
+	// stamp is a sample of Clock.Last, and the next field is when it was taken. Store.changing guards both.
 	stamp uint64
 	at    time.Time
-	// idle is the horizon to use while no timestamp has been issued above the recorded horizon. It follows the wall
-	// clock, so that expired values are purged even without writes.
+	// idle is the GC horizon to use while the node receives no writes. It follows the wall clock, so that expired
+	// values are still purged.
 	idle atomic.Uint64
 }
 
-// AdvanceAlone advances the horizons of a single-node cluster. It needs no horizon round and writes nothing, so it
-// can free space even on a full volume.
+// AdvanceOnSingleNode advances the tombstone GC horizons of a single-node cluster. It sends no messages and writes
+// nothing, so it can free space even on a full volume.
 //
 // All writes are local and finish within MaxRequest, so no write with an older timestamp can still arrive. Nor can
 // a write from an earlier run, whose timestamps are at or below the clock's durable upper bound. These horizons
@@ -417,7 +427,8 @@ func (h *Horizons) AdvanceAlone() {
 		}
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()
-		_ = s.tree.ApplySync(nil) // After this, all that was accepted is in a memtable or has failed.
+		// Wait until every accepted write is in a memtable or has failed.
+		_ = s.tree.ApplySync(nil)
 		h.alone.stamp = s.Clock.Last()
 		h.alone.at = run.Now()
 	}

@@ -112,10 +112,10 @@ type writeLedger struct {
 // A nodeLedger is the part of a writeLedger for one data directory.
 type nodeLedger struct {
 	store *Store // the Store that opened the directory last
-	// writes holds the new writes that this process has stored and that no horizon has passed yet.
+	// writes holds the client writes that this process has stored and that are still above the GC horizon.
 	writes []loggedWrite
-	// seen maps each token to the highest dot that the directory may ever have stored. Table blocks that were
-	// streamed whole are omitted, because they lie below a horizon.
+	// seen maps each token to the newest write that the directory may ever have stored. Table blocks that were
+	// streamed whole are omitted, because only writes above the GC horizon are checked.
 	seen map[uint64]vclock.Dot
 	// received holds the partitions that the node has streamed completely and has stored ever since.
 	received map[int]bool

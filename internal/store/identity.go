@@ -28,7 +28,7 @@ type Self struct {
 	ID     string
 	UID    uint64 // random ID of the data directory
 	Starts uint64 // number of times the directory has been opened, including this run
-	// Actor is a random writer ID that is new for each run (invariant I6). Plain writes use it through PlainActor.
+	// Actor is a random writer ID that is new after each restart, so that no two writes share a dot (invariant I6).
 	Actor uint64
 	// Named is set if ID comes from the options rather than being generated.
 	Named bool
@@ -47,16 +47,18 @@ type Self struct {
 	listen           string
 }
 
-// PlainActor returns the actor for a plain write. Its low two bits encode the write's retry class.
+// PlainActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
+// may be retried with a new timestamp.
 func (s *Self) PlainActor(finality paxos.Finality) uint64 { return s.Actor&^3 | uint64(finality) }
 
-// CausalActor returns the actor for causal writes. It is separate from Actor because a version vector entry covers
-// all earlier dots of its actor. It is replaced whenever data is lost.
+// CausalActor returns the writer ID for causal writes. It differs from Actor because a version vector entry
+// supersedes all earlier writes with the same ID, which must not include plain writes. The ID is replaced whenever
+// data is lost.
 func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
 
-// replaceCausalActor switches to a new causal actor. It must be called before any causal write to data that may be
-// missing this node's earlier causal writes. It returns an upper bound on the timestamps of those writes.
-// Store.changing must be held.
+// replaceCausalActor picks a new writer ID for causal writes, and returns an upper bound on the timestamps written
+// under the old IDs. Call it after losing or dropping data. Otherwise the next causal write would supersede this
+// node's missing writes without having seen them. Store.changing must be held.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 	upTo = max(s.Clock.Current(), s.Clock.StampIn(s.life.MaxClockOffset))
 	if !defences.FreshActors {

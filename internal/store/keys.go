@@ -60,8 +60,10 @@ type Keys struct {
 		records map[string]lsm.Record
 	}
 	// deferred holds the settings that could not be written at startup because the volume was full, or nil. The
-	// next Set writes them. That happens before any local write, because the clock must save its upper bound before
-	// it issues a timestamp. For remote writes, see Store.WriteAdmission.
+	// next Set writes them.
+	//
+	// No local write can overtake them, because the clock calls Set before it issues its first timestamp. For
+	// remote writes, see Store.WriteAdmission.
 	deferred atomic.Pointer[[]Setting]
 	// flushing is held by the Set call that writes the deferred settings, so that a concurrent Set does not write
 	// them again over newer values.
@@ -200,7 +202,8 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 	return nil
 }
 
-// rewriteAll stores every key again with its existing dot, so that a concurrent Set takes precedence.
+// rewriteAll writes every system key to disk again. It keeps their versions, so that a concurrent Set takes
+// precedence.
 func (k *Keys) rewriteAll() error {
 	for batch := range slices.Chunk(k.sortedRecords(), 256) {
 		if err := k.tree.ApplySync(batch); err != nil {

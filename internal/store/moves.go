@@ -35,7 +35,7 @@ type Moves struct {
 }
 
 // A moveState records which partitions await dropping and which have been received. It is immutable, and is saved
-// together with its epoch as:
+// together with its epoch as an 8-byte move ID and two partition bitmaps:
 //
 //	Place.MoveID 8 | leftover, a bit each | received, a bit each
 type moveState struct {
@@ -74,9 +74,9 @@ func (m *Moves) load(place *Place) {
 	m.store.JoinFence.MarkHasData()
 }
 
-// stateForEpoch returns the move state for a new epoch, and the partitions that the node starts to gain in it. It
-// advances their closed timestamps to the move's timestamp, and the caller must reset their horizons. old may be
-// nil or any number of epochs behind. Store.changing must be held.
+// stateForEpoch returns the move state for a new epoch, and the partitions that start moving to this node. Those
+// partitions reject writes from before the move from now on, and the caller must reset their GC horizons. The old
+// placement may be nil or several epochs behind. Store.changing must be held.
 func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s := m.store
 	before := cmp.Or(m.state.Load(), &moveState{})
@@ -113,8 +113,9 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 	return st, gains, nil
 }
 
-// checkStoredThroughoutRead returns an error unless the node has stored the tokens lo to hi continuously since the state before. A
-// read that overlapped with dropping the partition would wrongly report "not found".
+// checkStoredThroughoutRead returns an error unless the node stored the tokens lo to hi during a whole read. The
+// first argument is the state when the read began. A read that overlaps with dropping the partition would wrongly
+// report "not found".
 func (m *Moves) checkStoredThroughoutRead(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
@@ -175,8 +176,8 @@ func (m *Moves) DropLeftover() error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if st.leftover.Overlaps(s.Place().Owned) {
-		// A concurrent epoch change made this node an incomplete owner of these partitions, and the drop erased
-		// that marker. Set it again.
+		// A concurrent epoch change gave these partitions back to this node and marked them as missing data.
+		// DropRanges erased that marker, so set it again.
 		if err := s.tree.Doubt(0, LastToken, false); err != nil {
 			return errs.FromEngine(err)
 		}
@@ -206,10 +207,11 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// MarkReceived records that the node has streamed all data of some partitions from their old owners. It adopts
-// their closed timestamps. It adopts their horizons only up to the move's timestamp, below which it has been
-// rejecting writes. Any part of loss in the gained partitions counts as recovered. MarkReceived fails if more data
-// was lost since streaming began.
+// MarkReceived records that the node has streamed all data of some partitions from their old owners, which also
+// repairs any earlier loss in the gained partitions. It fails if more data was lost since streaming began.
+//
+// The node adopts the old owners' closed timestamps and GC horizons. The horizons are capped at the start of the
+// move, because this node has only been rejecting writes older than that.
 func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss Loss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
@@ -234,9 +236,9 @@ func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, los
 		m.checkStreamed(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// The clock has observed the old owners' replies, so it is above all ballots that they promised. Remaining
-	// owners need the range promise too. If the number of owners shrinks, the new majority may consist of owners
-	// that never saw a ballot.
+	// Take over the old owners' Paxos promises by promising the current time for all keys. That time is high
+	// enough, because the clock has observed their replies. Owners that keep the partition do the same: with fewer
+	// replicas, the new majority may consist of nodes that never saw a ballot.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampIn(0))
 		if err := s.Ballots.promiseRangesLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
@@ -273,9 +275,10 @@ type Intake struct {
 	allowed ring.Set
 }
 
-// Ingest stores everything that fill adds to the Intake, or nothing if there is an error (rule: whole-pages). The
-// data must belong to partitions that the node is gaining or rebuilding. They have no horizon, so the records need
-// no horizon check. If they move away in the meantime, the next DropLeftover removes the data.
+// Ingest atomically stores everything that the fill callback adds (rule: whole-pages). The data must belong to
+// partitions that the node is gaining or rebuilding. Those partitions purge no tombstones yet, so old records
+// cannot resurrect deleted keys. If the partitions move away in the meantime, the next DropLeftover removes the
+// data.
 func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
 	m.tables.Lock()
 	defer m.tables.Unlock()

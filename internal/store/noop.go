@@ -11,13 +11,13 @@ import (
 // maxNoOpChecks limits the goroutines started by checkNoOpProposals. At the limit, further records are not checked.
 const maxNoOpChecks = 256
 
-// checkNoOpProposals compares an incoming record with the local record before the two are merged. The incoming
-// record may contain a no-op proposal of a value that the local record has already superseded. A second write then
-// removes that sibling (rule: missed-seal). The merge cannot do so itself, because it must yield the same bytes in
-// any order (invariant I2).
+// checkNoOpProposals keeps Paxos from resurrecting an overwritten value (rule: missed-seal). A no-op proposal
+// rewrites an existing value under a new ballot. If a local causal write has already replaced that value, merging r
+// brings it back as a sibling, so a second write removes it again. The merge itself cannot do that, because it must
+// yield the same bytes in any order (invariant I2).
 //
-// checkNoOpProposals never blocks, so a disk read may happen too late, especially on a saturated disk. The value
-// then remains as a sibling.
+// checkNoOpProposals never blocks. If its background read of the local record comes too late, as on a saturated
+// disk, the sibling stays.
 func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasSeal(&r.Record) {
 		return
@@ -37,16 +37,17 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 	incoming.Value = bytes.Clone(r.Value)
 	s.noOpChecks.Run(func() {
 		if !inMemory {
-			// Queue the read with client reads, or a burst of no-op proposals would delay WAL writes. After an
-			// error, own is empty and so supersedes nothing.
+			// Share the clients' read queue, so that a burst of these reads does not delay WAL writes. An error can
+			// be ignored, because an empty record causes no write below.
 			own, _ = s.ReadForCall(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropSupersededNoOps(epoch, incoming, own)
 	})
 }
 
-// dropSupersededNoOps stores the merge of incoming and own, without the no-op proposals that own has superseded. It
-// does nothing if there are none, or if the horizon has moved since own was read.
+// dropSupersededNoOps merges the incoming and the local record, and stores the result without the values that Paxos
+// re-proposed after they had been overwritten locally. It does nothing if there are no such values, or if the GC
+// horizon has moved since the local record was read.
 func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
 	merged, dropped := paxos.WithoutReplaced(incoming.Record, own.Record)
 	if !dropped {

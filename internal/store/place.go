@@ -73,8 +73,8 @@ func (pl *Place) recoveryMaySkipOwner(partitions ring.Set) bool {
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool { return len(pl.Ring.Owners(int(p))) > 3 })
 }
 
-// streamingMaySkipOwner reports whether streaming any of the partitions can finish without data that another new
-// owner has. That owner may have streamed from an old owner that has since been declared lost.
+// streamingMaySkipOwner reports whether two new owners of one of the partitions may end up with different data.
+// That happens if only one of them has streamed from an old owner that was then declared lost.
 func (pl *Place) streamingMaySkipOwner(partitions ring.Set) bool {
 	isLost := func(member int32) bool { return pl.Standing(int(member)).Lost }
 	return slices.ContainsFunc(partitions.List(), func(p uint32) bool {
@@ -139,8 +139,9 @@ func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	return lost
 }
 
-// reassignedWithoutMove returns the partitions that got a new owner without a data move in the epochs of chain
-// after old. A replacement directory counts as the same owner.
+// reassignedWithoutMove returns the partitions that have gained an owner since the old epoch without data being
+// copied, as happens when a node joins an empty cluster. A node that replaces a lost directory does not count as a
+// new owner.
 func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Epoch) ring.Set {
 	if pl.Movable() {
 		return nil
@@ -285,8 +286,8 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 // makes the last one current. It calls publish before any write is accepted or any horizon is recorded in that
 // epoch.
 //
-// If a partition gains an owner before the cluster's first write, its horizon is reset to zero, because the new
-// owner has no closed timestamp. For moves, see Moves.stateForEpoch.
+// If a node joins an empty cluster, the GC horizons of its partitions are reset, because it has not promised to
+// reject older writes. For partition moves, see stateForEpoch.
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
@@ -304,15 +305,16 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 	} else if !place.Movable() {
 		learned = chain[old.Number:]
 	}
-	// End the leases last, because the prepare requests that wait for them would be rejected during the epoch
-	// change.
+	// End Paxos leases only after the epoch change. That wakes waiting prepare requests, which would be rejected
+	// during the change.
 	defer s.Ballots.endStaleLeases(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))
 	t := s.Horizons.table.Load()
 	var moves *moveState
-	var save, reset ring.Set // the partitions whose horizons are written, and those whose horizons start at zero
+	// The GC horizons of the first set are written to disk, and those of the second restart at zero.
+	var save, reset ring.Set
 	if place.Movable() {
 		moves, reset, err = s.Moves.stateForEpoch(old, place)
 		if err != nil {
@@ -324,7 +326,8 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 			s.Horizons.alone.idle.Store(0)
 		}
 		if old.missedClusterGrowth(place) {
-			// The directory is stale, and its horizons would delete what other members have written since.
+			// The directory is stale. With its GC horizons, the writes that it missed would look like purged
+			// deletes.
 			reset = old.Owned
 		}
 	} else if old != nil {

@@ -23,20 +23,23 @@ const MaxReaders = 4096
 // A LocalRecord is this node's replica of one key.
 type LocalRecord struct {
 	replica.Record
-	// Horizon is the horizon of the key's partition before the read. If there is no record, every write up to the
-	// horizon has been deleted.
+	// Horizon is the tombstone GC horizon of the key's partition before the read. If there is no record, every
+	// write to the key up to the horizon has been deleted.
 	Horizon vclock.Dot
 	// Doubts holds the reasons why an open Paxos ballot may still change the result.
 	paxos.Doubts
-	// MayHaveExpired says that a read may have been told that the record has expired: see Watermark.MayHaveForgotten.
+	// MayHaveExpired is set if the node may have reported the record as expired before it restarted. See
+	// ExpiryWatermark.
 	MayHaveExpired bool
 }
 
-// MayBeContested reports whether a majority read must resolve the record before returning it. The record may be a
-// proposal that was not chosen, or a write that a ballot is about to replace with an older value.
+// MayBeContested reports whether an unfinished Paxos round may still change the record, so that a quorum read must
+// resolve it first. The record may be a proposal that no majority accepted, or a write that Paxos is about to
+// replace with an older value.
 func (c *LocalRecord) MayBeContested() bool { return c.IsContestedFor(&replica.Request{}) }
 
-// IsContestedFor reports whether open ballots make the record too uncertain to answer the read q.
+// IsContestedFor reports whether the read q must not rely on the record, because an unfinished Paxos round may
+// change it or it may already have been reported as expired.
 func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
@@ -51,9 +54,9 @@ func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	return (c.Contested || c.Swept) && paxos.Proposed(&c.Record)
 }
 
-// Peek calls use with the local replica of key if that needs no disk read, and reports whether it did. Peek never
-// blocks, and use must not block either. The value points into the engine's memory, which may be unmapped once use
-// returns.
+// VisitInMemory passes the local replica of key to the callback if that needs no disk read, and reports whether it
+// did. VisitInMemory never blocks, and the callback must not block either. The value points into the engine's
+// memory, which may be unmapped once the callback returns.
 func (s *Store) Peek(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
 	// Load this state before the record, to detect a partition drop, a promise sweep or a purge during the read.
@@ -98,7 +101,8 @@ func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 	c.Value = bytes.Clone(borrowed.Value)
 }
 
-// visitRecord is like Peek but reads the disk if necessary. It calls use unless it returns an error.
+// visitRecord passes the local replica of key to the callback, reading the disk if necessary. On error the callback
+// is not called.
 func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // loaded before the record, as in Peek
@@ -128,9 +132,9 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	return moved
 }
 
-// VisitForCall is like Peek but reads the disk if necessary, for a caller with a deadline. It calls use unless it
-// returns an error. If the disk is saturated, the read is queued, and fails with Overloaded if it cannot start in
-// time.
+// VisitWithDeadline passes the local replica of key to the callback, reading the disk if necessary. If the disk is
+// saturated, the read is queued, and fails with Overloaded if it cannot start in time. On error the callback is not
+// called.
 func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(LocalRecord)) error {
 	turn, inTime := s.readQueue.Enter(run.Now(), deadline)
 	if !inTime {
@@ -160,8 +164,9 @@ func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
 	return whole, err
 }
 
-// BeginScan must be called before a scan whose result counts as an owner's reply. Call end after the scan. It
-// returns an error unless the node stored the whole token range throughout.
+// BeginScan detects partitions that move away during a scan. Call it before any scan that counts towards a quorum,
+// and call the returned function afterwards. That function fails unless the node stored the whole token range
+// throughout.
 func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 	moves := s.Moves.state.Load()
 	return func() error { return s.Moves.checkStoredThroughoutRead(moves, lo, hi) }

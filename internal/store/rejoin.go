@@ -77,7 +77,7 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	if s.cfg.Abandoned || rejoinsAfterDismissal {
 		return last
 	}
-	// A cluster that was formed by mistake is given up only while nothing would be lost with it.
+	// Leave a cluster that this node bootstrapped by mistake only if it has no data and no other members.
 	c, ok := s.Claim()
 	claimed := ok && c.ID == s.Self.ID
 	if claimed && last.Number == 1 && s.HasNoUserData() {
@@ -132,8 +132,8 @@ func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 	return s.writeIdentity(s.identityPath(), &id)
 }
 
-// removeFormerEngine deletes the engine data that was set aside earlier. It also deletes that engine's cold tables,
-// unless their directory is named keep.
+// removeFormerEngine deletes the engine data that an earlier rejoin set aside, including its cold tables. keep
+// names the current engine's cold directory, which is never deleted.
 func (s *Store) removeFormerEngine(former, keep string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(former)); errors.Is(err, fs.ErrNotExist) {

@@ -156,8 +156,9 @@ func (l *Loading) setPending(pending ring.Set) {
 	}
 }
 
-// beginLoading returns the settings to save with a directory's first epoch. A restored cluster has data from the start, so
-// only its initial members and replacement nodes own partitions in their first epoch.
+// beginLoading marks the partitions that this node must load in a restored cluster, and returns the settings to
+// save with its first epoch. Only the initial members load anything. Nodes that join later own no partitions yet,
+// and replacements of lost nodes recover from their peers.
 func (l *Loading) beginLoading(first *Place) []Setting {
 	s := l.store
 	if first.Origin == "" {
@@ -171,9 +172,9 @@ func (l *Loading) beginLoading(first *Place) []Setting {
 	return []Setting{{keyLoading, first.Owned}}
 }
 
-// resumeLoading continues loading where an earlier run stopped. If corruption may have destroyed the record that loading
-// finished, the node recovers from the other owners instead. It may be missing partitions, but loading again could
-// resurrect deleted keys.
+// resumeLoading continues a restore that a restart interrupted. If corruption has made the progress unknown, the
+// node recovers from the other owners instead, because loading a partition twice could resurrect keys deleted in
+// between.
 func (l *Loading) resumeLoading(place *Place) error {
 	s := l.store
 	if place.Origin == "" {

@@ -13,9 +13,9 @@ import (
 // keyStaleDir is the system key that holds a staleDirState. It is described in lsm/FORMAT.md.
 const keyStaleDir = "node/older"
 
-// A staleDirState preserves the horizons that a directory had before it was found to be stale. Recovery resets the
-// live horizons, but the directory has lost none of its old data. If all owners are stale and none can recover,
-// Restore uses the preserved horizons to determine which keys were deleted.
+// A staleDirState preserves the tombstone GC horizons of a directory that turned out to be an old copy, because
+// recovery resets them. If all replicas are old copies and none can recover, Restore needs these horizons to
+// determine which keys were deleted. It is stored as a list of 8-byte numbers:
 //
 //	horizon 8, for each partition | stale marker 8, any number
 type staleDirState struct {
@@ -69,8 +69,9 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// ProvenDots is like Dots, but a stale directory that has not recovered yet returns its former horizons. They expose a
-// peer with an even older directory, which this node would otherwise consider complete and recover from.
+// LastProvenHorizons returns each partition's GC horizon. A stale directory that is still recovering returns the
+// horizons from before they were reset. They let a peer with an even older directory find out that it is stale too,
+// before this node recovers from it.
 func (h *Horizons) ProvenDots() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
@@ -91,7 +92,8 @@ func (s *Store) markStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.provenHorizons(before)}
 	if s.Place().Alone() {
-		// The directory dates from a single-node cluster. Its horizons would delete what later members have written.
+		// The directory dates from a single-node cluster. With its GC horizons, later members' writes would look
+		// like purged deletes.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -115,8 +117,9 @@ func (s *Store) markStale() error {
 	return nil
 }
 
-// AboveClosed reports whether another owner's horizon for any of the partitions is above this node's closed
-// timestamp. That proves that this node's directory is stale (rule: older-copy).
+// AnyAboveClosedTimestamp reports whether a peer's GC horizon for any of the partitions is above this node's closed
+// timestamp. A horizon advances only after every owner has durably closed it, so this node's directory must then be
+// an old copy (rule: older-copy).
 func (h *Horizons) AboveClosed(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if peerHorizons[p].Stamp > h.At(p).Promised {

@@ -267,7 +267,8 @@ func (s *Store) saveClockCeiling(c clock.Ceiling) error {
 // Start begins the store's background work, once the node is open.
 func (s *Store) Start() {
 	if !s.Place().Alone() {
-		// A single node skips this step. It was the only proposer, so no ballot from an earlier run is still active.
+		// Cover the Paxos promises that the restart forgot. A single node need not, because its proposals ended
+		// with its previous process.
 		s.Ballots.restoreRangePromise()
 	}
 	if s.Place().Alone() {

@@ -16,12 +16,12 @@ import (
 // slotsInFlight is the number of checksum time buckets that cover the longest time a write can be in flight.
 const slotsInFlight = 3
 
-// Sums maintains a checksum per partition of the records written above the horizon. Owners with equal checksums
-// have written the same records, and need not read them to find out (rule: equal-sums).
+// PartitionChecksums maintains a checksum per partition of the records written since the GC horizon. Replicas with
+// equal checksums have the same records, so anti-entropy need not read them (rule: equal-sums).
 //
-// The checksums are kept in memory and are valid for one Generation. A restart, a data loss or a new epoch resets
-// them to unknown. The next horizon round makes them known again, because its anti-entropy exchanges give every
-// owner all uncounted records. Correctness therefore does not depend on clocks.
+// The checksums live in memory, and become unknown after a restart, a data loss or a new epoch. They are valid
+// again after the next advance of the horizon, which first gives every replica the records that were not counted.
+// Correctness therefore does not depend on clocks.
 type Sums struct {
 	store *Store
 	mu    struct {
@@ -106,7 +106,8 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Slots(p).Between(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
-	// An unknown checksum varies with stamp as long as a higher stamp may cover more uncounted records.
+	// Make unknown checksums differ from every peer's. The nonce also changes with stamp, until stamp is past all
+	// records that were written before the checksums were reset.
 	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 
@@ -121,8 +122,8 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	return all
 }
 
-// noteHorizonRecorded marks the partitions' checksums as known after a horizon round, and drops the buckets below
-// the horizon. It does nothing if the generation has changed since the round began.
+// noteHorizonRecorded marks the partitions' checksums as valid after the GC horizon has advanced, and drops the
+// time buckets below it. It does nothing if the epoch has changed or data was lost in the meantime.
 func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

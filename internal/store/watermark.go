@@ -11,8 +11,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Watermark is the latest deadline of a value that this node knows to have passed by some member's clock. The node
-// judges expiry by the watermark while its own clock is behind it (rule: read-expiry).
+// An ExpiryWatermark is the latest TTL deadline that is known to have passed on some member's clock. While the
+// local clock is behind the watermark, expiry is evaluated at the watermark, so that a value that one node reported
+// as expired does not reappear on another (rule: read-expiry).
 //
 // The watermark is kept only in memory, and only until every clock has passed it.
 type Watermark struct {
@@ -21,17 +22,17 @@ type Watermark struct {
 	lost    atomic.Pointer[lostWatermark]
 }
 
-// A passedDeadline is one value of a Watermark.
+// A passedDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
 type passedDeadline struct {
 	millis    int64     // in Unix milliseconds
-	keepUntil time.Time // by run.Now
+	keepUntil time.Time // measured with run.Now
 }
 
-// A lostWatermark describes the values that the watermark of the node's previous process may have covered.
+// A lostWatermark describes the values that the node may have reported as expired just before it restarted.
 type lostWatermark struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher stamp were written after the restart.
-	keepUntil                time.Time // by run.Now
+	keepUntil                time.Time // measured with run.Now
 }
 
 // Load returns the watermark in Unix milliseconds, or 0 if there is none.
@@ -53,10 +54,10 @@ func (w *Watermark) loadOrClear() int64 {
 	return 0
 }
 
-// Raise records that a deadline, in Unix milliseconds, has passed. now is this node's time. Raise reports false, and
-// does nothing, if the deadline is so far ahead that only a wrong clock can have passed it.
+// Raise records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns false and
+// does nothing if the deadline is so far ahead of the local time that the member's clock must be wrong.
 func (w *Watermark) Raise(deadline int64, now time.Time) bool {
-	spread := 2 * w.life.MaxClockOffset // Two clocks may be on opposite sides of the majority.
+	spread := 2 * w.life.MaxClockOffset // One clock may be fast and another slow by the maximum offset.
 	if deadline > now.Add(spread).UnixMilli() {
 		return false
 	}
@@ -75,8 +76,8 @@ func (w *Watermark) Raise(deadline int64, now time.Time) bool {
 	}
 }
 
-// noteRestart records that this process began the given time ago, and that the previous one has seen no stamp above
-// maxStamp.
+// noteRestart records that a restart erased the watermark the given duration ago. maxStamp is an upper bound on the
+// timestamps that the previous process saw.
 func (w *Watermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
@@ -95,8 +96,8 @@ func (w *Watermark) MayBeLost() bool {
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }
 
-// MayHaveForgotten reports whether the node's previous process may have confirmed the expiry of a value in r that the
-// present watermark does not cover. That is possible only for MaxClockOffset after a restart.
+// MayHaveForgottenExpiry reports whether the node may have reported a value in r as expired before it restarted,
+// and no longer knows that. This is possible only for MaxClockOffset after a restart.
 func (w *Watermark) MayHaveForgotten(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.lostWatermarkMayCover(r)
 }

@@ -40,14 +40,15 @@ type Write struct {
 	Source replica.Source
 	// Began is the arrival time of a client write. It may be zero if the caller has no recent clock reading.
 	Began time.Time
-	// Valid, if not nil, reports whether the state from which a record of partition p was derived is still current.
-	// If it returns false, the record is answered with Behind. It must not block.
+	// Valid, if not nil, is a precondition that is checked for each record's partition just before the write. If it
+	// returns false, the record is rejected with replica.Behind. It must not block.
 	Valid func(p int) bool
-	// CanReread lets Take return Reread for a single record, instead of answering Behind.
+	// CanReread is set if the caller handles the result Reread for a single record. Otherwise such a record is
+	// rejected with replica.Behind.
 	CanReread bool
-	// CanWait allows Take to return KeyLeased.
+	// CanWait is set if the caller can wait for a Paxos lease on the key to end (see KeyLeased).
 	CanWait bool
-	// Owed marks background records that a horizon round is waiting for. See lsm.Record.Owed.
+	// Owed marks repair writes that tombstone GC is waiting for. See lsm.Record.Owed.
 	Owed bool
 	// Done is called once, when every record has been synced or rejected. Its argument is the error that affected
 	// the whole batch, if any. It must not block.
@@ -88,8 +89,8 @@ func (w *Write) addToBatch(i int, rec lsm.Record, tracksHistory bool) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.carried = paxos.CarriedBy(&w.Records[i].Record)
 	}
-	// An owner that rejects a write as superseded guarantees that it was never the newest version here. The engine
-	// must therefore find the actual newer record. A table's upper bound on dots is not proof enough.
+	// Rejecting a write as superseded guarantees that it was never the newest version here. Make the engine find an
+	// actual newer record, instead of inferring one from a table's maximum timestamp.
 	rec.Exact = tracksHistory && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
@@ -167,9 +168,9 @@ func (s *Store) Take(w *Write) WriteResult {
 	return Handled
 }
 
-// tracksHistoryOf reports whether this node must remember if rec was ever its newest version, because the
-// coordinator may ask (rule: plain-once). That applies to plain and strong writes, however they arrive, while the
-// originating call may still be running.
+// tracksHistoryOf reports whether this node must remember if rec was ever the key's newest version. A coordinator
+// needs that fact to retry a write without applying it twice (rule: plain-once). It is kept for plain and Paxos
+// writes, even those that arrive by repair, while the client's call may still be running.
 func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -290,8 +291,8 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 // Unlike Take, it may block on the disk and works on a full volume.
 func (s *Store) ConfirmFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
-	// Validate after the read. That proves that the record was stored before any epoch in which it would be
-	// rejected.
+	// Check the epoch after reading the record. If it is still valid now, the record was stored before any
+	// ownership change.
 	if err != nil || s.WriteAdmission() != replica.OK || s.installingEpoch.Load() || s.Damage.Incomplete() != nil {
 		return false
 	}
@@ -318,14 +319,16 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}
 }
 
-// RangePromiseRejection returns the reply to a read repair with dot d that conflicts only with a range promise. The
-// reply carries d itself, which tells a read at a local consistency level that it may proceed.
+// RangePromiseRejection returns the reply to a read repair of write d that conflicts only with a Paxos promise for
+// a whole token range, such as a restart makes. The reply echoes d, which tells reads confined to one data centre
+// that they may proceed.
 func RangePromiseRejection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
-// ballotMaySupersede reports whether a ballot that has not seen the read repair with dot d may replace it with an
-// older value. The reader must not count this replica then (rule: firm). newer is the record's lsm.Record.Newer.
+// ballotMaySupersede reports whether a Paxos proposer that has not seen write d may overwrite it with an older
+// value. A read repair of d must not count this replica towards its quorum then (rule: firm). The last argument is
+// the write's lsm.Record.Newer.
 func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
@@ -403,8 +406,8 @@ func (s *Store) mayAckImmediately(w *Write) bool {
 	return w.Origin == Local
 }
 
-// walActiveWindow is how long after a write has passed through an asynchronous WAL that remote writes are
-// acknowledged without waiting for the WAL. The limit makes a node with a hung disk stop acknowledging.
+// walActiveWindow limits early acknowledgements under an asynchronous sync policy. Remote writes skip waiting for
+// the WAL only if it has completed a write this recently, so a node with a hung disk stops acknowledging.
 const walActiveWindow = 20 * time.Millisecond
 
 // walRecentlyActive reports whether the WAL completed a write that began within walActiveWindow of t.
@@ -412,8 +415,9 @@ func (s *Store) walRecentlyActive(t time.Time) bool {
 	return time.Duration(t.UnixNano()-s.walActiveAt.Load()).Abs() < walActiveWindow
 }
 
-// finish is the WAL's completion callback, and fills in each record's answer. The records are visible by now, so
-// this is where the owner votes on them (rule: vote-when-visible).
+// finish is the WAL's completion callback, and fills in each record's answer. Conflicts with Paxos promises are
+// checked only now that the records are visible, so that a concurrent prepare either sees a record or causes its
+// rejection (rule: vote-when-visible).
 func (w *Write) finish(err error) {
 	client := w.Origin != Background
 	if client {

@@ -41,7 +41,7 @@ type Absences map[uint64]time.Duration
 // briefAbsence is how long a voter may appear unreachable merely because its machine is overloaded.
 const briefAbsence = 10 * time.Second
 
-// Advance returns the absences one tick later. away reports whether member i of e is unreachable now.
+// Advance returns the absences one tick later. isUnreachable is called with each member's index in e.
 //
 // The voters' absences restart whenever a voter disappears or returns, because an unstable network proves nothing.
 // However, a brief absence does not restart a long absence. Otherwise a machine that stalls occasionally would

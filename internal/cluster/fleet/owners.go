@@ -18,9 +18,11 @@ const (
 	rankIneligible
 )
 
-// chooseOwners sets the goal weights of the members of one data centre, making the best-ranked members owners. An
-// owner therefore loses its role only if it has a successor, if there are more owners than the policy asks for, or
-// if it is stopping or gone and N others remain (rule: successor).
+// chooseOwners decides which members of one data centre should own data, and sets their target weights. It picks
+// the best-ranked members, so an owner loses its role only in these cases (rule: successor):
+//   - A standby takes over from it.
+//   - There are more owners than the policy asks for.
+//   - It is stopping or gone, and enough owners remain for all replicas.
 func (p *rolePlanner) chooseOwners(centre []int) {
 	owners := 0
 	wanted := 0
@@ -128,8 +130,8 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	case st.Stop != 0, m.Dead, m.Unfit != "":
 		return rankIneligible
 	case !m.Answered:
-		// An unresponsive successor keeps its role, and the data that it has copied, unless a stopping owner cannot
-		// wait for it.
+		// A standby that is taking over keeps its role, and the data that it has copied, even if it is
+		// unresponsive. The exception is when a stopping owner cannot wait for it.
 		if st.Goal.Weight > 0 && !(p.isUnreachableByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
 			return rankStaying
 		}

@@ -19,8 +19,8 @@ const (
 	Close                 // close now and keep the data on disk
 )
 
-// NextStep returns the next shutdown step for the member self. stop identifies its process, and up reports whether
-// it can reach member i.
+// NextShutdownStep returns what the member at index self should do next to shut down. stopID identifies its
+// process, and isUp reports whether it can reach member i.
 func NextStep(e *topology.Epoch, self int, stopID uint64, isUp func(i int) bool) Step {
 	staying := 0
 	for i := range e.Members {
@@ -47,15 +47,16 @@ func NextStep(e *topology.Epoch, self int, stopID uint64, isUp func(i int) bool)
 	return TakeTurn
 }
 
-// WithTurn returns the successor of e in which it is the turn of the member self to stop (rule: one-turn).
+// WithTurnToStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
+// has that permission (rule: one-turn).
 func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
 	next := copyStandings(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)
 }
 
-// StoppingOwner returns the ID of a stopping owner that has neither handed over its data nor been given the turn to
-// stop, or "". It considers only members for which matters returns true.
+// StoppingOwner returns the ID of an owner that wants to stop but has neither handed over its data nor received
+// permission, or "". The include function selects the members to consider.
 func StoppingOwner(e *topology.Epoch, include func(i int) bool) string {
 	for i, m := range e.Members {
 		if isHandingOver(e, i) && include(i) {
@@ -98,8 +99,7 @@ func IsMoveFutile(e *topology.Epoch) bool {
 	return e.Move != nil && IsAbandoned(e) && stopping == all && stoppingAfter > allAfter/2
 }
 
-// countStopping returns how many of the members selected by counts are stopping, and how many are selected in
-// total.
+// countStopping returns how many of the included members are stopping, and how many are included in total.
 func countStopping(e *topology.Epoch, include func(i int) bool) (stopping, all int) {
 	for i := range e.Members {
 		if !include(i) {

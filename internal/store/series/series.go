@@ -211,9 +211,9 @@ func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err 
 	return chosen, nil
 }
 
-// chooseNewest returns the first of the backups. If its node was missing data, it adds the newest complete backup:
-// the first has the latest writes, and the second counts as a complete replica. That is not done for a single-node
-// cluster, which has no horizons to keep the older backup from resurrecting deleted keys.
+// chooseNewest returns the newest backup in a list sorted newest first. If its node was missing data, the newest
+// complete backup is returned too, to fill the gaps. Backups of a single-node cluster are never combined: they
+// store no GC horizons, so the older backup would resurrect deleted keys.
 func chooseNewest(backups []Backup) (dirs []string, err error) {
 	first := backups[0]
 	later := slices.IndexFunc(backups, func(b Backup) bool { return b.Numbering == "" && b.Began.After(first.Began) })

@@ -72,9 +72,9 @@ func (s Sum) Minus(t Sum) Sum {
 	return Sum{lo, s.hi - t.hi - borrow}
 }
 
-// Initial returns the starting value of a partition's checksum, which makes checksums above different horizons
-// differ. nonce is 0 if the owner has counted all its records above the horizon. Otherwise it must be unique to
-// that owner.
+// InitialSum returns the starting value of a partition's checksum. It depends on the GC horizon, so that checksums
+// of different time ranges never match. nonce is normally 0. A replica whose checksum is incomplete passes a unique
+// nonce to force a mismatch.
 func Initial(partition int, horizon, nonce uint64) Sum {
 	var buf [20]byte
 	b := binary.LittleEndian.AppendUint32(buf[:0], uint32(partition))
@@ -105,8 +105,8 @@ type timeBucket struct {
 	sum       Sum
 }
 
-// add adds x, which must lie within one time bucket. Slots are never merged across the closed timestamp, which
-// separates the checksums of the current and the next horizon round.
+// add adds the checksum x, which must lie within one time bucket. Buckets are never merged across the closed
+// timestamp, because replicas are about to compare their checksums up to that point.
 func (s *Slots) add(x timeBucket, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
