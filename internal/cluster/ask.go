@@ -220,9 +220,9 @@ func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	}
 }
 
-// Hold buffers outgoing requests until Release, so that callers that wake up together share one network write. See
+// Hold buffers outgoing requests until ReleaseSends, so that callers that wake up together share one network write. See
 // transport.Mux.Hold.
 func (c *Cluster) Hold() { c.mux.Hold() }
 
-// Release ends the buffering that Hold started.
+// Release ends the buffering that HoldSends started.
 func (c *Cluster) Release() { c.mux.Release() }

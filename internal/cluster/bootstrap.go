@@ -272,7 +272,7 @@ func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailur
 // isLoadingRestore reports whether this node still has restored data to load (rule: load-first).
 func (c *Cluster) isLoadingRestore() bool { return c.store.Loading.Pending() != nil }
 
-// publishNewEpoch notifies the Origin of the epoch that was just installed, and publishes a view of the epoch.
+// publishNewEpoch notifies Config.Origin of the epoch that was just installed, and publishes a view of the epoch.
 func (m *membership) publishNewEpoch() {
 	m.hasLoaded = m.hasLoaded || m.cluster.isLoadingRestore()
 	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)

@@ -95,7 +95,7 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		c.recordReading(id, r)
 		return
 	}
-	// Mark the directory as stale first, because recording the reading may make this node Trusted.
+	// Mark the directory as stale first, because recording the reading may make this node trust it.
 	c.cluster.life.Workers.Run(func() {
 		if c.cluster.store.Damage.MarkStaleDirectory("another member knows of later writes") == nil {
 			c.recordReading(id, r)

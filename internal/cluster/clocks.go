@@ -64,7 +64,7 @@ type clockReading struct {
 	shared bool
 	// epoch is the newest epoch that the member knew. Older versions report 0.
 	epoch uint64
-	// starting is set if the member still refuses reads or ballots, because it is not Trusted yet or its clock has
+	// starting is set if the member still refuses reads or ballots, because its directory is unverified or its clock has
 	// not passed the timestamps of its previous run.
 	starting bool
 

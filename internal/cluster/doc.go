@@ -10,7 +10,7 @@
 //	membership loop  gossip and agreement on epochs                 members.go, gossip.go, epochs.go
 //	joining          seeds; the first epoch of a cluster            seeds.go, bootstrap.go
 //	Ready            whether a node serves, and why not             ready.go
-//	Confined         a node that reaches only its data centre       centres.go
+//	confinement      a node that reaches only its data centre       centres.go
 //	other clusters   seeds and peers of another cluster             foreign.go
 //	FindMember       whether an archived cluster still runs         predecessor.go
 //	duplicates       two processes that claim to be one member      duplicate.go

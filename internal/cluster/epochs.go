@@ -229,7 +229,7 @@ var errDismissed = wording.Errorf("%w: this node has left the cluster or was rem
 // kvstore.ErrReopen.
 var ErrReopen = wording.Errorf("{close it and open it again|it starts again}, and it joins as an empty node")
 
-// proposeTimeout is how long Propose waits. The topology agent keeps trying after the timeout.
+// proposeTimeout is how long ProposeEpoch waits. The topology agent keeps trying after the timeout.
 const proposeTimeout = 2 * time.Second
 
 // Propose asks the members to agree on next, which must be derived from v's epoch (see topology.Agent). It returns
@@ -239,7 +239,7 @@ func (c *Cluster) Propose(ctx context.Context, v *View, next *topology.Epoch, de
 	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
 }
 
-// Force is like Propose but does not need the other members' agreement.
+// Force is like ProposeEpoch but does not need the other members' agreement.
 func (c *Cluster) Force(ctx context.Context, v *View, next *topology.Epoch) error {
 	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Force(now, next) })
 }

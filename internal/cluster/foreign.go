@@ -140,7 +140,7 @@ func (d *seedDiscovery) conflictError() error {
 var errAlreadyInCluster = wording.Errorf("this node belongs to a cluster and forms no other; " +
 	"start the members, or name one in {Options.Seeds|--seeds}, or if all are gone for good, start with an empty directory")
 
-// recordWhyNotMember saves the reason why this node has not joined yet, for NotReady to report.
+// recordWhyNotMember saves the reason why this node has not joined yet, for NotReadyError to report.
 func (m *membership) recordWhyNotMember() {
 	denied := m.agent.Denied()
 	waiting := m.agent.Waiting()
@@ -549,7 +549,7 @@ func (c *Cluster) SetupProblems() (faults []error) {
 		faults = append(faults, fmt.Errorf("this node has joined, but will not start again with its options: %w", *unfit))
 	}
 	if c.Ready() {
-		// While the node is not ready, NotReady reports the seed and handshake problems instead.
+		// While the node is not ready, NotReadyError reports the seed and handshake problems instead.
 		faults = append(faults, c.members.seeds.lookupErrors()...)
 		if c.members.reported.seedsGone.Load() {
 			faults = append(faults, wording.Errorf("no seed of this node leads to a member (%s), "+

@@ -152,7 +152,7 @@ func (h *Health) RetryDue(now time.Time) bool {
 	return now.UnixNano()-last > int64(latencyWindow) && h.retriedAt.CompareAndSwap(last, now.UnixNano())
 }
 
-// Hangs reports whether a member is hung, probing it if necessary. Once a member has been found hung, Hangs returns
+// IsHung reports whether a member is hung, probing it if necessary. Once a member has been found hung, IsHung returns
 // without waiting until the member replies again.
 func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	switch {
@@ -180,7 +180,7 @@ func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
 	return h.mu.hangs
 }
 
-// IgnoresProbe reports whether a remote member fails to answer a probe in time. Unlike Hangs, it disregards earlier
+// IgnoresProbe reports whether a remote member fails to answer a probe in time. Unlike IsHung, it disregards earlier
 // failed probes and a slow WAL.
 func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	p, _ := n.Health.startProbe(n.Peer)
@@ -205,7 +205,7 @@ func probeTimeout(peer *transport.Peer) time.Duration {
 	return min(HangsAfter+2*peer.RoundTrip(), maxProbeTimeout)
 }
 
-// Probe sends a health probe without waiting, so that a later call to Hangs gets its result sooner.
+// Probe sends a health probe without waiting, so that a later call to IsHung gets its result sooner.
 func (n *Node) Probe() {
 	if !n.Local() && defences.Probe {
 		n.Health.startProbe(n.Peer)

@@ -9,7 +9,7 @@ import (
 // closed timestamp before any owner advances the horizon to it. A node that sees a horizon above its own closed
 // timestamp therefore runs on a stale directory, and may hold values that the others have deleted and purged
 // (rule: older-copy). After each start, a node requests every voter's horizons once, together with its time. It does not
-// become Trusted until it has compared them.
+// trust its directory until it has compared them.
 
 // A backup may be so recent that no horizon has passed it. However, a backup is marked as such, and the node treats
 // it as stale if another owner is not running on a backup. If all owners run on backups, the whole cluster has been

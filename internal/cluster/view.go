@@ -47,7 +47,7 @@ type Node struct {
 	Near      bool            // the member is in this node's data centre
 	SameZone  bool            // the member is in this node's data centre and zone
 	Dead      bool            // the failure detector has declared the member dead
-	OffLimits bool            // the member is in another data centre, and this node is Confined
+	OffLimits bool            // the member is in another data centre, and this node is confined to its own
 	Degraded  bool            // the member reports a slow WAL
 	Full      bool            // the member reports that its volume is too full for values
 	SlowSyncs bool            // the member reports slow disk syncs, even without write load

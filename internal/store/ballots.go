@@ -236,7 +236,7 @@ const (
 // older than the request timeout, by promising their ballots for a whole token range. It may block on the disk.
 func (b *Ballots) Sweep() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
-// sweepPromises implements Sweep. Unless thorough is set, it keeps old promises that it cannot check without reading the
+// sweepPromises implements SweepPromises. Unless thorough is set, it keeps old promises that it cannot check without reading the
 // disk.
 func (b *Ballots) sweepPromises(thorough bool) {
 	s := b.store

@@ -21,7 +21,7 @@ import (
 // rejects reads of them. The node is an incomplete owner of the partitions that they overlap
 // (rule: incomplete-owner):
 //
-//	   NoteCorruption, MarkStaleDirectory          Assess
+//	   NoteCorruption, MarkStaleDirectory     PrepareRecovery
 //	complete ───────────────────────> incomplete ─────────> horizons reset, new causal actor
 //	    ▲                                                          │
 //	    └──── MarkRecovered ──── package repair has fetched the data from enough owners
@@ -175,7 +175,7 @@ func (d *Damage) Assess() (Loss, error) {
 	return l, nil
 }
 
-// Assessed returns the last result of Assess, or the zero Loss.
+// Assessed returns the last result of PrepareRecovery, or the zero DataLoss.
 func (d *Damage) Assessed() Loss { return *cmp.Or(d.underRecovery.Load(), &Loss{}) }
 
 // RecoveryDelay returns how long to wait before recovering from l. Recovery makes the other owners reject writes up

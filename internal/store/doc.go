@@ -1,25 +1,25 @@
 // Package store mediates all access to a node's local data, and tracks what the node has promised, proven and lost.
 //
-//	Open, Close       the engine and the state loaded from it          store.go
-//	Take              writing records                                  write.go, noop.go
-//	Read              reading records                                  read.go, record.go
-//	Place             the current epoch and the owned partitions       place.go, fence.go
-//	Horizons          closed timestamps and GC watermarks              horizons.go
-//	Sums              checksums of the writes above the horizons       sums.go
-//	Ballots           the Paxos acceptor's state across restarts       ballots.go
-//	Watermark         the latest deadline known to have passed         watermark.go
-//	Damage            data that may be missing locally                 damage.go, staledir.go
-//	Moves             gaining and dropping partitions                  moves.go
-//	                  cross-node checks of horizons and moves          horizons_checks.go, moves_checks.go
-//	OutboxEntry       hints stored for other owners                    outbox.go
-//	Self, Keys        the node's identity and metadata                 identity.go, keys.go
-//	Claim             setting a directory aside to rejoin              rejoin.go
-//	Checkpoint        backups and their metadata                       backup.go, backup_series.go
-//	OfflineStore      engines that a restore reads and fills           restore.go
-//	RetentionPin      the archive's write feed and retention pin       archive.go
-//	(checks)          test-only checks of replies against stored data  checks.go
-//	Clock             timestamps that never go backwards               package clock
-//	Throttle          pacing of background work                        package throttle
+//	Open, Close            the engine and the state loaded from it          store.go
+//	SubmitWrite            writing records                                  write.go, noop.go
+//	Read                   reading records                                  read.go, record.go
+//	Place                  the current epoch and the owned partitions       place.go, fence.go
+//	Horizons               closed timestamps and GC watermarks              horizons.go
+//	PartitionChecksums     checksums of the writes above the horizons       sums.go
+//	Ballots                the Paxos acceptor's state across restarts       ballots.go
+//	ExpiryWatermark        the latest deadline known to have passed         watermark.go
+//	DataLossTracker        data that may be missing locally                 damage.go, staledir.go
+//	PartitionMoves         gaining and dropping partitions                  moves.go
+//	                       cross-node checks of horizons and moves          horizons_checks.go, moves_checks.go
+//	OutboxEntry            hints stored for other owners                    outbox.go
+//	LocalNode, SystemKeys  the node's identity and metadata                 identity.go, keys.go
+//	MembershipClaim        setting a directory aside to rejoin              rejoin.go
+//	Checkpoint             backups and their metadata                       backup.go, backup_series.go
+//	OfflineStore           engines that a restore reads and fills           restore.go
+//	RetentionPin           the archive's write feed and retention pin       archive.go
+//	(checks)               test-only checks of replies against stored data  checks.go
+//	Clock                  timestamps that never go backwards               package clock
+//	Throttle               pacing of background work                        package throttle
 //
 // Three timestamps of a partition appear throughout the package:
 //   - The closed timestamp. This node accepts no new write at or below it.
@@ -29,9 +29,9 @@
 //     this node may have forgotten.
 //
 // Rules:
-//   - No other package writes to the engine, and every user record enters it through Take. The exceptions are OfflineStore,
-//     Loading and Moves.Ingest, which write tables directly for partitions that have no horizon.
-//   - Take validates a record and submits it to the write-ahead log (WAL) inside a write barrier. Code that changes
+//   - No other package writes to the engine, and every user record enters it through SubmitWrite. The exceptions are OfflineStore,
+//     RestoreProgress and PartitionMoves.Ingest, which write tables directly for partitions that have no horizon.
+//   - SubmitWrite validates a record and submits it to the write-ahead log (WAL) inside a write barrier. Code that changes
 //     an epoch, a closed timestamp or a horizon drains the barrier and then syncs. Every write accepted under the
 //     old state is therefore durable before the new state is announced.
 //   - In-memory state may be ahead of the disk only if that makes the node reject more.

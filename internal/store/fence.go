@@ -17,7 +17,7 @@ import (
 // before it reads the other's.
 type JoinFence struct {
 	hasData, raised atomic.Bool
-	waiting         atomic.Int32 // number of goroutines in Await
+	waiting         atomic.Int32 // number of goroutines in AwaitLowered
 	// lowered is closed when the most recently raised fence is lowered.
 	lowered atomic.Pointer[chan struct{}]
 }
@@ -56,7 +56,7 @@ func (f *JoinFence) Raise() (hasData bool) {
 	return f.hasData.Load()
 }
 
-// Lower lowers the fence and wakes all goroutines in Await.
+// Lower lowers the fence and wakes all goroutines in AwaitLowered.
 func (f *JoinFence) Lower() {
 	if f.raised.CompareAndSwap(true, false) {
 		close(*f.lowered.Load())

@@ -171,7 +171,7 @@ func (s *Store) Place() *Place { return s.place.Load() }
 // Head returns the header for a reply: the given status, and this node's timestamp and epoch.
 func (s *Store) Head(status replica.Status) replica.Reply { return s.HeadAt(run.Now(), status) }
 
-// HeadAt is like Head but reuses a recent result of run.Now.
+// HeadAt is like ReplyHeader but reuses a recent result of run.Now.
 func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
 	p := replica.Reply{Status: status, Stamp: s.Clock.At(now)}
 	if place := s.Place(); place != nil {
@@ -240,7 +240,7 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(epochSettings(state, epochs)...))
 }
 
-// SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before Resume.
+// SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before ResumeFromEpochs.
 func (s *Store) SaveFirstEpoch(chain []*topology.Epoch) error {
 	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.beginLoading(newPlace(chain, s.Self.UID))...)...))
 }

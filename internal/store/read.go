@@ -105,7 +105,7 @@ func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 // is not called.
 func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
-	moves := s.Moves.state.Load() // loaded before the record, as in Peek
+	moves := s.Moves.state.Load() // loaded before the record, as in VisitInMemory
 	drops := s.Ballots.Drops()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
@@ -176,7 +176,7 @@ func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 // MaxReaders reads are already running.
 func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 
-// GoForPeer is like Go, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
+// GoForPeer is like StartRead, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
 // own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
 func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
 

@@ -23,7 +23,7 @@ const (
 	formerDir = "former"
 	// coldName is a file in formerDir that names the old engine's subdirectory of Config.ColdDir.
 	coldName = "cold"
-	// claimName is the name of the file that stores a Claim, encoded as an Identity.
+	// claimName is the name of the file that stores a MembershipClaim, encoded as an Identity.
 	claimName = "claim"
 )
 
@@ -37,7 +37,7 @@ type Claim struct {
 // ClaimPath returns the path of the file that SaveClaim writes.
 func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, claimName) }
 
-// SaveClaim makes a Claim durable.
+// SaveClaim makes a MembershipClaim durable.
 func (s *Store) SaveClaim(c Claim) error {
 	if s.cfg.Volatile {
 		return errors.New("it is in memory")
@@ -45,7 +45,7 @@ func (s *Store) SaveClaim(c Claim) error {
 	return s.writeIdentity(s.ClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
-// Claim returns the Claim that SaveClaim stored for this directory. A corrupt file is ignored, because the conflict
+// Claim returns the MembershipClaim that SaveClaim stored for this directory. A corrupt file is ignored, because the conflict
 // is detected again when the other cluster's members dial this node.
 func (s *Store) Claim() (c Claim, ok bool) {
 	b, _ := readFile(s.cfg.FS, s.ClaimPath())

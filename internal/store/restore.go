@@ -55,7 +55,7 @@ func OpenOffline(life *run.Lifecycle, cfg Config, dir string) (_ *OfflineStore, 
 // Close closes the engine without updating any system keys.
 func (s *OfflineStore) Close() error { return s.Store.tree.Close() }
 
-// Describe returns the Contents of a restore source, reading its metadata file from fsys. It flushes the memtables,
+// Describe returns the DirSummary of a restore source, reading its metadata file from fsys. It flushes the memtables,
 // so that only one source's WAL is in memory at a time.
 func (s *OfflineStore) Describe(fsys vfs.FS) (*Contents, error) {
 	c, err := s.Store.loadDirSummary(fsys, s.Store.tree.Damaged())

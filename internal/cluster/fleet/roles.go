@@ -84,8 +84,8 @@ func copyStandings(e *topology.Epoch) []topology.Standing {
 	return all
 }
 
-// recordStops copies each member's reported shutdown state into the next epoch. The turn to stop belongs to one
-// process, and ends when the restarted process replies.
+// recordStops copies each member's reported shutdown state into the next epoch. Only one owner at a time has
+// permission to stop, and it loses that permission once it has restarted.
 func (p *rolePlanner) recordStops() {
 	for i, m := range p.members {
 		st := &p.next[i]

@@ -54,7 +54,8 @@ type Clock struct {
 	// oldCeiling and oldSlowLead are the fields of the Ceiling that was loaded at startup.
 	oldCeiling  uint64
 	oldSlowLead time.Duration
-	// resumed is the timestamp from which this run continued: oldCeiling, or a higher closed timestamp.
+	// resumed is the timestamp from which the clock continued at startup. It is at least oldCeiling (see
+	// ResumeAbove).
 	resumed uint64
 	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
 	inherited    atomic.Uint64
@@ -142,9 +143,9 @@ func (c *Clock) Last() uint64 { return c.stamps.Last() }
 // StampIn returns the timestamp for the time d from now. d may be negative.
 func (c *Clock) StampIn(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
-// StampAhead is like StampIn, for a future timestamp that will actually be issued. It counts from the wall clock if
-// possible. Until the shared time is known, StampIn counts from the last timestamp, so repeated offsets would
-// accumulate.
+// StampAhead returns a future timestamp for a caller that will issue it. Unlike StampFromNow, it counts from the
+// wall clock if that is plausible. Before clocks are synchronized, StampFromNow counts from the last issued
+// timestamp, so each call would drift further ahead.
 func (c *Clock) StampAhead(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -203,12 +204,12 @@ func (c *Clock) StartupDelay() time.Duration {
 // ahead, so that peers neither adopt them nor reject the message.
 func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
 
-// At is like Now but reuses a recent result of run.Now.
+// NowFromReading is like Now but saves a clock read by reusing a recent result of run.Now.
 func (c *Clock) At(now time.Time) uint64 {
 	if stamp := c.stampAt(now); stamp != 0 {
 		return stamp
 	}
-	// Retry with a fresh clock reading, because now may merely be out of date.
+	// Retry with a fresh clock reading, because the caller's reading may merely be out of date.
 	return c.Now()
 }
 
@@ -251,8 +252,8 @@ func (c *Clock) ObserveRecord(r *replica.Record) error {
 	return c.Observe(top)
 }
 
-// Next issues a timestamp higher than above and than all timestamps issued or observed so far. It waits if a higher
-// Ceiling must be synced first.
+// Next issues a timestamp higher than lowerBound and than all timestamps issued or observed so far. It waits if a
+// higher Ceiling must be synced first.
 func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time) (uint64, error) {
 	for {
 		_ = c.Observe(lowerBound)
@@ -282,7 +283,7 @@ func (c *Clock) Next(ctx context.Context, lowerBound uint64, deadline time.Time)
 	}
 }
 
-// MarkInUse records that the node is issuing timestamps or accepting writes, so that Refresh keeps the Ceiling
+// MarkInUse records that the node is issuing timestamps or accepting writes, so that RefreshCeiling keeps the Ceiling
 // ahead of the time.
 func (c *Clock) MarkInUse() {
 	if !c.used.Load() { // load first to avoid cache line contention
@@ -362,8 +363,9 @@ func (c *Clock) RaiseCeilingAboveLast() error {
 	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowMargin()})
 }
 
-// nextCeiling returns the Ceiling to save for the given timestamp. It subtracts any skew left from the last crash.
-// Otherwise repeated crashes would accumulate skew, which becomes the shared time if all members restart.
+// nextCeiling returns the upper bound to save for the given timestamp. A crash makes the clock jump ahead to its
+// bound, so the margin is reduced by what remains of the last jump. Otherwise a crash loop would push timestamps
+// ever further ahead, and after a restart of all members the whole cluster would follow.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	lead := c.ceilingMargin()
 	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowMargin())}
@@ -374,8 +376,8 @@ func (c *Clock) ceilingMargin() time.Duration {
 	return min(max(c.syncTime.EstimateWrites(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
-// remainingSlowMargin returns the previous run's SlowLead while timestamps are still ahead because of it, and 0
-// afterwards.
+// remainingSlowMargin returns the extra margin that the previous process added to its Ceiling for a slow disk. It
+// returns 0 once the time has passed that Ceiling.
 func (c *Clock) remainingSlowMargin() time.Duration {
 	if c.StartupDelay() > 0 {
 		return c.oldSlowLead

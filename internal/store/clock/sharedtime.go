@@ -54,7 +54,7 @@ func laterOf(a, b time.Time) time.Time {
 func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
 // Position returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
-// stamp estimates where the previous run ended. For a new node it is 0, or the value passed to Inherit.
+// stamp estimates where the previous run ended. For a new node it is 0, or the value passed to InheritCeiling.
 func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 	switch {
 	case ready:

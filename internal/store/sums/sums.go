@@ -26,7 +26,7 @@ type Sum struct{ lo, hi uint64 }
 // same Sum.
 type Key struct{ block cipher.Block }
 
-// NewKey returns a Key that uses the given secret.
+// NewKey returns a RecordHasher that uses the given secret.
 func NewKey(secret [16]byte) Key {
 	block, _ := aes.NewCipher(secret[:]) // fails only for a wrong key length
 	return Key{block}
@@ -129,18 +129,18 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 	return timeBucket{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// mergeOldest merges the two oldest adjacent slots that lie on the same side of the bucket containing the closed
+// mergeOldest merges the two oldest adjacent buckets that lie on the same side of the bucket containing the closed
 // timestamp.
 func (s *Slots) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
-		i++ // runs at most twice, because no two slots share a bucket
+		i++ // runs at most twice, because buckets do not overlap
 	}
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
 
 // Between returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
-// slot with them. Including extra records is safe, because equal checksums then prove even more.
+// bucket with them. Including extra records is safe, because equal checksums then prove even more.
 func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
 	for _, x := range s {
 		if x.high > horizon && x.low/width <= upTo/width {
@@ -150,7 +150,7 @@ func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
 	return sum
 }
 
-// Drop removes the slots that lie entirely at or below horizon.
+// Drop removes the buckets that lie entirely at or below horizon.
 func (s *Slots) Drop(horizon uint64) {
 	*s = slices.DeleteFunc(*s, func(x timeBucket) bool { return x.high <= horizon })
 	if len(*s) == 0 {
@@ -176,7 +176,7 @@ type Table struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
 	buffer  []Term
-	// newest holds, per partition, the checksum that has not been moved to slots yet. It covers a single time
+	// newest holds, per partition, the checksum that has not been moved to t.buckets yet. It covers a single time
 	// bucket.
 	newest  []timeBucket
 	buckets []Slots
@@ -219,7 +219,7 @@ func (t *Table) flushBuffer() {
 	t.buffer = t.buffer[:0]
 }
 
-// flushNewest moves the newest sum of a partition into its slots.
+// flushNewest moves the newest sum of a partition into its buckets.
 func (t *Table) flushNewest(partition int) {
 	if x, at := t.newest[partition], t.horizon(partition); x.high > at.Recorded {
 		t.buckets[partition].add(x, t.width, at.Promised)
