@@ -36,15 +36,15 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 			q.Answer(replica.Stale)
 			return false
 		}
-		// reportMissing reads the disk for records below the horizon. The connection's reader must not block, so
+		// reportLostRecords reads the disk for records below the horizon. The connection's reader must not block, so
 		// continue on a worker.
 		if !q.Waited() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
 			q.ServeOnWorker(r.serveBatch)
 			return false
 		}
-		s.reportMissing(b.Records)
+		s.reportLostRecords(b.Records)
 		w.Source = replica.Exchanged
-		w.Valid = s.horizonUnmoved
+		w.Valid = s.isHorizonUnchanged
 		job = s.pacingJob()
 	} else {
 		r.lastHint.Store(began.UnixNano())

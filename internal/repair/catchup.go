@@ -37,11 +37,11 @@ type peerState struct {
 	// not ready until they are repaired.
 	requested, routine exchangePass
 	deletes            deletePass
-	// harmless holds the checksum differences for which an exchange found the records equal. While such a
+	// harmlessOffsets holds the checksum differences for which an exchange found the records equal. While such a
 	// difference stays the same, both sides have logged the same writes since.
-	harmless      checksumOffsets
-	lastRoutineAt time.Time
-	postponements int
+	harmlessOffsets checksumOffsets
+	lastRoutineAt   time.Time
+	postponements   int
 }
 
 // catchUpLoop runs anti-entropy on the records above the horizon. Each iteration exchanges the partitions that have
@@ -49,9 +49,9 @@ type peerState struct {
 // differ.
 func (r *Repair) catchUpLoop() {
 	all := map[uint64]*peerState{}
-	for turn := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
-		purpose := r.awaitNextCatchUp(turn)
-		turn = run.Now().Add(catchUpInterval)
+	for nextRunAt := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
+		purpose := r.awaitNextCatchUp(nextRunAt)
+		nextRunAt = run.Now().Add(catchUpInterval)
 		v := r.cluster.View()
 		if v == nil || r.store.Loading.Pending() != nil || r.life.Stopped() {
 			continue
@@ -60,18 +60,18 @@ func (r *Repair) catchUpLoop() {
 		maps.DeleteFunc(all, func(uid uint64, _ *peerState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
 		r.removeFinishedRequests()
 		var next *peerState
-		for _, uid := range r.exchangePeers(v) {
+		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
-				all[uid] = &peerState{uid: uid, harmless: checksumOffsets{}}
+				all[uid] = &peerState{uid: uid, harmlessOffsets: checksumOffsets{}}
 			}
 			r.exchangeDeletes(v, all[uid])
-			r.exchangeRequested(all[uid], purpose)
+			r.exchangeRequestedPartitions(all[uid], purpose)
 			if next == nil || all[uid].lastRoutineAt.Before(next.lastRoutineAt) {
 				next = all[uid]
 			}
 		}
 		if next != nil {
-			r.exchangeUnequal(r.cluster.View(), next)
+			r.exchangeUnequalPartitions(r.cluster.View(), next)
 		}
 	}
 }
@@ -79,12 +79,12 @@ func (r *Repair) catchUpLoop() {
 // awaitNextCatchUp waits for the next iteration of catchUpLoop, and returns the Purpose of its requested exchanges.
 // After a recovery it returns as soon as the cutoff has passed the missed writes, because the node is unhealthy
 // until they are repaired.
-func (r *Repair) awaitNextCatchUp(turn time.Time) Purpose {
+func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) Purpose {
 	for !r.cluster.ClockCompared() && r.life.Pause(viewRetryDelay) {
 		// No exchange can start until this node's clock has been checked against its peers.
 	}
 	r.requests.resolveUnknownStamps(r.writeStampUpperBound())
-	_, err := run.Wait(r.life.Context(), turn, r.requests.recovered)
+	_, err := run.Wait(r.life.Context(), nextRunAt, r.requests.recovered)
 	if err != nil {
 		return Needed
 	}
@@ -92,8 +92,8 @@ func (r *Repair) awaitNextCatchUp(turn time.Time) Purpose {
 	return afterRecovery
 }
 
-// exchangeRequested exchanges the partitions that have repair requests with one peer, until it finishes or fails.
-func (r *Repair) exchangeRequested(peer *peerState, purpose Purpose) {
+// exchangeRequestedPartitions exchanges the partitions that have repair requests with one peer, until it finishes or fails.
+func (r *Repair) exchangeRequestedPartitions(peer *peerState, purpose Purpose) {
 	x := &peer.requested
 	if x.isDone() {
 		cutoff := r.currentCutoff()
@@ -106,11 +106,11 @@ func (r *Repair) exchangeRequested(peer *peerState, purpose Purpose) {
 	}
 }
 
-// exchangeUnequal exchanges the partitions whose checksums differ from a peer's. It stops after about
+// exchangeUnequalPartitions exchanges the partitions whose checksums differ from a peer's. It stops after about
 // catchUpInterval.
-func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
+func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 	peer.lastRoutineAt = run.Now()
-	if r.hintsInTransit(peer.uid) && peer.postponements < maxPostponements {
+	if r.hasHintsInTransit(peer.uid) && peer.postponements < maxPostponements {
 		peer.postponements++
 		return
 	}
@@ -124,7 +124,7 @@ func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 	// Checksums are kept in time slots, so subtract one slot's width to stay below the cutoff.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.Incomplete())
-	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
+	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmlessOffsets)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
@@ -139,7 +139,7 @@ func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 		finished := r.exchangeNextChunk(x, peer.uid)
 		for p := range finished.Without(x.differed).All() {
 			if offset, ok := found[p]; ok {
-				peer.harmless[p] = offset
+				peer.harmlessOffsets[p] = offset
 			}
 		}
 	}
@@ -148,9 +148,9 @@ func (r *Repair) exchangeUnequal(v *cluster.View, peer *peerState) {
 	}
 }
 
-// hintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node. Hints
+// hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node. Hints
 // deliver the same records that a routine exchange would find.
-func (r *Repair) hintsInTransit(uid uint64) bool {
+func (r *Repair) hasHintsInTransit(uid uint64) bool {
 	return r.hints.Pending()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
 }
 
@@ -216,8 +216,8 @@ func skipsSharedPartition(v *cluster.View, chunk Chunk, shared ring.Set) bool {
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
 }
 
-// exchangePeers returns the sorted UIDs of the live members with which this node can run anti-entropy.
-func (r *Repair) exchangePeers(v *cluster.View) (uids []uint64) {
+// antiEntropyPeers returns the sorted UIDs of the live members with which this node can run anti-entropy.
+func (r *Repair) antiEntropyPeers(v *cluster.View) (uids []uint64) {
 	if v.Self < 0 || !r.cluster.TrustedInCentre() || !defences.Exchange {
 		return nil
 	}
@@ -275,13 +275,13 @@ func (rs *repairRequests) init() {
 }
 
 // add records in memory that partition p has missed writes with timestamps up to upTo.
-func (rs *repairRequests) add(p int, upTo uint64, near bool) {
+func (rs *repairRequests) add(p int, upTo uint64, behindLocalOwners bool) {
 	if !defences.NeedCut {
 		upTo = 0
 	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: near || rs.mu.byPartition[p].behindLocalOwners}
+	rs.mu.byPartition[p] = repairRequest{upTo: upTo, behindLocalOwners: behindLocalOwners || rs.mu.byPartition[p].behindLocalOwners}
 	rs.pendingAge.Set(run.Now(), true)
 }
 
@@ -387,7 +387,7 @@ func (r *Repair) writeStampUpperBound() uint64 {
 }
 
 // addRepairRequests durably records that this node has missed writes to the partitions.
-func (r *Repair) addRepairRequests(partitions ring.Set, near bool) error {
+func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) error {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
 	var settings []store.Setting
@@ -401,7 +401,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, near bool) error {
 	}
 	upTo := r.writeStampUpperBound()
 	for p := range partitions.All() {
-		r.requests.add(p, upTo, near)
+		r.requests.add(p, upTo, behindLocalOwners)
 	}
 	return nil
 }

@@ -26,17 +26,17 @@ type checksumOffsets map[int]sums.Sum
 // Checksums that differ by exactly their offset in harmless count as equal, and outdated offsets are deleted from
 // harmless. A horizon round needs stronger proof, and passes nil. found holds the offsets of the unequal checksums.
 func (r *Repair) findUnequalPartitions(
-	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, harmless checksumOffsets,
-) (_ ring.Set, found checksumOffsets) {
+	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, knownOffsets checksumOffsets,
+) (_ ring.Set, newOffsets checksumOffsets) {
 	if !defences.Sums {
 		return partitions, nil
 	}
 	open := r.store.Sums.UpTo(partitions, upTo)
-	if harmless == nil {
+	if knownOffsets == nil {
 		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
 	}
 	equal := v.Ring.NewSet()
-	found = checksumOffsets{}
+	newOffsets = checksumOffsets{}
 	for chunk := len(open); len(open) > 0; chunk = (chunk + checksumFanout - 1) / checksumFanout {
 		theirs, err := r.requestChecksums(v, uid, open, upTo, chunk)
 		if err != nil {
@@ -45,21 +45,21 @@ func (r *Repair) findUnequalPartitions(
 		var differing []store.PartitionSum
 		for i, own := range slices.Collect(slices.Chunk(open, chunk)) {
 			switch offset := theirs[i].Minus(totalChecksum(own)); {
-			case offset == harmless.total(own):
+			case offset == knownOffsets.total(own):
 				addPartitions(equal, own)
 			case offset == sums.Sum{}:
 				addPartitions(equal, own)
-				harmless.remove(own)
+				knownOffsets.remove(own)
 			case chunk > 1:
 				differing = append(differing, own...)
 			default:
-				found[own[0].Partition] = offset
-				harmless.remove(own)
+				newOffsets[own[0].Partition] = offset
+				knownOffsets.remove(own)
 			}
 		}
 		open = differing
 	}
-	return partitions.Without(equal), found
+	return partitions.Without(equal), newOffsets
 }
 
 func (o checksumOffsets) total(chunk []store.PartitionSum) (sum sums.Sum) {
@@ -91,11 +91,11 @@ func addPartitions(set ring.Set, chunk []store.PartitionSum) {
 // requestChecksums asks a member for its checksums of the partitions in own. It returns one total for every chunk
 // partitions.
 func (r *Repair) requestChecksums(
-	v *cluster.View, uid uint64, own []store.PartitionSum, upTo uint64, chunk int,
+	v *cluster.View, uid uint64, localSums []store.PartitionSum, upTo uint64, groupSize int,
 ) (theirs []sums.Sum, err error) {
 	partitions := v.Ring.NewSet()
-	addPartitions(partitions, own)
-	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(chunk), Partitions: partitions}
+	addPartitions(partitions, localSums)
+	q := replica.AskSums{To: uid, Epoch: v.Number, Stamp: r.store.Clock.Now(), UpTo: upTo, Chunk: uint32(groupSize), Partitions: partitions}
 	msg := q.Append(nil)
 	a := r.cluster.AskWhileUp(uid, v.Number, replica.OpExchange, msg, r.requestDeadline())
 	r.Counts.Bytes.Add(uint64(len(msg) + len(a.Body)))
@@ -103,7 +103,7 @@ func (r *Repair) requestChecksums(
 		return nil, a.Err
 	}
 	_, body, err := replica.CutReply(a.Body)
-	if err != nil || len(body) != (len(own)+chunk-1)/chunk*sums.Bytes {
+	if err != nil || len(body) != (len(localSums)+groupSize-1)/groupSize*sums.Bytes {
 		return nil, replica.ErrMalformed
 	}
 	for b := range slices.Chunk(body, sums.Bytes) {

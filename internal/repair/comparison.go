@@ -49,8 +49,8 @@ type comparison struct {
 	repair *Repair
 	merkle.Range
 	view *cluster.View
-	// asked holds the partitions that were requested.
-	asked ring.Set
+	// requestedPartitions holds the partitions that were requested.
+	requestedPartitions ring.Set
 	// partitions is the subset of asked that is actually compared.
 	partitions ring.Set
 	// cutoff is the timestamp above which records are ignored.
@@ -71,21 +71,21 @@ type comparison struct {
 
 // selectPartitions chooses the partitions to compare with the member uid: the named partitions, or all shared
 // partitions if named is empty. It fails if a named partition cannot be compared.
-func (c *comparison) selectPartitions(uid uint64, named ring.Set) error {
+func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
 	c.horizons = c.repair.store.Horizons.Dots()
 	c.ownHorizons = slices.Clone(c.horizons)
 	c.incomplete = c.repair.store.Damage.Incomplete()
 	c.partitions = c.view.Shared(uid)
-	if len(named) > 0 {
-		c.partitions = c.partitions.Intersect(named)
-		if c.partitions.Len() < named.Len() {
+	if len(requested) > 0 {
+		c.partitions = c.partitions.Intersect(requested)
+		if c.partitions.Len() < requested.Len() {
 			return errs.NotOwner
 		}
 	}
-	c.asked = c.partitions
+	c.requestedPartitions = c.partitions
 	if !c.salvage {
 		c.partitions = c.partitions.Without(c.incomplete)
-		if named.Overlaps(c.incomplete) {
+		if requested.Overlaps(c.incomplete) {
 			return errs.Damaged
 		}
 	}
@@ -99,7 +99,7 @@ func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
 	for p := range toSend {
-		if c.asked.Has(p) {
+		if c.requestedPartitions.Has(p) {
 			horizon = horizons[p]
 		}
 		toSend[p] = horizon
@@ -117,9 +117,9 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	return errs.Damaged
 }
 
-// horizonUnmoved reports whether partition p's horizon is unchanged since the exchange began. If so, this node
+// isHorizonUnchanged reports whether partition p's horizon is unchanged since the exchange began. If so, this node
 // cannot have purged anything that the peer held at that time.
-func (c *comparison) horizonUnmoved(p int) bool {
+func (c *comparison) isHorizonUnchanged(p int) bool {
 	return c.repair.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
@@ -155,9 +155,9 @@ func (c *comparison) workDeadline() time.Time {
 	return run.Now().Add(c.repair.life.MaxRequest / 4)
 }
 
-// yield pauses in proportion to the work done since *since, and resets *since. The pause is capped, so that the
+// yieldToClients pauses in proportion to the work done since *since, and resets *since. The pause is capped, so that the
 // waiting peer's request does not time out after a slow read.
-func (c *comparison) yield(ctx context.Context, since *time.Time) error {
+func (c *comparison) yieldToClients(ctx context.Context, since *time.Time) error {
 	err := run.Pause(ctx, min(c.repair.store.Throttle.PauseAfter(c.pacingJob(), run.Since(*since)), c.repair.life.MaxRequest/8))
 	*since = run.Now()
 	return err
@@ -239,7 +239,7 @@ func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read i
 		}
 		read++
 		if read%recordsPerPause == 0 {
-			if err := c.yield(ctx, &since); err != nil {
+			if err := c.yieldToClients(ctx, &since); err != nil {
 				return nil, read, err
 			}
 			now = since
@@ -284,15 +284,15 @@ func (c *comparison) readFullRecord(rec lsm.Record) (replica.Record, error) {
 		own, err := c.repair.store.Read(rec.Key)
 		return own.Record, err
 	}
-	own, err := c.readToken(rec.Token)
+	own, err := c.readRecordsAtToken(rec.Token)
 	if i := slices.IndexFunc(own, func(r replica.KeyRecord) bool { return bytes.Equal(r.Key, rec.Key) }); i >= 0 {
 		return own[i].Record, nil
 	}
 	return replica.Record{}, err
 }
 
-// readToken returns this node's current records at a token, except those that either side may have purged.
-func (c *comparison) readToken(token uint64) (own []replica.KeyRecord, err error) {
+// readRecordsAtToken returns this node's current records at a token, except those that either side may have purged.
+func (c *comparison) readRecordsAtToken(token uint64) (own []replica.KeyRecord, err error) {
 	p := c.view.Ring.Partition(token)
 	if token > store.LastToken || !c.partitions.Has(p) {
 		return nil, nil
@@ -359,9 +359,9 @@ func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 	return err == nil && own.Dot.Less(r.Dot) && c.repair.store.Horizons.Dot(p) == c.horizons[p]
 }
 
-// reportMissing logs and counts the received records that this node had silently lost. The exchange restores them
+// reportLostRecords logs and counts the received records that this node had silently lost. The exchange restores them
 // like any other difference. The node stays a complete owner, because nothing suggests that it lost more.
-func (c *comparison) reportMissing(received []replica.KeyRecord) {
+func (c *comparison) reportLostRecords(received []replica.KeyRecord) {
 	records := 0
 	for _, r := range received {
 		if c.isLostLocally(r) {

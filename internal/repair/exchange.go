@@ -108,10 +108,10 @@ type exchange struct {
 	// tokenBytes is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	tokenBytes int
 	result     Result
-	// step determines the timeout of all messages that carry records. It is fixed for the session, because the peer
+	// timeoutStep determines the timeout of all messages that carry records. It is fixed for the session, because the peer
 	// derives the session's expiry from the previous message's timeout.
-	step      pace.Step
-	allowance *pace.Allowance
+	timeoutStep pace.Step
+	allowance   *pace.Allowance
 }
 
 // Exchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
@@ -122,7 +122,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result,
 	}
 	defer r.outgoingSlots.Unlock()
 	v := r.cluster.View()
-	named := chunk.Partitions
+	requested := chunk.Partitions
 	x := &exchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
 		credit: replica.BatchBytes, comparison: comparison{
 			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.currentCutoff(),
@@ -136,20 +136,20 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result,
 	if x.peer == nil || x.peer.OffLimits {
 		return Result{}, errs.Down
 	}
-	x.allowance = r.allowances.forJob(v, uid, chunk.Purpose)
-	x.step = x.allowance.Next()
-	if err := x.selectPartitions(uid, named); err != nil {
+	x.allowance = r.timeouts.forJob(v, uid, chunk.Purpose)
+	x.timeoutStep = x.allowance.Next()
+	if err := x.selectPartitions(uid, requested); err != nil {
 		return Result{}, err
 	}
-	if list := named.List(); list != nil {
+	if list := requested.List(); list != nil {
 		lo, _ := v.Tokens(int(list[0]))
 		_, x.Hi = v.Tokens(int(list[len(list)-1]))
 		x.Lo = max(x.Lo, lo)
 	} else if x.incomplete != nil {
-		named = x.partitions
+		requested = x.partitions
 	}
 	last := x.Hi
-	err := x.run(named)
+	err := x.run(requested)
 	x.result.End = x.Hi
 	x.result.Last = x.Hi >= last
 
@@ -175,12 +175,12 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Chu
 	}
 }
 
-// exchangeAll exchanges chunk after chunk until the end, trying each up to tries times. It calls after with the
+// exchangeAllChunks exchanges chunk after chunk until the end, trying each up to tries times. It calls after with the
 // outcome of every try, and stops if after returns an error.
-func (r *Repair) exchangeAll(uid uint64, chunk Chunk, tries int, after func(Result, error) error) error {
+func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, afterAttempt func(Result, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, chunk)
-		if stop := after(result, err); stop != nil {
+		if stop := afterAttempt(result, err); stop != nil {
 			return stop
 		}
 		if err == nil {
@@ -192,7 +192,7 @@ func (r *Repair) exchangeAll(uid uint64, chunk Chunk, tries int, after func(Resu
 			continue
 		}
 		failed++
-		if failed == tries || !r.life.Pause(retryPause) {
+		if failed == maxAttempts || !r.life.Pause(retryPause) {
 			return err
 		}
 	}
@@ -205,9 +205,9 @@ func (r *Repair) currentCutoff() uint64 {
 
 // run performs the exchange, and lowers x.Hi to the last token that it finished. It does not report a failure after
 // some progress, because the next chunk will hit the error again if it persists.
-func (x *exchange) run(named ring.Set) error {
+func (x *exchange) run(requested ring.Set) error {
 	defer x.endSession()
-	own, opened, err := x.openSession(named)
+	own, opened, err := x.openSession(requested)
 	if err != nil {
 		return err
 	}
@@ -254,15 +254,15 @@ func (x *exchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 // callPeerWithRecords is like callPeer, for requests or replies that carry records. It uses an adaptive timeout,
 // because a single record may be too large for the normal timeout.
 func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
-	a := x.repair.cluster.AskStep(x.ctx, x.step, x.peer.UID, x.view.Number, op, msg)
-	x.repair.cluster.NoteStep(x.allowance, x.step, a)
+	a := x.repair.cluster.AskStep(x.ctx, x.timeoutStep, x.peer.UID, x.view.Number, op, msg)
+	x.repair.cluster.NoteStep(x.allowance, x.timeoutStep, a)
 	x.result.Bytes += len(msg) + len(a.Body)
 	return a
 }
 
 // openSession takes the local snapshot and asks the peer to build its Merkle tree. Either side may shorten the
 // token range, and either may have the lower horizons.
-func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
+func (x *exchange) openSession(requested ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
 	asked := x.Range
 	read := 0
 	for range maxOpenAttempts {
@@ -274,7 +274,7 @@ func (x *exchange) openSession(named ring.Set) (own digestSnapshot, opened repli
 		}
 		q := replica.OpenExchange{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
 			Above: x.aboveHorizon, Rest: x.purpose == recoverFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cutoff,
-			Count: uint64(len(own)), Floors: x.encodeHorizons(x.horizons), Partitions: named}
+			Count: uint64(len(own)), Floors: x.encodeHorizons(x.horizons), Partitions: requested}
 		opened, err = cluster.Decode(x.callPeer(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
 		if err != nil {
 			return nil, opened, err
@@ -390,7 +390,7 @@ func (r *Repair) verifyLoop() {
 			continue
 		}
 		maps.DeleteFunc(all, func(uid uint64, _ *verification) bool { return v.Shared(uid) == nil })
-		for _, uid := range r.exchangePeers(v) {
+		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
 				all[uid] = &verification{due: run.Now().Add(time.Duration(draw.Int64N(int64(verifyEvery))))}
 			}

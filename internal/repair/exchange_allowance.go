@@ -8,28 +8,28 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// exchangeAllowances holds an adaptive timeout for each peer and Purpose. With a shared timeout, the quick
+// exchangeTimeouts holds an adaptive timeout for each peer and Purpose. With a shared timeout, the quick
 // exchanges of one job would take away the time that another job needs for a large record.
-type exchangeAllowances struct {
+type exchangeTimeouts struct {
 	mu struct {
 		sync.Mutex
-		byJob map[exchangeJob]*pace.Allowance
+		byJob map[exchangeTimeoutKey]*pace.Allowance
 	}
 }
 
-type exchangeJob struct {
+type exchangeTimeoutKey struct {
 	partner uint64
 	purpose Purpose
 }
 
 // forJob returns the adaptive timeout for a peer and purpose. When it creates an entry, it also drops the entries
 // of former members.
-func (as *exchangeAllowances) forJob(v *cluster.View, partner uint64, purpose Purpose) *pace.Allowance {
+func (as *exchangeTimeouts) forJob(v *cluster.View, partner uint64, purpose Purpose) *pace.Allowance {
 	as.mu.Lock()
 	defer as.mu.Unlock()
-	job := exchangeJob{partner, purpose}
+	job := exchangeTimeoutKey{partner, purpose}
 	if as.mu.byJob[job] == nil {
-		maps.DeleteFunc(as.mu.byJob, func(old exchangeJob, _ *pace.Allowance) bool { return v.Node(old.partner) == nil })
+		maps.DeleteFunc(as.mu.byJob, func(old exchangeTimeoutKey, _ *pace.Allowance) bool { return v.Node(old.partner) == nil })
 		as.mu.byJob[job] = new(pace.Allowance)
 	}
 	return as.mu.byJob[job]

@@ -93,7 +93,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if err != nil {
 		return nil, err
 	}
-	if s.lostOwnership() {
+	if s.hasLostOwnership() {
 		return nil, errs.Stale
 	}
 	records := max(min(o.Count, maxSnapshotRecords), uint64(len(s.leaves)))
@@ -119,7 +119,7 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 	case kind == replica.ExchangeEnd:
 		r.sessions.end(id)
 		return head.AppendHead(nil), nil
-	case s == nil, s.lostOwnership():
+	case s == nil, s.hasLostOwnership():
 		return nil, errs.Stale
 	case kind == replica.ExchangeAsk:
 		if reply, err := s.tree.Answer(head.AppendHead(nil), body, s.leaves.read); err == nil {
@@ -133,9 +133,9 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 	return nil, errs.Invalid
 }
 
-// lostOwnership reports whether this node no longer owns some of the compared partitions, and so may be deleting
+// hasLostOwnership reports whether this node no longer owns some of the compared partitions, and so may be deleting
 // their data.
-func (c *comparison) lostOwnership() bool {
+func (c *comparison) hasLostOwnership() bool {
 	return c.partitions.Without(c.repair.store.Place().Owned).Len() > 0
 }
 
@@ -149,14 +149,14 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 	// Always answer the first token, regardless of time and size, so that the exchange makes progress.
 	for i, t := range theirs {
 		if (i+1)%lookupsPerPause == 0 {
-			if err := s.yield(s.repair.life.Context(), &since); err != nil {
+			if err := s.yieldToClients(s.repair.life.Context(), &since); err != nil {
 				return nil, errs.NotReady
 			}
 		}
 		if i > 0 && run.Now().After(until) {
 			break
 		}
-		own, err := s.readToken(t.Token)
+		own, err := s.readRecordsAtToken(t.Token)
 		if err != nil {
 			return nil, err
 		}
@@ -176,7 +176,7 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 		m.Wanted = append(m.Wanted, want...)
 		m.Answered++
 	}
-	if s.lostOwnership() {
+	if s.hasLostOwnership() {
 		return nil, errs.Stale
 	}
 	return m.Append(nil), nil

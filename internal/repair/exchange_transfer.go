@@ -57,7 +57,7 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 	switch {
 	case err != nil, x.purpose == recoverFromDamaged, x.purpose == fetchDeletes:
 	case x.purpose == recoverFromComplete:
-		err = x.dropPurged(m.Wanted)
+		err = x.deleteValuesPurgedByPeer(m.Wanted)
 	default:
 		var left [][]byte
 		left, err = x.sendRecords(m.Wanted, tokens[0], deadline)
@@ -98,9 +98,9 @@ func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err 
 		if n > 0 && !run.Now().Before(until) {
 			break
 		}
-		own, err := x.readToken(tokens[n])
+		own, err := x.readRecordsAtToken(tokens[n])
 		if err == nil && (n+1)%lookupsPerPause == 0 {
-			err = x.yield(x.ctx, &since)
+			err = x.yieldToClients(x.ctx, &since)
 		}
 		if err != nil {
 			return nil, 0, err
@@ -123,7 +123,7 @@ func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (paus
 		size += records[i].Size()
 	}
 	x.tokenBytes = max(size/tokens, minBytesPerToken)
-	x.reportMissing(records)
+	x.reportLostRecords(records)
 	began := run.Now()
 	n, err := x.storeRecords(records)
 	x.result.Received += n
@@ -149,7 +149,7 @@ func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 		Records: records,
 		Epoch:   x.view.Number,
 		Source:  replica.Exchanged,
-		Valid:   x.horizonUnmoved,
+		Valid:   x.isHorizonUnchanged,
 		Owed:    x.purpose == roundMerge,
 	}
 	err := x.repair.store.TakeAndWait(&w)
@@ -158,8 +158,8 @@ func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 
 // sendRecords sends the current records of the keys, as fast as the peer's credit allows, and returns the unsent
 // keys. It stops at the deadline, but always sends the keys at the token first.
-func (x *exchange) sendRecords(keys [][]byte, first uint64, deadline time.Time) (left [][]byte, err error) {
-	for len(keys) > 0 && (lsm.Token(keys[0]) == first || !run.Now().After(deadline)) {
+func (x *exchange) sendRecords(keys [][]byte, firstToken uint64, deadline time.Time) (unsent [][]byte, err error) {
+	for len(keys) > 0 && (lsm.Token(keys[0]) == firstToken || !run.Now().After(deadline)) {
 		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
 		b.Records, keys, err = x.readBatch(keys)
 		if err != nil {
@@ -211,12 +211,12 @@ func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [
 	return records, keys, nil
 }
 
-// dropPurged handles keys for which this node has a value that a complete owner lacks. If the value is below that
-// owner's horizon, it was deleted and purged there, so dropPurged deletes it here too.
-func (x *exchange) dropPurged(keys [][]byte) error {
+// deleteValuesPurgedByPeer handles keys for which this node has a value that a complete owner lacks. If the value is below that
+// owner's horizon, it was deleted and purged there, so deleteValuesPurgedByPeer deletes it here too.
+func (x *exchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {
-		own, err := x.readToken(lsm.Token(key))
+		own, err := x.readRecordsAtToken(lsm.Token(key))
 		if err != nil {
 			return err
 		}

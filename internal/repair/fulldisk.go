@@ -41,7 +41,7 @@ func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 	}
 	if x.isDone() {
 		shared := v.Shared(peer.uid).Without(r.store.Damage.Incomplete())
-		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.Width(), peer.harmless)
+		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.Width(), peer.harmlessOffsets)
 		*x = deletePass{exchangePass: exchangePass{remaining: Chunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.isReady() && run.Since(began) < catchUpInterval {
@@ -63,9 +63,9 @@ func (x *exchange) filterStoredTokens(tokens []uint64) (held []uint64, err error
 			x.Hi = tokens[i-1]
 			break
 		}
-		own, err := x.readToken(token)
+		own, err := x.readRecordsAtToken(token)
 		if err == nil && (i+1)%lookupsPerPause == 0 {
-			err = x.yield(x.ctx, &since)
+			err = x.yieldToClients(x.ctx, &since)
 		}
 		if err != nil {
 			return nil, err

@@ -170,10 +170,10 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	complete := h.complete
 	damaged := h.damaged
 	switch {
-	case h.enough:
+	case h.hasQuorum:
 		damaged = nil
-	case h.absent != nil:
-		return h.absent
+	case h.unreachableErr != nil:
+		return h.unreachableErr
 	case complete == nil && !h.expelled:
 		g.Partitions = h.onlyUnsynced
 		if g.Partitions.Len() == 0 {
@@ -184,7 +184,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	// Fetch from the damaged owners first, so that the exchanges with complete owners then delete any purged
 	// values.
 	f := r.resumeFetch(&recoveryFetch{
-		began:       began,
+		generation:  began,
 		closedUpTo:  loss.UpTo,
 		damaged:     damaged,
 		complete:    complete,
@@ -215,10 +215,10 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 // recoverySources classifies the other owners of a group by their replies to prepareRecoverySources.
 type recoverySources struct {
 	complete, damaged []uint64
-	// enough is set if the complete owners are sufficient for the recovery. See hasRecoveryQuorum.
-	enough bool
-	// absent is the error of an owner that did not answer, or nil.
-	absent error
+	// hasQuorum is set if the complete owners are sufficient for the recovery. See hasRecoveryQuorum.
+	hasQuorum bool
+	// unreachableErr is the error of an owner that did not answer, or nil.
+	unreachableErr error
 	// expelled is set if one of the owners was expelled.
 	expelled bool
 	// onlyUnsynced holds the partitions in which no owner lost more than unsynced writes.
@@ -242,12 +242,12 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 			h.damaged = append(h.damaged, uid)
 			h.onlyUnsynced = h.onlyUnsynced.Without(reply.Lost)
 		default:
-			h.absent = fmt.Errorf("%016x: %w", uid, err)
+			h.unreachableErr = fmt.Errorf("%016x: %w", uid, err)
 		}
 	}
-	h.enough = hasRecoveryQuorum(v, g.Owners, h.complete)
+	h.hasQuorum = hasRecoveryQuorum(v, g.Owners, h.complete)
 	if h.complete != nil && !defences.HealQuorum {
-		h.enough = true
+		h.hasQuorum = true
 	}
 	return h
 }
@@ -265,10 +265,10 @@ func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	return aloneInCentre || replica.Heals(near(owners), near(complete))
 }
 
-// closeForRecovery makes this node reject writes up to the timestamp upTo, which a recovering owner may have
+// closeTimestampsForRecovery makes this node reject writes up to the timestamp upTo, which a recovering owner may have
 // acknowledged and lost. Otherwise a delayed write could reach its quorum with the lost copy and a copy that
 // arrives here after the recovery's exchange.
-func (r *Repair) closeForRecovery(partitions ring.Set, upTo uint64) error {
+func (r *Repair) closeTimestampsForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.StampIn(0) {
 		return errs.ClockSkew
 	}
@@ -304,12 +304,12 @@ func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss s
 			continue
 		}
 		switch h := r.prepareRecoverySources(v, g, loss); {
-		case h.enough:
+		case h.hasQuorum:
 			for p := range g.Partitions.All() {
 				job.Sources[p] = h.complete
 			}
-		case h.absent != nil:
-			err = h.absent
+		case h.unreachableErr != nil:
+			err = h.unreachableErr
 		default:
 			rest = g.Partitions.Union(rest)
 		}

@@ -12,7 +12,7 @@ import (
 // A recoveryFetch tracks the progress of the exchanges that recover a set of partitions. It is kept after a
 // failure, so that a recovery finishes even if its sources have frequent outages.
 type recoveryFetch struct {
-	began store.Generation
+	generation store.Generation
 	// closedUpTo is the closed timestamp that the sources set before they were compared.
 	closedUpTo        uint64
 	damaged, complete []uint64 // the UIDs of the sources
@@ -35,7 +35,7 @@ func (r *Repair) resumeFetch(f *recoveryFetch) *recoveryFetch {
 		f = r.failedFetches[i]
 	}
 	r.failedFetches = slices.DeleteFunc(r.failedFetches, func(old *recoveryFetch) bool {
-		return old.began != f.began || old.partitions.Overlaps(f.partitions)
+		return old.generation != f.generation || old.partitions.Overlaps(f.partitions)
 	})
 	return f
 }
@@ -43,7 +43,7 @@ func (r *Repair) resumeFetch(f *recoveryFetch) *recoveryFetch {
 func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
 	sameSources := slices.Equal(f.damaged, other.damaged) && slices.Equal(f.complete, other.complete)
 	samePartitions := slices.Equal(f.partitions.List(), other.partitions.List())
-	sameLoss := f.began == other.began && f.closedUpTo == other.closedUpTo
+	sameLoss := f.generation == other.generation && f.closedUpTo == other.closedUpTo
 	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
 }
 
@@ -55,7 +55,7 @@ func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 		if !f.isAtCompleteSource() {
 			chunk.Purpose = recoverFromDamaged
 		}
-		if err := r.exchangeAll(sources[f.sourcesDone], chunk, recoveryTries, f.recordChunkResult); err != nil {
+		if err := r.exchangeAllChunks(sources[f.sourcesDone], chunk, recoveryTries, f.recordChunkResult); err != nil {
 			if !invalidatesFetch(err) {
 				r.failedFetches = append(r.failedFetches, f)
 			}

@@ -48,11 +48,11 @@ type Repair struct {
 	recovering     pace.BacklogTimer
 	rounds         activeRounds
 	recentHorizons recentHorizons
-	roundSizes     roundSizes
+	roundSizes     roundPartitionLimits
 	idCounter      atomic.Uint64
 	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
-	allowances    exchangeAllowances
+	timeouts      exchangeTimeouts
 	failedFetches []*recoveryFetch // owned by recoveryLoop
 }
 
@@ -60,7 +60,7 @@ type Repair struct {
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
-	r.allowances.mu.byJob = map[exchangeJob]*pace.Allowance{}
+	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.Allowance{}
 	r.rounds.byID = map[uint64]*roundState{}
 	r.roundSizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)

@@ -47,7 +47,7 @@ const (
 // roundLoop periodically advances the horizons. A node that is the only member advances them without a round.
 func (r *Repair) roundLoop() {
 	pause := firstRoundDelay
-	turn := 0
+	nextIdleGroup := 0
 	if r.store.Place().Alone() {
 		pause = singleNodeInterval
 	}
@@ -58,8 +58,8 @@ func (r *Repair) roundLoop() {
 			pause = singleNodeInterval
 			r.store.Horizons.AdvanceAlone()
 		} else if r.cluster.Ready() && defences.Rounds {
-			r.awaitHints()
-			pause = r.driveRounds(&turn)
+			r.awaitHintedHandoff()
+			pause = r.driveRounds(&nextIdleGroup)
 		}
 	}
 }
@@ -67,16 +67,16 @@ func (r *Repair) roundLoop() {
 // driveRounds runs the horizon rounds that are due, and returns the delay before the next call. If a horizon
 // advanced, the rounds' duration is subtracted from the delay. The delay is minimal if partitions were left out for
 // lack of time.
-func (r *Repair) driveRounds(turn *int) time.Duration {
+func (r *Repair) driveRounds(nextIdleGroup *int) time.Duration {
 	v := r.cluster.View()
 	began := run.Now()
 	var rose, leftOut atomic.Bool
-	run.ForEachParallel(maxConcurrentRounds, r.dueGroups(v, turn), func(g cluster.Group) {
+	run.ForEachParallel(maxConcurrentRounds, r.groupsDueForRound(v, nextIdleGroup), func(g cluster.Group) {
 		switch err := r.runRoutineRound(v, g); {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-		case r.idleHorizon(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
+		case r.horizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
 			// The group is idle or moving, so an earlier round would not advance its horizon.
 		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
@@ -93,10 +93,10 @@ func (r *Repair) driveRounds(turn *int) time.Duration {
 	return roundInterval
 }
 
-// awaitHints postpones rounds by up to roundInterval while hints are in transit and clients are active. A round's
+// awaitHintedHandoff postpones rounds by up to roundInterval while hints are in transit and clients are active. A round's
 // merge would fetch the same records at many times the cost.
-func (r *Repair) awaitHints() {
-	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hintsInTransit(n.UID) }
+func (r *Repair) awaitHintedHandoff() {
+	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hasHintsInTransit(n.UID) }
 	for range roundInterval / retryPause {
 		hintsBesideClients := slices.ContainsFunc(r.cluster.View().Nodes, getsHints) && r.store.Throttle.IsBusy()
 		if !hintsBesideClients {
@@ -190,7 +190,7 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
 			began := run.Now()
-			reply, err := r.awaitStep(uid, m, g, closedAt)
+			reply, err := r.awaitRoundStep(uid, m, g, closedAt)
 			if err != nil && defences.AllOwners {
 				return reply.Lost, fmt.Errorf("step %d at %016x: %w", m.Step, uid, err)
 			}
@@ -206,10 +206,10 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return nil, nil
 }
 
-// awaitStep repeats a step's request to one owner until the step is done. The merge of a single partition may take
+// awaitRoundStep repeats a step's request to one owner until the step is done. The merge of a single partition may take
 // any time as long as it makes progress. A round that has already run for a long time also waits out a short
 // outage.
-func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
+func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
 	var done uint64 // merge progress, from 0 to fullMergeProgress
@@ -252,11 +252,11 @@ func (r *Repair) awaitStep(uid uint64, m replica.RoundStep, g cluster.Group, clo
 
 // keepRoundAlive sends the merge step to all owners other than except, which keeps the round from expiring there.
 // It returns an error unless all of them have finished merging.
-func (r *Repair) keepRoundAlive(m replica.RoundStep, except uint64) error {
+func (r *Repair) keepRoundAlive(m replica.RoundStep, skipUID uint64) error {
 	var unfinished error
 	m.Step = replica.RoundMerge
 	for _, uid := range m.Owners {
-		if uid == except {
+		if uid == skipUID {
 			continue
 		}
 		if _, err := r.RequestStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
@@ -296,18 +296,18 @@ func (r *Repair) RequestStep(uid uint64, m replica.RoundStep) (replica.RoundRepl
 	m.To = uid
 	m.Stamp = r.store.Clock.Now()
 	if uid == r.store.Self.UID {
-		reply := r.doStep(&m, r.requestDeadline())
+		reply := r.performRoundStep(&m, r.requestDeadline())
 		return reply, errs.FromStatus(reply.Status)
 	}
-	a := r.sendStep(uid, &m)
+	a := r.sendRoundStep(uid, &m)
 	// Decode the reply even after an error, because a rejection may list the lost partitions.
 	reply, err := replica.DecodeRoundReply(a.Body)
 	return reply, cmp.Or(a.Err, err)
 }
 
-// sendStep sends a round's step to another member. The timeout adapts to a slow disk, except for the merge step,
+// sendRoundStep sends a round's step to another member. The timeout adapts to a slow disk, except for the merge step,
 // which replies in time regardless of the disk.
-func (r *Repair) sendStep(uid uint64, m *replica.RoundStep) cluster.Answer {
+func (r *Repair) sendRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
 		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.requestDeadline())
@@ -353,9 +353,9 @@ func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon ui
 	}
 }
 
-// lowest returns the minimum of the last horizons and of the previous horizons of the partitions. A result is 0 if
+// minHorizons returns the minimum of the last horizons and of the previous horizons of the partitions. A result is 0 if
 // some partition has had no such round.
-func (h *recentHorizons) lowest(v *cluster.View, partitions ring.Set) (last, before uint64) {
+func (h *recentHorizons) minHorizons(v *cluster.View, partitions ring.Set) (last, before uint64) {
 	h.Lock()
 	defer h.Unlock()
 	if h.last == nil || h.epoch != v.Number || partitions.Len() == 0 {
@@ -378,29 +378,29 @@ const (
 	maxIdleIntervals      = 20
 )
 
-// dueGroups returns the groups for the next rounds: all groups whose horizon should advance, and some idle groups
+// groupsDueForRound returns the groups for the next rounds: all groups whose horizon should advance, and some idle groups
 // in rotation.
-func (r *Repair) dueGroups(v *cluster.View, turn *int) (due []cluster.Group) {
+func (r *Repair) groupsDueForRound(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
 	groups := r.DrivenGroups(v)
-	first := *turn
+	first := *nextIdleGroup
 	idle := 0
 	for i := range groups {
 		at := (first + i) % len(groups)
 		switch g := groups[at]; {
-		case r.idleHorizon(v, g) == 0:
+		case r.horizonIfIdle(v, g) == 0:
 			due = append(due, g)
 		case idle < max(idleRoundsPerInterval, len(groups)/maxIdleIntervals+1):
 			due = append(due, g)
 			idle++
-			*turn = at + 1
+			*nextIdleGroup = at + 1
 		}
 	}
 	return due
 }
 
-// idleHorizon returns a group's current horizon if advancing it would be useless, and 0 otherwise.
-func (r *Repair) idleHorizon(v *cluster.View, g cluster.Group) uint64 {
-	last, before := r.recentHorizons.lowest(v, g.Partitions)
+// horizonIfIdle returns a group's current horizon if advancing it would be useless, and 0 otherwise.
+func (r *Repair) horizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
+	last, before := r.recentHorizons.minHorizons(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
 		return last
@@ -411,13 +411,13 @@ func (r *Repair) idleHorizon(v *cluster.View, g cluster.Group) uint64 {
 // runRoutineRound runs a group's periodic round. It advances the horizon only if that is useful, and otherwise
 // repeats it.
 func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
-	if horizon := r.idleHorizon(v, g); horizon != 0 {
+	if horizon := r.horizonIfIdle(v, g); horizon != 0 {
 		return r.runRound(v, g, horizon)
 	}
 	if err := r.RunRound(v, g); err != nil {
 		return err
 	}
-	last, before := r.recentHorizons.lowest(v, g.Partitions)
+	last, before := r.recentHorizons.minHorizons(v, g.Partitions)
 	used := r.store.Clock.UsedUntil()
 	raisedOnceSinceLastWrite := before <= used && used < last
 	if !raisedOnceSinceLastWrite {
@@ -448,8 +448,8 @@ const (
 // errMergeTooSlow aborts a round so that it restarts with fewer partitions.
 var errMergeTooSlow = errors.New("the merge takes too long")
 
-// roundSizes holds the maximum number of partitions per round, for the owner groups that have such a limit.
-type roundSizes struct {
+// roundPartitionLimits holds the maximum number of partitions per round, for the owner groups that have such a limit.
+type roundPartitionLimits struct {
 	sync.Mutex
 	byOwners map[uint64]int
 }
@@ -477,7 +477,7 @@ func (r *Repair) nextRoundPartitions(v *cluster.View, g cluster.Group) ring.Set 
 }
 
 // isLimited reports whether the last round of g may have left partitions out for lack of time.
-func (s *roundSizes) isLimited(g cluster.Group) bool {
+func (s *roundPartitionLimits) isLimited(g cluster.Group) bool {
 	s.Lock()
 	defer s.Unlock()
 	return s.byOwners[ownersKey(g.Owners)] != 0
@@ -485,13 +485,13 @@ func (s *roundSizes) isLimited(g cluster.Group) bool {
 
 // adjustToMergeTime updates g's round size from the actual or estimated duration of the slowest merge. Only an
 // abandoned round reduces the size, because on a slow disk even the smallest round takes long.
-func (s *roundSizes) adjustToMergeTime(g cluster.Group, merge time.Duration, ended bool) {
+func (s *roundPartitionLimits) adjustToMergeTime(g cluster.Group, merge time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()
 	key := ownersKey(g.Owners)
 	size := max(int(float64(g.Partitions.Len())*float64(targetMergeTime)/float64(max(merge, targetMergeTime/roundSizeFactor))), 1)
 	switch old, limited := s.byOwners[key]; {
-	case !ended:
+	case !finished:
 		s.byOwners[key] = size
 	case limited && old > g.Partitions.Len():
 		// The limit exceeds the number of partitions, so it is no longer needed.
@@ -503,12 +503,12 @@ func (s *roundSizes) adjustToMergeTime(g cluster.Group, merge time.Duration, end
 
 // mergeProgress returns a merge's progress, from 0 to fullMergeProgress. others is the number of peers, and the
 // peer at index has been compared up to the token end.
-func mergeProgress(v *cluster.View, partitions ring.Set, index, others int, end uint64) uint64 {
+func mergeProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {
-		if lo, hi := v.Tokens(p); end >= lo {
-			done += float64(min(end, hi)-lo) / float64(hi-lo)
+		if lo, hi := v.Tokens(p); lastToken >= lo {
+			done += float64(min(lastToken, hi)-lo) / float64(hi-lo)
 		}
 	}
-	return uint64((float64(index) + done/float64(partitions.Len())) / float64(others) * fullMergeProgress)
+	return uint64((float64(peerIndex) + done/float64(partitions.Len())) / float64(peerCount) * fullMergeProgress)
 }

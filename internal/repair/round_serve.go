@@ -61,12 +61,12 @@ func (r *Repair) serveRound(q cluster.Request) {
 	if v == nil {
 		return
 	}
-	p := r.doStep(&m, q.Deadline)
+	p := r.performRoundStep(&m, q.Deadline)
 	q.Reply(p.Append(nil), nil)
 }
 
-// doStep performs one step of a horizon round on this node. It waits for a merge until the deadline at most.
-func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
+// performRoundStep performs one step of a horizon round on this node. It waits for a merge until the deadline at most.
+func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
 	// Keep only the bits of real partitions, because the message may append actors to the bitmap.
 	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
@@ -88,13 +88,13 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	case !slices.ContainsFunc(v.Groups(), isGroup):
 		err = errs.NotOwner
 	case m.Step == replica.RoundPromise:
-		dot.Actor, err = r.closeForRound(m, partitions)
+		dot.Actor, err = r.closeTimestampsForRound(m, partitions)
 		if errors.Is(err, errs.Damaged) {
 			// Report all incomplete partitions, so that the driver does not discover them a few at a time.
 			p.Lost = r.store.Damage.Incomplete()
 		}
 	case m.Step == replica.RoundHeal:
-		err = r.closeForRecovery(partitions, m.Horizon)
+		err = r.closeTimestampsForRecovery(partitions, m.Horizon)
 		if errors.Is(err, errs.Damaged) {
 			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
 		}
@@ -106,9 +106,9 @@ func (r *Repair) doStep(m *replica.RoundStep, deadline time.Time) (p replica.Rou
 	return p
 }
 
-// closeForRound performs a round's first step, which raises the closed timestamps. It returns this node's causal
+// closeTimestampsForRound performs a round's first step, which raises the closed timestamps. It returns this node's causal
 // actor if all its earlier actors ended below the horizon, and 0 otherwise.
-func (r *Repair) closeForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
+func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &roundState{
 		horizon:    m.Horizon,
 		partitions: partitions,
@@ -267,7 +267,7 @@ func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 		if !defences.Merge {
 			continue
 		}
-		err := r.exchangeAll(uid, chunk, stepTries, after)
+		err := r.exchangeAllChunks(uid, chunk, stepTries, after)
 		switch {
 		case err == nil || !defences.AllOwners:
 		case errors.Is(err, errs.NoSpace):

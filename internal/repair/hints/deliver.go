@@ -87,7 +87,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	case credit == 0 && f.marks:
 		// The dirty marks are already in flight.
 		return true
-	case credit > 0 && (!f.windowOpen() || walkAwaitsAnswers):
+	case credit > 0 && (!f.canSendMore() || walkAwaitsAnswers):
 		return true
 	}
 	began := run.Now()
@@ -138,7 +138,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 		return false
 	}
 	f.add(d)
-	if f.windowOpen() {
+	if f.canSendMore() {
 		h.handoff.Sent(owner)
 	}
 	return true
@@ -243,13 +243,13 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 		reply.Statuses = make([]replica.Status, d.hintCount())
 	}
 	began := run.Now()
-	deletes, size, retry := h.collectConfirmed(d, reply.Statuses)
+	deletes, size, retry := h.collectConfirmedHints(d, reply.Statuses)
 	shared, counts := h.collectConfirmedShares(d, reply.Statuses[len(d.hints):])
 	counts = append(counts, backlogDelta{d.owner, len(deletes), size})
 	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
 	for _, m := range sortedMarks(d.marks) {
-		deletes = append(deletes, h.markEntry(m, false))
+		deletes = append(deletes, h.dirtyMarkEntry(m, false))
 	}
 	d.worked += run.Since(began)
 	if err := h.store.WriteOutbox(deletes); err != nil {
@@ -274,9 +274,9 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// collectConfirmed returns the outbox entries that delete the delivered or permanently rejected hints, and the size
+// collectConfirmedHints returns the outbox entries that delete the delivered or permanently rejected hints, and the size
 // of these hints. retry is true if other hints must be sent again.
-func (h *Hints) collectConfirmed(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
+func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
 			h.yielder.Yield()
@@ -338,8 +338,8 @@ func (h *Hints) inFlightTo(owner uint64) *inFlightState {
 	return h.inFlight[owner]
 }
 
-// windowOpen reports whether another message may be sent before the next answer.
-func (f *inFlightState) windowOpen() bool {
+// canSendMore reports whether another message may be sent before the next answer.
+func (f *inFlightState) canSendMore() bool {
 	if f.messages == 0 {
 		return true
 	}
@@ -449,7 +449,7 @@ func (d *hintDelivery) hintCount() int {
 // may be hanging.
 func (h *Hints) collectConfirmedShares(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.shared {
-		done, size, retry := h.collectConfirmed(s, statuses)
+		done, size, retry := h.collectConfirmedHints(s, statuses)
 		statuses = statuses[len(s.hints):]
 		deletes = append(deletes, done...)
 		counts = append(counts, backlogDelta{s.owner, len(done), size})

@@ -47,8 +47,8 @@ type Hints struct {
 		inbox
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
-	// debt tracks how long pending has been non-empty.
-	debt pace.BacklogTimer
+	// backlogTimer tracks how long pending has been non-empty.
+	backlogTimer pace.BacklogTimer
 
 	// yielder lets other goroutines run after every yieldEvery hints.
 	yielder run.Courtesy
@@ -121,7 +121,7 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
 			h.handoff.Kept(hint.Target, 1, e.Size())
-			h.minSloppyStamp = min(h.minSloppyStamp, sloppyStamp(&hint))
+			h.minSloppyStamp = min(h.minSloppyStamp, sloppyHintTimestamp(&hint))
 			if hint.Counted {
 				// A sloppy-quorum hint may be the only copy of an acknowledged write, so it counts as data.
 				st.JoinFence.MarkHasData()
@@ -174,7 +174,7 @@ func (h *Hints) KeepSloppy(epoch uint64, rec replica.KeyRecord, owners []uint64,
 func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
 
 // BacklogAge returns how long this node has continuously held undelivered hints or dirty marks.
-func (h *Hints) BacklogAge() time.Duration { return h.debt.Age(run.Now()) }
+func (h *Hints) BacklogAge() time.Duration { return h.backlogTimer.Age(run.Now()) }
 
 // Has reports whether this node holds, for the given owner, a hint for the key or a dirty mark for its partition.
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
@@ -331,7 +331,7 @@ func (h *Hints) processInbox() {
 	// forwardToFallback sends writes to other nodes, and only the remaining writes are stored here.
 	keptHere := slices.DeleteFunc(in.writes, h.forwardToFallback)
 	h.save(keptHere, in.marks)
-	h.readdress()
+	h.readdressHints()
 	for _, call := range in.calls {
 		// Run the calls after saving, because a call must see the hints that were queued before it.
 		call()
@@ -394,5 +394,5 @@ func (h *Hints) publishBacklogs() {
 		all[uid] = Backlog{Hints: s.Hints + hints, Bytes: s.Bytes + bytes, Partitions: s.Partitions + marks}
 	}
 	h.pending.Store(&all)
-	h.debt.Set(run.Now(), len(all) > 0)
+	h.backlogTimer.Set(run.Now(), len(all) > 0)
 }

@@ -152,10 +152,10 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 		}
 	}
 	e := store.OutboxEntry{Key: key, Value: hint.StoreValue(), Version: old.Version, Present: true}
-	stamp := sloppyStamp(hint)
+	stamp := sloppyHintTimestamp(hint)
 	grown += e.Size()
 	if !g.readdressed {
-		tooLate := hint.Counted && h.isClosed(stamp)
+		tooLate := hint.Counted && h.isTimestampClosed(stamp)
 		if tooLate && defences.ClosedHints {
 			return replica.Behind
 		}
@@ -182,7 +182,7 @@ func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 			h.marks[m]++
 		} else {
 			added = append(added, m)
-			g.entries = append(g.entries, h.markEntry(m, true))
+			g.entries = append(g.entries, h.dirtyMarkEntry(m, true))
 		}
 	}
 	if err := h.store.WriteOutbox(g.entries); err != nil {
@@ -208,8 +208,8 @@ func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 	}
 }
 
-// markEntry returns the outbox entry that sets or deletes a dirty mark.
-func (h *Hints) markEntry(m replica.Mark, present bool) store.OutboxEntry {
+// dirtyMarkEntry returns the outbox entry that sets or deletes a dirty mark.
+func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.OutboxEntry {
 	// Treat a mark that cannot be read as never written.
 	e, _ := h.store.ReadOutbox(m.StoreKey())
 	e.Present = present

@@ -18,13 +18,13 @@ import (
 
 // CloseUpTo durably raises the closed timestamp of hints towards to, keeping it below every stored sloppy-quorum
 // hint, and returns the result. It fails with errs.Overloaded if the deadline passes first.
-func (h *Hints) CloseUpTo(to uint64, deadline time.Time) (uint64, error) {
-	return h.runInLoop(deadline, func() (uint64, error) { return h.closeUpTo(to) })
+func (h *Hints) CloseUpTo(target uint64, deadline time.Time) (uint64, error) {
+	return h.runInLoop(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
-// isClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the closed timestamp
+// isTimestampClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the closed timestamp
 // was lost, every hint is rejected until recovery sets a new one.
-func (h *Hints) isClosed(stamp uint64) bool {
+func (h *Hints) isTimestampClosed(stamp uint64) bool {
 	return stamp <= h.closedStamp || h.store.Damage.KeysLost()
 }
 
@@ -44,7 +44,7 @@ func (h *Hints) lowestSloppyStamp() (uint64, error) {
 				return 0, err
 			}
 			if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil {
-				lowest = min(lowest, sloppyStamp(&hint))
+				lowest = min(lowest, sloppyHintTimestamp(&hint))
 			}
 		}
 		h.minSloppyStamp = lowest
@@ -53,26 +53,26 @@ func (h *Hints) lowestSloppyStamp() (uint64, error) {
 	return h.minSloppyStamp, nil
 }
 
-func (h *Hints) closeUpTo(to uint64) (uint64, error) {
+func (h *Hints) raiseClosedTimestamp(target uint64) (uint64, error) {
 	lowest, err := h.lowestSloppyStamp()
 	if err != nil {
 		return 0, err
 	}
 	limit := lowest - 1
 	saved, _ := h.store.Keys.Number(store.KeyHintsClosed)
-	to = max(min(to, limit), h.closedStamp)
-	if to > saved {
-		if err := h.store.Keys.Set(store.Number(store.KeyHintsClosed, to)); err != nil {
+	target = max(min(target, limit), h.closedStamp)
+	if target > saved {
+		if err := h.store.Keys.Set(store.Number(store.KeyHintsClosed, target)); err != nil {
 			return 0, err
 		}
-		h.closedStamp = to
+		h.closedStamp = target
 	}
 	return min(h.closedStamp, limit), nil
 }
 
-// sloppyStamp returns the lowest timestamp in a sloppy-quorum hint, which the closed timestamp must stay below. It
+// sloppyHintTimestamp returns the lowest timestamp in a sloppy-quorum hint, which the closed timestamp must stay below. It
 // returns math.MaxUint64 for an ordinary hint.
-func sloppyStamp(hint *replica.Hint) uint64 {
+func sloppyHintTimestamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {
 		return math.MaxUint64
 	}
@@ -101,9 +101,9 @@ func needsReaddressing(place *store.Place, hint *replica.Hint) bool {
 	return ownersChanged && defences.Readdress
 }
 
-// readdress redirects sloppy-quorum hints to their keys' current owners, and deletes the hints and dirty marks for
+// readdressHints redirects sloppy-quorum hints to their keys' current owners, and deletes the hints and dirty marks for
 // former members.
-func (h *Hints) readdress() {
+func (h *Hints) readdressHints() {
 	v := h.cluster.View()
 	isMember := v != nil && v.Self >= 0
 	if !isMember || !v.Movable() || run.Now().Before(h.readdressAfter) {
@@ -208,7 +208,7 @@ func (h *Hints) dropDirtyMarks(gone func(uint64) bool) error {
 	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !gone(m.Target) })
 	var deletes []store.OutboxEntry
 	for _, m := range marks {
-		deletes = append(deletes, h.markEntry(m, false))
+		deletes = append(deletes, h.dirtyMarkEntry(m, false))
 	}
 	if err := h.store.WriteOutbox(deletes); err != nil {
 		return err

@@ -29,10 +29,10 @@ type MemberHealth struct {
 
 // Advice returns an error that tells the operator what to do, or nil if nothing is needed. seen has one entry per
 // member. archiveMayLag is true if the archive may lack much of the members' data.
-func (m *Mover) Advice(ctx context.Context, v *cluster.View, seen []MemberHealth, archiveMayLag bool) error {
-	s := &memberPoll{View: v, replies: make([]replica.Report, len(seen)), epochs: make([]uint64, len(seen)),
+func (m *Mover) Advice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
+	s := &memberPoll{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.Archives(), archiveMayLag: archiveMayLag}
-	for i, member := range seen {
+	for i, member := range health {
 		s.replies[i].Incomplete = member.Incomplete
 		if member.Answers {
 			s.epochs[i] = v.Number
@@ -57,20 +57,20 @@ func (s *memberPoll) missingMembers() []string {
 
 // needsForcedRecovery reports whether the cluster can continue without these members only by a forced recovery,
 // which may lose writes.
-func (s *memberPoll) needsForcedRecovery(gone []string) bool {
-	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, gone).Len() > 0
+func (s *memberPoll) needsForcedRecovery(goneIDs []string) bool {
+	return !s.hasMajority(1) || s.partitionsAtRisk(s.Ring, goneIDs).Len() > 0
 }
 
 // adviseRecovery returns advice if members are missing that cannot safely be removed, and nil otherwise.
 func (s *memberPoll) adviseRecovery() error {
-	gone := s.missingMembers()
-	if len(gone) == 0 || !s.needsForcedRecovery(gone) {
+	goneIDs := s.missingMembers()
+	if len(goneIDs) == 0 || !s.needsForcedRecovery(goneIDs) {
 		return nil
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, "+
-		"which may lose acknowledged writes", strings.Join(gone, " "))
+		"which may lose acknowledged writes", strings.Join(goneIDs, " "))
 	// Expel fails if only proxies or standbys would remain.
-	_, _, refused := s.Expel(gone...)
+	_, _, refused := s.Expel(goneIDs...)
 	switch {
 	case refused != nil && s.archives:
 		recovery = errUseArchive
@@ -82,7 +82,7 @@ func (s *memberPoll) adviseRecovery() error {
 		recovery = wording.Errorf("%w; only if the archive is of no use, %w, also from the archive's latest state", errUseArchive, recovery)
 	}
 	return wording.Errorf("the cluster cannot do without %s: start each with its own directory; if those are gone for good, %w",
-		strings.Join(gone, ", "), recovery)
+		strings.Join(goneIDs, ", "), recovery)
 }
 
 // errUseArchive advises a restore, which is preferred to a forced recovery because the archive contains the writes
@@ -100,24 +100,24 @@ var errCheckArchive = wording.Errorf("the archive may lack much, so stop no memb
 // adviseRemoval returns advice to restart or remove the missing members, or nil if there are none. It assumes that
 // removing them is safe.
 func (s *memberPoll) adviseRemoval() error {
-	gone := slices.DeleteFunc(s.missingMembers(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
-	if len(gone) == 0 {
+	goneIDs := slices.DeleteFunc(s.missingMembers(), func(id string) bool { return s.Standing(s.Ring.Index(id)).Lost })
+	if len(goneIDs) == 0 {
 		return nil
 	}
-	removal := wording.Errorf("{DB.Remove of|'kvctl remove} %s{|'}", gone[0])
+	removal := wording.Errorf("{DB.Remove of|'kvctl remove} %s{|'}", goneIDs[0])
 	each := "it"
-	if len(gone) > 1 {
+	if len(goneIDs) > 1 {
 		// Remove the members together, because removing just one would wait for the other missing members.
-		removal = wording.Errorf("{DB.Change with Remove of|'kvctl change --remove} %s{|'}", strings.Join(gone, ","))
+		removal = wording.Errorf("{DB.Change with Remove of|'kvctl change --remove} %s{|'}", strings.Join(goneIDs, ","))
 	}
-	down := slices.DeleteFunc(slices.Clone(gone), func(id string) bool { return slices.Contains(s.replaced, id) })
+	down := slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool { return slices.Contains(s.replaced, id) })
 	if len(down) > 1 {
 		each = "each"
 	}
 	if len(down) == 0 {
 		return wording.Errorf("wait for %s, started with an empty directory: "+
 			"such a node takes its old place once the members count the old one as dead, "+
-			"or its log says why not; to do without it, stop it and use %w", strings.Join(gone, ", "), removal)
+			"or its log says why not; to do without it, stop it and use %w", strings.Join(goneIDs, ", "), removal)
 	}
 	return wording.Errorf("no answer from %s: start %s, with an empty directory if its own is lost; if gone for good, use %w",
 		strings.Join(down, ", "), each, removal)
@@ -184,9 +184,9 @@ func (m *Mover) requestLossReports(v *cluster.View, key string) func(context.Con
 // more often a broken link than lost nodes, and a data centre that is removed while it runs keeps acknowledging
 // writes.
 func (s *memberPoll) withLinkOutageWarning(advice error) error {
-	gone := s.missingMembers()
+	goneIDs := s.missingMembers()
 	for _, n := range s.Nodes {
-		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(gone, other.ID) }
+		answers := func(other cluster.Node) bool { return other.Centre == n.Centre && !slices.Contains(goneIDs, other.ID) }
 		if advice != nil && !slices.ContainsFunc(s.Nodes, answers) {
 			return wording.Errorf("all of data centre %q is silent, so check the link first: "+
 				"calls at {LocalQuorum|level local_quorum} do not need it, "+

@@ -61,20 +61,20 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 
 // Agree repeatedly calls step with the newest view and proposes the epoch that step returns. It stops when step
 // returns an error, or a nil epoch to show that its goal is reached. See topology.Agent.Propose for despite.
-func (m *Mover) Agree(ctx context.Context, step func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
-	return m.proposeUntilAgreed(ctx, versionWaitTimeout, step, despite...)
+func (m *Mover) Agree(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
+	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, despite...)
 }
 
 // proposeUntilAgreed implements Agree. It waits up to versionTimeout to learn the members' versions.
 func (m *Mover) proposeUntilAgreed(
-	ctx context.Context, versionTimeout time.Duration, step func(*cluster.View) (*topology.Epoch, error), despite ...string,
+	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string,
 ) error {
 	for began := run.Now(); ; {
 		v, err := m.memberView()
 		if err != nil {
 			return err
 		}
-		next, err := step(v)
+		next, err := nextEpoch(v)
 		if next == nil || err != nil {
 			return err
 		}

@@ -63,9 +63,9 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
 		return c.progress, false, wording.Errorf("%w; the change goes on until it ends "+
-			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitingSuffix())
+			"or {DB.AbortChange is called|'kvctl abort' stops it}%s", err, c.waitReasonSuffix())
 	case err != nil && ctx.Err() != nil:
-		return c.progress, false, fmt.Errorf("%w%s", err, c.waitingSuffix())
+		return c.progress, false, fmt.Errorf("%w%s", err, c.waitReasonSuffix())
 	case err != nil:
 		return c.progress, false, err
 	case done:
@@ -105,7 +105,7 @@ func (c *Change) declareUnresponsiveLost(ctx context.Context, s *memberPoll) err
 	return nil
 }
 
-func (c *Change) waitingSuffix() string {
+func (c *Change) waitReasonSuffix() string {
 	if c.progress.Waiting == "" {
 		return ""
 	}
@@ -178,7 +178,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
-		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(ownJoinHolds(v), c.holding...))))
+		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinersHeldByThisNode(v), c.holding...))))
 	}, away...)
 }
 
@@ -205,9 +205,9 @@ func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 
 // proposeGoals makes the cluster agree on the change's goals. Members being removed are declared lost if they do
 // not answer or are listed in behind.
-func (c *Change) proposeGoals(ctx context.Context, behind ...string) error {
+func (c *Change) proposeGoals(ctx context.Context, laggingIDs ...string) error {
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
-	away = sortedUnique(append(away, behind...))
+	away = sortedUnique(append(away, laggingIDs...))
 	if err == nil && s.partitionsAtRisk(s.Ring, away).Len() > s.partitionsAtRisk(s.Ring, nil).Len() {
 		err = majorityLostError(s.adviseRecovery())
 	}
@@ -220,7 +220,7 @@ func (c *Change) proposeGoals(ctx context.Context, behind ...string) error {
 		if v.Pursues(goals) {
 			return nil, nil
 		}
-		return c.withGoals(v, goals)
+		return c.epochWithGoals(v, goals)
 	})
 	if c.mover.cluster.View().Self < 0 {
 		// This node has already finished leaving, so an error only means that it is no longer a member.
@@ -230,9 +230,9 @@ func (c *Change) proposeGoals(ctx context.Context, behind ...string) error {
 	return err
 }
 
-// withGoals returns the epoch to propose. It rechecks the replica count against the current epoch, so that the
+// epochWithGoals returns the epoch to propose. It rechecks the replica count against the current epoch, so that the
 // second of two concurrent changes takes the first into account.
-func (c *Change) withGoals(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
+func (c *Change) epochWithGoals(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
 	next, err := classifyTopologyError(v.WithChange(goals))
 	if err != nil {
 		return nil, err
@@ -337,7 +337,7 @@ func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) 
 	}
 	next, report, err := e.PlanMove()
 	if err == nil && r.KeepReplicas && describeReplicaShortfall(e.Ring, next.Target()) != "" {
-		err = errShortfall(describeReplicaShortfall(e.Ring, next.Target()))
+		err = replicaShortfallError(describeReplicaShortfall(e.Ring, next.Target()))
 	}
 	return next, report, err
 }

@@ -95,7 +95,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	}
 	// No horizon round has a horizon above this timestamp, and no write in flight is below it.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampIn(-m.life.MaxRequest))
-	if next != nil && s.awaitsFullStop(next) {
+	if next != nil && s.shouldAwaitClusterShutdown(next) {
 		next = nil
 	}
 	switch {
@@ -124,7 +124,7 @@ func driverRank(v *cluster.View) int {
 // withoutStaleJoinHolds returns an epoch that releases the joining nodes that this node holds back for calls that
 // have ended. It returns nil if there are none.
 func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
-	own := ownJoinHolds(v)
+	own := joinersHeldByThisNode(v)
 	m.mu.Lock()
 	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.holds, id) })
 	m.mu.Unlock()
@@ -134,7 +134,7 @@ func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
 	return next
 }
 
-func ownJoinHolds(v *cluster.View) (ids []string) {
+func joinersHeldByThisNode(v *cluster.View) (ids []string) {
 	for _, h := range v.Holds {
 		if h.By == v.Members[v.Self].UID {
 			ids = append(ids, h.ID)

@@ -56,10 +56,10 @@ type Mover struct {
 	started       time.Time
 	// stopID is 0 until the node starts to shut down, and then identifies this process.
 	stopID atomic.Uint64
-	// awaitFullStopUntil is the time until which this node's handover may wait to see whether all instances stop.
+	// awaitClusterShutdownUntil is the time until which this node's handover may wait to see whether all instances stop.
 	// It is nil before shutdown.
-	awaitFullStopUntil atomic.Pointer[time.Time]
-	heldBack           atomic.Bool // set by SetHeldBack
+	awaitClusterShutdownUntil atomic.Pointer[time.Time]
+	readinessWithheld         atomic.Bool // set by SetHeldBack
 	// optionsErr is the reason why this node's changed options are not agreed yet.
 	optionsErr atomic.Pointer[error]
 
@@ -106,7 +106,7 @@ func (m *Mover) Start() {
 	m.life.Go(m.streamLoop)
 	m.life.Go(m.absenceLoop)
 	var last Options
-	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.optionsAreNew(v) {
+	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.haveOptionsChanged(v) {
 		last = m.lastAppliedOptions(v)
 		m.optionsAgreed = make(chan struct{})
 	}

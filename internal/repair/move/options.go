@@ -76,7 +76,7 @@ func (m *Mover) CheckOptions(v *cluster.View) error {
 	return nil
 }
 
-func (m *Mover) optionsAreNew(v *cluster.View) bool {
+func (m *Mover) haveOptionsChanged(v *cluster.View) bool {
 	o := m.cfg.Options
 	last := m.lastAppliedOptions(v)
 	return o.Zone != last.Zone || o.Weight != last.Weight || m.changeForOptions(v, last).Goals != nil

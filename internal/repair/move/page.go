@@ -22,8 +22,8 @@ import (
 type partitionCursor struct {
 	next uint64 // the first token that is not streamed yet
 	done bool
-	// first is the UID of the source that a rebuild found to have the highest horizon, or 0.
-	first uint64
+	// firstSourceUID is the UID of the source that a rebuild found to have the highest horizon, or 0.
+	firstSourceUID uint64
 	// horizon holds the highest closed timestamp of all sources, and the lowest horizon of the sources that sent
 	// full pages.
 	horizon replica.Horizon
@@ -115,7 +115,7 @@ type pageRequest struct {
 	partition      int
 	lo, hi         uint64
 	bytes, largest uint64 // see replica.Pull
-	first          uint64 // see partitionCursor.first
+	firstSourceUID uint64 // see partitionCursor.first
 	step           pace.Step
 }
 
@@ -128,10 +128,10 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg := &page{partition: p, step: r.step, after: partitionCursor{first: r.first}, bulk: replyBufferPool.Get().(*replyBuffer)}
+	pg := &page{partition: p, step: r.step, after: partitionCursor{firstSourceUID: r.firstSourceUID}, bulk: replyBufferPool.Get().(*replyBuffer)}
 	from := streamSources(x.view, p)
 	if x.rebuild != nil {
-		from = x.rebuildSources(p, r.first)
+		from = x.rebuildSources(p, r.firstSourceUID)
 	} else if puller, ok := x.localRelaySource(p, from); ok {
 		from = slices.Insert(from, 0, puller)
 	}
@@ -160,7 +160,7 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 			// The first source may be a stale copy with values that this source has purged. Start again with this
 			// source first.
 			pg.free()
-			r.first = a.source.UID
+			r.firstSourceUID = a.source.UID
 			return x.fetchPage(r)
 		}
 		pg.accountReply(&a)
@@ -294,11 +294,11 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 
 // store adds the page to the intake, except for the records that aside accepts. The returned count includes those
 // records.
-func (pg *page) store(in *store.Intake, aside *recordsAboveHorizon) (records int, err error) {
+func (pg *page) store(in *store.Intake, forWAL *recordsAboveHorizon) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {
 		r := &pg.records[i]
-		if aside != nil && aside.tryAdd(r, pg.after.horizon.Recorded) {
+		if forWAL != nil && forWAL.tryAdd(r, pg.after.horizon.Recorded) {
 			continue
 		}
 		err = in.Add(r)

@@ -37,7 +37,7 @@ func describeReplicaShortfall(before, after *ring.Ring) string {
 	return fmt.Sprintf("the change leaves each key with %d of the %d replicas that are wanted", held, wanted)
 }
 
-func errShortfall(why string) error {
+func replicaShortfallError(why string) error {
 	return errs.Invalidf("%s, which {Change.KeepReplicas|--keep-replicas} forbids; add a node first, or in the same change", why)
 }
 
@@ -51,7 +51,7 @@ func (m *Mover) checkReplicaCount(next *topology.Epoch, refuse bool) error {
 	switch why := describeReplicaShortfall(next.Ring, after); {
 	case why == "":
 	case refuse:
-		return errShortfall(why)
+		return replicaShortfallError(why)
 	default:
 		m.life.Logger.Warn("kvstore: " + why + "; add nodes to get them back")
 	}
@@ -77,7 +77,7 @@ func EstimateComparisons(next *topology.Epoch) (replicas int, bytes int64) {
 		for _, i := range next.Pullers(p) {
 			if slices.Contains(owners, i) {
 				replicas++
-				bytes += int64(emptyPageBytes*(len(owners)-1))
+				bytes += int64(emptyPageBytes * (len(owners) - 1))
 			}
 		}
 	}

@@ -183,12 +183,12 @@ func (s *memberPoll) unresponsiveAmong(ids []string) []string {
 // partitionsAtRisk returns the partitions that may lose acknowledged writes. In these, a majority of the owners in
 // r is lost, is listed in gone, or has lost data that it cannot recover without such owners. It checks all owners
 // together, and each data centre with several owners.
-func (s *memberPoll) partitionsAtRisk(r *ring.Ring, gone []string) ring.Set {
+func (s *memberPoll) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0
 		incomplete := 0
 		for _, i := range owners {
-			if s.Standing(int(i)).Lost || slices.Contains(gone, s.Nodes[i].ID) {
+			if s.Standing(int(i)).Lost || slices.Contains(goneIDs, s.Nodes[i].ID) {
 				away++
 			} else if ring.Set(s.replies[i].Incomplete).Has(p) {
 				incomplete++

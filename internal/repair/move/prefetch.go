@@ -141,8 +141,8 @@ func (f *pagePrefetcher) next() *page {
 }
 
 // finishPage releases a page, adapts the window to the time that fetching and storing it took, and pauses.
-func (f *pagePrefetcher) finishPage(pg *page, worked, pause time.Duration) {
-	f.window.NoteReply(pg.took, worked+pause, f.mover.store.Throttle.IsCPUSaturated())
+func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
+	f.window.NoteReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
 		// Let pages grow only if twice the bytes would still leave time for gossip on the link, however long the page's
 		// timeout is.
@@ -191,12 +191,12 @@ func (f *pagePrefetcher) fetchAhead() {
 func (f *pagePrefetcher) requestFor(pc *pendingRange) pageRequest {
 	_, size := f.windowAndPageSize()
 	return pageRequest{
-		partition: pc.partition,
-		lo:        pc.lo,
-		hi:        pc.hi,
-		first:     f.returned[pc.partition].first,
-		bytes:     size,
-		step:      f.allowance.Next(),
+		partition:      pc.partition,
+		lo:             pc.lo,
+		hi:             pc.hi,
+		firstSourceUID: f.returned[pc.partition].firstSourceUID,
+		bytes:          size,
+		step:           f.allowance.Next(),
 	}
 }
 
@@ -226,7 +226,7 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	if pg.after.next <= r.hi && used+r.bytes <= r.largest {
 		r.lo = pg.after.next
 		r.largest -= used
-		r.first = pg.after.first
+		r.firstSourceUID = pg.after.firstSourceUID
 		rest := f.fetchRange(r)
 		got.rest = &rest
 	}
@@ -244,13 +244,13 @@ type densityEstimator struct {
 
 // add updates the estimate with one page. short is true if the page ended before its range did, which discards the
 // earlier samples. An oversized record still takes only one page, so bytes is capped at the requested size.
-func (d *densityEstimator) add(tokens, bytes, asked uint64, short bool) {
+func (d *densityEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
 		recovery = 1.02
 	)
 	bytes = min(bytes, asked)
-	if short {
+	if endedEarly {
 		*d = densityEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
 	}
 	d.tokens = kept*d.tokens + float64(tokens)
@@ -313,11 +313,11 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 
 // pauseAfterPage returns how long to pause after a page that took the duration worked to store. The pause also
 // relieves the sources.
-func (x *streamPass) pauseAfterPage(pg *page, worked time.Duration) time.Duration {
+func (x *streamPass) pauseAfterPage(pg *page, storeTime time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0
 	}
-	rest := max(pg.pause, x.mover.store.Throttle.PauseAfter(pacingJob(x.rebuild != nil), worked))
+	rest := max(pg.pause, x.mover.store.Throttle.PauseAfter(pacingJob(x.rebuild != nil), storeTime))
 	return min(rest, transferTime(int64(max(pg.bytes, smallPageBytes)), minBytesPerSecond))
 }
 

@@ -75,9 +75,9 @@ func (m *Mover) RewindRebuild(partitions ring.Set) {
 
 // rebuildSources returns the owners from which to rebuild partition p. The owner whose UID is first is moved to the
 // front.
-func (x *streamPass) rebuildSources(p int, first uint64) []cluster.Target {
+func (x *streamPass) rebuildSources(p int, firstSourceUID uint64) []cluster.Target {
 	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[p], t.UID) })
-	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == first }); i > 0 {
+	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == firstSourceUID }); i > 0 {
 		from[0], from[i] = from[i], from[0]
 	}
 	return from
@@ -103,8 +103,8 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 				return err
 			}
 			x.rebuild.Stored(records, pg.bytes)
-			worked := run.Since(began)
-			f.finishPage(pg, worked, x.pauseAfterPage(pg, worked))
+			storeTime := run.Since(began)
+			f.finishPage(pg, storeTime, x.pauseAfterPage(pg, storeTime))
 		}
 		return nil
 	})

@@ -24,32 +24,32 @@ type Loss struct {
 
 // Recover expels permanently lost members, even though that may lose writes, and waits until the remaining data is
 // replicated again. See kvstore.DB.ForceRecoverWithDataLoss.
-func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err error) {
+func (m *Mover) Recover(ctx context.Context, goneIDs []string) (loss Loss, err error) {
 	for began := run.Now(); ; {
 		v := m.cluster.View()
 		if v == nil || v.Self < 0 {
 			return loss, m.cluster.NotReady()
 		}
-		if done, err := checkMembersToExpel(v, gone, loss.Ring != nil); err != nil {
+		if done, err := checkMembersToExpel(v, goneIDs, loss.Ring != nil); err != nil {
 			return loss, err
 		} else if done {
 			if loss.Ring == nil {
 				// An earlier call has already expelled the members.
-				loss = m.pollMembers(ctx, v).lossWithout(gone)
+				loss = m.pollMembers(ctx, v).lossWithout(goneIDs)
 			}
 			break
 		}
 		s := m.pollMembers(ctx, v)
-		if rest := s.withoutReplacements(gone); len(rest) > 0 && len(rest) < len(gone) {
-			gone = rest
+		if rest := s.withoutReplacements(goneIDs); len(rest) > 0 && len(rest) < len(goneIDs) {
+			goneIDs = rest
 			continue
 		}
-		waiting, err := s.checkRecovery(gone)
+		waiting, err := s.checkRecovery(goneIDs)
 		// Compute the loss even if this call has to wait, because a call at another member may finish the recovery
 		// in the meantime.
-		loss = s.lossWithout(gone)
+		loss = s.lossWithout(goneIDs)
 		if err == nil && waiting == nil {
-			err = m.expel(ctx, s, gone)
+			err = m.expel(ctx, s, goneIDs)
 			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
 				waiting = fmt.Errorf("%w: %w", errs.NotReady, err)
 				err = nil
@@ -67,7 +67,7 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 		}
 	}
 	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost",
-		"members", gone, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
+		"members", goneIDs, "partitions", loss.Unsure.Len(), "without any copy", loss.Gone.Len())
 	c := &Change{mover: m, began: run.Now(), agreed: true}
 	v := m.cluster.View()
 	for i, member := range v.Members {
@@ -89,8 +89,8 @@ func (m *Mover) Recover(ctx context.Context, gone []string) (loss Loss, err erro
 
 // withoutReplacements removes from gone the members that an empty node has already replaced. The replacement stays,
 // and gets its data once the other members are expelled.
-func (s *memberPoll) withoutReplacements(gone []string) []string {
-	return slices.DeleteFunc(slices.Clone(gone), func(id string) bool {
+func (s *memberPoll) withoutReplacements(goneIDs []string) []string {
+	return slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool {
 		i := s.Ring.Index(id)
 		if i < 0 || s.epochs[i] == 0 {
 			return false
@@ -103,12 +103,12 @@ func (s *memberPoll) withoutReplacements(gone []string) []string {
 
 // checkMembersToExpel returns an error unless gone names only other members, and reports whether all of them are
 // expelled. If polled is true, an earlier poll has seen them, and they may have been removed since.
-func checkMembersToExpel(v *cluster.View, gone []string, polled bool) (expelled bool, err error) {
-	if len(gone) == 0 {
+func checkMembersToExpel(v *cluster.View, goneIDs []string, polled bool) (expelled bool, err error) {
+	if len(goneIDs) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
 	}
 	expelled = true
-	for _, id := range gone {
+	for _, id := range goneIDs {
 		i := v.Ring.Index(id)
 		dismissed := i < 0 || (v.Standing(i).Joining && v.Standing(i).Leaving)
 		switch {
@@ -127,26 +127,26 @@ var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing
 
 // checkRecovery returns refused if a forced recovery is unnecessary or names the wrong members, and waiting if it
 // is too early for one.
-func (s *memberPoll) checkRecovery(gone []string) (waiting, refused error) {
+func (s *memberPoll) checkRecovery(goneIDs []string) (waitErr, rejectErr error) {
 	for i, n := range s.Nodes {
-		switch named, r := slices.Contains(gone, n.ID), s.reports[i]; {
+		switch named, r := slices.Contains(goneIDs, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
 			return nil, errs.Invalidf("%s is not gone: it answers; %w", n.ID,
 				cmp.Or(s.adviseRecovery(), s.adviseRemoval(), errNobodyMissing))
 		case named && !r.Dead:
-			waiting = fmt.Errorf("%w: %s has not been silent for long, or other members hear from it", errs.NotReady, n.ID)
+			waitErr = fmt.Errorf("%w: %s has not been silent for long, or other members hear from it", errs.NotReady, n.ID)
 		case !named && r.Dead && !s.Standing(i).Lost:
 			return nil, errs.Invalidf("%s is dead too; %w", n.ID, cmp.Or(s.adviseRecovery(), s.adviseRemoval()))
 		case !named && !r.Answered && !s.Standing(i).Lost:
-			waiting = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other",
+			waitErr = fmt.Errorf("%w: %s does not answer; all that are left must run this version and reach each other",
 				errs.NotReady, n.ID)
 		}
 	}
-	if !s.needsForcedRecovery(gone) && (waiting == nil || len(s.unresponsiveAmong(s.memberIDs())) == len(gone)) {
+	if !s.needsForcedRecovery(goneIDs) && (waitErr == nil || len(s.unresponsiveAmong(s.memberIDs())) == len(goneIDs)) {
 		return nil, errs.Invalidf("most members, and enough owners of every key, are there, "+
 			"so no write made at {Quorum|quorum} need be lost; %w", cmp.Or(s.adviseRemoval(), errNobodyMissing))
 	}
-	return waiting, nil
+	return waitErr, nil
 }
 
 func (s *memberPoll) memberIDs() (ids []string) {
@@ -158,23 +158,23 @@ func (s *memberPoll) memberIDs() (ids []string) {
 
 // lossWithout returns the data that may be lost without the given members. It also considers the new owners of a
 // move, because the lost members may have completed that move.
-func (s *memberPoll) lossWithout(gone []string) Loss {
-	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(gone, s.Nodes[i].ID) }
-	return Loss{s.Ring, s.partitionsAtRisk(s.Ring, gone).Union(s.partitionsAtRisk(s.Target(), gone)),
+func (s *memberPoll) lossWithout(goneIDs []string) Loss {
+	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(goneIDs, s.Nodes[i].ID) }
+	return Loss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
 // expel proposes, or forces, the epoch that expels the members in gone. It also expels unresponsive members that
 // were declared lost earlier.
-func (m *Mover) expel(ctx context.Context, s *memberPoll, gone []string) error {
+func (m *Mover) expel(ctx context.Context, s *memberPoll, goneIDs []string) error {
 	v := s.View
-	gone = slices.Clone(gone)
+	goneIDs = slices.Clone(goneIDs)
 	for i, n := range v.Nodes {
 		if v.Standing(i).Lost && !s.reports[i].Answered {
-			gone = append(gone, n.ID)
+			goneIDs = append(goneIDs, n.ID)
 		}
 	}
-	next, forced, err := v.Expel(gone...)
+	next, forced, err := v.Expel(goneIDs...)
 	if err != nil {
 		return errs.Invalidf("%w", err)
 	}

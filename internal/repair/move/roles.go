@@ -72,7 +72,7 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 
 // SetHeldBack records whether this node tells its platform that it is not ready because of a MissingOwner. The
 // members then replace that owner immediately, because a deployment or scaling step is waiting.
-func (m *Mover) SetHeldBack(held bool) { m.heldBack.Store(held) }
+func (m *Mover) SetHeldBack(held bool) { m.readinessWithheld.Store(held) }
 
 func (m *Mover) currentAbsences() fleet.Absences {
 	m.mu.Lock()
@@ -93,7 +93,7 @@ func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 	}
 	b, _ := json.Marshal(fleet.Instance{Policy: m.cfg.Policy, Weight: m.cfg.Options.Weight, Stop: m.stopID.Load(), Ready: m.cluster.Ready(),
 		Uptime: run.Since(m.started), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: free, Missed: m.currentAbsences(),
-		HeldBack: m.heldBack.Load(), Patient: m.mayAwaitFullStop()})
+		HeldBack: m.readinessWithheld.Load(), Patient: m.mayAwaitClusterShutdown()})
 	return string(b)
 }
 
@@ -134,9 +134,9 @@ func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 	return fleet.PlanRoles(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
-// awaitsFullStop reports whether the epoch next should be delayed because all instances may be about to stop. See
+// shouldAwaitClusterShutdown reports whether the epoch next should be delayed because all instances may be about to stop. See
 // fleet.AwaitsFullStop.
-func (s *memberPoll) awaitsFullStop(next *topology.Epoch) bool {
+func (s *memberPoll) shouldAwaitClusterShutdown(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
 	return err == nil && fleet.AwaitsFullStop(s.Epoch, next, members)
 }
@@ -173,10 +173,10 @@ const (
 // Stopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stopID.Load() != 0 }
 
-// fullStopTimeout returns how long a stopping node's handover may wait to see whether all instances stop. It is a
+// clusterShutdownWaitTime returns how long a stopping node's handover may wait to see whether all instances stop. It is a
 // third of the available time. A waiting handover took less than that, so the rest is enough to finish it, or even
 // to repeat it.
-func (m *Mover) fullStopTimeout(ctx context.Context) time.Duration {
+func (m *Mover) clusterShutdownWaitTime(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
 		within = min(within, deadline.Sub(run.Now()))
@@ -184,8 +184,8 @@ func (m *Mover) fullStopTimeout(ctx context.Context) time.Duration {
 	return within / 3
 }
 
-func (m *Mover) mayAwaitFullStop() bool {
-	until := m.awaitFullStopUntil.Load()
+func (m *Mover) mayAwaitClusterShutdown() bool {
+	until := m.awaitClusterShutdownUntil.Load()
 	return until != nil && run.Now().Before(*until)
 }
 
@@ -193,7 +193,7 @@ func (m *Mover) mayAwaitFullStop() bool {
 // what it was waiting for. It also returns the last view that it checked, which may be nil. checkSafe must call
 // kvstore.Status.CheckSafeToStop for this node.
 func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context) error) (*cluster.View, error) {
-	m.awaitFullStopUntil.Store(new(run.Now().Add(m.fullStopTimeout(ctx))))
+	m.awaitClusterShutdownUntil.Store(new(run.Now().Add(m.clusterShutdownWaitTime(ctx))))
 	m.stopID.Store(m.store.Self.Actor | 1)
 	var waiting error
 	logAt := run.Now().Add(firstStopLogDelay)

@@ -149,8 +149,8 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 			reached[pg.partition] = pg.after
 			size += pg.bytes
 			x.countStoredPage(pg, records)
-			worked := run.Since(began)
-			f.finishPage(pg, worked, max(x.pauseAfterPage(pg, worked), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
+			storeTime := run.Since(began)
+			f.finishPage(pg, storeTime, max(x.pauseAfterPage(pg, storeTime), transferTime(int64(pg.bytes), x.mover.cfg.BytesPerSecond)))
 		}
 		return nil
 	})
