@@ -36,8 +36,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 			q.Answer(replica.Stale)
 			return false
 		}
-		// reportLostRecords reads the disk for records below the horizon. The connection's reader must not block, so
-		// continue on a worker.
+		// reportLostRecords reads from disk for each record that this node should already have. Continue on a
+		// worker goroutine, because the goroutine that reads the connection must not block.
 		if !q.Waited() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
 			q.ServeOnWorker(r.serveBatch)
 			return false
@@ -83,7 +83,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	}
 	if b.Exchanged {
 		p.Credit = r.store.Throttle.GrantCredit(job, len(q.Body), 0)
-		// Extend the session, so that it outlasts the pause that the credit imposes on the sender.
+		// The flow-control credit tells the sender to pause. Extend the session so that it does not expire during
+		// that pause.
 		r.sessions.findAndExtend(b.Session, p.Credit.After, q.Deadline)
 	} else {
 		p.Credit = r.store.Throttle.GrantCredit(job, len(q.Body), run.Since(began))
@@ -95,8 +96,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 // forwardTimeout limits how long the reply to a shared batch waits for the owners that the batch was forwarded to.
 const forwardTimeout = 2 * time.Second
 
-// serveSharedBatch stores hints from another data centre, and forwards to the other local owners the hints that are
-// also meant for them. It replies for all these owners, with the smallest of their credits.
+// serveSharedBatch stores a batch of hints from another data centre. Hints that are also meant for other owners in
+// this data centre are forwarded to them. A single reply reports the results of all these owners.
 func (r *Repair) serveSharedBatch(q cluster.Request) {
 	b, err := replica.DecodeSharedBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
@@ -122,8 +123,8 @@ func (r *Repair) serveSharedBatch(q cluster.Request) {
 	}
 }
 
-// forwardShare sends an owner its part of a shared batch. to is nil if the owner is down. done always gets a status
-// for each record.
+// forwardShare forwards to one owner the hints of a shared batch that are meant for it. The node is nil if the
+// owner is down. done receives a status for each record, even after a failure.
 func (r *Repair) forwardShare(to *cluster.Node, share replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
 	records := len(share.Records)
 	answer := func(a cluster.Answer) {

@@ -33,20 +33,20 @@ const (
 // A peerState is the state that catchUpLoop keeps for one other owner.
 type peerState struct {
 	uid uint64
-	// Partitions with repair requests have their own pass, separate from routine anti-entropy, because the node is
-	// not ready until they are repaired.
+	// requested and routine track the progress of requested repairs and of periodic anti-entropy. They are separate
+	// because requested repairs are urgent: the node is not ready until they finish.
 	requested, routine exchangePass
 	deletes            deletePass
-	// harmlessOffsets holds the checksum differences for which an exchange found the records equal. While such a
-	// difference stays the same, both sides have logged the same writes since.
+	// harmlessOffsets remembers checksum mismatches that turned out to be false alarms, because the records were
+	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
 	harmlessOffsets checksumOffsets
 	lastRoutineAt   time.Time
 	postponements   int
 }
 
-// catchUpLoop runs anti-entropy on the records above the horizon. Each iteration exchanges the partitions that have
-// repair requests with all their owners. It then picks one peer and exchanges the partitions whose checksums
-// differ.
+// catchUpLoop runs anti-entropy on recent records, those newer than the tombstone GC horizon. Each iteration first
+// repairs the partitions in which this node is known to have missed writes. It then picks one peer and repairs the
+// partitions whose checksums differ from that peer's.
 func (r *Repair) catchUpLoop() {
 	all := map[uint64]*peerState{}
 	for nextRunAt := run.Now().Add(catchUpInterval + r.store.Self.Jitter()); !r.life.Stopped(); {
@@ -76,9 +76,11 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitNextCatchUp waits for the next iteration of catchUpLoop, and returns the Purpose of its requested exchanges.
-// After a recovery it returns as soon as the cutoff has passed the missed writes, because the node is unhealthy
-// until they are repaired.
+// awaitNextCatchUp waits until nextRunAt, and returns the purpose for the next requested repairs.
+//
+// If a recovery from data loss finishes first, the node stays unhealthy until it has fetched the writes that it
+// missed meanwhile. So awaitNextCatchUp then waits only until these writes are old enough for anti-entropy to
+// compare them.
 func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) Purpose {
 	for !r.cluster.ClockCompared() && r.life.Pause(viewRetryDelay) {
 		// No exchange can start until this node's clock has been checked against its peers.
@@ -92,7 +94,8 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) Purpose {
 	return afterRecovery
 }
 
-// exchangeRequestedPartitions exchanges the partitions that have repair requests with one peer, until it finishes or fails.
+// exchangeRequestedPartitions runs anti-entropy with one peer on the partitions in which this node has missed
+// writes. It returns when all are done or an exchange fails.
 func (r *Repair) exchangeRequestedPartitions(peer *peerState, purpose Purpose) {
 	x := &peer.requested
 	if x.isDone() {
@@ -120,16 +123,17 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 	if x.isDone() {
 		x.remaining.From = 0
 	}
-	// Compare checksums again on each call, because a horizon round may have made the rest of the pass unnecessary.
-	// Checksums are kept in time slots, so subtract one slot's width to stay below the cutoff.
+	// Compare checksums again on each call, because the remaining partitions may have been repaired in the
+	// meantime. A checksum covers whole time slots, so subtract one slot's width to exclude writes newer than the
+	// cutoff.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.Incomplete())
 	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmlessOffsets)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// The start of this partition was compared before these checksums were taken, so the exchange cannot prove
-		// their difference harmless.
+		// The pass resumes in the middle of this partition. Its first part may have changed since it was compared,
+		// so do not remember the checksum mismatch as a false alarm.
 		delete(found, first)
 	}
 	if x.isDone() {
@@ -157,8 +161,7 @@ func (r *Repair) hasHintsInTransit(uid uint64) bool {
 const (
 	// passRetryDelay is how long an exchangePass waits after a failure.
 	passRetryDelay = 10 * time.Second
-	// recordsPerSecond limits the read rate of exchanges that nothing waits for, so that an idle node stays nearly
-	// idle.
+	// recordsPerSecond limits the read rate of periodic anti-entropy, so that an idle node stays nearly idle.
 	recordsPerSecond = 50_000
 )
 
@@ -166,7 +169,7 @@ const (
 // it resumes where it stopped. The zero value is a finished pass.
 type exchangePass struct {
 	remaining Chunk
-	// cutoff is the cutoff timestamp at the start of the pass. No chunk uses an earlier cutoff.
+	// cutoff is the timestamp up to which the pass is guaranteed to compare all records.
 	cutoff uint64
 	// differed holds the partitions in which differences were found so far.
 	differed ring.Set
@@ -244,24 +247,23 @@ type repairRequests struct {
 	}
 }
 
-// A repairRequest records that this node has missed writes to one partition. Only an exchange whose cutoff
-// timestamp is above upTo can repair them.
+// A repairRequest records that this node has missed writes to one partition, and tracks their repair.
 type repairRequest struct {
 	// upTo is an upper bound on the timestamps of the missed writes.
 	upTo uint64
-	// compared lists the UIDs of the owners with which the partition has been exchanged since.
+	// compared lists the UIDs of the owners with which anti-entropy has run since the writes were missed.
 	compared []uint64
 	// behindLocalOwners is set if an owner in this data centre may have the missed writes and has not been compared
 	// yet.
 	behindLocalOwners bool
 }
 
-// unknownStamp is the upTo of a request that was added before this node's clock was checked. It is above every
-// cutoff.
+// unknownStamp is a placeholder for repairRequest.upTo while this node's clock has not been checked against its
+// peers. No repair starts until a real timestamp replaces it.
 const unknownStamp = math.MaxUint64
 
-// needsExchangeWith reports whether an exchange with the owner uid at the given cutoff would help to finish the
-// request.
+// needsExchangeWith reports whether the partition has yet to be compared with the owner uid, and comparing records
+// up to the cutoff timestamp would include the missed writes.
 func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
 	// An equal cutoff is not enough, because one millisecond has many timestamps.
 	covered := n.upTo < cutoff
@@ -307,7 +309,8 @@ func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64)
 	}
 }
 
-// timeUntilAllDue returns how far the cutoff must advance to reach the missed writes of all requests.
+// timeUntilAllDue returns how long it takes until all missed writes are old enough to be repaired. Anti-entropy
+// currently ignores records newer than cutoff.
 func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -323,8 +326,8 @@ func (r *Repair) PendingRepairs() ring.Set {
 	return r.selectRequestedPartitions(func(int, repairRequest) bool { return true })
 }
 
-// PendingLocalRepairs returns the subset of PendingRepairs in which this node may be behind other owners in its
-// data centre. Writes that the whole data centre missed do not make this node worse than its neighbours.
+// PendingLocalRepairs returns the partitions in which this node may lack writes that other owners in its data
+// centre have. Unlike PendingRepairs, it ignores writes that the whole data centre missed.
 func (r *Repair) PendingLocalRepairs() ring.Set {
 	return r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }

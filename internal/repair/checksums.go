@@ -19,12 +19,15 @@ const checksumFanout = 64
 // checksumOffsets maps a partition to a peer's checksum minus this node's checksum.
 type checksumOffsets map[int]sums.Sum
 
-// findUnequalPartitions returns the partitions in which the member uid may have logged different records than this
-// node, between the horizon and the timestamp upTo (rule: equal-sums). This includes partitions whose checksum is
-// unknown, or for which the member does not answer, as older versions do not.
+// findUnequalPartitions compares checksums with the member uid, and returns the partitions whose records may differ
+// (rule: equal-sums). The checksums cover the writes between the tombstone GC horizon and the timestamp upTo. If
+// the member does not answer, for example because it runs an older version, the partitions count as unequal.
 //
-// Checksums that differ by exactly their offset in harmless count as equal, and outdated offsets are deleted from
-// harmless. A horizon round needs stronger proof, and passes nil. found holds the offsets of the unequal checksums.
+// knownOffsets holds earlier mismatches that proved to be false alarms. Checksums that still differ by the same
+// amount count as equal, and outdated entries are deleted. newOffsets holds the mismatches that this call found.
+//
+// A caller that needs proof of equality passes nil for knownOffsets. A partition whose checksum may omit some
+// records, as after a restart, then counts as unequal too.
 func (r *Repair) findUnequalPartitions(
 	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, knownOffsets checksumOffsets,
 ) (_ ring.Set, newOffsets checksumOffsets) {
@@ -88,8 +91,8 @@ func addPartitions(set ring.Set, chunk []store.PartitionSum) {
 	}
 }
 
-// requestChecksums asks a member for its checksums of the partitions in own. It returns one total for every chunk
-// partitions.
+// requestChecksums asks a member for its checksums of the partitions in localSums. The partitions are split into
+// groups of groupSize, and the result has one combined checksum per group.
 func (r *Repair) requestChecksums(
 	v *cluster.View, uid uint64, localSums []store.PartitionSum, upTo uint64, groupSize int,
 ) (theirs []sums.Sum, err error) {

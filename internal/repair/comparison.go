@@ -28,19 +28,20 @@ const (
 	maxSnapshotRecords = 1 << 17
 	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
-	// bytesPerClockCheck is how much a scan reads before it checks its deadline between pauses. Large records may
-	// come from a slow disk.
+	// bytesPerClockCheck is the number of bytes after which a scan checks its deadline. Counting only records would
+	// check too rarely when large records come from a slow disk.
 	bytesPerClockCheck = 32 << 10
-	// recoveryCutoff and roundMergeCutoff are cutoffs that exclude no record. They also tell the peer that the
-	// exchange is part of a recovery or of a horizon round.
+	// recoveryCutoff and roundMergeCutoff are special cutoff timestamps, so high that all records are compared. The
+	// value also tells the peer whether the exchange recovers lost data or advances the tombstone GC horizon.
 	recoveryCutoff   = math.MaxUint64 - 1
 	roundMergeCutoff = math.MaxUint64
 	// lookupsPerPause is the number of single-token reads between two pauses.
 	lookupsPerPause = 32
-	// While clients are active, a routine comparison spans at most maxRoutineTokens, and works on one message for
-	// at most MaxRequest/routineTimeDivisor. Scans must be short, because a key that is overwritten between the two
-	// sides' scans shows up as a difference.
-	maxRoutineTokens   = 1 << 60
+	// maxRoutineTokens limits the token range that periodic anti-entropy scans at once while clients are active.
+	// Scans must be short, because a key that is overwritten between the two nodes' scans shows up as a difference.
+	maxRoutineTokens = 1 << 60
+	// routineTimeDivisor limits periodic anti-entropy to MaxRequest/routineTimeDivisor of work per message while
+	// clients are active.
 	routineTimeDivisor = 40
 )
 
@@ -48,10 +49,9 @@ const (
 type comparison struct {
 	repair *Repair
 	merkle.Range
-	view *cluster.View
-	// requestedPartitions holds the partitions that were requested.
+	view                *cluster.View
 	requestedPartitions ring.Set
-	// partitions is the subset of asked that is actually compared.
+	// partitions is the subset of requestedPartitions that is actually compared.
 	partitions ring.Set
 	// cutoff is the timestamp above which records are ignored.
 	cutoff uint64
@@ -62,15 +62,15 @@ type comparison struct {
 	horizons, ownHorizons []vclock.Dot
 	// incomplete holds the partitions in which this node has lost data, or is nil.
 	incomplete ring.Set
-	// salvage is set if the remaining data of incomplete partitions is compared. Otherwise these partitions are
-	// skipped. It is sent as OpenExchange.Rest.
+	// salvage is set if partitions that have lost data are compared too, using whatever records are still readable.
+	// It is sent as OpenExchange.Rest.
 	salvage bool
-	// routine is set for a periodic exchange that nothing waits for. It is sent as OpenExchange.Patient.
+	// routine is set for periodic, low-priority anti-entropy. It is sent as OpenExchange.Patient.
 	routine bool
 }
 
-// selectPartitions chooses the partitions to compare with the member uid: the named partitions, or all shared
-// partitions if named is empty. It fails if a named partition cannot be compared.
+// selectPartitions chooses the partitions to compare with the member uid. If none are requested, it chooses all
+// that both nodes own. It fails if a requested partition cannot be compared.
 func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
 	c.horizons = c.repair.store.Horizons.Dots()
 	c.ownHorizons = slices.Clone(c.horizons)
@@ -92,9 +92,8 @@ func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
 	return nil
 }
 
-// encodeHorizons run-length encodes the horizons for a message. Peers of all versions ignore the horizons of
-// partitions that were not requested, so these repeat the previous value. The partitions of one round then form a
-// single run.
+// encodeHorizons run-length encodes the partitions' tombstone GC horizons for a message. To make the runs longer, a
+// partition that was not requested repeats the previous value. Peers of all versions ignore those entries.
 func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
@@ -107,8 +106,9 @@ func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	return replica.FloorRuns(toSend)
 }
 
-// checkStaleDirectory fails if the peer has a horizon above this node's closed timestamp. That proves that this
-// node's data directory is a stale copy, which is then marked as such (rule: older-copy).
+// checkStaleDirectory detects that this node's data directory was replaced by an old copy (rule: older-copy). A
+// tombstone GC horizon advances only after every owner has durably agreed to it. If this node has no record of
+// agreeing to the peer's horizon, checkStaleDirectory marks the directory as stale and returns an error.
 func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	if !c.repair.store.Horizons.AboveClosed(c.partitions, theirs) {
 		return nil
@@ -117,8 +117,8 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	return errs.Damaged
 }
 
-// isHorizonUnchanged reports whether partition p's horizon is unchanged since the exchange began. If so, this node
-// cannot have purged anything that the peer held at that time.
+// isHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
+// it has advanced, a record from the peer could resurrect a key whose tombstone this node has just purged.
 func (c *comparison) isHorizonUnchanged(p int) bool {
 	return c.repair.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
@@ -138,8 +138,8 @@ func (c *comparison) pacingJob() pace.Job {
 	return pace.Verify
 }
 
-// reportHorizonLag tells the throttle how overdue the horizon is, if the comparison is part of a horizon round. The
-// longer the horizon lags, the more the round has to read.
+// reportHorizonLag tells the throttle how overdue the tombstone GC horizon is, if this comparison serves to advance
+// it. The throttle then pauses less, because the data to compare keeps growing while the horizon lags.
 func (c *comparison) reportHorizonLag() {
 	if c.pacingJob() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampIn(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
@@ -163,8 +163,8 @@ func (c *comparison) yieldToClients(ctx context.Context, since *time.Time) error
 	return err
 }
 
-// scan iterates over the local records in the token range, reading only tables with dots above horizon. It skips
-// stored partitions that are not compared, which may be most of them.
+// scan iterates over the local records in the comparison's token range. It skips tables that contain nothing newer
+// than horizon, and partitions that are not being compared.
 func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	engine := c.repair.store.Engine()
 	hi := min(c.Hi, store.LastToken)
@@ -194,7 +194,8 @@ func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	}
 }
 
-// lowestHorizon returns the dot at or below which no record is compared.
+// lowestHorizon returns the lowest tombstone GC horizon of the compared partitions. Older records can be skipped.
+// It returns zero if all records must be compared.
 func (c *comparison) lowestHorizon() vclock.Dot {
 	if !c.aboveHorizon {
 		return vclock.Dot{}
@@ -340,16 +341,17 @@ func (s digestSnapshot) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// isHeldByAllOwners reports whether every owner must have r, because it is at or below the horizon and cannot have
-// been purged. The second check matters because an owner that was downgraded still offers expired records that the
-// others have purged.
+// isHeldByAllOwners reports whether every owner must have r. That is the case if r is at or below the tombstone GC
+// horizon and is not eligible for purging. Purgeable records can arrive here because an owner that was downgraded
+// still sends expired records.
 func (c *comparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)
 }
 
 // isLostLocally reports whether this node has silently lost a record that the peer sent. It returns false if this
-// node's horizon is ahead of the peer's, because it may have purged a record that expired in between.
+// node's tombstone GC horizon is ahead of the peer's, because the record may then have expired and been purged
+// here.
 func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 	if !c.isHeldByAllOwners(r) {
 		return false
@@ -359,8 +361,8 @@ func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 	return err == nil && own.Dot.Less(r.Dot) && c.repair.store.Horizons.Dot(p) == c.horizons[p]
 }
 
-// reportLostRecords logs and counts the received records that this node had silently lost. The exchange restores them
-// like any other difference. The node stays a complete owner, because nothing suggests that it lost more.
+// reportLostRecords logs and counts the received records that this node had silently lost. Anti-entropy restores
+// them like any other difference. No full recovery starts, because nothing suggests that more data was lost.
 func (c *comparison) reportLostRecords(received []replica.KeyRecord) {
 	records := 0
 	for _, r := range received {

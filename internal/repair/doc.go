@@ -10,10 +10,12 @@
 //	recovery   an owner that lost data gets it back                    recovery.go, recovery_fetch.go
 //	batch      an owner stores the records that any of these sends     batch.go
 //
-// An exchange is an anti-entropy session. It ignores records above its cutoff timestamp. A horizon is a partition's
-// GC watermark: all owners hold every write up to it. A horizon round advances it, and begins by raising the closed
-// timestamp, at or below which an owner accepts no new write. A repair request is a durable note that this node has
-// missed writes to a partition.
+// The package uses these terms:
+//   - An exchange is an anti-entropy session. It ignores records newer than its cutoff timestamp.
+//   - A horizon is a partition's watermark for tombstone GC. All owners hold every write up to that timestamp.
+//   - A closed timestamp is the timestamp at or below which an owner rejects new writes.
+//   - A horizon round is the protocol that advances a horizon. Its first step raises the closed timestamps.
+//   - A repair request is a durable note that this node has missed writes to a partition.
 //
 // Rules:
 //   - An exchange compares records up to a cutoff in the past, rereads each record before sending it, and merges

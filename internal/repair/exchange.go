@@ -21,17 +21,18 @@ import (
 )
 
 const (
-	// maxOpenAttempts limits the attempts to open a session in which both sides use the same horizons. Horizons
-	// only rise, so the second attempt normally succeeds.
+	// maxOpenAttempts limits the attempts to open an anti-entropy session. An attempt is repeated if the peer has
+	// lower tombstone GC horizons. The second attempt uses the peer's values, and normally succeeds.
 	maxOpenAttempts = 3
-	// cutoffMargin is how far an exchange's cutoff lies behind the slowest clock. Newer writes may still be in
-	// flight.
+	// cutoffMargin is how old a write must be, even by the slowest clock, before anti-entropy compares it. Newer
+	// writes may still be in flight.
 	cutoffMargin = time.Second
 	// maxDiffMessages limits the number of messages in one Merkle tree comparison.
 	maxDiffMessages = 10_000
 )
 
-// A Purpose is the reason for an anti-entropy exchange. It determines what the exchange compares and sends.
+// An ExchangePurpose is the reason for an anti-entropy exchange. It determines what the exchange compares and
+// sends.
 type Purpose uint8
 
 const (
@@ -44,18 +45,18 @@ const (
 	afterRecovery
 	// fetchDeletes fetches only the deletes that a node with a full disk has missed. See fulldisk.go.
 	fetchDeletes
-	// roundMerge is the second step of a horizon round. Like the purposes below, it has no cutoff and serves to
-	// fetch what this node lacks.
+	// roundMerge fetches all records that this node lacks, however recent, before the tombstone GC horizon
+	// advances.
 	roundMerge
-	// recoverFromComplete recovers lost data from a complete owner, and deletes the local records that this owner
-	// has purged.
+	// recoverFromComplete recovers lost data from an owner whose data is intact. It also removes local values that
+	// were deleted and purged at that owner.
 	recoverFromComplete
 	// recoverFromDamaged recovers lost data from an owner that has lost data too.
 	recoverFromDamaged
 )
 
-// A Chunk specifies what one exchange compares. It starts at the token From, and extends as far as one snapshot
-// reaches.
+// A Chunk specifies what one anti-entropy exchange compares. Its token range starts at From, and ends where either
+// node reaches its record or time limit.
 type Chunk struct {
 	Purpose Purpose
 	From    uint64
@@ -64,12 +65,12 @@ type Chunk struct {
 	// AboveHorizon skips the records at or below the horizon, which the owners have already proven equal.
 	AboveHorizon bool
 
-	// forRepairRequests is set if the exchange only serves this node's repair requests. It then succeeds even if
-	// the peer's disk is full.
+	// forRepairRequests is set if the only goal is to fetch writes that this node has missed. The exchange then
+	// succeeds even if the peer has no disk space for the records that it lacks.
 	forRepairRequests bool
 }
 
-// A Result describes the work done by one exchange.
+// An ExchangeResult describes the work done by one anti-entropy exchange.
 type Result struct {
 	// End is the last token that was compared. Last is set if no further chunk is needed.
 	End  uint64
@@ -108,8 +109,8 @@ type exchange struct {
 	// tokenBytes is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	tokenBytes int
 	result     Result
-	// timeoutStep determines the timeout of all messages that carry records. It is fixed for the session, because the peer
-	// derives the session's expiry from the previous message's timeout.
+	// timeoutStep determines the timeout of all messages that carry records. The timeout must not grow during a
+	// session, because the peer expires the session based on the previous message's timeout.
 	timeoutStep pace.Step
 	allowance   *pace.Allowance
 }
@@ -164,8 +165,8 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result,
 	return x.result, err
 }
 
-// ExchangeAcrossRounds is like Exchange, but retries if the received records were rejected because the horizon
-// advanced during the exchange.
+// ExchangeWithRetries is like Exchange, but retries if the received records were rejected because the tombstone GC
+// horizon advanced during the exchange.
 func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Chunk) (Result, error) {
 	for tries := 1; ; tries++ {
 		result, err := r.Exchange(ctx, uid, chunk)
@@ -175,8 +176,8 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Chu
 	}
 }
 
-// exchangeAllChunks exchanges chunk after chunk until the end, trying each up to tries times. It calls after with the
-// outcome of every try, and stops if after returns an error.
+// exchangeAllChunks calls Exchange for successive token ranges until all are compared, trying each up to
+// maxAttempts times. It passes every outcome to afterAttempt, and stops if that returns an error.
 func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, afterAttempt func(Result, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, chunk)
@@ -198,7 +199,8 @@ func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, aft
 	}
 }
 
-// currentCutoff returns the cutoff timestamp for an exchange that starts now.
+// currentCutoff returns the timestamp of the newest writes that an anti-entropy exchange may compare if it starts
+// now.
 func (r *Repair) currentCutoff() uint64 {
 	return r.store.Clock.StampIn(-r.life.MaxClockOffset - cutoffMargin)
 }
@@ -260,8 +262,8 @@ func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer
 	return a
 }
 
-// openSession takes the local snapshot and asks the peer to build its Merkle tree. Either side may shorten the
-// token range, and either may have the lower horizons.
+// openSession hashes the local records and asks the peer to build its Merkle tree. The two nodes settle on the
+// shorter of their token ranges and the lower of their tombstone GC horizons.
 func (x *exchange) openSession(requested ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
 	asked := x.Range
 	read := 0
@@ -340,8 +342,8 @@ func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.Excha
 		}
 	}
 	for _, d := range found {
-		// A round's merge only needs to fetch, so it skips records that this node had in its snapshot or has
-		// received since.
+		// A roundMerge exchange only needs to fetch what this node lacks. Skip records that this node already had,
+		// or has received since its scan.
 		if x.purpose == roundMerge && (d.Here || x.arrivedSinceSnapshot(d, salt)) {
 			continue
 		}
@@ -375,8 +377,8 @@ const (
 	verifyPoll = 10*time.Second + 41*time.Nanosecond
 )
 
-// verifyLoop compares all records with each peer once a day, including the records below the horizon. Checksums of
-// writes cannot detect data that a disk loses later. A full comparison may take days, so nothing waits for it.
+// verifyLoop compares all records, however old, with each peer once a day. This detects data that a disk has lost,
+// which the checksums computed at write time cannot. It is a separate loop because a full comparison may take days.
 func (r *Repair) verifyLoop() {
 	type verification struct {
 		exchangePass

@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// exchangeTimeouts holds an adaptive timeout for each peer and Purpose. With a shared timeout, the quick
-// exchanges of one job would take away the time that another job needs for a large record.
+// exchangeTimeouts holds an adaptive timeout for each peer and ExchangePurpose. With a single timeout, one job's
+// fast replies would shrink it until another job's large records always timed out.
 type exchangeTimeouts struct {
 	mu struct {
 		sync.Mutex

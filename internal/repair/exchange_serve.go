@@ -43,7 +43,8 @@ func (r *Repair) serveExchange(q cluster.Request) {
 	}
 }
 
-// openSession builds this node's Merkle tree for as much of the requested range as fits into one snapshot.
+// openSession starts an anti-entropy session at a peer's request, and builds this node's Merkle tree. It shortens
+// the requested token range if the scan reaches its record or time limit.
 func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline time.Time) (reply []byte, err error) {
 	switch {
 	case o.Epoch != v.Number:
@@ -183,9 +184,10 @@ func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error)
 }
 
 const (
-	// maxSessions limits incoming and outgoing exchanges separately, because each holds a snapshot in memory.
-	// maxSessionQueue limits the incoming exchanges that wait for a slot.
-	maxSessions     = 8
+	// maxSessions limits the concurrent anti-entropy sessions in each direction, because each holds a Merkle tree
+	// in memory.
+	maxSessions = 8
+	// maxSessionQueue limits the incoming sessions that wait for a slot.
 	maxSessionQueue = 64
 	// sessionGrace is added to the request timeout to get the time after which an inactive session expires.
 	sessionGrace = 5 * time.Second
@@ -240,9 +242,9 @@ func (ss *sessionTable) add(s *session) uint64 {
 	return id
 }
 
-// findAndExtend returns the session with the given ID, or nil. It extends the session's expiry to allow for pause
-// and one more request. That request gets as much time as the current deadline leaves, which on a slow link can
-// exceed MaxRequest.
+// findAndExtend returns the session with the given ID, or nil. It postpones the session's expiry by the given pause
+// plus the time for one more request. That time is MaxRequest, or the time until deadline if that is longer, as on
+// a slow link.
 func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *session {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

@@ -28,8 +28,8 @@ const (
 	minBytesPerToken     = 128
 )
 
-// transferRecords transfers the records at the differing tokens for about MaxRequest. It returns the number of
-// tokens that it finished.
+// transferRecords sends and receives the records at the tokens where the two nodes differ. It stops after about
+// MaxRequest, and returns the number of tokens that it finished.
 func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
 	for deadline := x.repair.requestDeadline(); done < len(tokens) && (done == 0 || run.Now().Before(deadline)); {
 		n, err := x.transferBatch(tokens[done:], deadline)
@@ -41,8 +41,9 @@ func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
 	return done, nil
 }
 
-// transferBatch reconciles a prefix of tokens, and returns its length. It sends the local versions to learn what
-// each side lacks. It pauses only at the end, because the session may expire during a long pause.
+// transferBatch reconciles as many of the tokens as fit into one request, and returns their number. It sends the
+// local record versions to learn what each node lacks. The throttling pause for received records comes last,
+// because the session may expire during a long pause.
 func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
@@ -62,7 +63,8 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 		var left [][]byte
 		left, err = x.sendRecords(m.Wanted, tokens[0], deadline)
 		if x.forRepairRequests || x.purpose == roundMerge {
-			// Only this node needs to catch up. A peer with a full disk fetches what it lacks in its own merge.
+			// Only this node needs to catch up, so it is no failure if the peer has no disk space for this node's
+			// records.
 			err = ignoreNoSpace(err)
 		}
 		if len(left) > 0 {
@@ -77,8 +79,8 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 	return done, run.Pause(x.ctx, pause)
 }
 
-// maxTokensPerRequest estimates how many tokens to request at once. Their records enter the WAL together, and
-// client writes queue behind them.
+// maxTokensPerRequest estimates how many tokens to request at once. The records of one reply are written to the WAL
+// together, so a large reply would delay client writes.
 func (x *exchange) maxTokensPerRequest() int {
 	step := x.repair.store.Throttle.LogBatchSize(x.pacingJob(), replica.BatchBytes)
 	if step == replica.BatchBytes || x.pacingJob() == pace.Heal {
@@ -156,8 +158,8 @@ func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 	return w.Stored, err
 }
 
-// sendRecords sends the current records of the keys, as fast as the peer's credit allows, and returns the unsent
-// keys. It stops at the deadline, but always sends the keys at the token first.
+// sendRecords sends the current records of the keys, as fast as the peer's flow control allows, and returns the
+// unsent keys. It stops at the deadline, but always sends the keys at firstToken to guarantee progress.
 func (x *exchange) sendRecords(keys [][]byte, firstToken uint64, deadline time.Time) (unsent [][]byte, err error) {
 	for len(keys) > 0 && (lsm.Token(keys[0]) == firstToken || !run.Now().After(deadline)) {
 		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
@@ -211,8 +213,9 @@ func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [
 	return records, keys, nil
 }
 
-// deleteValuesPurgedByPeer handles keys for which this node has a value that a complete owner lacks. If the value is below that
-// owner's horizon, it was deleted and purged there, so deleteValuesPurgedByPeer deletes it here too.
+// deleteValuesPurgedByPeer keeps a recovery from resurrecting deleted keys. It is called with the keys for which
+// this node has a value that the intact peer lacks. If such a value is older than the peer's tombstone GC horizon,
+// the peer has deleted it and purged the tombstone, so it is deleted here too.
 func (x *exchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {
@@ -243,7 +246,8 @@ func (x *exchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	case stored == len(deletes):
 		return nil
 	case err == nil && x.aboveHorizon:
-		// The store ignores deletes below its horizon, so the horizons retained from before the crash must be reset.
+		// The store ignored some deletes because they are older than its tombstone GC horizon. Reset that horizon,
+		// so that the next attempt can store them.
 		touched := x.view.Ring.NewSet()
 		for _, d := range deletes {
 			touched.Add(x.view.Partition(d.Key))
@@ -254,12 +258,13 @@ func (x *exchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	}
 }
 
-// errHorizonReset aborts a recovery that compared only records above the horizons, because some of these horizons
-// had to be reset.
+// errHorizonReset aborts a crash recovery that compared only recent records, when it turns out that some partitions
+// need a full comparison.
 var errHorizonReset = errors.New("a horizon from before the crash was reset")
 
-// checkRetainedHorizons resets the horizons that this node retained across a crash if the peer's horizons differ.
-// The data directory may then be a snapshot with values that the other owners have purged (rule: kept-horizon).
+// checkRetainedHorizons verifies, during crash recovery, that this node's tombstone GC horizons equal the peer's.
+// If they differ, the data directory may be an old disk snapshot that contains deleted values. The differing
+// horizons are then reset, which forces a full comparison (rule: kept-horizon).
 func (x *exchange) checkRetainedHorizons() error {
 	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil

@@ -17,7 +17,7 @@ const (
 	// minDeletePassInterval is the minimum time between two delete passes with one peer.
 	minDeletePassInterval = 30 * time.Second
 	// deletePassPauseFactor times the duration of a delete pass is added to the delay before the next pass. Passes
-	// are costly, because each also receives the missed overwrites, only to reject them.
+	// are costly, because the peer also sends newer values, which the full disk then rejects.
 	deletePassPauseFactor = 4
 )
 

@@ -19,15 +19,16 @@ import (
 )
 
 const (
-	// recoveryRetryDelay is the delay after a recovery that did not finish. viewRetryDelay is the polling interval
-	// until the node has an epoch and a checked clock.
+	// recoveryRetryDelay is the delay before an unfinished recovery is retried.
 	recoveryRetryDelay = 5 * time.Second
-	viewRetryDelay     = 100 * time.Millisecond
+	// viewRetryDelay is the polling interval while the node waits to learn the cluster's membership and to check
+	// its clock.
+	viewRetryDelay = 100 * time.Millisecond
 	// recoveryTries is how often one chunk is tried before recovery moves on to the next group of partitions.
 	recoveryTries = 4
 )
 
-// recoveryLoop makes this node a complete owner again whenever it has lost data.
+// recoveryLoop restores this node's data from the other owners whenever some of it is lost.
 func (r *Repair) recoveryLoop() {
 	for next := run.Forever; ; {
 		// Wake up when more data is lost or a retry is due.
@@ -63,8 +64,8 @@ func (r *Repair) recoverLostData() time.Duration {
 	case !r.cluster.ClockCompared():
 		return viewRetryDelay
 	case v.Self < 0, r.cluster.ClockWrong():
-		// Only a member can recover. With a wrong clock, it would make the other owners raise their closed timestamps
-		// to a wrong time.
+		// Only a member with a correct clock can recover. Recovery makes the other owners reject all writes up to a
+		// timestamp that comes from this node's clock.
 		return recoveryRetryDelay
 	}
 	if err := r.prepareRecovery(v); err != nil {
@@ -118,8 +119,8 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(Event{Partitions: loss.Partitions})
 	}
-	// The loss may include the closed timestamp of this node's hints, and its repair requests. If so, replace them
-	// with worst-case values.
+	// The node's own metadata may be lost too. If so, assume the worst: reject all sloppy-quorum hints that it may
+	// have promised to reject, and schedule a repair of every partition that it owns.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.CloseUpTo(closed, r.requestDeadline()); err != nil {
 			return err
@@ -132,8 +133,8 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	return damage.DismissUnowned()
 }
 
-// recoverGroup recovers partitions that have the same owners. It starts with the partitions whose horizon this node
-// has retained, and then recovers those without a horizon.
+// recoverGroup recovers partitions that have the same owners. It starts with the partitions that still have their
+// tombstone GC horizon, where only newer records are compared. The rest need a full comparison.
 func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part := g
@@ -157,13 +158,15 @@ func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss)
 	return cmp.Or(recoverWhere(false), err)
 }
 
-// recoverPartitions recovers the partitions of g. If horizonKept is set, it compares only the records above their
-// horizons.
+// recoverPartitions fetches the lost data of g's partitions from their other owners. If horizonKept is set, it
+// compares only the records newer than the tombstone GC horizon.
 //
-// Any N−W+1 complete owners, where W is a majority, together have every write that a majority acknowledged. If
-// fewer are complete, all other owners must answer. If none is complete, as after a power failure at all of them,
-// their remaining data is all there is. That data is accepted as complete if no owner lost more than unsynced
-// writes (rule: unsynced-lost), or if an owner was expelled.
+// The sources depend on how many owners are complete, meaning that they have lost no data:
+//   - N−W+1 complete owners, where W is a majority, are enough. Together they have every write that a majority
+//     acknowledged.
+//   - If fewer are complete, all other owners must answer.
+//   - If none is complete, as after a power failure at all of them, their remaining data is merged. This is allowed
+//     only if they lost nothing but unsynced writes (rule: unsynced-lost), or if an owner was expelled.
 func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.Loss, horizonKept bool) error {
 	began := r.store.Generation(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
@@ -181,8 +184,8 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 				"and make one node of their directories with {Restore|'kvctl restore'}")
 		}
 	}
-	// Fetch from the damaged owners first, so that the exchanges with complete owners then delete any purged
-	// values.
+	// Fetch from the damaged owners first. They may send values that were deleted long ago, which the later
+	// comparison with the intact owners removes again.
 	f := r.resumeFetch(&recoveryFetch{
 		generation:  began,
 		closedUpTo:  loss.UpTo,
@@ -215,7 +218,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 // recoverySources classifies the other owners of a group by their replies to prepareRecoverySources.
 type recoverySources struct {
 	complete, damaged []uint64
-	// hasQuorum is set if the complete owners are sufficient for the recovery. See hasRecoveryQuorum.
+	// hasQuorum is set if enough owners have intact data to recover from them alone. See hasRecoveryQuorum.
 	hasQuorum bool
 	// unreachableErr is the error of an owner that did not answer, or nil.
 	unreachableErr error
@@ -225,8 +228,8 @@ type recoverySources struct {
 	onlyUnsynced ring.Set
 }
 
-// prepareRecoverySources asks the group's other owners to raise their closed timestamps to cover all writes that
-// this node may have lost.
+// prepareRecoverySources asks the group's other owners to stop accepting writes that are as old as those this node
+// may have lost. Their replies show which of them have intact data.
 func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.Loss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.LostSynced())
@@ -265,9 +268,9 @@ func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	return aloneInCentre || replica.Heals(near(owners), near(complete))
 }
 
-// closeTimestampsForRecovery makes this node reject writes up to the timestamp upTo, which a recovering owner may have
-// acknowledged and lost. Otherwise a delayed write could reach its quorum with the lost copy and a copy that
-// arrives here after the recovery's exchange.
+// closeTimestampsForRecovery makes this node reject writes with timestamps up to upTo, before another owner
+// recovers from it. That owner may have acknowledged such a write and then lost it. If the write arrived here after
+// the recovery, it could reach its quorum with one copy too few.
 func (r *Repair) closeTimestampsForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.StampIn(0) {
 		return errs.ClockSkew
@@ -283,9 +286,9 @@ func (r *Repair) closeTimestampsForRecovery(partitions ring.Set, upTo uint64) er
 	return nil
 }
 
-// rebuildByStreaming rebuilds the partitions of a replacement node by streaming whole pages (rule: fill). An
-// exchange would look up each record separately on both sides. It returns the partitions that still need exchanges,
-// because too few owners are complete or an owner runs an older version.
+// rebuildByStreaming fills a node that replaces a lost one by bulk streaming (rule: fill). That is faster than
+// anti-entropy, which looks up each record on both nodes. It returns the partitions that cannot be streamed,
+// because too few owners have intact data or an owner runs an older version.
 func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.Loss) (rest ring.Set, err error) {
 	healed := 0
 	job := move.RebuildJob{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Generation(v.Number),

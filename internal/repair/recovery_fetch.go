@@ -13,7 +13,7 @@ import (
 // failure, so that a recovery finishes even if its sources have frequent outages.
 type recoveryFetch struct {
 	generation store.Generation
-	// closedUpTo is the closed timestamp that the sources set before they were compared.
+	// closedUpTo is the timestamp up to which the sources have promised to reject new writes.
 	closedUpTo        uint64
 	damaged, complete []uint64 // the UIDs of the sources
 	partitions        ring.Set
@@ -23,8 +23,8 @@ type recoveryFetch struct {
 	sourcesDone int
 	// from is the token at which the exchange with the current source continues.
 	from uint64
-	// horizons holds each partition's lowest horizon among the complete sources so far. It is nil before the first
-	// such source.
+	// horizons holds each partition's lowest tombstone GC horizon among the intact sources. It is nil until such a
+	// source has answered.
 	horizons []vclock.Dot
 }
 
@@ -47,8 +47,8 @@ func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
 	return sameLoss && f.horizonKept == other.horizonKept && sameSources && samePartitions
 }
 
-// fetchFromSources runs exchanges with each source. It returns each partition's lowest horizon among the complete
-// sources, or zero horizons if no source is complete.
+// fetchFromSources runs anti-entropy with each source. It returns each partition's lowest tombstone GC horizon
+// among the sources with intact data, or zero horizons if there is no such source.
 func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
 		chunk := Chunk{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}

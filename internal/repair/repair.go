@@ -14,14 +14,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An Event describes lost or recovered data. See kvstore.DamageInfo for its fields.
+// A DataLossEvent describes lost or recovered data. See kvstore.DamageInfo for its fields.
 type Event struct {
 	Partitions int
 	Missing    int
 	Lost       bool
 }
 
-// Events holds the callbacks for detected and recovered data loss. They must not block.
+// DataLossCallbacks holds the functions to call when data loss is detected and when it is recovered. They must not
+// block.
 type Events struct{ Damaged, Healed func(Event) }
 
 // Repair runs one node's anti-entropy exchanges, horizon rounds and recoveries, and serves the same requests from

@@ -19,32 +19,35 @@ import (
 )
 
 const (
-	// roundInterval is the time between two horizon rounds for the same partitions. singleNodeInterval replaces it
-	// in a cluster of one node. firstRoundDelay keeps rounds from coinciding with the exchanges every 5 seconds, so
-	// that simulations are deterministic.
-	firstRoundDelay    = 17 * time.Second
-	roundInterval      = 30 * time.Second
+	// firstRoundDelay is the time from startup to the first horizon round, the protocol that advances tombstone GC.
+	// The odd value avoids ties with the 5-second anti-entropy timer, so that simulations are deterministic.
+	firstRoundDelay = 17 * time.Second
+	// roundInterval is the time between two attempts to advance a partition's tombstone GC horizon.
+	roundInterval = 30 * time.Second
+	// singleNodeInterval replaces roundInterval in a cluster of one node.
 	singleNodeInterval = 11 * time.Second
-	// secondRoundDelay is the time between the two rounds that follow the last write. It ensures that their
-	// horizons differ.
+	// secondRoundDelay separates two consecutive horizon rounds, so that the second picks a later timestamp than
+	// the first.
 	secondRoundDelay = 3 * time.Millisecond
-	// maxConcurrentRounds is how many rounds a node drives at a time. With several data centres there are thousands
-	// of owner groups, and each step crosses between data centres.
+	// maxConcurrentRounds is how many horizon rounds a node coordinates at a time. One at a time would be too slow
+	// with several data centres, where there are thousands of replica sets and each step needs a WAN round trip.
 	maxConcurrentRounds = 4
-	// stepTries is how often a round's step is requested while it makes no progress.
+	// stepTries is the maximum number of attempts at a step of a horizon round that makes no progress.
 	stepTries = 30
-	// maxNoSpaceRestarts limits how often a round restarts without the partitions that an owner has no disk space
-	// for. Each restart repeats the other owners' merges.
+	// maxNoSpaceRestarts limits how often a horizon round restarts with fewer partitions because an owner's disk is
+	// full. Restarts are costly, because the other owners must repeat their work.
 	maxNoSpaceRestarts = 4
-	// While one owner merges, the driver contacts the other owners every keepAliveInterval, well within
-	// roundIdleTimeout. It contacts them again before the last step if a merge took longer than recheckAfter.
+	// keepAliveInterval is how often a round's coordinator contacts the waiting owners while one owner merges
+	// records. It must be well below roundIdleTimeout.
 	keepAliveInterval = 2 * time.Minute
-	recheckAfter      = 100 * time.Millisecond
+	// If an owner's merge took longer than recheckAfter, the coordinator checks that all owners are still up before
+	// it commits the new horizon.
+	recheckAfter = 100 * time.Millisecond
 	// retryPause is the delay before retrying a round's step, or a chunk of a merge or recovery.
 	retryPause = time.Second
 )
 
-// roundLoop periodically advances the horizons. A node that is the only member advances them without a round.
+// roundLoop periodically advances the tombstone GC horizons. In a cluster of one node this needs no coordination.
 func (r *Repair) roundLoop() {
 	pause := firstRoundDelay
 	nextIdleGroup := 0
@@ -64,9 +67,9 @@ func (r *Repair) roundLoop() {
 	}
 }
 
-// driveRounds runs the horizon rounds that are due, and returns the delay before the next call. If a horizon
-// advanced, the rounds' duration is subtracted from the delay. The delay is minimal if partitions were left out for
-// lack of time.
+// driveRounds runs the horizon rounds that are due, and returns the delay before the next call. The delay is
+// normally roundInterval, less the time spent if a horizon advanced. It is only retryPause if some partitions were
+// postponed for lack of time.
 func (r *Repair) driveRounds(nextIdleGroup *int) time.Duration {
 	v := r.cluster.View()
 	began := run.Now()
@@ -77,7 +80,8 @@ func (r *Repair) driveRounds(nextIdleGroup *int) time.Duration {
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
 		case r.horizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
-			// The group is idle or moving, so an earlier round would not advance its horizon.
+			// The partitions have no new writes or are being rebalanced, so there is no reason to run the next
+			// round early.
 		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
 		default:
@@ -93,8 +97,8 @@ func (r *Repair) driveRounds(nextIdleGroup *int) time.Duration {
 	return roundInterval
 }
 
-// awaitHintedHandoff postpones rounds by up to roundInterval while hints are in transit and clients are active. A round's
-// merge would fetch the same records at many times the cost.
+// awaitHintedHandoff waits up to roundInterval for hinted handoff to finish, if clients are active. A horizon round
+// that started now would fetch the same records as the hints deliver, at many times the cost.
 func (r *Repair) awaitHintedHandoff() {
 	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hasHintsInTransit(n.UID) }
 	for range roundInterval / retryPause {
@@ -108,23 +112,25 @@ func (r *Repair) awaitHintedHandoff() {
 	}
 }
 
-// DrivenGroups returns the owner groups whose horizon rounds this node coordinates, because it has the lowest UID
-// in them.
+// CoordinatedOwnerGroups returns the replica sets whose tombstone GC horizon this node is responsible for
+// advancing. In each set, that is the task of the owner with the lowest UID.
 func (r *Repair) DrivenGroups(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
-// RunRound advances the horizon (the GC watermark) of a group of partitions at all their owners. It has three
-// steps: all owners close the partitions to older writes, each merges the others' records, and all record the
-// horizon.
+// RunHorizonRound advances the tombstone GC horizon of a group of partitions at all their owners. A round has three
+// steps:
+//   - Every owner promises to reject writes older than the new horizon.
+//   - Every owner fetches and merges the records that it lacks from the others.
+//   - Every owner stores the new horizon.
 //
 // Partitions for which an owner has lost data or lacks disk space are left out, so that they do not block the
-// others. Moving partitions are left out too, because records that the new owners have streamed must not be purged
-// elsewhere. If the remaining partitions would take too long, some are left for later rounds.
+// others. Partitions that are being rebalanced are left out too, because records that the new owners have streamed
+// must not be purged elsewhere. If the remaining partitions would take too long, some are left for later rounds.
 func (r *Repair) RunRound(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
 
-// runRound implements RunRound. If repeatHorizon is not 0, the round uses that horizon instead of choosing a new
-// one.
+// runRound implements RunHorizonRound. If repeatHorizon is not 0, the round uses that timestamp instead of choosing
+// a new horizon.
 func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) error {
 	if defences.MovePause {
 		g.Partitions = g.Partitions.Without(v.InMove)
@@ -154,9 +160,9 @@ func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return errs.Closed
 }
 
-// tryRound takes all owners through each step of a round. This node goes last, so that no closed timestamp depends
-// on its clock alone. Any failure ends the round, but closed timestamps stay raised. lost holds the partitions for
-// which an owner rejected a step.
+// tryRound takes all owners through each step of a horizon round. This node goes last, so that the other owners
+// check the proposed timestamp against their clocks first. Any failure ends the round, but the owners' promises to
+// reject older writes remain. If an owner rejects a step, the result lists the partitions that caused it.
 func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
 	if r.cluster.ClockWrong() {
 		return nil, errs.ClockSkew
@@ -185,7 +191,8 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 			}
 		}
 		if m.Step == replica.RoundRecord && repeatHorizon == 0 {
-			// Each horizon has exactly one list of actors, so send no new list when repeating a horizon.
+			// The owners store their version vector actor IDs with a new horizon. That list must not change
+			// afterwards, so it is not sent when a horizon is repeated.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
@@ -206,9 +213,9 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return nil, nil
 }
 
-// awaitRoundStep repeats a step's request to one owner until the step is done. The merge of a single partition may take
-// any time as long as it makes progress. A round that has already run for a long time also waits out a short
-// outage.
+// awaitRoundStep asks one owner to perform a step of a horizon round, and retries until the step is done. A merge
+// of a single partition has no time limit as long as it makes progress. A round that has run for longMergeTime also
+// retries while the owner is down, to avoid losing its work.
 func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
@@ -250,7 +257,7 @@ func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group
 	}
 }
 
-// keepRoundAlive sends the merge step to all owners other than except, which keeps the round from expiring there.
+// keepRoundAlive keeps a horizon round from expiring at its owners, except skipUID, by resending the merge request.
 // It returns an error unless all of them have finished merging.
 func (r *Repair) keepRoundAlive(m replica.RoundStep, skipUID uint64) error {
 	var unfinished error
@@ -291,7 +298,8 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 	return m.Horizon, nil
 }
 
-// RequestStep makes a member, which may be this node, perform one step of a horizon round. Steps may be repeated.
+// RequestRoundStep makes a member, which may be this node, perform one step of a horizon round. Steps may be
+// repeated.
 func (r *Repair) RequestStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
 	m.Stamp = r.store.Clock.Now()
@@ -305,8 +313,9 @@ func (r *Repair) RequestStep(uid uint64, m replica.RoundStep) (replica.RoundRepl
 	return reply, cmp.Or(a.Err, err)
 }
 
-// sendRoundStep sends a round's step to another member. The timeout adapts to a slow disk, except for the merge step,
-// which replies in time regardless of the disk.
+// sendRoundStep sends a step of a horizon round to another member. Most steps wait for that member's disk, so their
+// timeout is adaptive. The merge step has a fixed timeout, because it runs in the background and the reply only
+// reports its progress.
 func (r *Repair) sendRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
@@ -321,15 +330,16 @@ func (r *Repair) sendRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer 
 	return a
 }
 
-// Advancing a horizon makes every owner write to disk. So an idle cluster's rounds repeat the current horizon,
-// which writes nothing. Their merges still bring the driver any writes that only other owners accepted, after which
-// the driver is no longer idle.
+// Advancing a tombstone GC horizon makes every owner write to disk. To avoid that, an idle cluster's rounds repeat
+// the current horizon. Such a round still compares the replicas, so its coordinator notices writes that only other
+// owners accepted.
 //
-// After the last write the horizon advances twice. A copy of a data directory made between the first round's close
-// and merge steps may lack a delete, and only a horizon above its closed timestamp exposes it as stale (rule:
-// older-copy).
+// After the last write, the horizon advances twice before it is repeated. A copy of a data directory made in the
+// middle of the first round may lack a delete, and yet look current. The second advance makes that copy detectable
+// as stale (rule: older-copy).
 
-// recentHorizons holds, for each partition, the last two horizons that this node's rounds set in one epoch.
+// recentHorizons remembers each partition's last two tombstone GC horizons, as set by this node in the current
+// epoch.
 type recentHorizons struct {
 	sync.Mutex
 	epoch          uint64
@@ -353,8 +363,8 @@ func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon ui
 	}
 }
 
-// minHorizons returns the minimum of the last horizons and of the previous horizons of the partitions. A result is 0 if
-// some partition has had no such round.
+// minHorizons returns the minimum over the partitions of their latest horizon, and of the horizon before that. A
+// result is 0 if it is unknown for any partition.
 func (h *recentHorizons) minHorizons(v *cluster.View, partitions ring.Set) (last, before uint64) {
 	h.Lock()
 	defer h.Unlock()
@@ -370,16 +380,17 @@ func (h *recentHorizons) minHorizons(v *cluster.View, partitions ring.Set) (last
 	return last, before
 }
 
-// idleRoundsPerInterval is how many rounds for idle groups a node drives per roundInterval. With several data
-// centres a node has hundreds of groups. It then drives enough rounds to reach each group within maxIdleIntervals,
-// so that the horizon's age raises no alarm.
 const (
+	// idleRoundsPerInterval is how many replica sets without new writes get a horizon round per roundInterval.
 	idleRoundsPerInterval = 6
-	maxIdleIntervals      = 20
+	// maxIdleIntervals is the number of intervals within which every idle replica set gets a round, so that the
+	// horizon's age raises no alarm. It overrides idleRoundsPerInterval when there are hundreds of sets, as with
+	// several data centres.
+	maxIdleIntervals = 20
 )
 
-// groupsDueForRound returns the groups for the next rounds: all groups whose horizon should advance, and some idle groups
-// in rotation.
+// groupsDueForRound returns the replica sets that get a horizon round now: all sets with new writes or expired
+// data, and a few idle sets in rotation.
 func (r *Repair) groupsDueForRound(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
 	groups := r.DrivenGroups(v)
 	first := *nextIdleGroup
@@ -398,7 +409,8 @@ func (r *Repair) groupsDueForRound(v *cluster.View, nextIdleGroup *int) (due []c
 	return due
 }
 
-// horizonIfIdle returns a group's current horizon if advancing it would be useless, and 0 otherwise.
+// horizonIfIdle returns a group's current tombstone GC horizon if no recent writes or expired data make it worth
+// advancing. Otherwise it returns 0.
 func (r *Repair) horizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
 	last, before := r.recentHorizons.minHorizons(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
@@ -408,8 +420,8 @@ func (r *Repair) horizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
 	return 0
 }
 
-// runRoutineRound runs a group's periodic round. It advances the horizon only if that is useful, and otherwise
-// repeats it.
+// runRoutineRound runs a group's periodic horizon round. For an idle group, the round compares the replicas but
+// leaves the horizon unchanged.
 func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	if horizon := r.horizonIfIdle(v, g); horizon != 0 {
 		return r.runRound(v, g, horizon)
@@ -429,17 +441,18 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	return r.RunRound(v, g)
 }
 
-// After an outage a merge may have to read all stored data, and an interrupted round loses its work. So a round
-// includes only as many partitions as can be merged quickly, starting with the lowest horizons (rule:
-// short-rounds). Horizons are durable, so the progress survives a restart.
+// After an outage, a horizon round may have to compare all stored data, and must start over if it is interrupted.
+// So each round includes only as many partitions as it can finish quickly, starting with those furthest behind
+// (rule: short-rounds). Each finished round is stored on disk, so the progress survives a restart.
 
 const (
-	// targetMergeTime is how long one owner's merge should take. A merge of several partitions is abandoned once
-	// its estimated remaining time exceeds longMergeTime.
+	// targetMergeTime is how long one owner should take to fetch its missing records in a horizon round.
 	targetMergeTime = 20 * time.Second
-	longMergeTime   = time.Minute
-	// roundSizeFactor is the largest factor by which a round grows from one run to the next. A round shrinks by
-	// this factor after a merge that neither finished nor reported progress.
+	// longMergeTime is the estimated remaining time above which a round is abandoned and restarted with fewer
+	// partitions.
+	longMergeTime = time.Minute
+	// roundSizeFactor is the largest factor by which the number of partitions grows from one horizon round to the
+	// next. The number shrinks by this factor if an owner times out without reporting progress.
 	roundSizeFactor = 8
 	// fullMergeProgress is the progress value of a finished merge.
 	fullMergeProgress = 1 << 40
@@ -483,8 +496,9 @@ func (s *roundPartitionLimits) isLimited(g cluster.Group) bool {
 	return s.byOwners[ownersKey(g.Owners)] != 0
 }
 
-// adjustToMergeTime updates g's round size from the actual or estimated duration of the slowest merge. Only an
-// abandoned round reduces the size, because on a slow disk even the smallest round takes long.
+// adjustToMergeTime sets the number of partitions in g's next round from the time that the slowest owner took, or
+// was estimated to take. A finished round never reduces the number, because on a slow disk even the smallest round
+// takes long.
 func (s *roundPartitionLimits) adjustToMergeTime(g cluster.Group, merge time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()
@@ -501,8 +515,8 @@ func (s *roundPartitionLimits) adjustToMergeTime(g cluster.Group, merge time.Dur
 	}
 }
 
-// mergeProgress returns a merge's progress, from 0 to fullMergeProgress. others is the number of peers, and the
-// peer at index has been compared up to the token end.
+// mergeProgress returns a merge's progress, from 0 to fullMergeProgress. The merge visits peerCount peers in order,
+// and has reached lastToken at the peer with peerIndex.
 func mergeProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {

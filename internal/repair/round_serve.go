@@ -22,8 +22,8 @@ import (
 const (
 	// roundIdleTimeout is how long an owner keeps a round without hearing from the node that drives it.
 	roundIdleTimeout = 10 * time.Minute
-	// mergeTries is how often one chunk of a merge is tried. A round that is older than longMergeTime gets more
-	// tries.
+	// mergeTries is the number of consecutive failed exchanges after which an owner gives up a horizon round. A
+	// round that has run for longMergeTime gets more attempts, because it has more work to lose.
 	mergeTries = 5
 	// maxRounds limits the number of rounds that one node takes part in at a time.
 	maxRounds = 1024
@@ -48,7 +48,8 @@ type roundState struct {
 	// merged is closed when the merge has ended and mergeErr and unstored are set.
 	merged   chan struct{}
 	mergeErr error
-	// unstored is set if a full disk ended the merge. It holds the partitions that differed in the last chunk.
+	// unstored holds the partitions that were being repaired when the disk became full. It is nil if that did not
+	// happen.
 	unstored ring.Set
 }
 
@@ -68,7 +69,7 @@ func (r *Repair) serveRound(q cluster.Request) {
 // performRoundStep performs one step of a horizon round on this node. It waits for a merge until the deadline at most.
 func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
-	// Keep only the bits of real partitions, because the message may append actors to the bitmap.
+	// Keep only the bits of real partitions, because the message may carry actor IDs after the end of the bitmap.
 	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
 	isGroup := func(g cluster.Group) bool {
 		return slices.Equal(g.Owners, m.Owners) && partitions.Without(g.Partitions).Len() == 0
@@ -79,7 +80,8 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 	case m.Epoch != v.Number:
 		err = errs.Stale
 	case !r.cluster.Trusted():
-		// Raising the closed timestamp now could hide that this node's data directory is stale (rule: older-copy).
+		// This node's data directory may still turn out to be an old copy. Taking part in a round would make it
+		// look current (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -90,7 +92,8 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 	case m.Step == replica.RoundPromise:
 		dot.Actor, err = r.closeTimestampsForRound(m, partitions)
 		if errors.Is(err, errs.Damaged) {
-			// Report all incomplete partitions, so that the driver does not discover them a few at a time.
+			// Report all partitions that have lost data, so that the round's coordinator can exclude them with one
+			// restart.
 			p.Lost = r.store.Damage.Incomplete()
 		}
 	case m.Step == replica.RoundHeal:
@@ -106,8 +109,9 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 	return p
 }
 
-// closeTimestampsForRound performs a round's first step, which raises the closed timestamps. It returns this node's causal
-// actor if all its earlier actors ended below the horizon, and 0 otherwise.
+// closeTimestampsForRound performs the first step of a horizon round: this node promises to reject writes up to the
+// proposed horizon. It returns the actor ID that this node uses in version vectors, or 0 if it may have used an
+// earlier ID after that horizon.
 func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
 	x := &roundState{
 		horizon:    m.Horizon,
@@ -130,7 +134,7 @@ func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.S
 	}
 	r.rounds.Lock()
 	defer r.rounds.Unlock()
-	// A new round of a partition shows that the driver has given up the earlier one.
+	// A new round for a partition means that the coordinator has abandoned any earlier round for it.
 	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *roundState) bool {
 		if old.partitions.Overlaps(partitions) {
 			old.expires.Store(0) // This also ends the merge of the old round.
@@ -144,8 +148,8 @@ func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.S
 	return actor, nil
 }
 
-// continueRound performs a round's merge or record step. For a merge it returns the progress, and the partitions
-// that did not fit on the disk.
+// continueRound performs the second or third step of a horizon round: merging the other owners' records, or storing
+// the horizon. For a merge it returns the progress, and the partitions that did not fit on the disk.
 func (r *Repair) continueRound(
 	m *replica.RoundStep, partitions ring.Set, deadline time.Time,
 ) (progress uint64, unstored ring.Set, err error) {
@@ -221,15 +225,18 @@ func (r *Repair) awaitMerge(x *roundState, owners []uint64, deadline time.Time) 
 	return errs.NotReady
 }
 
-// mergeFromOtherOwners fetches and syncs the other owners' records of the partitions whose checksums differ. It
-// includes records above the new horizon, which may have overwritten a delete below it. If the round expires, the
-// fetched records stay, and the next round has less to do.
+// mergeFromOtherOwners fetches the records that this node lacks from the other owners, and syncs them to disk. If
+// the round expires, the fetched records stay, and the next round has less to do.
+//
+// Records newer than the proposed horizon are fetched too. Such a record may have overwritten a delete that this
+// node missed, and skipping it would leave the deleted value here.
 func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 	v := r.cluster.View()
 	others := r.otherOwners(owners)
 	upTo := x.horizon
 	if r.isHorizonRecorded(x.partitions, x.horizon) {
-		// A round that repeats a horizon serves to find new writes above that horizon.
+		// The coordinator repeats the current horizon because it has seen no new writes. Compare the newest writes
+		// too, in case only other owners accepted some.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {

@@ -22,7 +22,8 @@ type hintDelivery struct {
 	hints []store.OutboxEntry
 	// sloppy is set if the hints are sloppy-quorum hints. A message never mixes the two kinds.
 	sloppy bool
-	// marks maps each dirty mark in the message to the number of times that it had been set.
+	// marks holds the dirty marks in the message. Each value is the mark's counter at sending time, which shows
+	// later whether the partition was marked again.
 	marks  map[replica.Mark]uint64
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message
@@ -74,9 +75,9 @@ func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	return nil
 }
 
-// sendToOwner sends up to credit bytes of hints, or the owner's dirty marks if credit is 0. It may instead send
-// nothing until a message in flight is answered, and the owner stays busy until then. It returns false after a
-// failure.
+// sendToOwner sends up to credit bytes of hints to an owner. If credit is 0, it sends the list of partitions marked
+// dirty instead. It returns false after a failure. If it must first wait for a reply, it sends nothing and returns
+// true, and the reply resumes the delivery.
 func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	to := h.liveNode(owner)
 	f := h.inFlightTo(owner)
@@ -274,8 +275,8 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
 }
 
-// collectConfirmedHints returns the outbox entries that delete the delivered or permanently rejected hints, and the size
-// of these hints. retry is true if other hints must be sent again.
+// collectConfirmedHints finds the hints in d that the owner has stored or permanently rejected. It returns the
+// outbox entries that delete them, and their total size. retry is true if any other hint must be sent again.
 func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, size int64, retry bool) {
 	for i, sent := range d.hints {
 		if i%yieldEvery == 0 {
@@ -424,8 +425,8 @@ func (h *Hints) addSharedHints(d *hintDelivery, to *cluster.Node, q *replica.Bat
 	return shares
 }
 
-// findIdenticalHint returns the outbox key and version of the owner's hint for r's key. kept is true if that is an
-// ordinary hint with exactly the record r.
+// findIdenticalHint looks up the hint stored for the given owner and r's key. It reports whether that hint contains
+// exactly r and is not a sloppy-quorum hint. The returned entry has only its key and version set.
 func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store.OutboxEntry, kept bool) {
 	// After a read error, e.Present is false.
 	e, _ := h.store.ReadOutbox((&replica.Hint{Target: owner, KeyRecord: r}).StoreKey())
@@ -444,9 +445,9 @@ func (d *hintDelivery) hintCount() int {
 	return n
 }
 
-// collectConfirmedShares returns the outbox entries that delete the confirmed shared hints, and the amounts to
-// subtract from their owners' backlogs. An owner that failed gets no more shared hints during this scan, because it
-// may be hanging.
+// collectConfirmedShares is like collectConfirmedHints, for the hints that the recipient forwarded to other owners
+// in its data centre. It also returns the amounts to subtract from their backlogs. An owner that failed may be
+// hanging, so nothing more is forwarded to it during this scan of the outbox.
 func (h *Hints) collectConfirmedShares(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
 	for _, s := range d.shared {
 		done, size, retry := h.collectConfirmedHints(s, statuses)

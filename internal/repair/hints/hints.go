@@ -20,13 +20,15 @@ import (
 )
 
 const (
-	// maxInboxBytes limits the size of the hints that wait to be stored. Further hints become dirty marks.
+	// maxInboxBytes limits the size of the hints that wait to be stored. Further hints are dropped, and their
+	// partitions are marked dirty so that anti-entropy repairs them.
 	maxInboxBytes = 8 << 20
 	// pollEvery is how often the loop checks whether an owner is back up.
 	pollEvery = 250 * time.Millisecond
-	// batchDelay is how long hints are collected so that they share one sync. urgentBatchDelay applies if a caller
-	// is waiting. The delay also keeps the loop from racing with the WAL in a simulation.
-	batchDelay       = 20 * time.Millisecond
+	// batchDelay is how long hints are collected so that they share one sync.
+	batchDelay = 20 * time.Millisecond
+	// urgentBatchDelay replaces batchDelay if a caller is waiting. Without any delay, the loop would race with the
+	// WAL in a simulation.
 	urgentBatchDelay = 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
@@ -47,7 +49,7 @@ type Hints struct {
 		inbox
 	}
 	pending atomic.Pointer[map[uint64]Backlog]
-	// backlogTimer tracks how long pending has been non-empty.
+	// backlogTimer tracks how long this node has had undelivered hints or dirty marks.
 	backlogTimer pace.BacklogTimer
 
 	// yielder lets other goroutines run after every yieldEvery hints.
@@ -65,9 +67,10 @@ type Hints struct {
 	minSloppyStamp uint64
 	// minSloppyIsStale is set if hints were removed, so that minSloppyStamp may be too low.
 	minSloppyIsStale bool
-	// addressedFor is the epoch for whose owners all hints and dirty marks are addressed. See readdress.
+	// addressedFor is the last epoch in which the stored hints were redirected to their keys' current owners. See
+	// readdressHints.
 	addressedFor uint64
-	// readdressAfter is the earliest time at which readdress runs again after a failure.
+	// readdressAfter is the earliest time at which readdressHints runs again after a failure.
 	readdressAfter time.Time
 }
 
@@ -139,44 +142,48 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64
 // Start begins to store and deliver hints.
 func (h *Hints) Start() { h.life.Go(h.loop) }
 
-// Keep stores an acknowledged write as a hint for the owners that did not confirm it. The hint goes to the first
-// live fallback node, or stays on this node. Keep copies the record and never blocks.
+// StoreHint stores an acknowledged write as a hint for the owners that did not confirm it. The hint goes to the
+// first live fallback node, or stays on this node. StoreHint copies the record and never blocks.
 func (h *Hints) Keep(rec replica.KeyRecord, owners []uint64) {
 	if len(owners) > 0 && defences.Hints {
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, forward: true})
 	}
 }
 
-// KeepHere is like Keep, but always stores the hint on this node.
+// StoreHintLocally is like StoreHint, but always stores the hint on this node.
 func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
 	h.enqueue(missedWrite{KeyRecord: rec, owners: owners})
 }
 
-// KeepSloppy stores a sloppy-quorum hint on this node, for a write made in the given epoch. It calls done, which
-// must not block, with OK once the hint is durable.
+// StoreSloppyHint stores a sloppy-quorum hint on this node, for a write made in the given epoch. It calls done,
+// which must not block, with OK once the hint is durable.
 func (h *Hints) KeepSloppy(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
 	status := h.store.WriteAdmission()
 	switch {
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// The owners may have changed, and hints are readdressed only in epochs that are Movable.
+		// The key's owners may have changed since the write, and hints are redirected to new owners only once the
+		// cluster's epochs carry rebalancing state.
 		done(replica.NotReady)
 	case h.store.Damage.Replacing():
-		// This node replaces a lost data directory, and does not know the old closed timestamp.
+		// This node replaces a lost data directory, and does not know which hints its predecessor promised to
+		// reject.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
 	}
 }
 
-// Pending returns the backlog for each member, by UID. The caller must not modify the map.
+// Backlogs returns the undelivered hints and dirty marks for each member, by UID. The caller must not modify the
+// map.
 func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
 
 // BacklogAge returns how long this node has continuously held undelivered hints or dirty marks.
 func (h *Hints) BacklogAge() time.Duration { return h.backlogTimer.Age(run.Now()) }
 
-// Has reports whether this node holds, for the given owner, a hint for the key or a dirty mark for its partition.
+// HasHintOrDirtyMark reports whether this node holds, for the given owner, a hint for the key or a dirty mark for
+// its partition.
 func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
 		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
@@ -229,7 +236,8 @@ func (h *Hints) enqueue(w missedWrite) {
 			in.writes = append(in.writes, &w)
 			in.bytes += size
 		} else if !w.sloppy {
-			// A dirty mark does not preserve the write, so a sloppy-quorum hint is only rejected.
+			// Mark the partition for anti-entropy instead. That is not enough for a sloppy-quorum hint, which must
+			// be a real copy of the write.
 			for _, uid := range w.owners {
 				in.marks[h.dirtyMarkFor(uid, w.Key)] = true
 			}

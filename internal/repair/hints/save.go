@@ -58,7 +58,8 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 				continue
 			}
 			if w.sloppy && w.epoch < h.addressedFor {
-				// The hint is for the owners of an earlier epoch, so readdress must scan again.
+				// The hint is for the owners of an earlier epoch, so readdressHints must scan the stored hints
+				// again.
 				h.addressedFor = 0
 			}
 			var status replica.Status
@@ -96,8 +97,9 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 	}
 }
 
-// walIsBusy reports whether client writes wait long for the WAL, or will soon be rejected. With N = 3 and one owner
-// down, hints add 50% to the WAL traffic, while a dirty mark is one small record per partition.
+// walIsBusy reports whether client writes wait long for the WAL, or will soon be rejected. The caller then marks
+// partitions dirty instead of storing hints. With N = 3 and one owner down, hints add 50% to the WAL traffic, while
+// a dirty mark is one small record per partition.
 func (h *Hints) walIsBusy() bool {
 	if !defences.HintYield {
 		return false
@@ -105,9 +107,9 @@ func (h *Hints) walIsBusy() bool {
 	return !h.store.Engine().Spare() || h.store.Throttle.WriteDelay() > h.life.MaxRequest/walDelayDivisor
 }
 
-// ownerIsFull reports whether an owner has announced that its disk is full. Hints for it would only fill this
-// node's disk too, until the horizon passed them. A dirty mark does not expire, and tells the owner which
-// partitions to repair.
+// ownerIsFull reports whether an owner has announced that its disk is full. Hints for that owner could not be
+// delivered, and would fill this node's disk until they became too old to apply. The caller marks the partition
+// dirty instead, and that mark does not expire.
 func (h *Hints) ownerIsFull(owner uint64) bool {
 	n := h.cluster.View().Node(owner)
 	return n != nil && n.Full

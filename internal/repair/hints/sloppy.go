@@ -16,8 +16,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// CloseUpTo durably raises the closed timestamp of hints towards to, keeping it below every stored sloppy-quorum
-// hint, and returns the result. It fails with errs.Overloaded if the deadline passes first.
+// RaiseClosedTimestamp durably promises to reject new sloppy-quorum hints with timestamps up to target. It stops
+// below the oldest such hint that is still undelivered, and returns the timestamp that it reached. It fails with
+// errs.Overloaded if the deadline passes first.
 func (h *Hints) CloseUpTo(target uint64, deadline time.Time) (uint64, error) {
 	return h.runInLoop(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
@@ -70,8 +71,8 @@ func (h *Hints) raiseClosedTimestamp(target uint64) (uint64, error) {
 	return min(h.closedStamp, limit), nil
 }
 
-// sloppyHintTimestamp returns the lowest timestamp in a sloppy-quorum hint, which the closed timestamp must stay below. It
-// returns math.MaxUint64 for an ordinary hint.
+// sloppyHintTimestamp returns the lowest timestamp in a sloppy-quorum hint's record. It returns math.MaxUint64 for
+// an ordinary hint.
 func sloppyHintTimestamp(hint *replica.Hint) uint64 {
 	if !hint.Counted {
 		return math.MaxUint64
@@ -193,8 +194,8 @@ func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 	return err
 }
 
-// applyLocally writes hinted records to this node's replica. As with any owner, the status Behind is final and not
-// an error.
+// applyLocally writes hinted records to this node's replica. A record that is rejected as too old (replica.Behind)
+// is not an error, because a retry could never succeed.
 func (h *Hints) applyLocally(w *store.Write) error {
 	err := h.store.TakeAndWait(w)
 	open := func(a replica.ManyAnswer) bool { return a.Status != replica.OK && a.Status != replica.Behind }

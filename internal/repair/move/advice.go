@@ -27,8 +27,8 @@ type MemberHealth struct {
 	Incomplete           ring.Set
 }
 
-// Advice returns an error that tells the operator what to do, or nil if nothing is needed. seen has one entry per
-// member. archiveMayLag is true if the archive may lack much of the members' data.
+// OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed. health has one
+// entry per member. archiveMayLag is true if the archive may lack much of the members' data.
 func (m *Mover) Advice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
 	s := &memberPoll{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
 		archives: m.cluster.Archives(), archiveMayLag: archiveMayLag}
@@ -85,9 +85,9 @@ func (s *memberPoll) adviseRecovery() error {
 		strings.Join(goneIDs, ", "), recovery)
 }
 
-// errUseArchive advises a restore, which is preferred to a forced recovery because the archive contains the writes
-// that only the lost members had. The survivors may accept writes until they are stopped. Too few owners archive
-// those writes to cover them, so only a partial restore keeps them.
+// errUseArchive advises restoring the backup archive. That is better than a forced recovery, because the archive
+// contains the writes that only the lost members had. It recommends AllowPartial because the survivors may have
+// accepted more writes, which a normal restore omits since too few owners archived them.
 var errUseArchive = wording.Errorf("stop all members and restore the archive, " +
 	"by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
 	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
@@ -132,8 +132,8 @@ const lossReportTimeout = 400 * time.Millisecond
 const syncedLossesKey = "s"
 
 // adviseRestore returns advice if all owners of some partitions are up but have lost data, so that none can
-// recover. They do not merge their remaining data automatically, because without their horizons deleted keys would
-// reappear.
+// recover. The owners do not merge their remaining data automatically, because keys whose tombstones were purged
+// could reappear.
 func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	countUnrecoverable := func(incomplete, lostSynced []replica.Report) int {
 		return s.Ring.Select(func(p int) bool {

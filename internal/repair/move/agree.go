@@ -37,7 +37,7 @@ func (m *Mover) memberView() (*cluster.View, error) {
 }
 
 // pollForMajority polls the members, and retries a few times if a majority of voters or any member in ids does not
-// answer. away lists the members in ids that never answered. It fails if no majority answers.
+// answer. It returns the last poll and the members in ids that never answered. It fails if no majority answers.
 func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPoll, away []string, err error) {
 	away = ids
 	for n := 1; ; n++ {
@@ -59,13 +59,14 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 	}
 }
 
-// Agree repeatedly calls step with the newest view and proposes the epoch that step returns. It stops when step
-// returns an error, or a nil epoch to show that its goal is reached. See topology.Agent.Propose for despite.
+// AgreeOnEpoch repeatedly calls nextEpoch with the newest view and proposes the resulting epoch. It stops when
+// nextEpoch returns an error, or a nil epoch to show that nothing is left to change. The last arguments are passed
+// on to topology.Agent.Propose.
 func (m *Mover) Agree(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
 	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, despite...)
 }
 
-// proposeUntilAgreed implements Agree. It waits up to versionTimeout to learn the members' versions.
+// proposeUntilAgreed implements AgreeOnEpoch. It waits up to versionTimeout to learn the members' versions.
 func (m *Mover) proposeUntilAgreed(
 	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string,
 ) error {
@@ -95,7 +96,8 @@ func (m *Mover) proposeUntilAgreed(
 }
 
 // olderMembersError adds advice about missing members to a topology.ErrOlderMembers. A member that was never heard
-// from has an unknown version, so two such members would each block the other's separate removal.
+// from may run an old version, and so blocks changes. If there are two such members, the operator must remove both
+// at once.
 func (m *Mover) olderMembersError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
@@ -143,7 +145,7 @@ func (m *Mover) propagateEpoch(ctx context.Context) error {
 	}
 }
 
-// Abort cancels all unfinished membership changes, and waits briefly for their joining nodes to be removed.
+// AbortChanges cancels all unfinished membership changes, and waits briefly for their joining nodes to be removed.
 func (m *Mover) Abort(ctx context.Context) error {
 	if _, _, err := m.pollForMajority(ctx, nil); err != nil {
 		return err
@@ -169,7 +171,8 @@ func (m *Mover) Abort(ctx context.Context) error {
 	return m.propagateEpoch(ctx)
 }
 
-// Intent returns a copy of the intent stored in the newest known epoch, and that epoch's number.
+// Intent returns a copy of the intent, an opaque value stored with the cluster's configuration. It also returns the
+// number of the newest known epoch.
 func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 	v, err := m.memberView()
 	if err != nil {
@@ -200,8 +203,8 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 // after another.
 const callVersionWaitTimeout = time.Second
 
-// Upgrade enables the newest cluster format that all members support, which must be at least 3. It then waits
-// briefly for the live members to learn of it.
+// UpgradeClusterFormat enables the newest cluster format that all members support. It fails unless they support at
+// least format 3, which adds Paxos writes. It then waits briefly for the live members to learn of the upgrade.
 func (m *Mover) Upgrade(ctx context.Context) error {
 	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, enableBallotsFormat); err != nil {
 		return err
@@ -213,8 +216,9 @@ func (m *Mover) Upgrade(ctx context.Context) error {
 	return m.propagateEpoch(ctx)
 }
 
-// enableRolesFormat returns the epoch that enables format 4, or nil if it is enabled. Proxies lose their votes in
-// that format, so a majority of the owners must be up.
+// enableRolesFormat returns the epoch that enables cluster format 4, which adds automatic owner roles, or nil if it
+// is already enabled. In that format, members without data no longer vote on epochs, so a majority of the members
+// with data must be up.
 func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
@@ -227,9 +231,9 @@ func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	return next, err
 }
 
-// enableBallotsFormat returns the epoch that enables format 3, or nil if it is enabled. A member that is down does
-// not block this. Whichever version it restarts with, the others reject its requests until it has learned the
-// epoch.
+// enableBallotsFormat returns the epoch that enables cluster format 3, which adds Paxos writes, or nil if it is
+// already enabled. A member that is down does not block the upgrade. Whichever version it restarts with, the others
+// reject its requests until it has learned the epoch.
 func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
 	if v.Ballots {
 		return nil, nil
@@ -247,15 +251,16 @@ func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
 	return classifyTopologyError(v.WithBallots())
 }
 
-// An upgradeAttempt is one call's attempt to enable format 3. Other calls on this node wait for its result.
+// An upgradeAttempt is one client call's attempt to enable the cluster format for Paxos writes. Other calls on this
+// node wait for its result.
 type upgradeAttempt struct {
 	done chan struct{} // closed when err is set
 	// err is nil if the attempt succeeded or its caller gave up.
 	err error
 }
 
-// EnsureBallotsFormat enables format 3 for a client call that needs it. All its errors indicate that the call was
-// not applied.
+// EnsureBallotsFormat enables the cluster format for Paxos writes (format 3) for a client call that needs it. All
+// its errors indicate that the call was not applied.
 func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
 	deadline, err := m.life.Deadline(ctx)
 	if err != nil {

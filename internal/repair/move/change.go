@@ -20,7 +20,8 @@ import (
 //
 //	validate ──> hold the new nodes until all have arrived ──> agree on the goals ──> watch progress
 //
-// Once the goals are agreed, the members complete the change even if the caller goes away.
+// The goals are the target membership: each node's weight and zone, and the replica count. Once they are agreed,
+// the members complete the change even if the caller goes away.
 type Change struct {
 	mover   *Mover
 	request Request
@@ -87,8 +88,8 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	return c.progress, false, err
 }
 
-// declareUnresponsiveLost declares a member that is being removed lost if it has died or stays in an old epoch, for
-// example because its disk has failed.
+// declareUnresponsiveLost stops waiting for a member that is being removed to hand over its data, by declaring it
+// lost. It does so if the member has died or is stuck in an old epoch, for example because its disk has failed.
 func (c *Change) declareUnresponsiveLost(ctx context.Context, s *memberPoll) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
@@ -127,7 +128,7 @@ func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 	c.progress = p
 }
 
-// Close releases the new nodes that the change was holding back. Nodes that have already arrived then join
+// Close stops making the change's new nodes wait for each other. Nodes that have already arrived then join
 // individually.
 func (c *Change) Close() {
 	c.mover.mu.Lock()
@@ -182,7 +183,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 	}, away...)
 }
 
-// proposeIfJoinersReady proposes the change's goals once all new nodes are ready to receive data.
+// proposeIfJoinersReady proposes the target membership once all new nodes are ready to receive data.
 func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 	v := c.mover.cluster.View()
 	gathered := true
@@ -203,8 +204,8 @@ func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 	return c.proposeGoals(ctx)
 }
 
-// proposeGoals makes the cluster agree on the change's goals. Members being removed are declared lost if they do
-// not answer or are listed in behind.
+// proposeGoals makes the cluster agree on the change's target membership. Members being removed are declared lost
+// if they do not answer or are listed in laggingIDs.
 func (c *Change) proposeGoals(ctx context.Context, laggingIDs ...string) error {
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
 	away = sortedUnique(append(away, laggingIDs...))
@@ -269,7 +270,8 @@ func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
 		done = done && v.AtGoal(v.Ring.Index(g.ID))
 	}
 	for _, id := range goals.Leave {
-		// A node that has left cannot watch other members leave, so it is done once they are departing.
+		// If this node has left the cluster, it will not see the other removals finish. It is enough that those
+		// members are in the last stage of leaving.
 		done = done && v.Self < 0 && v.Departing(v.Ring.Index(id))
 	}
 	if goals.N == 0 && goals.Goals == nil && c.removed == nil {

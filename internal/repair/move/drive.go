@@ -16,13 +16,14 @@ const (
 	// the epoch ages.
 	minPollInterval = 50 * time.Millisecond
 	maxPollInterval = time.Second
-	// Only the first maxDrivers live voters propose the next epoch, because more would just conflict. Each waits
-	// driverStagger longer than the previous one, or more on a slow disk.
-	maxDrivers    = 3
+	// maxDrivers is the number of live voters that may propose the next epoch. More proposers would just conflict.
+	maxDrivers = 3
+	// driverStagger is how much longer each proposer waits than the previous one. It is extended on a slow disk.
 	driverStagger = 3 * time.Second
-	// The move for a joining node starts minJoinBatchDelay after the last epoch, so that nodes started together
-	// share one move. It waits up to maxJoinBatchDelay for joiners that are not ready.
+	// minJoinBatchDelay delays rebalancing after a node joins, so that nodes started together receive their data in
+	// one move.
 	minJoinBatchDelay = 300 * time.Millisecond
+	// maxJoinBatchDelay is how long rebalancing waits for joining nodes that are not ready.
 	maxJoinBatchDelay = 3 * time.Second
 )
 
@@ -31,8 +32,8 @@ func pollInterval(age time.Duration) time.Duration {
 	return min(max(age/8, minPollInterval), maxPollInterval)
 }
 
-// driveLoop proposes the epochs that bring the members to their goals. It sleeps while all goals are reached,
-// unless roles are managed automatically.
+// driveLoop proposes the epochs that take the cluster to its target membership. It sleeps while no change is in
+// progress, unless owner roles are assigned automatically.
 func (m *Mover) driveLoop() {
 	var epoch uint64
 	var learned time.Time
@@ -73,8 +74,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	s := m.pollMembers(m.life.Context(), v)
 	switch next, _, err := s.planRoles(); {
 	case next != nil && !v.Roles:
-		// The proposal needs format 4. If a member's version is too old for that, continue below, so that moves are not
-		// blocked.
+		// Automatic roles need a newer cluster format. If a member's version is too old for that format, continue
+		// below, so that rebalancing is not blocked.
 		err = m.cluster.Propose(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
@@ -93,7 +94,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 			return nil
 		}
 	}
-	// No horizon round has a horizon above this timestamp, and no write in flight is below it.
+	// A timestamp MaxRequest ago is at or above every tombstone GC horizon, and at or below every write in flight.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampIn(-m.life.MaxRequest))
 	if next != nil && s.shouldAwaitClusterShutdown(next) {
 		next = nil
@@ -121,8 +122,8 @@ func driverRank(v *cluster.View) int {
 	return -1
 }
 
-// withoutStaleJoinHolds returns an epoch that releases the joining nodes that this node holds back for calls that
-// have ended. It returns nil if there are none.
+// withoutStaleJoinHolds returns an epoch without this node's stale join holds, or nil if there are none. A join
+// hold makes a new node wait for the other nodes of the same Change. It is stale once that Change is closed.
 func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
 	own := joinersHeldByThisNode(v)
 	m.mu.Lock()

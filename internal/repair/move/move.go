@@ -45,7 +45,7 @@ type Mover struct {
 	// optionsAgreed is closed when the attempt to agree on this node's changed options has ended. It is nil if no
 	// option changed.
 	optionsAgreed chan struct{}
-	// closedStamp is the last closed timestamp that this node stored for a replica.Pull request.
+	// closedStamp is the timestamp up to which this node last promised a streaming peer to reject new writes.
 	closedStamp atomic.Uint64
 	// reading limits the number of concurrent scans for pages.
 	reading       run.Semaphore
@@ -56,10 +56,10 @@ type Mover struct {
 	started       time.Time
 	// stopID is 0 until the node starts to shut down, and then identifies this process.
 	stopID atomic.Uint64
-	// awaitClusterShutdownUntil is the time until which this node's handover may wait to see whether all instances stop.
-	// It is nil before shutdown.
+	// awaitClusterShutdownUntil is the time until which this stopping node may delay its handover, to see whether
+	// the whole cluster is shutting down. It is nil before shutdown.
 	awaitClusterShutdownUntil atomic.Pointer[time.Time]
-	readinessWithheld         atomic.Bool // set by SetHeldBack
+	readinessWithheld         atomic.Bool // set by SetReadinessWithheld
 	// optionsErr is the reason why this node's changed options are not agreed yet.
 	optionsErr atomic.Pointer[error]
 
@@ -74,7 +74,7 @@ type Mover struct {
 		currentAbsences fleet.Absences
 		// departingSince is when this node, while leaving, was first seen to accept no more calls.
 		departingSince time.Time
-		// upgrade is the running attempt to enable format 3 for client calls, or nil.
+		// upgrade is the running attempt to enable the cluster format for Paxos writes, or nil.
 		upgrade *upgradeAttempt
 		// diskFullAt is when streaming last failed for lack of disk space.
 		diskFullAt time.Time

@@ -22,10 +22,11 @@ import (
 type partitionCursor struct {
 	next uint64 // the first token that is not streamed yet
 	done bool
-	// firstSourceUID is the UID of the source that a rebuild found to have the highest horizon, or 0.
+	// firstSourceUID is the source to ask first in a rebuild, because it has the highest tombstone GC horizon. Zero
+	// means the default order.
 	firstSourceUID uint64
-	// horizon holds the highest closed timestamp of all sources, and the lowest horizon of the sources that sent
-	// full pages.
+	// horizon combines the sources' tombstone GC state. Promised is the maximum over all sources. Recorded is the
+	// minimum over the sources that were asked for all their records.
 	horizon replica.Horizon
 }
 
@@ -43,7 +44,7 @@ type page struct {
 	pause time.Duration
 	// took is how long the fetch took.
 	took time.Duration
-	// step is the timeout step with which the page was fetched.
+	// step determined the adaptive timeout with which the page was fetched.
 	step pace.Step
 	// bulk is the buffer that holds the first source's reply.
 	bulk *replyBuffer
@@ -88,9 +89,9 @@ func streamSources(v *cluster.View, p int) []cluster.Target {
 	return all
 }
 
-// localRelaySource returns the new owner in this data centre that streams partition p first and then serves it to
-// the other new owners, so that the data crosses between data centres once. ok is false if an old owner is nearby,
-// or if this node is the relay.
+// localRelaySource returns the node that relays partition p within this data centre. The relay is a new owner that
+// fetches p from the remote data centre and serves it to the other new owners, so that the data crosses the WAN
+// once. ok is false if an old owner is nearby, or if this node is the relay.
 func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller cluster.Target, ok bool) {
 	if x.damaged.Has(p) || slices.ContainsFunc(old, func(t cluster.Target) bool { return t.Near }) {
 		return puller, false
@@ -115,13 +116,13 @@ type pageRequest struct {
 	partition      int
 	lo, hi         uint64
 	bytes, largest uint64 // see replica.Pull
-	firstSourceUID uint64 // see partitionCursor.first
+	firstSourceUID uint64 // see partitionCursor.firstSourceUID
 	step           pace.Step
 }
 
-// fetchPage fetches one page from all sources. The first source sends all its records. Below its horizon all owners
-// are proven equal, so the others send only the newer records that the first lacks. The returned cursor holds the
-// horizons of this page only.
+// fetchPage fetches one page and merges the replies of all sources. The first source sends all its records. The
+// others send only what the first lacks above its tombstone GC horizon, because older records are known to be equal
+// at all owners. The horizons in the page's cursor do not take earlier pages into account.
 func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
@@ -292,8 +293,8 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 	return nil
 }
 
-// store adds the page to the intake, except for the records that aside accepts. The returned count includes those
-// records.
+// store writes the page's blocks and records into new tables. If forWAL is not nil, recent records are diverted to
+// it instead. The returned count includes the diverted records.
 func (pg *page) store(in *store.Intake, forWAL *recordsAboveHorizon) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {

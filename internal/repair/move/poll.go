@@ -133,8 +133,8 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 			if node.Replacement(a) {
 				s.replaced = append(s.replaced, node.ID)
 			}
-			// A hanging member would have been declared dead by now, so this member is just slow to reach. Raise
-			// the timeout.
+			// The member has been timing out for so long that gossip would have declared it dead if it were
+			// hanging. It must be on a slow link, so raise the timeout.
 			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
 				m.pollAllowance.TimedOut(step)
 			}
@@ -180,9 +180,10 @@ func (s *memberPoll) unresponsiveAmong(ids []string) []string {
 	})
 }
 
-// partitionsAtRisk returns the partitions that may lose acknowledged writes. In these, a majority of the owners in
-// r is lost, is listed in gone, or has lost data that it cannot recover without such owners. It checks all owners
-// together, and each data centre with several owners.
+// partitionsAtRisk returns the partitions that may lose acknowledged writes without the members in goneIDs. A
+// partition is at risk if at least one owner is gone or declared lost, and too few owners with intact data remain
+// to overlap every write quorum. This is checked for all owners together, and for each data centre with several
+// owners.
 func (s *memberPoll) partitionsAtRisk(r *ring.Ring, goneIDs []string) ring.Set {
 	mostGone := func(owners []int32, p int) bool {
 		away := 0

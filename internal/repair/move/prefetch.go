@@ -19,9 +19,10 @@ import (
 const (
 	// minPagesInFlight is the number of pages that are fetched concurrently even from nearby sources.
 	minPagesInFlight = 4
-	// windowBytes is divided among the pages in flight. maxReservedBytes limits all pages that are requested but
-	// not yet stored. They must fit into a source's send queue, or it closes the connection.
-	windowBytes      = 8 << 20
+	// windowBytes is the total size that is divided among the pages in flight.
+	windowBytes = 8 << 20
+	// maxReservedBytes limits the total size of the pages that are requested but not yet stored. A source closes
+	// the connection if they overflow its send queue.
 	maxReservedBytes = 12 << 20
 	// prefetchRecordBytes is the record size that a prefetched page may always contain, however small the page.
 	prefetchRecordBytes = 256 << 10
@@ -59,7 +60,7 @@ type pendingRange struct {
 	result chan fetchResult
 	// reserved is the maximum number of bytes that the first source sends for the range.
 	reserved uint64
-	// step is the timeout step with which the range was requested.
+	// step determined the adaptive timeout with which the range was requested.
 	step pace.Step
 	// unwanted is set if an earlier range of the same partition has failed.
 	unwanted bool
@@ -144,8 +145,8 @@ func (f *pagePrefetcher) next() *page {
 func (f *pagePrefetcher) finishPage(pg *page, storeTime, pause time.Duration) {
 	f.window.NoteReply(pg.took, storeTime+pause, f.mover.store.Throttle.IsCPUSaturated())
 	if pg.took <= f.mover.life.MaxRequest/4 {
-		// Let pages grow only if twice the bytes would still leave time for gossip on the link, however long the page's
-		// timeout is.
+		// Let the page size grow only after a fast reply, even if the timeout is long. Otherwise pages of twice the
+		// size could saturate the link and starve gossip.
 		f.allowance.Answered(pg.step, pg.took, f.mover.life.MaxRequest)
 	}
 	pg.free()
@@ -242,8 +243,9 @@ type densityEstimator struct {
 	fullPageBytes float64
 }
 
-// add updates the estimate with one page. short is true if the page ended before its range did, which discards the
-// earlier samples. An oversized record still takes only one page, so bytes is capped at the requested size.
+// add updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
+// estimate was wrong, and the earlier samples are discarded. bytes is capped at the requested size, because an
+// oversized record still takes only one page.
 func (d *densityEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
@@ -311,8 +313,8 @@ func (m *Mover) pageSize(job pace.Job) uint64 {
 	return uint64(m.store.Throttle.Grant(job).MessageSize(pageBytes))
 }
 
-// pauseAfterPage returns how long to pause after a page that took the duration worked to store. The pause also
-// relieves the sources.
+// pauseAfterPage returns how long to pause after a page that took storeTime to store. The pause also relieves the
+// sources.
 func (x *streamPass) pauseAfterPage(pg *page, storeTime time.Duration) time.Duration {
 	if x.mover.isMoveUrgent() {
 		return 0

@@ -25,8 +25,8 @@ const maxDivertedBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
 type RebuildJob struct {
-	// Sources lists, for each partition, the UIDs of enough complete owners. They must have raised its closed
-	// timestamp to Loss.UpTo after Began was taken.
+	// Sources lists, for each partition, the UIDs of enough owners with intact data. Each must have promised, after
+	// Began was taken, to reject new writes with timestamps up to Loss.UpTo.
 	Sources map[int][]uint64
 	Loss    store.Loss
 	Began   store.Generation
@@ -65,16 +65,15 @@ func (m *Mover) Rebuild(v *cluster.View, job *RebuildJob) error {
 }
 
 // RewindRebuild makes a later Rebuild restart the partitions from their first token. Call it before running
-// anti-entropy on them. An exchange with a damaged owner may bring back purged values, which are removed only when
-// a page covers them again.
+// anti-entropy on them. Anti-entropy with a damaged owner may resurrect deleted values, and Rebuild removes those
+// only in the token ranges that it streams afterwards.
 func (m *Mover) RewindRebuild(partitions ring.Set) {
 	for p := range partitions.All() {
 		delete(m.rebuildPass.cursors, p)
 	}
 }
 
-// rebuildSources returns the owners from which to rebuild partition p. The owner whose UID is first is moved to the
-// front.
+// rebuildSources returns the owners from which to rebuild partition p, starting with firstSourceUID.
 func (x *streamPass) rebuildSources(p int, firstSourceUID uint64) []cluster.Target {
 	from := slices.DeleteFunc(x.view.Targets(nil, p), func(t cluster.Target) bool { return !slices.Contains(x.rebuild.Sources[p], t.UID) })
 	if i := slices.IndexFunc(from, func(t cluster.Target) bool { return t.UID == firstSourceUID }); i > 0 {
@@ -139,8 +138,9 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	return nil
 }
 
-// recordsAboveHorizon collects the records of a chunk that are newer than the horizon. They are written through the
-// WAL, because even one of them in a large table would make later exchanges and rounds read the whole table.
+// recordsAboveHorizon collects streamed records that are newer than the tombstone GC horizon, to write them through
+// the WAL. Anti-entropy skips tables that contain only older records, so one new record in a large streamed table
+// would make it read that whole table.
 type recordsAboveHorizon struct {
 	above   uint64 // the lowest horizon so far
 	batches [][]replica.KeyRecord
@@ -181,9 +181,12 @@ func (x *streamPass) hasLocalRecords(lo, hi uint64) bool {
 	return false
 }
 
-// addDeletesForPurged adds to a page, which starts at the token lo, a delete for each local record below the
-// horizon that the page lacks. Such records exist in a stale copy of a half-rebuilt directory, or after the loss of
-// the table with their tombstones. If there are too many, the page is shortened.
+// addDeletesForPurged keeps a rebuild from resurrecting deleted keys. If a local record is older than the tombstone
+// GC horizon and the page lacks it, the sources have deleted it, so a delete is added to the page. The page starts
+// at the token lo, and is shortened if there are too many deletes.
+//
+// Such records exist in an old copy of a half-rebuilt directory, or after the loss of the table with their
+// tombstones.
 func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil

@@ -15,15 +15,15 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Loss describes the data that a forced recovery may have lost.
+// A ForcedRecoveryLoss describes the data that a forced recovery may have lost.
 type Loss struct {
 	Ring *ring.Ring
 	// Unsure holds the partitions that may have lost writes. Gone is the subset that had no owner left.
 	Unsure, Gone ring.Set
 }
 
-// Recover expels permanently lost members, even though that may lose writes, and waits until the remaining data is
-// replicated again. See kvstore.DB.ForceRecoverWithDataLoss.
+// ForceRecover expels permanently lost members, even though that may lose writes, and waits until the remaining
+// data is replicated again. See kvstore.DB.ForceRecoverWithDataLoss.
 func (m *Mover) Recover(ctx context.Context, goneIDs []string) (loss Loss, err error) {
 	for began := run.Now(); ; {
 		v := m.cluster.View()
@@ -87,8 +87,8 @@ func (m *Mover) Recover(ctx context.Context, goneIDs []string) (loss Loss, err e
 	return loss, m.cluster.AwaitReady(ctx)
 }
 
-// withoutReplacements removes from gone the members that an empty node has already replaced. The replacement stays,
-// and gets its data once the other members are expelled.
+// withoutReplacements returns goneIDs without the members that an empty node has already replaced. The replacement
+// stays, and gets its data once the other members are expelled.
 func (s *memberPoll) withoutReplacements(goneIDs []string) []string {
 	return slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool {
 		i := s.Ring.Index(id)
@@ -101,8 +101,9 @@ func (s *memberPoll) withoutReplacements(goneIDs []string) []string {
 	})
 }
 
-// checkMembersToExpel returns an error unless gone names only other members, and reports whether all of them are
-// expelled. If polled is true, an earlier poll has seen them, and they may have been removed since.
+// checkMembersToExpel reports whether all members in goneIDs are already expelled. It fails if an ID names this
+// node or no member. If polled is true, the IDs were valid earlier, so a member that has since been removed counts
+// as expelled.
 func checkMembersToExpel(v *cluster.View, goneIDs []string, polled bool) (expelled bool, err error) {
 	if len(goneIDs) == 0 {
 		return false, errs.Invalidf("name the members that are gone for good; {Status|'kvctl status'} lists them")
@@ -125,8 +126,8 @@ func checkMembersToExpel(v *cluster.View, goneIDs []string, polled bool) (expell
 var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; " +
 	"{Status|'kvctl status'} tells if anything else is to be done")
 
-// checkRecovery returns refused if a forced recovery is unnecessary or names the wrong members, and waiting if it
-// is too early for one.
+// checkRecovery checks whether a forced recovery may start. It returns rejectErr if the recovery is unnecessary or
+// names the wrong members, and waitErr if the caller should try again later.
 func (s *memberPoll) checkRecovery(goneIDs []string) (waitErr, rejectErr error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(goneIDs, n.ID), s.reports[i]; {
@@ -164,7 +165,7 @@ func (s *memberPoll) lossWithout(goneIDs []string) Loss {
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
-// expel proposes, or forces, the epoch that expels the members in gone. It also expels unresponsive members that
+// expel proposes, or forces, the epoch that expels the members in goneIDs. It also expels unresponsive members that
 // were declared lost earlier.
 func (m *Mover) expel(ctx context.Context, s *memberPoll, goneIDs []string) error {
 	v := s.View

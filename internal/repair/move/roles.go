@@ -70,8 +70,9 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 	return ""
 }
 
-// SetHeldBack records whether this node tells its platform that it is not ready because of a MissingOwner. The
-// members then replace that owner immediately, because a deployment or scaling step is waiting.
+// SetReadinessWithheld records whether this node fails its platform's readiness check because another owner is
+// missing (see MissingOwner). The members then replace that owner immediately, because a deployment or scaling step
+// is waiting.
 func (m *Mover) SetHeldBack(held bool) { m.readinessWithheld.Store(held) }
 
 func (m *Mover) currentAbsences() fleet.Absences {
@@ -170,12 +171,12 @@ const (
 	stopLogInterval   = 10 * time.Second
 )
 
-// Stopping reports whether PrepareStop was called.
+// IsStopping reports whether PrepareStop was called.
 func (m *Mover) Stopping() bool { return m.stopID.Load() != 0 }
 
-// clusterShutdownWaitTime returns how long a stopping node's handover may wait to see whether all instances stop. It is a
-// third of the available time. A waiting handover took less than that, so the rest is enough to finish it, or even
-// to repeat it.
+// clusterShutdownWaitTime returns how long a stopping node may delay the end of its handover, to see whether the
+// whole cluster is shutting down. It is a third of the grace period. A handover that gets to wait has copied its
+// data within that third, so enough time remains to finish or even repeat it.
 func (m *Mover) clusterShutdownWaitTime(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
@@ -235,9 +236,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// WithOwnersHint appends a recommendation of Options.Owners to err, which may be nil, if a cluster without that
-// option is waiting for a member that has shut down. After a deployment with new node names, that member never
-// returns.
+// WithOwnersOptionAdvice appends the advice to set Options.Owners to err, if a cluster without that option is
+// waiting for a member that has shut down. After a deployment with new node names, that member never returns. A nil
+// err stays nil.
 func WithOwnersHint(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err

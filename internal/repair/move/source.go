@@ -41,12 +41,14 @@ func (m *Mover) servePull(r cluster.Request) {
 	if v.Moving(v.Ring.Partition(q.Lo)) {
 		m.Counts.BytesOut.Add(uint64(len(buf.records) + len(buf.blocks)))
 	}
-	r.Reply(r.WithWatermark(nil, head), body) // The new owner must know which expiries this one has confirmed.
+	// Include the expiry watermark, so that the new owner knows which records this node has already confirmed as
+	// expired.
+	r.Reply(r.WithWatermark(nil, head), body)
 }
 
-// readPage reads the page that q requests, and returns the head and body of an encoded replica.Pulled. This node
-// has entered the requester's epoch, so the page contains every write that it acknowledged before the new owners,
-// or a replacement node, took part in writes.
+// readPage reads the page that q requests, and returns the head and body of an encoded replica.Pulled. This node is
+// already in the requester's epoch, in which writes also go to the requester. The page contains every write that
+// this node acknowledged before that epoch.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
 	if err := m.reading.LockBefore(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
@@ -117,9 +119,9 @@ type outgoingPage struct {
 	deadline time.Time // the request's deadline
 }
 
-// readRecords adds the scanned records that the requester lacks to the page. It ends the page early when it is
-// full, or after a quarter of the time that remained at the first record. On a slow disk a full page would always
-// time out.
+// readRecords adds the scanned records that the requester lacks to the page. It stops when the page is full, or
+// after a quarter of the request's remaining time. Without the time limit, requests to a node with a slow disk
+// would always time out.
 func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], page *outgoingPage) error {
 	scansLeft := page.maxScanned
 	last := uint64(0)
@@ -173,13 +175,14 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 		return errs.NotReady
 	case m.store.Damage.Incomplete().Has(p):
 		return errs.Damaged
-	case v.Moving(p) && m.store.Watermark.MayBeLost(): // The new owner would not learn of confirmed expiries.
+	case v.Moving(p) && m.store.Watermark.MayBeLost():
+		// Without the expiry watermark, the new owner would not learn which records were already confirmed as expired.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.StampIn(0):
 		return errs.ClockSkew
 	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.At(p).Promised):
-		// The requester has lost data, so reject older writes from now on. Otherwise a delayed write could reach
-		// its quorum with the lost copy and a copy that arrives here after this page.
+		// The requester may have acknowledged writes up to q.Promise and then lost them, so reject such writes from
+		// now on. If one arrived here after this page was read, it could reach its quorum with one copy too few.
 		if _, err := m.store.Horizons.CloseUpTo(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}
