@@ -28,7 +28,7 @@ type Answer struct {
 
 // Replacement reports whether a came from a node that is waiting to replace member n. Such a node has n's name and
 // address, but was started with an empty directory and so knows no epoch.
-func (n *Node) Replacement(a Answer) bool {
+func (n *Node) Replacement(a Answer) (isFromReplacementNode bool) {
 	return !n.Local() && a.Body != nil && a.Epoch == 0 && n.Peer.Remote().Node == n.ID
 }
 

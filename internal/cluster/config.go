@@ -216,4 +216,6 @@ func (n *Node) SendsShortPages() bool {
 
 // SparesLinks reports whether the remote member n is up and its version can relay data within its data centre,
 // which saves traffic between centres.
-func (n *Node) SparesLinks() bool { return n.Up() && n.Peer.Remote().Features&featureLinks != 0 }
+func (n *Node) SparesLinks() (supportsRelaying bool) {
+	return n.Up() && n.Peer.Remote().Features&featureLinks != 0
+}

@@ -200,7 +200,7 @@ type crossCentreWrites struct {
 
 // SharesLink reports whether both members are in the same remote data centre and support relaying, so that one copy
 // of a write can reach both.
-func (n *Node) SharesLink(other *Node) bool {
+func (n *Node) SharesLink(other *Node) (canShareRelay bool) {
 	return !n.Near && n.Centre == other.Centre && !other.Near && n.SparesLinks() && other.SparesLinks()
 }
 

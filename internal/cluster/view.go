@@ -114,7 +114,7 @@ func (v *View) Node(uid uint64) *Node {
 }
 
 // Reach returns the member with the given UID if it is a remote node that is up, and nil otherwise.
-func (v *View) Reach(uid uint64) *Node {
+func (v *View) Reach(uid uint64) (livePeer *Node) {
 	if n := v.Node(uid); n != nil && !n.Local() && n.Up() {
 		return n
 	}
@@ -156,7 +156,7 @@ func (v *View) Fallbacks(p int) []int32 {
 }
 
 // Shared returns the partitions that both this node and the member uid own. The result must not be modified.
-func (v *View) Shared(uid uint64) ring.Set { return v.shared()[uid] }
+func (v *View) Shared(uid uint64) (commonPartitions ring.Set) { return v.shared()[uid] }
 
 func (v *View) sharedByUID() map[uint64]ring.Set {
 	shared := map[uint64]ring.Set{}

@@ -33,7 +33,8 @@ type Ballots struct {
 	// previousRunBound is an upper bound on the unfinished Paxos ballots that this node promised before it
 	// restarted.
 	previousRunBound uint64
-	// markedInUse is set once ballotsInUse has been written to keyBallots.
+	// markedInUse is set once the disk records that this process may hold Paxos promises in memory (see
+	// ballotsInUse).
 	markedInUse atomic.Bool
 	// everPromised is set if this node may ever have promised a Paxos ballot. After a crash, such a node must
 	// assume that a forgotten ballot conflicts with its recent plain writes. A cluster that never uses Paxos avoids
@@ -47,7 +48,7 @@ type Ballots struct {
 const ballotsInUse = math.MaxUint64
 
 // Strong reports whether the cluster's format supports strong (Paxos) writes. pl may be nil.
-func (pl *Place) Strong() bool { return pl != nil && pl.Ballots }
+func (pl *Place) Strong() (supportsPaxos bool) { return pl != nil && pl.Ballots }
 
 func (b *Ballots) load() error {
 	keys := &b.store.Keys
@@ -116,7 +117,8 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise
 		}
 		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, ballotsInUse), Number(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) {
-			// Only the outcome of writing the system keys is unknown. Nothing was written for the caller.
+			// Do not report an unknown outcome. Only the metadata write is uncertain, and the caller's write has not
+			// begun.
 			return errs.ReadOnly
 		}
 		if err != nil {
@@ -179,9 +181,8 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 	return replica.OK, 0
 }
 
-// endStaleLeases ends the leases on keys whose owners have changed since the placement old, which may be nil. The
-// lease holders' proposals would be rejected anyway, and later ballots would wait needlessly for the leases to
-// expire.
+// endStaleLeases ends the Paxos leases on keys whose owners have changed since the previous placement, which may be
+// nil. The lease holders' proposals would be rejected anyway, and other proposers would wait needlessly.
 func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return

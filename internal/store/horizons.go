@@ -176,8 +176,8 @@ func (h *Horizons) saveLocked(partitions ring.Set) error {
 	return errs.FromEngine(keys.Set(changed...))
 }
 
-// classifyWrite decides how to handle a record of partition p, based on the closed timestamp and the horizon. The
-// caller must be inside the write barrier.
+// classifyWrite decides whether to store, ignore or reject a record of partition p, depending on whether it is so
+// old that a later delete may have been purged. The caller must be inside the write barrier.
 func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) replica.Judgement {
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take

@@ -90,7 +90,7 @@ func (h *Horizons) checkOwnersAgree(partitions ring.Set, stamp uint64) {
 	h.pruneLedger(partitions, stamp)
 }
 
-// pruneLedger removes the writes at or below a horizon from the ledger, because they may be purged from now on.
+// pruneLedger stops tracking the writes at or below a new GC horizon, because replicas may purge them from now on.
 func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
@@ -109,7 +109,7 @@ type writeLedger struct {
 	nodes map[uint64]*nodeLedger // keyed by node UID
 }
 
-// A nodeLedger is the part of a writeLedger for one data directory.
+// A nodeLedger records which writes one data directory has, for the invariant checks of simulation tests.
 type nodeLedger struct {
 	store *Store // the Store that opened the directory last
 	// writes holds the client writes that this process has stored and that are still above the GC horizon.

@@ -65,7 +65,7 @@ func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 }
 
 // Gains returns the partitions that this node is gaining in the current move.
-func (pl *Place) Gains() ring.Set { return pl.Held.Without(pl.Owned) }
+func (pl *Place) Gains() (incomingPartitions ring.Set) { return pl.Held.Without(pl.Owned) }
 
 // recoveryMaySkipOwner reports whether recovery of any of the partitions can finish without reading from every
 // other owner. Recovery reads from N−W+1 owners, which covers all the others only if N is at most 3.
@@ -91,15 +91,17 @@ func (pl *Place) MoveID() uint64 {
 }
 
 // Staying reports whether member i is neither joining nor leaving. i may be -1.
-func (pl *Place) Staying(i int32) bool {
+func (pl *Place) Staying(i int32) (isStableMember bool) {
 	return i >= 0 && !pl.Standing(int(i)).Joining && !pl.Standing(int(i)).Leaving
 }
 
 // Alone reports whether this node is the only member. pl may be nil.
-func (pl *Place) Alone() bool { return pl != nil && len(pl.Members) == 1 && pl.Self == 0 }
+func (pl *Place) Alone() (isOnlyMember bool) {
+	return pl != nil && len(pl.Members) == 1 && pl.Self == 0
+}
 
-// missedClusterGrowth reports whether next proves that this node only seemed to be the sole member because its
-// directory is stale. A true sole member creates the next epoch itself, so it never skips one.
+// missedClusterGrowth reports whether a node that believed itself the only member has skipped an epoch. A true sole
+// member creates every epoch itself, so the directory must be an old copy from before other nodes joined.
 func (pl *Place) missedClusterGrowth(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
@@ -127,7 +129,9 @@ func (pl *Place) Tokens(p int) (lo, hi uint64) {
 }
 
 // Successor returns the UID of the member that replaced the directory uid, or uid itself if it was not replaced.
-func (pl *Place) Successor(uid uint64) uint64 { return cmp.Or(pl.successors[uid], uid) }
+func (pl *Place) Successor(uid uint64) (replacementUID uint64) {
+	return cmp.Or(pl.successors[uid], uid)
+}
 
 // Predecessors returns the UIDs of the lost directories that the member uid has replaced.
 func (pl *Place) Predecessors(uid uint64) (lost []uint64) {

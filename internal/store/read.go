@@ -50,7 +50,7 @@ func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	if (c.Contested && defences.ContestedReads) || (c.Missed && !q.Repair) {
 		return true
 	}
-	// The remaining cases matter only for a value proposed by a ballot, because it may not have been chosen.
+	// The remaining cases matter only for a Paxos proposal, which a majority may not have accepted.
 	return (c.Contested || c.Swept) && paxos.Proposed(&c.Record)
 }
 
@@ -180,15 +180,15 @@ func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
 // own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
 func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
 
-// hasRecordInMemory reports, without reading the disk, whether rec or a newer record is stored and no open ballot
-// can undo it. newer is the dot of the newer record, if any.
+// hasRecordInMemory reports, without reading the disk, whether rec or a later version is stored and no unfinished
+// Paxos round can undo that. The second result identifies the later version, if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
 	s.Peek(rec.Key, func(c LocalRecord) { held, newer = c.coversRecord(Record(*rec)) })
 	return held, newer
 }
 
-// coversRecord reports whether c is r or a newer record, and no open ballot can undo it. newer is the dot of the
-// newer record, if any.
+// coversRecord reports whether c is at least as new as r, and no unfinished Paxos round can undo that. If c has
+// overwritten r, the second result is the dot of c.
 func (c *LocalRecord) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
 	neitherCausal := !c.Causal && !r.Causal
 	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()

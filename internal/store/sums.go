@@ -42,8 +42,8 @@ type checksumDelta struct {
 	state      [sums.Bytes]byte
 }
 
-// addRecord adds the checksum of r, whose engine form is rec. A causal record is also counted under each sibling's
-// timestamp, because a horizon may later fall between siblings.
+// addRecord adds the checksum of r, whose engine form is rec. A causal record is counted once under each sibling's
+// timestamp, because replicas may compare a time range that includes only some of the siblings.
 func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
@@ -90,8 +90,8 @@ type PartitionSum struct {
 	Sum   sums.Sum
 }
 
-// UpTo returns the checksums of the partitions, covering the timestamps from each horizon to stamp or slightly
-// beyond.
+// ChecksumsUpTo returns each partition's checksum of the records from its GC horizon up to stamp. The range is
+// rounded outwards to whole time buckets.
 func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	all := make([]PartitionSum, 0, partitions.Len())
 	horizons := make([]uint64, 0, partitions.Len())
