@@ -111,7 +111,7 @@ func (h *History) CountingOwners(p int) []uint64 {
 	if len(bases) == 0 {
 		return nil
 	}
-	return bases[len(bases)-1].countingOwners
+	return bases[len(bases)-1].caughtUpOwners
 }
 
 // partitionCount returns the number of partitions in a base, but at least 1.

@@ -230,10 +230,10 @@ func (r *Remote) checkUnlisted(ctx context.Context, name string) error {
 
 // list returns the sorted names of all objects. If through is not empty, the listing stops after the page that
 // reaches that name.
-func (r *Remote) list(ctx context.Context, through string) (all []string, err error) {
+func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err error) {
 	began := run.Now()
 	nextProbe := 4
-	for after, pages := "", 1; through == "" || after < through; pages++ {
+	for after, pages := "", 1; stopAtName == "" || after < stopAtName; pages++ {
 		page, err := r.listPage(ctx, after)
 		if err != nil || len(page) == 0 {
 			return all, err
@@ -243,9 +243,9 @@ func (r *Remote) list(ctx context.Context, through string) (all []string, err er
 		}
 		all = append(all, page...)
 		after = page[len(page)-1]
-		if pages == nextProbe && through == "" {
+		if pages == nextProbe && stopAtName == "" {
 			nextProbe *= 2
-			through, err = r.probeListingEnd(ctx, after, run.Since(began))
+			stopAtName, err = r.probeListingEnd(ctx, after, run.Since(began))
 		}
 		if err != nil {
 			return nil, err
@@ -257,12 +257,12 @@ func (r *Remote) list(ctx context.Context, through string) (all []string, err er
 // probeListingEnd returns a name at which a listing can stop, or "" if it finds none. If last names a tail, it
 // checks that no object sorts after a tail that ends the duration within later. Without this, a listing would never
 // reach an empty page while tails arrive faster than the bucket answers.
-func (r *Remote) probeListingEnd(ctx context.Context, last string, within time.Duration) (string, error) {
-	n, ok := ParseName(last)
+func (r *Remote) probeListingEnd(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
+	n, ok := ParseName(lastName)
 	if !ok || n.Kind != Tail {
 		return "", nil
 	}
-	n.Through += within.Milliseconds()
+	n.Through += lookahead.Milliseconds()
 	beyond, err := r.listPage(ctx, n.String())
 	if err != nil || len(beyond) > 0 {
 		return "", err

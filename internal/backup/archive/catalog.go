@@ -32,7 +32,7 @@ type Catalog struct {
 	// unreadable holds the defects that were found while reading pages. The key is the upload's partName(0).
 	unreadable map[Name]*Defect
 	// lost holds the unreadable token ranges that a partial view has found. The key is the upload's partName(0).
-	lost map[Name]lostTokens
+	lost map[Name]lostTokenRanges
 	// compactedTails lists the tails that are redundant because they were compacted into another, intact tail.
 	compactedTails []Name
 }

@@ -38,12 +38,12 @@ func (c *tailChain) reachesGapOf(patch *Upload) bool {
 	return c.first.Stream == patch.GapStream && c.first.From <= patch.GapFrom && patch.GapFrom <= c.last.Through
 }
 
-// A tailAssumption says for how long after its last tail a node is assumed to have logged no writes.
-type tailAssumption int
+// A afterLastTailAssumption says for how long after its last tail a node is assumed to have logged no writes.
+type afterLastTailAssumption int
 
 const (
 	// asUploaded assumes nothing about the time after the last tail.
-	asUploaded tailAssumption = iota
+	asUploaded afterLastTailAssumption = iota
 	// asIdle assumes that an idle node stays idle until its next heartbeat.
 	asIdle
 	// asClosed is like asIdle, and also assumes that a closed node stays closed.
@@ -51,7 +51,7 @@ const (
 )
 
 // chainEndTime returns the time up to which a chain contains its node's writes, under the given assumption.
-func (h *History) chainEndTime(ch *tailChain, assumed tailAssumption) int64 {
+func (h *History) chainEndTime(ch *tailChain, assumed afterLastTailAssumption) int64 {
 	last := ch.last
 	switch {
 	case last.Closed && assumed == asClosed && last == h.LastTail(last.UID):
@@ -69,7 +69,7 @@ type chainStartTimes struct{ held, logged int64 }
 // timesArchivedBy returns two sets of times for one owner. At the times in held, the archive contains everything
 // that the owner held above the base's horizon. At the times in logged, it contains at least everything that the
 // owner had logged in the interval t. logged includes held.
-func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *baseBackup, assumed tailAssumption) (held, logged Spans) {
+func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption) (held, logged Spans) {
 	var starts []chainStartTimes // one for each chain visited so far
 	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {

@@ -8,14 +8,14 @@ import (
 
 // verifyPages reads every page of an upload, starting at firstPart. The head counts as the last part. After each
 // page it calls read with the page's part number.
-func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, read func(part int) error) error {
+func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
 	f := r.newFetchGroup(ctx)
 	defer f.Close()
 	for c := f.openAt(u, firstPart, allTokens, partBytes); ; {
 		if err := c.next(0); err != nil || c.done {
 			return err
 		}
-		if err := read(c.window.part); err != nil {
+		if err := onPage(c.window.part); err != nil {
 			return err
 		}
 	}
@@ -54,10 +54,10 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 		}
 		c = refreshed
 	}
-	return c, objects, bytes, c.checkResult(cluster)
+	return c, objects, bytes, c.checkRestorable(cluster)
 }
 
-func (c *Catalog) checkResult(cluster string) error {
+func (c *Catalog) checkRestorable(cluster string) error {
 	v, err := c.View(cluster, 0, 0)
 	if err != nil {
 		return err

@@ -30,10 +30,10 @@ import (
 // One function decides what an owner has archived, and everything else follows from its result:
 //
 //	timesArchivedBy ─┬─ timesWithReadQuorum ── computeCompleteTimes ── baseBackup.covered  for restores and pruning
-//	                 └─ countingOwners ── baseBackup.countingOwners                        for the status
+//	                 └─ caughtUpOwners ── baseBackup.caughtUpOwners                        for the status
 //
 // So any change to which owners count belongs in timesArchivedBy. If that function uses more facts about a
-// partition, History.partitionSignature must hash them, or checkLastPartition fails. checkCountingOwners fails if
+// partition, History.partitionSignature must hash them, or checkLastPartition fails. checkCaughtUpOwners fails if
 // the two branches disagree. No assertion can see which writes a gap has lost, so each race below names a test that
 // reproduces it, and TestSimArchive compares restores with the writes.
 //
@@ -77,10 +77,10 @@ type baseBackup struct {
 	epoch uint64
 	ended int64
 	// complete holds the times at which the base and the uploads above its horizon contain every acknowledged
-	// write. covered is the subset that can be restored from this base (see timesSinceRead).
+	// write. covered is the subset that can be restored from this base (see dropTimesBeforeSnapshot).
 	complete, covered Spans
-	// countingOwners lists the UIDs of the current owners whose next tails will extend the times in complete.
-	countingOwners []uint64
+	// caughtUpOwners lists the UIDs of the current owners whose next tails will extend the times in complete.
+	caughtUpOwners []uint64
 }
 
 // newClass computes the coverage of partition p. placements lists the placement numbers that tails refer to, in
@@ -93,12 +93,12 @@ func (h *History) newClass(p int, placements []uint64) *partitionClass {
 	c.addBasesAndPatches()
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.complete, b.countingOwners = c.computeCompleteTimes(b, asUploaded)
-		b.covered = b.timesSinceRead(b.complete)
+		b.complete, b.caughtUpOwners = c.computeCompleteTimes(b, asUploaded)
+		b.covered = b.dropTimesBeforeSnapshot(b.complete)
 		c.covered = union(c.covered, b.covered)
 
 		completeIfIdle, _ := c.computeCompleteTimes(b, asIdle)
-		c.coveredIfIdle = union(c.coveredIfIdle, b.timesSinceRead(completeIfIdle))
+		c.coveredIfIdle = union(c.coveredIfIdle, b.dropTimesBeforeSnapshot(completeIfIdle))
 	}
 	return c
 }
@@ -120,14 +120,14 @@ func (c *partitionClass) addBasesAndPatches() {
 	}
 }
 
-// timesSinceRead removes the times before an uploaded base was read, because the base may contain later writes:
+// dropTimesBeforeSnapshot removes the times before an uploaded base was read, because the base may contain later writes:
 //
 //  1. At 20 a key has the value x.
 //  2. At 25 the owners overwrite it with y.
 //  3. At 30 A reads a base. It lacks no write of the time 20, but it has y, and a reader cannot take that out.
 //
 // TestABaseCoversNoTimeBeforeItWasRead reproduces this.
-func (b *baseBackup) timesSinceRead(times Spans) Spans {
+func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 	if b.upload == nil {
 		return times
 	}
@@ -136,7 +136,7 @@ func (b *baseBackup) timesSinceRead(times Spans) Spans {
 
 // computeCompleteTimes returns the times at which b and the uploads above its horizon contain every acknowledged
 // write. It also returns the owners whose next tails will extend these times.
-func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumption) (complete Spans, counting []uint64) {
+func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTailAssumption) (complete Spans, counting []uint64) {
 	if b.upload == nil {
 		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
@@ -171,21 +171,21 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed tailAssumpt
 		// The earlier intervals are fully archived once a quorum's chains extend past their end, which makes
 		// noneMissing open-ended. Each iteration overwrites counting, so the last interval's owners are returned.
 		hasEarlierIntervals := noneMissing.contains(never)
-		counting = c.countingOwners(t, held, logged, hasEarlierIntervals)
+		counting = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
 			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
 			// A forced recovery may discard acknowledged writes. See ownershipInterval.invalidatesBase.
 			noneMissing = nil
 		}
-		complete = union(complete, intersection(noneMissing, c.timesInForce(i, assumed)))
+		complete = union(complete, intersection(noneMissing, c.timesIntervalWasCurrent(i, assumed)))
 	}
 	return complete, counting
 }
 
 // timesArchivedByOwners calls timesArchivedBy for each owner of the interval t. The results are keyed by member
 // index.
-func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBackup, assumed tailAssumption) (held, logged map[int32]Spans) {
+func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
@@ -194,9 +194,9 @@ func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBack
 	return held, logged
 }
 
-// countingOwners returns the UIDs of the interval's owners whose data is fully archived up to their newest tail.
+// caughtUpOwners returns the UIDs of the interval's owners whose data is fully archived up to their newest tail.
 // hasEarlierIntervals is true if the archive contains every write of the earlier intervals.
-func (c *partitionClass) countingOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
+func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastTail(t.epoch.Members[owner].UID)
 		if last == nil {
@@ -217,12 +217,12 @@ func (c *partitionClass) countingOwners(t *ownershipInterval, held, logged map[i
 //  3. A and B are lost before they upload theirs.
 //
 // TestATimeIsCoveredOnceAReadQuorumHasArchivedIt reproduces this.
-func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, ofOwner map[int32]Spans) Spans {
+func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, timesByOwner map[int32]Spans) Spans {
 	var ofGroups []Spans
 	for _, owners := range restore.Quorums(r, c.partition) {
 		var each []Spans
 		for _, owner := range owners {
-			each = append(each, ofOwner[owner])
+			each = append(each, timesByOwner[owner])
 		}
 		ofGroups = append(ofGroups, timesInAtLeast(ReadQuorum(len(owners)), each...))
 	}

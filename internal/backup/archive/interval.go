@@ -55,9 +55,9 @@ func (c *partitionClass) addInterval(e *topology.Epoch) {
 // TestAForcedRecoveryIsFinal in package archiver reproduces this.
 func (t *ownershipInterval) invalidatesBase(b *baseBackup) bool { return t.forced && b.epoch < t.next }
 
-// timesInForce returns the times at which the i-th interval had begun and no later interval can have acknowledged a
+// timesIntervalWasCurrent returns the times at which the i-th interval had begun and no later interval can have acknowledged a
 // write.
-func (c *partitionClass) timesInForce(i int, assumed tailAssumption) Spans {
+func (c *partitionClass) timesIntervalWasCurrent(i int, assumed afterLastTailAssumption) Spans {
 	t := &c.intervals[i]
 	later := c.intervals[i+1:]
 	times := spanBetween(t.began, never)
@@ -83,7 +83,7 @@ func (c *partitionClass) timesInForce(i int, assumed tailAssumption) Spans {
 
 // timesNewOwnersInInterval returns the times at which a read quorum of the new owners had not yet left the interval
 // t. At these times the other owners are too few to acknowledge a write in the next interval.
-func (c *partitionClass) timesNewOwnersInInterval(t *ownershipInterval, assumed tailAssumption) Spans {
+func (c *partitionClass) timesNewOwnersInInterval(t *ownershipInterval, assumed afterLastTailAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64

@@ -15,7 +15,7 @@ import (
 func (h *History) checkCoverage(placements []uint64) {
 	for _, c := range h.classes {
 		c.checkLastPartition(placements)
-		c.checkCountingOwners()
+		c.checkCaughtUpOwners()
 		for _, span := range c.covered {
 			c.checkReadQuorum(span.From)
 			c.checkReadQuorum(span.Through)
@@ -55,9 +55,9 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCountingOwners asserts that every time that the status could derive from History.CountingOwners is really
+// checkCaughtUpOwners asserts that every time that the status could derive from History.CountingOwners is really
 // covered.
-func (c *partitionClass) checkCountingOwners() {
+func (c *partitionClass) checkCaughtUpOwners() {
 	if len(c.intervals) == 0 {
 		return
 	}

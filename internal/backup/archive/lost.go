@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// lostTokens lists the token ranges of an upload's unreadable pages, in any order.
-type lostTokens []tokenRange
+// lostTokenRanges lists the token ranges of an upload's unreadable pages, in any order.
+type lostTokenRanges []tokenRange
 
 type tokenRange struct{ lo, hi uint64 }
 
 // lookup reports whether a token is lost. The same answer holds at least up to the token through.
-func (l lostTokens) lookup(token uint64) (isLost bool, through uint64) {
+func (l lostTokenRanges) lookup(token uint64) (isLost bool, through uint64) {
 	through = endToken
 	for _, r := range l {
 		if r.lo <= token && token <= r.hi {
@@ -24,19 +24,19 @@ func (l lostTokens) lookup(token uint64) (isLost bool, through uint64) {
 	return false, through
 }
 
-func (l lostTokens) overlaps(lo, hi uint64) bool {
+func (l lostTokenRanges) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
 // excludeFrom returns a filter that is like wanted, but rejects the pages and parts that are lost.
-func (l lostTokens) excludeFrom(wanted TokenFilter) TokenFilter {
+func (l lostTokenRanges) excludeFrom(wanted TokenFilter) TokenFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
 }
 
 // lostTokensOf returns the token ranges of an upload's pages that were found unreadable, and of its missing parts.
-func (c *Catalog) lostTokensOf(u *Upload) lostTokens {
+func (c *Catalog) lostTokensOf(u *Upload) lostTokenRanges {
 	lost := slices.Clone(c.lost[u.partName(0)])
 	for i, p := range u.Parts {
 		if !c.listed[u.partName(i)] {
@@ -48,7 +48,7 @@ func (c *Catalog) lostTokensOf(u *Upload) lostTokens {
 
 // findUnreadablePages reads each page of an upload separately, and returns the token ranges of the pages that are
 // missing or corrupt.
-func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokens, err error) {
+func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostTokenRanges, err error) {
 	note := func(err error, tokens tokenRange) error {
 		if _, isDefect := errors.AsType[*Defect](err); !isDefect {
 			return err

@@ -97,7 +97,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	objects := p.expiredOrphans(c, now)
 	for _, head := range slices.Concat(obsolete, c.compactedTails) {
 		p.deleted[head] = true
-		objects = append(objects, c.objectsOf(head)...)
+		objects = append(objects, c.objectNamesOfUpload(head)...)
 	}
 	if invariants.Enabled {
 		p.checkDeletes(c, objects, keepFrom)
@@ -168,7 +168,7 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 			rest = append(rest, n)
 			continue
 		}
-		sealedWith, isIntact, err := p.keyOfCopy(ctx, c, n)
+		sealedWith, isIntact, err := p.placementCopyKey(ctx, c, n)
 		switch {
 		case err != nil:
 			return nil, err
@@ -182,8 +182,8 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 	return rest, nil
 }
 
-// keyOfCopy returns the encryption key of a placement copy. isIntact is false if the copy is defective.
-func (p *Pruner) keyOfCopy(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
+// placementCopyKey returns the encryption key of a placement copy. isIntact is false if the copy is defective.
+func (p *Pruner) placementCopyKey(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
 	}
@@ -267,9 +267,9 @@ func (c *Catalog) compactionOutputs() (found []*Upload) {
 	return found
 }
 
-// objectsOf returns the names of an upload's objects in deletion order. The head comes first, because parts without
+// objectNamesOfUpload returns the names of an upload's objects in deletion order. The head comes first, because parts without
 // a head are harmless orphans, while a head without its parts is a defect.
-func (c *Catalog) objectsOf(head Name) []string {
+func (c *Catalog) objectNamesOfUpload(head Name) []string {
 	names := []string{head.String()}
 	for i := 0; c.listed[head.partName(i)]; i++ {
 		names = append(names, head.partName(i).String())

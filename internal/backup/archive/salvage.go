@@ -162,7 +162,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 func (v *View) withoutLostPages(ctx context.Context, defect *Defect) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
-	next.lost = map[Name]lostTokens{upload: {{0, endToken}}}
+	next.lost = map[Name]lostTokenRanges{upload: {{0, endToken}}}
 	_, wasRead := v.catalog.lost[upload]
 	for _, u := range v.catalog.heads {
 		if u == nil || u.partName(0) != upload || wasRead {

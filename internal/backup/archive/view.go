@@ -115,7 +115,7 @@ func (v *View) checkLag() error {
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
 			complete, _ := c.computeCompleteTimes(&b, asClosed)
-			return b.timesSinceRead(complete).Last() >= enough
+			return b.dropTimesBeforeSnapshot(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
 			return classifiedErrorf(errs.DataLoss, "in the archive, there are writes until %s, "+
@@ -205,7 +205,7 @@ func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 
 // Origin returns the Origin for a new cluster that is restored from v. continues is true if that cluster will write
 // to the same archive.
-func (v *View) Origin(continues bool) Origin {
+func (v *View) Origin(writesToSameArchive bool) Origin {
 	o := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}
 	newest := 0
 	if v.salvage != nil {
@@ -223,7 +223,7 @@ func (v *View) Origin(continues bool) Origin {
 			o.Ceiling = max(o.Ceiling, u.Highest, u.Clock)
 		}
 	}
-	if continues {
+	if writesToSameArchive {
 		o.Generation = newest + 1
 	}
 	return o

@@ -32,8 +32,8 @@ type auditSnapshot struct {
 	*cluster.View
 	self    uint64
 	history *archive.History
-	// ableUploaders lists the sorted UIDs of the members that could upload a base.
-	ableUploaders []uint64
+	// healthyUploaders lists the sorted UIDs of the members that could upload a base.
+	healthyUploaders []uint64
 	// gap is the point at which this node's tails broke off, or nil if there is no gap that a patch can bridge.
 	gap *store.PinPoint
 	// bucketIsShared is set if all archiving members write to this bucket.
@@ -45,9 +45,9 @@ type auditSnapshot struct {
 // An auditResult holds the findings of an audit that Status needs.
 type auditResult struct {
 	auditScope
-	// countingStreams lists the stream IDs of the members whose data is fully archived from the time since on. Both
+	// caughtUpStreams lists the stream IDs of the members whose data is fully archived from the time since on. Both
 	// fields are zero unless this node is one of these members.
-	countingStreams []uint64
+	caughtUpStreams []uint64
 	since           int64
 
 	at      int64
@@ -77,7 +77,7 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	now := auditScope{last.Stream, archive.PlacementOf(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
-		m.uncountedSince = run.Now()
+		m.behindSince = run.Now()
 		m.patched = nil
 		m.ownTails = nil
 	}
@@ -101,7 +101,7 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	if held := m.archiver.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.streamReaches(held.Stream, held.Through) {
 		s.gap = held
 	}
-	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findAbleUploaders(reports), m.checkArchiveHealth(s.history)))
+	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
 	m.checkRestoreSource(ctx, last)
 	s.hasLegacyWriter = s.expectsLegacyTails(reports, last.Through)
 	return s, nil
@@ -112,10 +112,10 @@ func (s *auditSnapshot) streamReaches(stream uint64, through int64) bool {
 	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
-// findAbleUploaders sets s.ableUploaders from the members' reports. It returns an error if a member writes to a
+// findHealthyUploaders sets s.healthyUploaders from the members' reports. It returns an error if a member writes to a
 // different bucket.
-func (s *auditSnapshot) findAbleUploaders(reports []memberReport) (err error) {
-	s.ableUploaders = []uint64{s.self}
+func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error) {
+	s.healthyUploaders = []uint64{s.self}
 	for i, r := range reports {
 		switch n, last := &s.Nodes[i], s.history.LastTail(s.Nodes[i].UID); {
 		case n.Local() || r.Through == 0 || !s.HoldsData(i):
@@ -124,10 +124,10 @@ func (s *auditSnapshot) findAbleUploaders(reports []memberReport) (err error) {
 			err = wording.Errorf("kvstore: what %s has archived cannot be read here; "+
 				"give all members the same {Options.Archive|--archive and key}, on a volume that they share", n.ID)
 		case r.Able:
-			s.ableUploaders = append(s.ableUploaders, n.UID)
+			s.healthyUploaders = append(s.healthyUploaders, n.UID)
 		}
 	}
-	slices.Sort(s.ableUploaders)
+	slices.Sort(s.healthyUploaders)
 	return err
 }
 
@@ -189,9 +189,9 @@ func (m *maintenance) logHarmlessDefect() {
 	}
 }
 
-// countingStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
+// caughtUpStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
 // the other owners.
-func (s *auditSnapshot) countingStreams() (streams, uncounted []uint64) {
+func (s *auditSnapshot) caughtUpStreams() (streams, uncounted []uint64) {
 	isUncounted := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
 		counting := s.history.CountingOwners(p)
@@ -209,14 +209,14 @@ func (s *auditSnapshot) countingStreams() (streams, uncounted []uint64) {
 	return streams, uncounted
 }
 
-func (s *auditSnapshot) isPruner() bool { return s.ableUploaders[0] == s.self && s.Owned.Len() > 0 }
+func (s *auditSnapshot) isPruner() bool { return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0 }
 
 // isBaseUploader reports whether this node should upload the base of partition p. The choice is among the able
 // owners that are not in excused. Each owner gets a contiguous range of partitions, so that a restore reads long
 // runs of one node's blocks.
-func (s *auditSnapshot) isBaseUploader(p int, excused []uint64) bool {
+func (s *auditSnapshot) isBaseUploader(p int, excludedUIDs []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
-		return uid != s.self && (!slices.Contains(s.ableUploaders, uid) || slices.Contains(excused, uid))
+		return uid != s.self && (!slices.Contains(s.healthyUploaders, uid) || slices.Contains(excludedUIDs, uid))
 	})
 	slices.Sort(owners)
 	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
@@ -227,14 +227,14 @@ type uploadTask struct {
 	kind archive.Kind
 	job  pace.Job
 	// gap is the start of the gap that a patch must bridge. held is the retention pin, which is at or before gap.
-	gap, held  *store.PinPoint
+	gap, pin   *store.PinPoint
 	partitions ring.Set
 }
 
 // backfill makes one upload for the most urgent task, if there is any.
 func (m *maintenance) backfill(ctx context.Context, s *auditSnapshot) error {
-	tasks, allCount := m.planUploads(s)
-	m.publishAuditResult(s, allCount && s.bucketIsShared)
+	tasks, isCaughtUp := m.planUploads(s)
+	m.publishAuditResult(s, isCaughtUp && s.bucketIsShared)
 	for _, c := range tasks {
 		if c.partitions.Len() == 0 {
 			continue
@@ -282,7 +282,7 @@ type backfillConditions struct {
 }
 
 func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
-	waited := run.Since(cmp.Or(m.uncountedSince, run.Now()))
+	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.tailsBegan = m.archiver.lastTail().Began
@@ -305,11 +305,11 @@ type partitionState struct {
 	partition int
 	// ownHorizon is this node's horizon. The embedded Horizon is the base's horizon.
 	ownHorizon uint64
-	// counting lists the UIDs of the owners whose data is fully archived.
-	counting []uint64
-	// leftBehind is set if this node has missed a change of owners. Its uploads add no coverage until it learns of
+	// caughtUpOwners lists the UIDs of the owners whose data is fully archived.
+	caughtUpOwners []uint64
+	// missedOwnerChange is set if this node has missed a change of owners. Its uploads add no coverage until it learns of
 	// the change.
-	leftBehind bool
+	missedOwnerChange bool
 }
 
 // chooseRenewalAction chooses the action for a partition that this node has fully archived. Such a partition needs
@@ -346,14 +346,14 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 		return bridgeGap
 	case c.lastChance && !patched:
 		return makePatch
-	case state.leftBehind || c.leavesToOthers:
+	case state.missedOwnerChange || c.leavesToOthers:
 		return leaveAlone
 	case roundIsDue && !state.Uploaded:
 		return raiseHorizon
 	case patchSuffices:
 		return makePatch
 	}
-	if s.isBaseUploader(p, state.counting) {
+	if s.isBaseUploader(p, state.caughtUpOwners) {
 		return makeBase
 	}
 	return leaveAlone
@@ -361,15 +361,15 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 
 // planUploads returns the uploads to make, most urgent first. It also reports whether all of this node's partitions
 // are fully archived.
-func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bool) {
-	bridge := uploadTask{kind: archive.Patch, job: pace.Archive, held: s.gap, partitions: s.Ring.NewSet()}
+func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp bool) {
+	bridge := uploadTask{kind: archive.Patch, job: pace.Archive, pin: s.gap, partitions: s.Ring.NewSet()}
 	patch := uploadTask{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
 	base := uploadTask{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
 	renewal := uploadTask{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
 	needOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.Incomplete()
 	c := m.backfillConditions(s)
-	allCount = true
+	isCaughtUp = true
 	// hasMadeUp stays true if the writes that this node dropped from its buffer are now archived.
 	hasMadeUp := true
 	wakes := false
@@ -377,18 +377,18 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 		horizon := m.archiver.store.Horizons.At(p).Recorded
 		need := needOf(p, horizon)
 		state := partitionState{
-			BackupStatus: need,
-			partition:    p,
-			ownHorizon:   horizon,
-			counting:     s.history.CountingOwners(p),
-			leftBehind:   need.OwnersSinceEpoch > s.Number,
+			BackupStatus:      need,
+			partition:         p,
+			ownHorizon:        horizon,
+			caughtUpOwners:    s.history.CountingOwners(p),
+			missedOwnerChange: need.OwnersSinceEpoch > s.Number,
 		}
-		counts := need.HasBase && slices.Contains(state.counting, s.self)
+		counts := need.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !counts {
-			allCount = false
+			isCaughtUp = false
 			// A node that has missed a change of owners can only upload one patch, which contains its dropped
 			// writes.
-			hasMadeUp = hasMadeUp && state.leftBehind && m.patched.Has(p)
+			hasMadeUp = hasMadeUp && state.missedOwnerChange && m.patched.Has(p)
 		}
 		if need.Suspect {
 			// Treat the node as busy, so that the next audit comes soon.
@@ -426,7 +426,7 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, allCount bo
 		m.archiver.tails.bridgedStream.Store(m.audited.stream)
 	}
 	bridge.gap, bridge.partitions = m.bridges.oldestGap(s, bridge.partitions)
-	return []uploadTask{bridge, patch, base, renewal}, allCount
+	return []uploadTask{bridge, patch, base, renewal}, isCaughtUp
 }
 
 // triggerHorizonRounds issues a timestamp, so that the horizons advance even without writes. It also schedules an
@@ -439,7 +439,7 @@ func (m *maintenance) triggerHorizonRounds() {
 
 // publishAuditResult makes the result of an audit available to Status. s is nil if the audit did not find this
 // node's tails.
-func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
+func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	next := auditResult{auditScope: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
@@ -447,17 +447,17 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, allCount bool) {
 		kept := min(m.pruner.KeepFrom(m.catalog, next.at), last)
 		next.covered = m.catalog.Covered("").Since(kept).Through(last)
 	}
-	m.uncountedSince = cmp.Or(m.uncountedSince, run.Now())
-	if allCount {
-		m.uncountedSince = time.Time{}
+	m.behindSince = cmp.Or(m.behindSince, run.Now())
+	if isCaughtUp {
+		m.behindSince = time.Time{}
 		next.since = s.history.LastChange()
-		next.countingStreams, _ = s.countingStreams()
+		next.caughtUpStreams, _ = s.caughtUpStreams()
 		m.archiver.LocalState.update(func(r *savedState) { r.PutBack = 0 })
 	}
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
 	m.archiver.mu.auditResult = next
-	if !allCount && (s == nil || len(m.catalog.Defects) > 0) {
+	if !isCaughtUp && (s == nil || len(m.catalog.Defects) > 0) {
 		m.archiver.mu.reportedUntil = 0
 		m.archiver.mu.uploadedUntil = 0
 	}

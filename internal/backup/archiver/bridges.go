@@ -29,14 +29,14 @@ type gapBridge struct {
 
 // gapBridges tracks the bridging patches that this process has uploaded while the retention pin was at held.
 type gapBridges struct {
-	held        *store.PinPoint
+	pin         *store.PinPoint
 	byPartition map[int]gapBridge
 }
 
 // recordPatch records a bridging patch of the given partitions, made while the retention pin was at held.
-func (bs *gapBridges) recordPatch(held *store.PinPoint, partitions ring.Set, b gapBridge) {
-	if bs.held != held {
-		bs.held = held
+func (bs *gapBridges) recordPatch(pin *store.PinPoint, partitions ring.Set, b gapBridge) {
+	if bs.pin != pin {
+		bs.pin = pin
 		bs.byPartition = map[int]gapBridge{}
 	}
 	for p := range partitions.All() {
@@ -44,10 +44,10 @@ func (bs *gapBridges) recordPatch(held *store.PinPoint, partitions ring.Set, b g
 	}
 }
 
-// gapOf returns the point from which the next patch of partition p must start.
-func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.PinPoint {
+// nextPatchStart returns the point from which the next patch of partition p must start.
+func (bs *gapBridges) nextPatchStart(s *auditSnapshot, p int) *store.PinPoint {
 	b, isBridged := bs.byPartition[p]
-	if !isBridged || bs.held != s.gap {
+	if !isBridged || bs.pin != s.gap {
 		return s.gap
 	}
 	end := b.into.point.Load()
@@ -66,7 +66,7 @@ func (bs *gapBridges) gapOf(s *auditSnapshot, p int) *store.PinPoint {
 func (bs *gapBridges) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {
-		own := bs.gapOf(s, p)
+		own := bs.nextPatchStart(s, p)
 		if gap == nil || own.Through < gap.Through {
 			gap = own
 			behind = s.Ring.NewSet()

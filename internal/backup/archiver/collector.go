@@ -47,7 +47,7 @@ type recordCollector struct {
 		// readAt is when addRecord last read the clock.
 		readAt               time.Time
 		place                *store.Place
-		placement            uint64
+		placementNumber      uint64
 		everStoredPartitions bool
 		// idle is set if the last tail declared the node idle.
 		idle bool
@@ -134,7 +134,7 @@ func (c *recordCollector) markEpochLocked() {
 		b.epochs = append(b.epochs, nil)
 	}
 	c.mu.place = place
-	c.mu.placement = archive.PlacementOf(place.Epoch)
+	c.mu.placementNumber = archive.PlacementOf(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
 	// Make the next record read the clock, which dates the new marker.
 	c.mu.readAt = time.Time{}
@@ -142,7 +142,7 @@ func (c *recordCollector) markEpochLocked() {
 		c.endBatchLocked()
 	}
 	if b.through == 0 {
-		b.markers = append(b.markers, archive.EpochMarker{Epoch: place.Number, Placement: c.mu.placement})
+		b.markers = append(b.markers, archive.EpochMarker{Epoch: place.Number, Placement: c.mu.placementNumber})
 		b.epochs = append(b.epochs, place.Epoch)
 	}
 	if c.a.cluster.Ready() {
@@ -170,7 +170,7 @@ func (c *recordCollector) swapBatch(next *tailBatch) *tailBatch {
 	b.full = b.through != 0
 	*next = tailBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endBatchLocked()
-	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placement}}
+	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placementNumber}}
 	c.mu.batch = next
 	c.mu.unsent = true
 	return b
@@ -198,8 +198,8 @@ func (b *tailBatch) hasUnarchivedChanges() bool {
 	return b.Bytes() > 0 || len(b.markers) > 1 || !b.follows
 }
 
-// isFilling reports whether the current batch will soon be large enough to trigger an upload.
-func (c *recordCollector) isFilling() bool {
+// isNearUploadSize reports whether the current batch will soon be large enough to trigger an upload.
+func (c *recordCollector) isNearUploadSize() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.batch.Bytes() >= c.a.BufferBytes/8
@@ -211,8 +211,8 @@ func (c *recordCollector) hasEverStoredPartitions() bool {
 	return c.mu.everStoredPartitions
 }
 
-func (c *recordCollector) placement() uint64 {
+func (c *recordCollector) placementNumber() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.placement
+	return c.mu.placementNumber
 }

@@ -50,9 +50,9 @@ type maintenance struct {
 
 	audited   auditScope
 	auditedAt time.Time
-	// uncountedSince is the time since which some of this node's partitions are not fully archived, or zero.
-	uncountedSince time.Time
-	wroteAt        time.Time
+	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
+	behindSince time.Time
+	wroteAt     time.Time
 	// unfinished is set if the last audit left work to do.
 	unfinished bool
 	// patched holds the partitions for which this node has uploaded a patch in the current auditScope.
@@ -68,7 +68,7 @@ type maintenance struct {
 	madeBase bool
 	// toNotify lists the members that may not know yet that they must catch up with this node's new base.
 	toNotify []uint64
-	// remindAt is when remindMembers runs next, or zero.
+	// remindAt is when requestUploadsFromMembers runs next, or zero.
 	remindAt time.Time
 
 	polledAt         time.Time
@@ -77,7 +77,7 @@ type maintenance struct {
 }
 
 func (a *Archiver) auditScope() auditScope {
-	return auditScope{a.lastTail().Stream, a.collector.placement()}
+	return auditScope{a.lastTail().Stream, a.collector.placementNumber()}
 }
 
 func (m *maintenance) loop() {
@@ -99,7 +99,7 @@ func (m *maintenance) loop() {
 		if isDue {
 			m.auditAndRepair(ctx)
 		} else if !m.remindAt.IsZero() && !run.Now().Before(m.remindAt) {
-			m.remindMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
+			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
 		m.takeNewTails()
 		if archive.NextTailsToCompact(m.ownTails, false, m.archiver.Keep) != nil {
@@ -138,8 +138,8 @@ func (m *maintenance) nextAuditTime() time.Time {
 	switch {
 	case m.unfinished:
 		pause = 0
-	case !m.uncountedSince.IsZero():
-		pause = backOff(m.auditedAt.Sub(m.uncountedSince))
+	case !m.behindSince.IsZero():
+		pause = backOff(m.auditedAt.Sub(m.behindSince))
 	case m.auditedAt.Sub(m.wroteAt) < busyFor:
 		pause = busyAuditInterval * owners
 	}
@@ -163,26 +163,26 @@ func (m *maintenance) auditAndRepair(ctx context.Context) {
 	}
 	m.archiver.recordStageResult(stageBackfill, err)
 	if err != nil {
-		m.uncountedSince = cmp.Or(m.uncountedSince, run.Now())
+		m.behindSince = cmp.Or(m.behindSince, run.Now())
 		return
 	}
-	if m.unfinished || !m.uncountedSince.IsZero() {
+	if m.unfinished || !m.behindSince.IsZero() {
 		return
 	}
 	if m.madeBase {
-		_, m.toNotify = s.countingStreams()
+		_, m.toNotify = s.caughtUpStreams()
 		m.madeBase = false
 	}
-	m.remindMembers(ctx, v, 0)
+	m.requestUploadsFromMembers(ctx, v, 0)
 	if s.isPruner() {
 		m.handleCleanupResult(ctx, m.pruneAndCompact(ctx, v, s.history))
 	}
 }
 
-// remindMembers asks idle members to upload a tail that reaches the last audit's findings, and asks the members in
+// requestUploadsFromMembers asks idle members to upload a tail that reaches the last audit's findings, and asks the members in
 // toNotify to audit. Neither would happen soon otherwise, so an unreachable member is asked again later. waited is
 // how long this node has been asking.
-func (m *maintenance) remindMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
+func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.auditResult().since
 	isOwed := false
 	var unheard []uint64

@@ -127,14 +127,14 @@ func (r *Restorer) chooseOrigin() {
 		c.origin, c.err = r.originFromArchive(ctx)
 	}
 	if c.err == nil && r.Archiver != nil {
-		c.err = r.checkTarget(ctx, c.origin)
+		c.err = r.checkTargetArchive(ctx, c.origin)
 	}
 	r.choice.Store(&c)
 }
 
-// checkTarget returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
+// checkTargetArchive returns an error if the new cluster may not write to its archive. An unreachable bucket is an error
 // only during a restore.
-func (r *Restorer) checkTarget(ctx context.Context, origin archive.Origin) error {
+func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.Origin) error {
 	if r.Source == nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, targetCheckTimeout)

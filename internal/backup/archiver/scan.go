@@ -58,7 +58,7 @@ func (m *maintenance) runUploadTask(ctx context.Context, place *store.Place, c u
 		m.uploads.Answered(step, run.Since(began), uploadTime)
 	}
 	if c.gap != nil && end.stream == m.audited.stream {
-		m.bridges.recordPatch(c.held, done, gapBridge{from: c.gap, into: end, through: s.Through})
+		m.bridges.recordPatch(c.pin, done, gapBridge{from: c.gap, into: end, through: s.Through})
 	}
 	return done, nil
 }
@@ -102,7 +102,7 @@ func (m *maintenance) uploadPartitions(
 		done.Add(p)
 	}
 	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.Incomplete())
-	if lostData || (c.gap != nil && m.archiver.store.Hold.Point() != c.held) {
+	if lostData || (c.gap != nil && m.archiver.store.Hold.Point() != c.pin) {
 		return nil, errInterrupted
 	}
 	s.Through = m.archiver.collector.now()
@@ -110,7 +110,7 @@ func (m *maintenance) uploadPartitions(
 	if _, err := s.Finish(); err != nil {
 		return nil, err
 	}
-	m.archiver.tails.scanned.Store(s.Through)
+	m.archiver.tails.lastScanEnd.Store(s.Through)
 	m.archiver.life.Logger.Debug("kvstore: archived", "kind", c.kind, "partitions", done.Len(), "bytes", s.Bytes)
 	return done, nil
 }

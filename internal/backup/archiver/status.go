@@ -62,9 +62,9 @@ func (a *Archiver) localReport() memberReport {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.auditScope == (auditScope{last.Stream, a.collector.placement()}) {
+	if known.auditScope == (auditScope{last.Stream, a.collector.placementNumber()}) {
 		r.Since = known.since
-		r.Counting = known.countingStreams
+		r.Counting = known.caughtUpStreams
 	}
 	failed := cmp.Or(a.stageError(stageSend), a.stageError(stageBackfill))
 	r.Able = failed == nil && !a.store.Damage.Any()
@@ -105,8 +105,8 @@ func (a *Archiver) requestTailThrough(through int64) {
 
 // collectReports asks all members for their reports, and returns them in the order of v.Nodes. A member that does
 // not answer gets an empty report.
-func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, wanted int64, toAudit ...uint64) []memberReport {
-	key := binary.LittleEndian.AppendUint64(nil, uint64(wanted))
+func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, tailThrough int64, toAudit ...uint64) []memberReport {
+	key := binary.LittleEndian.AppendUint64(nil, uint64(tailThrough))
 	own := make(chan cluster.Answer, 1)
 	for _, uid := range toAudit {
 		key = binary.LittleEndian.AppendUint64(key, uid)
@@ -191,7 +191,7 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 // restorableUntil returns the latest time reached by a read quorum of the owners that one member's audit found
 // fully archived. Owners from different audits cannot be combined, because they may depend on different bases.
 // reach returns the time that one owner has reached.
-func restorableUntil(v *cluster.View, reports []memberReport, reach func(*memberReport) int64) (until int64) {
+func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
 	// A member of version 0.4.0 reports no stream ID to match against an audit, so its own audit is trusted.
 	var sinceOfOlder int64
 	for _, r := range reports {
@@ -208,7 +208,7 @@ func restorableUntil(v *cluster.View, reports []memberReport, reach func(*member
 		for j, r := range reports {
 			counts := r.Since != 0 && (r.Stream == 0 || slices.Contains(audit.Counting, r.Stream))
 			if counts && r.Through >= max(audit.Since, sinceOfOlder) {
-				times[j] = reach(&r)
+				times[j] = archivedUntil(&r)
 			}
 		}
 		until = max(until, reachedByQuorum(v, times))

@@ -40,8 +40,8 @@ type tailUploader struct {
 	wake     run.Signal
 	// requestedThrough is the time through which a member has asked this node to upload a tail.
 	requestedThrough atomic.Int64
-	// scanned is the end time of this node's latest base or patch.
-	scanned atomic.Int64
+	// lastScanEnd is the end time of this node's latest base or patch.
+	lastScanEnd atomic.Int64
 	// bridgedStream is the ID of the stream before which patches have bridged all gaps.
 	bridgedStream atomic.Uint64
 	// overflowStream is the ID of the stream that began after records were dropped. It is reset to 0 once these
@@ -200,12 +200,12 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	defer w.Abandon()
 	w.Through = b.through
 	w.Header = archive.Header{Began: t.stream.Began, Marks: b.markers, Idle: empty == emptyTailsUntilIdle && !closed, Closed: closed,
-		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.scanned.Load(),
+		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.lastScanEnd.Load(),
 		Clock: t.archiver.store.Clock.Last(),
 		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.DurableStamp()}
 	pause := t.archiver.newPacer(ctx)
 	w.Pause = func() error {
-		if t.archiver.collector.isFilling() {
+		if t.archiver.collector.isNearUploadSize() {
 			// Skip the pause, because a buffer overflow would slow writers down more than this upload does.
 			return nil
 		}

@@ -29,23 +29,23 @@ type Copies struct {
 
 // OpenCompleteSet opens backups for a running node, using work as a scratch directory. It fails if the backups
 // together may lack acknowledged writes.
-func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, work string) (*Copies, error) {
+func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*Copies, error) {
 	from, err := series.Choose(fsys, from, before)
 	if err != nil {
 		return nil, err
 	}
-	if err := store.RemoveAll(fsys, work); err != nil {
-		return nil, errs.FromOpen(work, err)
+	if err := store.RemoveAll(fsys, scratchDir); err != nil {
+		return nil, errs.FromOpen(scratchDir, err)
 	}
-	hints, err := store.OpenOffline(life, store.Config{Dir: work, FS: fsys}, path.Join(work, "hints"))
+	hints, err := store.OpenOffline(life, store.Config{Dir: scratchDir, FS: fsys}, path.Join(scratchDir, "hints"))
 	if err != nil {
-		return nil, errs.FromOpen(work, err)
+		return nil, errs.FromOpen(scratchDir, err)
 	}
 	c := &Copies{cleanUp: func() {
 		hints.Close()
-		store.RemoveAll(fsys, work)
+		store.RemoveAll(fsys, scratchDir)
 	}}
-	err = c.open(life, fsys, hints, from, work, "", func(contents []*store.Contents) error {
+	err = c.open(life, fsys, hints, from, scratchDir, "", func(contents []*store.Contents) error {
 		v, err := CheckCoverage(contents)
 		if err == nil && v.Gaps != nil {
 			return wording.Errorf("%w; add copies of other nodes, "+
@@ -65,13 +65,13 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 // not stored in key order, so open sorts them by copying them into the empty store hints. That store becomes one
 // more source, so that horizons apply to hints too.
 func (c *Copies) open(
-	life *run.Lifecycle, fsys vfs.FS, hints *store.OfflineStore, from []string, work, cold string, checkSources func([]*store.Contents) error,
+	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string, checkSources func([]*store.Contents) error,
 ) error {
 	var contents []*store.Contents
 	for i, dir := range DistinctDirs(from) {
 		src := &source{dir: dir}
 		c.sources = append(c.sources, src)
-		if err := src.open(life, fsys, cold, path.Join(work, fmt.Sprint(i))); err != nil {
+		if err := src.open(life, fsys, cold, path.Join(scratchDir, fmt.Sprint(i))); err != nil {
 			return store.ExplainSource(src.dir, err)
 		}
 		contents = append(contents, src.contents)
@@ -84,12 +84,12 @@ func (c *Copies) open(
 	c.Epoch = newest.Place.Epoch
 	for _, src := range c.sources {
 		src.horizonValid = src.contents.Owned(newest)
-		if err := src.copyHints(hints); err != nil {
+		if err := src.copyHints(hintStore); err != nil {
 			return store.ExplainSource(src.dir, err)
 		}
 	}
-	c.sources = append(c.sources, &source{dir: hints.Store.Dir(), store: hints, borrowed: true, horizonValid: c.Epoch.Ring.NewSet()})
-	return hints.Compact()
+	c.sources = append(c.sources, &source{dir: hintStore.Store.Dir(), store: hintStore, borrowed: true, horizonValid: c.Epoch.Ring.NewSet()})
+	return hintStore.Compact()
 }
 
 // ClockUpperBound returns a timestamp above every timestamp that the backed-up nodes have issued or promised.

@@ -21,21 +21,21 @@ type tableOverlayFS struct {
 
 // add makes the file from available under the name to. Tables are redirected, the engine's other files are copied,
 // and unrelated files are ignored.
-func (b tableOverlayFS) add(from, to string) error {
-	table := path.Ext(from) == ".table"
-	ofLog := strings.HasSuffix(from, ".log") || strings.HasSuffix(from, ".log.empty")
-	if !table && !ofLog && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(from)) {
+func (b tableOverlayFS) add(srcPath, dstPath string) error {
+	table := path.Ext(srcPath) == ".table"
+	ofLog := strings.HasSuffix(srcPath, ".log") || strings.HasSuffix(srcPath, ".log.empty")
+	if !table && !ofLog && !slices.Contains([]string{"manifest", "checkpoint", "checkpoint.tmp"}, path.Base(srcPath)) {
 		return nil
 	}
-	w, err := b.Create(to)
+	w, err := b.Create(dstPath)
 	if err != nil {
 		return err
 	}
 	if table {
-		b.tables[to] = from
+		b.tables[dstPath] = srcPath
 		return w.Close()
 	}
-	r, err := b.FS.Open(from)
+	r, err := b.FS.Open(srcPath)
 	if err != nil {
 		return errors.Join(err, w.Close())
 	}
@@ -46,8 +46,8 @@ func (b tableOverlayFS) add(from, to string) error {
 	return errors.Join(err, r.Close(), w.Close())
 }
 
-// addCold adds the tables of a cold directory, in which each engine has a directory of its own.
-func (b tableOverlayFS) addCold(from, to string) error {
+// addColdTables adds the tables of a cold directory, in which each engine has a directory of its own.
+func (b tableOverlayFS) addColdTables(from, to string) error {
 	engines, err := b.List(from)
 	for _, engine := range engines {
 		// If the listing fails, the engine reports any table that it needs as missing.

@@ -91,10 +91,10 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 }
 
 // populateStore merges the sources into the empty store s. The sources get working directories under copies.
-func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from []string, copies string, o Options) error {
+func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from []string, scratchDir string, o Options) error {
 	var c Copies
 	defer c.Close()
-	err := c.open(life, fsys, s, from, copies, o.ColdDir, func(contents []*store.Contents) error {
+	err := c.open(life, fsys, s, from, scratchDir, o.ColdDir, func(contents []*store.Contents) error {
 		return checkSourcesSuffice(contents, o, life.Logger)
 	})
 	if err != nil {

@@ -78,7 +78,7 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, cold, work string) err
 		cfg.ColdDir = path.Join(work, "cold")
 		// The engine must not move any more tables to the cold directory.
 		cfg.ColdAfter = math.MaxInt64
-		if err := view.addCold(cold, cfg.ColdDir); err != nil {
+		if err := view.addColdTables(cold, cfg.ColdDir); err != nil {
 			return err
 		}
 	}
