@@ -1,7 +1,7 @@
 // Package store mediates all access to a node's local data, and tracks what the node has promised, proven and lost.
 //
 //	Open, Close            the engine and the state loaded from it          store.go
-//	SubmitWrite            writing records                                  write.go, noop.go
+//	ApplyWrite             writing records                                  write.go, noop.go
 //	Read                   reading records                                  read.go, record.go
 //	Place                  the current epoch and the owned partitions       place.go, fence.go
 //	Horizons               closed timestamps and GC watermarks              horizons.go
@@ -29,9 +29,9 @@
 //     this node may have forgotten.
 //
 // Rules:
-//   - No other package writes to the engine, and every user record enters it through SubmitWrite. The exceptions are OfflineStore,
+//   - No other package writes to the engine, and every user record enters it through ApplyWrite. The exceptions are OfflineStore,
 //     RestoreProgress and PartitionMoves.Ingest, which write tables directly for partitions that have no horizon.
-//   - SubmitWrite validates a record and submits it to the write-ahead log (WAL) inside a write barrier. Code that changes
+//   - ApplyWrite validates a record and submits it to the write-ahead log (WAL) inside a write barrier. Code that changes
 //     an epoch, a closed timestamp or a horizon drains the barrier and then syncs. Every write accepted under the
 //     old state is therefore durable before the new state is announced.
 //   - In-memory state may be ahead of the disk only if that makes the node reject more.

@@ -236,7 +236,7 @@ func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, los
 		m.checkStreamed(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// SubmitWrite over the old owners' Paxos promises by promising the current time for all keys. That time is high
+	// ApplyWrite over the old owners' Paxos promises by promising the current time for all keys. That time is high
 	// enough, because the clock has observed their replies. Owners that keep the partition do the same: with fewer
 	// replicas, the new majority may consist of nodes that never saw a ballot.
 	if defences.MoveBlanket {

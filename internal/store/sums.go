@@ -35,7 +35,7 @@ type Sums struct {
 }
 
 // A checksumDelta is what one Write adds to the checksums once it is in the WAL. It is computed in advance, because
-// keys and values are invalid after SubmitWrite returns.
+// keys and values are invalid after ApplyWrite returns.
 type checksumDelta struct {
 	generation Generation
 	terms      []sums.Term

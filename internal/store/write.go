@@ -32,7 +32,7 @@ const (
 // A Write is a batch of records to be written to the WAL together. It may be reused after Done has been called,
 // which avoids allocations.
 type Write struct {
-	// Records holds the records to write. Their memory is not used after SubmitWrite returns.
+	// Records holds the records to write. Their memory is not used after ApplyWrite returns.
 	Records []replica.KeyRecord
 	// Epoch is the epoch in which the records were sent.
 	Epoch  uint64
@@ -60,7 +60,7 @@ type Write struct {
 	Stored int
 	// InGroup is set if Done runs on the WAL goroutine, in which case Config.GroupDone is called afterwards.
 	InGroup bool
-	// Free is set when SubmitWrite returns KeyLeased. It is closed when the lease ends.
+	// Free is set when ApplyWrite returns KeyLeased. It is closed when the lease ends.
 	Free <-chan struct{}
 
 	store     *Store
@@ -96,7 +96,7 @@ func (w *Write) addToBatch(i int, rec lsm.Record, tracksHistory bool) {
 	w.accepted = append(w.accepted, n)
 }
 
-// A WriteResult is the result of Store.SubmitWrite.
+// A WriteResult is the result of Store.ApplyWrite.
 type WriteResult uint8
 
 const (
@@ -113,7 +113,7 @@ const (
 	KeyLeased
 )
 
-// SubmitWrite validates the records of w and submits the acceptable ones to the WAL. It never blocks.
+// ApplyWrite validates the records of w and submits the acceptable ones to the WAL. It never blocks.
 func (s *Store) Take(w *Write) WriteResult {
 	switch status := s.WriteAdmission(); status {
 	case replica.OK:
@@ -183,7 +183,7 @@ func (s *Store) hasClientCallEnded(d vclock.Dot) bool {
 	return d.Stamp < s.Clock.StampIn(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
-// TakeAndWait is a blocking SubmitWrite for background work that can tolerate failure. It returns once the records are
+// TakeAndWait is a blocking ApplyWrite for background work that can tolerate failure. It returns once the records are
 // synced, and returns an error if any was rejected.
 func (s *Store) TakeAndWait(w *Write) error {
 	synced := make(chan error, 1)
@@ -215,7 +215,7 @@ func (s *Store) WriteAdmission() replica.Status {
 	return replica.OK
 }
 
-// AwaitOpen waits for the end of the epoch change that made SubmitWrite return EpochChanging.
+// AwaitOpen waits for the end of the epoch change that made ApplyWrite return EpochChanging.
 func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
 	if err := s.JoinFence.Await(ctx, deadline); err != nil || !s.installingEpoch.Load() {
 		return err
@@ -288,7 +288,7 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 }
 
 // ConfirmFromDisk completes a single read repair if its record is already stored, and reports whether it did.
-// Unlike SubmitWrite, it may block on the disk and works on a full volume.
+// Unlike ApplyWrite, it may block on the disk and works on a full volume.
 func (s *Store) ConfirmFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
 	// Check the epoch after reading the record. If it is still valid now, the record was stored before any
@@ -491,7 +491,7 @@ func (s *Store) LacksSpace() bool {
 	return at != nil && run.Since(*at) < noSpaceWindow
 }
 
-// End completes a write that SubmitWrite has not handled, giving all its records the same status.
+// End completes a write that ApplyWrite has not handled, giving all its records the same status.
 func (w *Write) End(status replica.Status) {
 	w.reset()
 	for i := range w.Answers {

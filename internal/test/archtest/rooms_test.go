@@ -36,7 +36,7 @@ func TestOnlyStoreWrites(t *testing.T) {
 	}
 }
 
-// checkEngineUse reports where a file of a node goes round store.Take.
+// checkEngineUse reports where a file of a node goes round store.ApplyWrite.
 func checkEngineUse(s source) (violations []string) {
 	if s.test() || !slices.Contains(nodePackages, s.pkg()) {
 		return nil
@@ -52,10 +52,10 @@ func checkEngineUse(s source) (violations []string) {
 		case *ast.SelectorExpr:
 			from, _ := n.X.(*ast.Ident)
 			if from != nil && from.Name == "lsm" && (n.Sel.Name == "Tree" || n.Sel.Name == "Open" && !inStore) {
-				add(n, "only store has the engine; write through Store.Take and read through Store.Engine")
+				add(n, "only store has the engine; write through Store.ApplyWrite and read through Store.Engine")
 			}
 			if strings.HasPrefix(n.Sel.Name, "Submit") && s.name != "internal/store/write.go" {
-				add(n, "records reach the log through Store.Take")
+				add(n, "records reach the log through Store.ApplyWrite")
 			}
 		case *ast.TypeAssertExpr:
 			if call, ok := n.X.(*ast.CallExpr); ok {
