@@ -141,7 +141,9 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 
 // followEpochOrFail handles a failed prepare or accept. It returns nil if a retry may succeed, after catching up
 // with any newer epoch.
-func (c *Coordinator) followEpochOrFail(ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict) error {
+func (c *Coordinator) followEpochOrFail(
+	ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict,
+) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
 		return c.cluster.FollowEpoch(ctx, newest, deadline)
 	}
@@ -174,7 +176,8 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 			c.owner.Release(&b.Prepare)
 		} else if !t.Down {
 			q.To = t.UID
-			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.Append(q.AppendRead(nil)), nil, run.Now().Add(c.life.MaxRequest), func(cluster.Answer) {})
+			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.Append(q.AppendRead(nil)), nil,
+				run.Now().Add(c.life.MaxRequest), func(cluster.Answer) {})
 		}
 	}
 }

@@ -15,7 +15,10 @@ import (
 // A batch stops taking calls after maxBatchTime, or once they have written maxBatchBytes, except for calls with a
 // write of unknown outcome. maxBatchTime must stay well below initialLease, or batches would outlast their lease
 // and be retried.
-const maxBatchTime, maxBatchBytes = initialLease / 4, 4 << 20
+const (
+	maxBatchTime  = initialLease / 4
+	maxBatchBytes = 4 << 20
+)
 
 // A batch is a promised ballot and the calls that share it. strongCall.advanceQueue drives it through three steps:
 //
@@ -127,7 +130,8 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		p.coord.mergeLowLevelWrites(p.ctx, &b.ballot, &b.found, p.deadline)
 	}
 	b.uncancellable = q.hadCancelledBatch
-	b.began, b.now = run.Now(), p.coord.cluster.AgreedTime()
+	b.began = run.Now()
+	b.now = p.coord.cluster.AgreedTime()
 	if err := p.coord.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
@@ -141,7 +145,8 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	// Each call needs a timestamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
 	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
-	b.pending = paxos.NewDraft(b.found, p.coord.store.Self.Actor, p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest-2*p.coord.life.MaxClockOffset))
+	receiptsFrom := p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
+	b.pending = paxos.NewDraft(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.coord.queues.Lock()
 	q.batch = b
 	p.coord.queues.Unlock()
@@ -232,7 +237,8 @@ func (c *strongCall) decideInBatch(b *batch) error {
 	case d.expire && b.pending.Wrote():
 		c.out.held = *b.write(deletion)
 	case d.expire:
-		b.expire, c.out.held = true, b.found.Expire()
+		b.expire = true
+		c.out.held = b.found.Expire()
 	case d.replace != nil:
 		b.replace = d.replace
 		b.pending.Set = *d.replace
@@ -244,6 +250,6 @@ func (c *strongCall) decideInBatch(b *batch) error {
 func (b *batch) write(v paxos.Value) *vclock.Set {
 	set := b.pending.Write(v)
 	b.lastWrite = &set
-	b.bytes = b.bytes + len(v.Value)
+	b.bytes += len(v.Value)
 	return b.lastWrite
 }

@@ -151,7 +151,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		}
 		// The write is stored locally, so any failure from here on has an unknown outcome.
 		f.Unknown = true
-		call.localContested = c.store.Ballots.Doubts(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now).Any()
+		doubts := c.store.Ballots.Doubts(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
+		call.localContested = doubts.Any()
 		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsBallot(w.Key, &step, ownersHold)
 		if err == errPreempted || votedBesideBallot {
@@ -160,7 +161,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 				return out, err
 			}
 			if attempt == MaxAttempts {
-				return callResult{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row", errs.Timeout, MaxAttempts))
+				return callResult{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
+					errs.Timeout, MaxAttempts))
 			}
 			w.Seen = step.version
 			w.priorRead = out.Record
@@ -216,7 +218,9 @@ func (w *Write) needsMajority(v *cluster.View) bool {
 
 // replicate sends a locally synced causal record to the other owners, or a repair to all owners, and retries in
 // newer epochs. It returns the merge of any differing records that they hold. It takes ownership of call.
-func (c *Coordinator) replicate(ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time) (ownersHold replica.Record, err error) {
+func (c *Coordinator) replicate(
+	ctx context.Context, v *cluster.View, call *writeCall, q *replica.Request, f *Failure, deadline time.Time,
+) (ownersHold replica.Record, err error) {
 	var targetBuf targetBuffer
 	for localContested := call.localContested; call != nil; call = c.writes.Get() {
 		targets, need, err := chooseTargets(v, v.Partition(q.Key), f, targetBuf[:0])
@@ -259,7 +263,9 @@ type causalAttempt struct {
 
 // applyCausal assigns w a dot, merges it into the local copy, and waits for the sync. After an error nothing was
 // stored, unless f.Unknown is set.
-func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (step causalAttempt, err error) {
+func (c *Coordinator) applyCausal(
+	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
+) (step causalAttempt, err error) {
 	// Wait before taking the key lock, so that several writes wait concurrently.
 	c.awaitBallotLease(ctx, v, w, deadline)
 	unlock := func() {}
@@ -277,7 +283,12 @@ func (c *Coordinator) applyCausal(ctx context.Context, v *cluster.View, w *Write
 	synced := make(chan error, 1)
 	// Like a record from anti-entropy, this record derives from a complete owner's copy, so its old siblings need
 	// no confirmation. isAttemptStillValid checks the new dot against the closed timestamp.
-	local := &store.Write{Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}}, Epoch: v.Number, Origin: store.Local, Source: replica.Exchanged}
+	local := &store.Write{
+		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
+		Epoch:   v.Number,
+		Origin:  store.Local,
+		Source:  replica.Exchanged,
+	}
 	local.Valid = func(p int) bool { return c.isAttemptStillValid(v, p, &step) }
 	local.Done = func(err error) {
 		// The key stays locked until the WAL answers, even if the caller has given up.
@@ -318,7 +329,9 @@ func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAt
 }
 
 // buildCausalRecord makes the record of a causal write from the local copy. The key is locked.
-func (c *Coordinator) buildCausalRecord(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (step causalAttempt, err error) {
+func (c *Coordinator) buildCausalRecord(
+	ctx context.Context, v *cluster.View, w *Write, deadline time.Time,
+) (step causalAttempt, err error) {
 	if c.cluster.Expired(deadline) {
 		return step, errs.Timeout
 	}
@@ -431,7 +444,9 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 //
 // again is true if a ballot has already superseded the write. The caller must then repeat it above the returned
 // record.
-func (c *Coordinator) resolveCausalWithBallot(ctx context.Context, w *Write, step *causalAttempt, deadline time.Time) (made callResult, again bool, err error) {
+func (c *Coordinator) resolveCausalWithBallot(
+	ctx context.Context, w *Write, step *causalAttempt, deadline time.Time,
+) (made callResult, again bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp

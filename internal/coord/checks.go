@@ -72,7 +72,8 @@ func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
 	kept, _ := ghost.Load(ghostLastChosen(c.clusterKey(key)))
 	chosen, _ := kept.(uint64)
 	if found.Horizon < chosen && chosen < found.Ballot {
-		invariants.Check(found.Contains(paxos.Dot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen", found.Ballot, key, found.History, chosen)
+		invariants.Check(found.Contains(paxos.Dot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen",
+			found.Ballot, key, found.History, chosen)
 	}
 }
 
@@ -82,7 +83,8 @@ func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
 	atMajority := w.Level == Quorum && !w.failure().sloppy
 	if ghost != nil && atMajority && newer.Strong() {
 		used := ghost.Has(ghostParentWrite{c.clusterKey(w.Key), w.sent.Dot})
-		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it", w.sent.Dot, w.Key)
+		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it",
+			w.sent.Dot, w.Key)
 	}
 }
 
@@ -111,7 +113,8 @@ func (b *batch) checkWritersLocked(q *keyQueue) {
 // checkChosen checks that the write with which a call ends is in the history of the record that is chosen.
 func (c *strongCall) checkChosen(record vclock.Set) {
 	if wrote := c.out.wrote; wrote != nil && !record.Contains(wrote.Max()) {
-		invariants.Check(false, "receipts", "a call ends with the write %v of %q, but %v is chosen", wrote.Max(), c.failure.Key, record.History)
+		invariants.Check(false, "receipts", "a call ends with the write %v of %q, but %v is chosen",
+			wrote.Max(), c.failure.Key, record.History)
 	}
 }
 

@@ -56,7 +56,8 @@ func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica
 
 // conditionFailsLocally reports whether the condition of a put or a delete does not hold for this node's copy.
 func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
-	key, v := []byte(w.Key), c.cluster.View()
+	key := []byte(w.Key)
+	v := c.cluster.View()
 	if !w.IfAbsent && !w.IfUnchanged {
 		return false
 	}

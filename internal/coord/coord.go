@@ -76,7 +76,8 @@ type Coordinator struct {
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, hi *hints.Hints, cfg Config) *Coordinator {
 	c := &Coordinator{life: life, store: st, cluster: cl, owner: ow, hints: hi, cfg: cfg, forwarded: run.NewWorkers(MaxForwarded)}
 	c.queues.byKey = map[string]*keyQueue{}
-	c.writes, c.reads = run.NewPool(MaxInFlight, c.newWriteCall), run.NewPool(MaxInFlight, c.newReadCall)
+	c.writes = run.NewPool(MaxInFlight, c.newWriteCall)
+	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.alarm = run.NewSignal()
 	st.Throttle.SetReadCounter(c.Reads)
 	cl.Handle(replica.OpForward, c.serveForward)

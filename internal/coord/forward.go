@@ -69,7 +69,9 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResu
 //
 // A write stays with one coordinator while its outcome is open, or it could be applied twice.
 // So candidates that hang come last (rule: one-coordinator).
-func (c *Coordinator) tryCoordinators(ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time) (out callResult, epoch uint64, err error) {
+func (c *Coordinator) tryCoordinators(
+	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time,
+) (out callResult, epoch uint64, err error) {
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
@@ -125,7 +127,9 @@ func (w *Write) forwardRequest() *replica.ForwardRequest {
 }
 
 // forward has another member coordinate w, and raises *epoch to that of its answer.
-func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time) (callResult, error) {
+func (c *Coordinator) forward(
+	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
+) (callResult, error) {
 	f := w.failure()
 	q := w.forwardRequest()
 	q.To = to.UID
@@ -177,7 +181,9 @@ func (c *Coordinator) forward(ctx context.Context, v *cluster.View, to *cluster.
 
 // awaitForwardedWrite waits for the answer to a forwarded write. If the member hangs, it calls onHang, if not nil,
 // and keeps waiting.
-func (c *Coordinator) awaitForwardedWrite(ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer, onHang func()) (cluster.Answer, error) {
+func (c *Coordinator) awaitForwardedWrite(
+	ctx context.Context, to *cluster.Node, answer <-chan cluster.Answer, onHang func(),
+) (cluster.Answer, error) {
 	for nextCheck := run.Now(); onHang != nil && ctx.Err() == nil; {
 		nextCheck = nextCheck.Add(cluster.HangsAfter)
 		if a, err := run.Wait(ctx, nextCheck, answer); err == nil {
@@ -230,8 +236,9 @@ const MaxForwarded = 256
 
 // writeFromRequest converts a forwarded request to a Write that aliases its memory.
 func writeFromRequest(q *replica.ForwardRequest) (w Write, err error) {
-	w = Write{Op: OpPut, Key: string(q.Key), Value: q.Value, Options: Options{Level: Level(q.Level), TTL: q.TTL, Sloppy: q.Sloppy, Seen: q.Seen},
-		Causal: !q.Get && !q.Plain, above: q.Seen.Max(), failOnUnseen: q.Sole, priorRead: q.Base}
+	w = Write{Op: OpPut, Key: string(q.Key), Value: q.Value,
+		Options: Options{Level: Level(q.Level), TTL: q.TTL, Sloppy: q.Sloppy, Seen: q.Seen},
+		Causal:  !q.Get && !q.Plain, above: q.Seen.Max(), failOnUnseen: q.Sole, priorRead: q.Base}
 	switch {
 	case len(q.Value) > store.MaxValueBytes || len(q.Base.Value) > store.MaxRecordBytes:
 		err = replica.ErrTooLarge
@@ -316,7 +323,8 @@ func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error
 		p.Dot.Stamp = out.horizon
 	}
 	if err != nil {
-		p.Fault, p.Text = errs.Fault(err), err.Error()
+		p.Fault = errs.Fault(err)
+		p.Text = err.Error()
 	}
 	switch e := err.(type) {
 	case nil, refusal:

@@ -89,7 +89,9 @@ func (c *Coordinator) fallBackToNoOpIfFull(f *Failure, out *readResult, refusal 
 const (
 	// While volumes are full, a node's reads may write minNoOpBudget bytes of no-ops, plus 1/noOpBudgetDivisor of
 	// its stored bytes, up to maxExtraNoOpBudget. The engine reserves about 5% of its table size for deletes.
-	minNoOpBudget, noOpBudgetDivisor, maxExtraNoOpBudget = 128 << 10, 256, 32 << 20
+	minNoOpBudget      = 128 << 10
+	noOpBudgetDivisor  = 256
+	maxExtraNoOpBudget = 32 << 20
 	// noOpOverheadBytes is about what a no-op takes beside its key and value.
 	noOpOverheadBytes = 100
 )

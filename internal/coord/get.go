@@ -190,11 +190,14 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 			err = c.cluster.FollowEpoch(ctx, epoch, r.deadline)
 		}
 	}
-	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row", errs.Timeout, MaxAttempts)))
+	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
+		errs.Timeout, MaxAttempts)))
 }
 
 // askOwners performs one attempt of the read.
-func (r *readProgress) askOwners(ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time) readResult {
+func (r *readProgress) askOwners(
+	ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time,
+) readResult {
 	call.excluded = r.disputedHolders.excludeIfPossible(targets, need)
 	if r.unrepairable.holders != nil {
 		call.excluded = append(call.excluded, r.unrepairable.holders.excludeIfPossible(targets, need)...)
@@ -215,7 +218,9 @@ func (r *readProgress) askOwners(ctx context.Context, call *readCall, v *cluster
 }
 
 // handleReadResult chooses the step that follows an attempt, and performs any read repair or wait that it needs.
-func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult) (readStep, error) {
+func (c *Coordinator) handleReadResult(
+	ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
+) (readStep, error) {
 	f := &r.failure
 	wasBypass := r.bypass.finishAttempt()
 	if wasBypass && out.Verdict != replica.Done && out.neededMemory == 0 && hasTime(ctx, r.deadline) {
@@ -301,7 +306,8 @@ func (c *Coordinator) handleReadResult(ctx context.Context, r *readProgress, v *
 // record was read twice, the owners with the newer write were not asked, so the retry includes them.
 func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
-		r.search, r.contestedOwners = askedOthers, uidsOf(targets, ^(out.holders|maskOfUIDs(targets, out.repairResponders)))
+		r.search = askedOthers
+		r.contestedOwners = uidsOf(targets, ^(out.holders | maskOfUIDs(targets, out.repairResponders)))
 		_ = run.Pause(ctx, time.Millisecond) // the context is checked below
 	}
 	r.overwritten++
@@ -329,7 +335,9 @@ func (r *readProgress) pauseBeforePoll(ctx context.Context, sameDoubt bool) erro
 }
 
 // collectReadFacts summarizes an attempt, and records the holders of a possibly purged value.
-func (c *Coordinator) collectReadFacts(r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult) (facts readFacts, err error) {
+func (c *Coordinator) collectReadFacts(
+	r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult,
+) (facts readFacts, err error) {
 	facts = readFacts{
 		strong:           r.failure.Level == Strong,
 		lacksMemory:      out.neededMemory > 0,

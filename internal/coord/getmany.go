@@ -64,7 +64,9 @@ func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 		return nil
 	}
 	plan.first = planInitialTargets(targets, need, v.Moving(p), now)
-	plan.targets, plan.need, plan.holders = targets, need, holdersNeeded(targets, level, need, false)
+	plan.targets = targets
+	plan.need = need
+	plan.holders = holdersNeeded(targets, level, need, false)
 	return plan
 }
 
@@ -91,7 +93,8 @@ func (k *keyRead) noteAnswer(i int, rec *replica.Record) {
 		k.differ = true
 	}
 	if !k.own {
-		k.record, k.own = rec, k.targets[i].Local()
+		k.record = rec
+		k.own = k.targets[i].Local()
 	}
 }
 
@@ -237,7 +240,8 @@ func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, dead
 		}
 		g.coord.Counts.SpareReads.Add(uint64(len(spares)))
 		g.coord.sendOwnerBatches(g.view, replica.OpReadMany, spares, answered, deadline)
-		outstanding, hedgeAt = outstanding+len(spares), run.Now().Add(spares.hedgeDelay())
+		outstanding += len(spares)
+		hedgeAt = run.Now().Add(spares.hedgeDelay())
 	}
 	return 0
 }

@@ -60,9 +60,11 @@ func (c Level) Required(owners int) (int, error) {
 	}
 	switch {
 	case need == 0:
-		return 0, errs.Invalidf("unknown level %q; use One, Quorum, All, AtLeast(n) with n from 1, LocalOne, LocalQuorum, EachQuorum or Strong", c)
+		return 0, errs.Invalidf("unknown level %q; use One, Quorum, All, AtLeast(n) with n from 1, LocalOne, LocalQuorum, EachQuorum or Strong",
+			c)
 	case need > owners:
-		return 0, errs.Invalidf("level %q needs more owners than a key has, which is %d; lower the level, or give the cluster at least %d nodes and as many replicas{ (N)|}", c, owners, need)
+		return 0, errs.Invalidf("level %q needs more owners than a key has, which is %d; lower the level, or give the cluster at least %d nodes and as many replicas{ (N)|}",
+			c, owners, need)
 	}
 	return need, nil
 }

@@ -135,7 +135,9 @@ func isEmptyPut(set vclock.Set, now time.Time) bool {
 }
 
 // buildMutationRecord completes buildCausalRecord for a mutation. own is the local copy.
-func (c *Coordinator) buildMutationRecord(ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time) (causalAttempt, error) {
+func (c *Coordinator) buildMutationRecord(
+	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
+) (causalAttempt, error) {
 	// What this node lacks behind its horizon was deleted and purged. An owner that was read
 	// below a majority may not have known that.
 	read := w.priorRead
@@ -232,7 +234,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 	if w.StrictType && isEmptyPut(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
-	m, alive := w.Mutation, siblings.Alive(set, now)
+	m := w.Mutation
+	alive := siblings.Alive(set, now)
 	next, err := applyMutation(dst, w, alive, set.History, issue)
 	if err != nil {
 		return next, err
@@ -252,7 +255,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 	n := len(next.Value)
 	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedBytes(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
-		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
+		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
+			errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
 	}
 	next.Deadline = siblings.LastDeadline(alive)
 	if m.TTL != 0 && (!m.IfNone || next.Deadline == 0) {

@@ -72,7 +72,8 @@ func (ss ownerBatches) hedgeDelay() time.Duration {
 // reserveKeys preallocates an empty batch for n keys.
 func (s *ownerBatch) reserveKeys(n int) {
 	if s.slots == nil && s.owners == 0 {
-		s.slots, s.memory.Records = slotSlices.Get(n)[:0], slices.Grow(s.memory.Records, n)
+		s.slots = slotSlices.Get(n)[:0]
+		s.memory.Records = slices.Grow(s.memory.Records, n)
 	}
 }
 
@@ -85,7 +86,7 @@ func (s *ownerBatch) free() {
 func (s *ownerBatch) add(at keySlot, key string, rec replica.Record) {
 	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
 	s.slots = append(s.slots, at)
-	s.keyBytes = s.keyBytes + len(key)
+	s.keyBytes += len(key)
 }
 
 // replyMemory returns the memory that the values of the reply take.
@@ -169,11 +170,14 @@ func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 
 // writeToCentre multicasts first together with the other batches that have the same keys and use the same link. It
 // returns the batches that it did not send.
-func (c *Coordinator) writeToCentre(first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time) (rest ownerBatches) {
+func (c *Coordinator) writeToCentre(
+	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
+) (rest ownerBatches) {
 	same := ownerBatches{first}
 	to := []*cluster.Node{first.to}
 	for _, s := range others {
-		if s.owners == first.owners && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, func(a, b keySlot) bool { return a.key == b.key }) {
+		sameKey := func(a, b keySlot) bool { return a.key == b.key }
+		if s.owners == first.owners && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, sameKey) {
 			same = append(same, s)
 			to = append(to, s.to)
 		} else {

@@ -78,7 +78,9 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 }
 
 // sendPlain sends the write to the owners once. It returns an error only if nothing could be sent.
-func (c *Coordinator) sendPlain(ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time) (out writeResult, err error) {
+func (c *Coordinator) sendPlain(
+	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
+) (out writeResult, err error) {
 	var targetBuf targetBuffer
 	targets, need, err := chooseTargets(v, v.Partition(bytesOf(w.Key)), f, targetBuf[:0])
 	if err == nil && v.AnyFull && w.Op != OpDelete {
@@ -188,7 +190,9 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 }
 
 // finishPlainWrite ends a call whose write has been acknowledged, or has met a ballot.
-func (c *Coordinator) finishPlainWrite(ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time) (vclock.Version, error) {
+func (c *Coordinator) finishPlainWrite(
+	ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time,
+) (vclock.Version, error) {
 	switch step {
 	case paxos.WriteAcknowledge:
 		return PlainVersion(w.sent.Dot), nil

@@ -140,7 +140,8 @@ func (c *strongCall) run() (callOutcome, error) {
 
 // checkLevel fails if too few owners are up for a level above a majority, before anything is written.
 func (c *strongCall) checkLevel() error {
-	f, v := &c.failure, c.coord.cluster.View()
+	f := &c.failure
+	v := c.coord.cluster.View()
 	if f.Level == Quorum || f.Level == Strong || v == nil {
 		return nil
 	}

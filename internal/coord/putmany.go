@@ -113,7 +113,8 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 	b := &writeGroup{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
 	var all ownerBatches
 	owners := len(v.Holders(0))
-	b.targets, b.answers = targetSlices.Get(owners*len(todo)), answerSlices.Get(owners*len(todo))
+	b.targets = targetSlices.Get(owners * len(todo))
+	b.answers = answerSlices.Get(owners * len(todo))
 	expected := len(todo) * owners / len(v.Nodes)
 	for _, i := range todo {
 		w := &writes[i]

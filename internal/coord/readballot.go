@@ -17,7 +17,9 @@ const ballotRetryTimeout = 3 * time.Second
 
 // resolveReadWithBallot completes a read whose record is not known to be chosen, by running a Paxos ballot above
 // that record.
-func (c *Coordinator) resolveReadWithBallot(ctx context.Context, key string, level Level, read *readResult, deadline time.Time) (Found, error) {
+func (c *Coordinator) resolveReadWithBallot(
+	ctx context.Context, key string, level Level, read *readResult, deadline time.Time,
+) (Found, error) {
 	if level != Strong {
 		// The read has already met its level, so the ballot needs only a majority.
 		level = Quorum

@@ -91,7 +91,9 @@ func (c *Coordinator) newReadCall() *readCall {
 }
 
 // read asks the targets, which it may reorder, until enough have answered. On failure it fills in f. It releases c.
-func (c *readCall) read(ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time) readResult {
+func (c *readCall) read(
+	ctx context.Context, v *cluster.View, targets []cluster.Target, need replica.Need, digests bool, f *Failure, start, deadline time.Time,
+) readResult {
 	defer c.release()
 	c.coord.watchdog.wake()
 	c.refs.Store(1)
@@ -302,7 +304,9 @@ func (c *readCall) readLocally(i int) {
 		return
 	}
 	started := c.coord.store.Go(func() {
-		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.LocalRecord) { c.noteAnswer(i, own, c.coord.store.Place().Number, nil) })
+		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.LocalRecord) {
+			c.noteAnswer(i, own, c.coord.store.Place().Number, nil)
+		})
 		if err != nil {
 			c.noteAnswer(i, store.LocalRecord{}, c.coord.store.Place().Number, err)
 		}
@@ -461,7 +465,8 @@ func (c *readCall) dropLargeValues() {
 	for i := range c.records {
 		if cap(c.records[i].Value) > maxRetainedValueBytes {
 			c.mu.Lock()
-			c.records[i], c.state = replica.Record{}, replica.Read{}
+			c.records[i] = replica.Record{}
+			c.state = replica.Read{}
 			c.mu.Unlock()
 		}
 	}

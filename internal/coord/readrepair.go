@@ -23,7 +23,9 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // again asks the caller to repeat the read. That happens if an owner has reconnected, or if the repair took so long
 // that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
 // replace the record, and errOverwritten if a newer write arrived first.
-func (c *Coordinator) readRepair(ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time) (again bool, err error) {
+func (c *Coordinator) readRepair(
+	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time,
+) (again bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
 		return false, nil

@@ -31,7 +31,8 @@ const (
 	// firstPageWait is how long a scan waits for a page, which may be a megabyte, before it
 	// asks other owners. Each time that happens the wait grows by pageWaitFactor, so that few
 	// pages are asked for in vain if all owners are slow.
-	firstPageWait, pageWaitFactor = 5 * cluster.HedgeAfter, 4
+	firstPageWait  = 5 * cluster.HedgeAfter
+	pageWaitFactor = 4
 )
 
 // A Scan reads all keys in the order of their tokens, a page at a time.
@@ -95,7 +96,8 @@ func (s *Scan) Detail() owner.Detail { return s.detail }
 // scan can continue with the next partition. The caller owns the values, which replace the previous page in the
 // room.Claim of ctx, if any. Call FreePage when done.
 func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err error) {
-	f, claim := Failure{Op: OpScan, Key: s.after, Level: s.level}, room.Of(ctx)
+	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
+	claim := room.Of(ctx)
 	deadline, err := s.coord.life.Deadline(ctx)
 	if err == nil {
 		err = claim.Reserve(ctx, deadline, pageCopies*(owner.PageBytes+s.coord.cfg.MaxValueBytes))
@@ -153,7 +155,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		pages, answers := tr.awaitPages(ctx, until)
 		if len(pages) < len(chosen) {
 			tr.shrinkPages(answers)
-			f.Received, f.Replicas = len(pages), ReplicaErrors(chosen, answers, start)
+			f.Received = len(pages)
+			f.Replicas = ReplicaErrors(chosen, answers, start)
 			if !hasTime(ctx, deadline) {
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
 			}
@@ -193,7 +196,8 @@ func (s *Scan) advance(hi uint64, last []byte) {
 	if last == nil {
 		s.lo = hi + 1
 	} else {
-		s.after, s.lo = string(last), ring.Token(string(last))
+		s.after = string(last)
+		s.lo = ring.Token(string(last))
 	}
 }
 
@@ -237,7 +241,8 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	order := make([]int, len(targets))
 	replicas := make([]ReplicaError, len(targets))
 	for i, t := range targets {
-		order[i], replicas[i] = i, ReplicaError{Node: t.ID, Err: failed[t.UID]}
+		order[i] = i
+		replicas[i] = ReplicaError{Node: t.ID, Err: failed[t.UID]}
 		if t.Down {
 			replicas[i].Err = errs.Down
 		}
@@ -289,7 +294,9 @@ func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Tar
 	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
 		other, _, err := s.chooseOwners(v, p, failed, &f)
-		return err == nil && slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool { return a.UID == b.UID && a.Incoming == b.Incoming })
+		return err == nil && slices.EqualFunc(chosen, other, func(a, b cluster.Target) bool {
+			return a.UID == b.UID && a.Incoming == b.Incoming
+		})
 	}
 	end = min(end, v.Ring.Partition(s.end)+1)
 	next := first + 1
@@ -326,7 +333,8 @@ const (
 // it. It stops at the first error or delay, which the next page then handles.
 func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, filled float64, began, deadline time.Time) []Scanned {
 	// The first range has shown how long owners take. The page has to arrive well before its deadline.
-	wait, end := max(s.wait, pageWaitFactor*run.Since(began)), began.Add(deadline.Sub(began)/2)
+	wait := max(s.wait, pageWaitFactor*run.Since(began))
+	end := began.Add(deadline.Sub(began) / 2)
 	for s.lo <= s.end && filled < readAheadFill && run.Now().Before(end) {
 		v := s.coord.cluster.View()
 		reach := float64(s.lo-first) * min(readAheadGrowth, (readAheadFill-filled)/filled)

@@ -60,7 +60,8 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ 
 		}
 		records = append(records, Scanned{Record: *rec})
 		added := &records[len(records)-1]
-		added.Key, added.Value = copies.copyKey(key), copies.copyValue(rec.Value)
+		added.Key = copies.copyKey(key)
+		added.Value = copies.copyValue(rec.Value)
 	}
 }
 

@@ -66,7 +66,15 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 		s.short = s.short && s.allSendShortPages(tr.owners)
 		form := owner.Form{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
-			q := replica.ScanRequest{To: t.UID, Epoch: v.Number, Stamp: s.coord.store.Clock.Now(), Lo: tr.lo, Hi: tr.hi, After: []byte(s.after), Prefix: []byte(s.prefix)}
+			q := replica.ScanRequest{
+				To:     t.UID,
+				Epoch:  v.Number,
+				Stamp:  s.coord.store.Clock.Now(),
+				Lo:     tr.lo,
+				Hi:     tr.hi,
+				After:  []byte(s.after),
+				Prefix: []byte(s.prefix),
+			}
 			memory := pageMemory(len(ranges))
 			done := func(got replica.ScanReply, err error) {
 				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.Bytes()}
@@ -145,7 +153,9 @@ func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
 
 // send requests a page from another node and decodes it into m. Only a scan of all keys is bulk traffic, because
 // listing a group is latency-sensitive.
-func (s *Scan) send(m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error)) {
+func (s *Scan) send(
+	m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error),
+) {
 	op, msg := s.encodeRequest(to, q, form)
 	answered := func(a cluster.Answer) {
 		if op == owner.OpScanKeys && a.Err == errs.Invalid && a.Body == nil {

@@ -29,5 +29,6 @@ func (s *Stopwatch) Blame(deadline time.Time) error {
 	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil
 	}
-	return fmt.Errorf("its function took %v (runs: %d); keep it short, and do not let it write its own key", s.ran.Round(time.Millisecond), s.runs)
+	return fmt.Errorf("its function took %v (runs: %d); keep it short, and do not let it write its own key",
+		s.ran.Round(time.Millisecond), s.runs)
 }

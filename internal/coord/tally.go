@@ -59,7 +59,13 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 		// The owner holds a timestamp that is too far in the future.
 		return writeReply{err: errs.ClockSkew, unsure: true}
 	}
-	return writeReply{err: errs.FromStatus(status), unsure: status == replica.Uncertain, newer: newer, parentStatus: paxos.UseOf(newer), epoch: epoch}
+	return writeReply{
+		err:          errs.FromStatus(status),
+		unsure:       status == replica.Uncertain,
+		newer:        newer,
+		parentStatus: paxos.UseOf(newer),
+		epoch:        epoch,
+	}
 }
 
 // A tally counts the owners' answers to one write. Each owner votes for the write, rejects it, or fails. An owner
@@ -104,7 +110,13 @@ func respectsBallots(f *Failure, targets []cluster.Target) bool {
 }
 
 func (t *tally) reset(need replica.Need, owners int, start time.Time) {
-	*t = tally{Write: replica.NewWrite(need, owners), need: need, start: start, answers: slices.Grow(t.answers[:0], owners)[:owners], pending: owners}
+	*t = tally{
+		Write:   replica.NewWrite(need, owners),
+		need:    need,
+		start:   start,
+		answers: slices.Grow(t.answers[:0], owners)[:owners],
+		pending: owners,
+	}
 	clear(t.answers)
 }
 

@@ -41,7 +41,8 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 			down |= 1 << i
 		}
 	}
-	f.Required, f.Alive = need.Total(), len(targets)-bits.OnesCount64(down)
+	f.Required = need.Total()
+	f.Alive = len(targets) - bits.OnesCount64(down)
 	if moving {
 		f.Required = need.Prefix(len(targets))
 	}

@@ -161,7 +161,7 @@ func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, erro
 				u.ofEarlierRuns = append(u.ofEarlierRuns, w.Set)
 			}
 		}
-		u.runs = u.runs + 1
+		u.runs++
 		u.shown = alive
 		own := cloneValues(f.Set) // The function may modify the values.
 		u.runUserFunction(func() { u.write, u.abort = u.change(own, now) })

@@ -73,7 +73,9 @@ func (c *writeCall) recordOf(set vclock.Set) replica.Record {
 
 // send sends q to the targets and waits until enough have synced it, that becomes impossible, or the deadline
 // passes. On failure it fills in f. A causal write must already be synced locally. send releases c.
-func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time) writeResult {
+func (c *writeCall) send(
+	ctx context.Context, v *cluster.View, q *replica.Request, targets []cluster.Target, need replica.Need, f *Failure, deadline time.Time,
+) writeResult {
 	defer c.release()
 	c.coord.watchdog.wake()
 	c.refs.Store(int32(1 + len(targets)))
@@ -85,8 +87,10 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	c.tally.underBallot = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
 	c.tally.ignoresRangePromises = f.Level.ignoresRangePromises()
-	c.tally.heard, c.heard = c.heard, 0
-	c.tally.earlier, c.earlier = c.earlier, nil
+	c.tally.heard = c.heard
+	c.heard = 0
+	c.tally.earlier = c.earlier
+	c.earlier = nil
 	// A rejected repair matters only if a read's result depends on that repair.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
@@ -101,7 +105,8 @@ func (c *writeCall) send(ctx context.Context, v *cluster.View, q *replica.Reques
 	}
 	c.mu.Unlock()
 
-	q.Epoch, q.Stamp = v.Number, c.coord.store.Clock.At(c.local.Began)
+	q.Epoch = v.Number
+	q.Stamp = c.coord.store.Clock.At(c.local.Began)
 	if c.coord.store.SyncsAsynchronously() {
 		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
@@ -188,7 +193,9 @@ func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, d
 			asked |= 1 << j
 		}
 	}
-	c.coord.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) { c.Complete(tags[n], reply, err) })
+	c.coord.cluster.Multicast(to, op, slices.Concat(c.head, value), deadline, func(n int, reply []byte, err error) {
+		c.Complete(tags[n], reply, err)
+	})
 	return asked
 }
 
@@ -197,7 +204,9 @@ func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadli
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
 	if n.Local() {
-		c.coord.hints.KeepSloppy(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) { c.noteAnswer(i, c.coord.newWriteReply(s, vclock.Dot{}, 0)) })
+		c.coord.hints.KeepSloppy(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) {
+			c.noteAnswer(i, c.coord.newWriteReply(s, vclock.Dot{}, 0))
+		})
 		return
 	}
 	q.To = n.UID
@@ -349,7 +358,8 @@ func (c *writeCall) throttleLocked(ctx context.Context, deadline time.Time) {
 		// Throttling must not push a successful write past its deadline.
 		return
 	}
-	c.waiting, c.deadline = true, now.Add(maxThrottleDelay)
+	c.waiting = true
+	c.deadline = now.Add(maxThrottleDelay)
 	c.mu.Unlock()
 	c.awaitAndLock(ctx.Done())
 	if c.inBacklog && ctx.Err() == nil {

@@ -21,7 +21,8 @@ const (
 	MaxPromises = 1 << 18
 	// The token space is divided into 1<<rangeBits ranges, each with a range promise, and into 1<<lockBits lock
 	// shards.
-	rangeBits, lockBits = 12, 6
+	rangeBits = 12
+	lockBits  = 6
 )
 
 // An Acceptor holds the Paxos promises of one owner, in memory only. The zero value is ready to use.
@@ -183,7 +184,8 @@ func (a *Acceptor) promiseLocked(now time.Time, e *promiseEntry, p *Prepare) pre
 	if p.Ballot < promise || (p.Ballot == promise && defences.StrictBallots) {
 		return prepareDecision{p, replica.Superseded, promise}
 	}
-	p.prevBallot, e.prevBallot = e.ballot, e.ballot
+	p.prevBallot = e.ballot
+	e.prevBallot = e.ballot
 	e.ballot = p.Ballot
 	e.prepareID = p.ID
 	e.readPending = true

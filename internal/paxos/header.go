@@ -60,7 +60,10 @@ type Header struct {
 // nobody. It only keeps a ballot in the version of a causal no-op.
 type Receipt struct{ Node, Ballot uint64 }
 
-const headerBytes, receiptBytes = 1 + 16 + 16 + 1, 16
+const (
+	headerBytes  = 1 + 16 + 16 + 1
+	receiptBytes = 16
+)
 
 // encode returns the header with the value behind it.
 func (h *Header) encode(value []byte) []byte {

@@ -38,6 +38,7 @@ func DecodePrepare(b []byte) (replica.Request, Prepare, error) {
 	q, err := replica.DecodeRead(b[:len(b)-prepareBytes])
 	b = b[len(b)-prepareBytes:]
 	p := Prepare{Key: string(q.Key), Ballot: binary.LittleEndian.Uint64(b), ID: binary.LittleEndian.Uint64(b[8:])}
-	p.Token, p.Lease = ring.Token(p.Key), time.Duration(min(binary.LittleEndian.Uint64(b[16:]), uint64(MaxLease)))
+	p.Token = ring.Token(p.Key)
+	p.Lease = time.Duration(min(binary.LittleEndian.Uint64(b[16:]), uint64(MaxLease)))
 	return q, p, err
 }

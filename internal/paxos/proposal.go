@@ -225,8 +225,9 @@ func (f *Found) Including(write vclock.Set, seen vclock.Version) vclock.Set {
 // write must then be repeated under a new dot, because callers may hold a version that covers d without having seen
 // its value.
 func (f *Found) HasLost(d vclock.Dot) bool {
-	return f.Contains(d) && slices.ContainsFunc(f.V, func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }) &&
-		!slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return Shown(s).Dot == d })
+	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }
+	hasValue := func(s vclock.Sibling) bool { return Shown(s).Dot == d }
+	return f.Contains(d) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
 }
 
 // MayHaveReplaced reports whether the causal write d looks lost, but f has a later write whose author may have read

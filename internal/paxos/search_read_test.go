@@ -6,7 +6,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the reads of the search, after get.go and writeback.go of package coord.
+// This file has the reads of the search, after get.go and readrepair.go of package coord.
 //
 // An attempt that cannot end its read is no step. To look again is as good as to have begun later, and to
 // take a ballot as good as to have begun with one.
