@@ -23,32 +23,29 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Checkpoint makes a copy of this node's data in another directory, which must be empty
-// or not there: all that this node held before the call, of other writes some. It is
-// durable on return; after an error there is none. Tables are hard links where the
-// volume allows it, so that it takes little time and space: such a table is one file under
-// two names, and what damages it, truncates it or changes its owner there does so
-// here. Backup makes a copy that shares nothing.
+// Checkpoint copies this node's data to dir, which must be empty or not exist. The copy contains everything that
+// the node held before the call, and possibly some concurrent writes. It is durable when Checkpoint returns. After
+// an error there is no copy.
 //
-// The file backup.json in it says of which node, cluster and moment it is, and how many
-// partitions the node was Lacking. Package backup judges whether some copies are a whole cluster.
+// Tables are hard-linked where possible, so a checkpoint takes little time and space. However, corrupting or
+// truncating a linked file, or changing its owner, affects both the copy and the node. Use [DB.Backup] for an
+// independent copy.
 //
-// Open of that directory, or of a copy of it, restores the node, after it has read and
-// verified everything: a copy from which something is missing, or in which a bit is
-// wrong, is refused with ErrCorrupt. The copy is of one node, under its name: it must
-// not be opened while the node itself runs. What the copy is too old to have comes from
-// the other owners; if they have none of it either it is gone. Opened so, a copy finds its
-// cluster again whatever its Seeds are. Restore makes a cluster of its own out of copies.
+// The file backup.json in the copy records the node, the cluster, the time, and how many partitions lacked data.
+// Package backup checks whether a set of copies covers a whole cluster.
 //
-// It ends with ctx, or with ErrClosed when the node is closed, which does not wait for
-// it.
+// To restore the node, Open the copy. Open verifies all files first, and returns ErrCorrupt if anything is missing
+// or corrupt. The copy has the node's identity, so do not open it while the node is running. It rejoins its cluster
+// regardless of Seeds, and fetches newer writes from the other owners if they have them. To create a separate
+// cluster from copies, use [Restore].
+//
+// Checkpoint stops when ctx ends. Close interrupts it with ErrClosed.
 func (db *DB) Checkpoint(ctx context.Context, dir string) error {
 	return db.checkpoint(ctx, dir, true)
 }
 
-// Backup is a Checkpoint that shares no file with the node, also on the same volume: it
-// copies and verifies all tables, which takes the time and the space that they take.
-// BackupIncremental copies only what has changed.
+// Backup is like [DB.Checkpoint], but never shares files with the node. It copies and verifies every table, so it
+// needs time and space in proportion to the data. [DB.BackupIncremental] copies only what has changed.
 func (db *DB) Backup(ctx context.Context, dir string) error {
 	return db.checkpoint(ctx, dir, false)
 }
@@ -60,7 +57,8 @@ func (db *DB) checkpoint(ctx context.Context, dir string, hardLink bool) error {
 	})
 }
 
-// runBackup does what all kinds of copies have in common, around write.
+// runBackup validates dir, calls write to make a checkpoint or backup, and logs a warning if the copy may be
+// incomplete.
 func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Context, store.BackupMetadata) error) error {
 	if dir == "" {
 		return errs.Invalidf("the directory of a checkpoint has no name")
@@ -80,9 +78,11 @@ func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Cont
 	})
 }
 
-// backupMetadata has what this node is known to lack, also by the hints that others keep for it.
+// backupMetadata reports whether this node is ready and how many of its partitions lack data, including writes that
+// other nodes hold as hints.
 func (db *DB) backupMetadata(ctx context.Context) store.BackupMetadata {
-	s, _ := db.Status(ctx) // what makes it fail ends the checkpoint too
+	// The error can be ignored, because whatever makes Status fail also stops the backup.
+	s, _ := db.Status(ctx)
 	note := store.BackupMetadata{Ready: s.Ready}
 	for _, m := range s.Members {
 		if m.Self && s.Ready {
@@ -92,35 +92,38 @@ func (db *DB) backupMetadata(ctx context.Context) store.BackupMetadata {
 	return note
 }
 
-// A BackupInfo tells what BackupIncremental did.
+// BackupInfo is the result of BackupIncremental or PruneBackups.
 type BackupInfo struct {
-	// Dir is the new backup.
+	// Dir is the directory of the new backup.
 	Dir string
-	// CopiedBytes of its tables were written. SharedBytes were in the backup before.
+	// CopiedBytes is the size of the newly copied tables. SharedBytes is the size of the tables shared with the
+	// previous backup.
 	CopiedBytes, SharedBytes int64
-	// Removed are the directories of old backups.
+	// Removed lists the directories of the old backups that were deleted.
 	Removed []string
-	// Warnings are for people, and logged too: an earlier backup is damaged, for instance.
+	// Warnings describes problems, such as a corrupt earlier backup. They are also logged.
 	Warnings []string
 }
 
-// String is one line.
+// String returns a one-line summary.
 func (b BackupInfo) String() string {
 	return fmt.Sprintf("%s: %.1f MB copied, %.1f MB shared, %d old removed", b.Dir, float64(b.CopiedBytes)/1e6, float64(b.SharedBytes)/1e6, len(b.Removed))
 }
 
-// BackupIncremental adds a Backup to dir, as a subdirectory that is named by a number and the time,
-// and then removes all but the newest keep. If those may all lack data, the newest that does not is
-// kept as well. To keep one for good, rename it. For a backup of several members, see PruneBackups.
+// BackupIncremental writes a backup to a new subdirectory of dir, named with a sequence number and the time. It
+// then deletes older backups; keep is the number to retain. If all retained backups may lack data, it also retains
+// the newest complete one. To retain a backup permanently, rename it. To back up several members, see
+// [DB.PruneBackups].
 //
-// It writes only the tables that the backup before lacks. The others are verified there and shared
-// by hard links, so each backup can be checked, restored, copied and deleted by itself. For Restore
-// and backup.Check, dir stands for its newest backup.
+// Only tables missing from the previous backup are copied. The others are verified and hard-linked, so each backup
+// can be checked, restored, copied and deleted independently. Given dir, Restore and backup.Check use its newest
+// backup.
 //
-// An error or a crash harms no earlier backup. An old one that cannot be deleted is only a warning.
+// An error or crash never harms an earlier backup. Failure to delete an old backup is only a warning.
 //
-// Errors: ErrInvalid for a dir that holds a node, a plain backup or the backups of another node or
-// cluster, ErrLocked while another backup is written there, ErrNotReady before the node has joined.
+// BackupIncremental returns ErrInvalid if dir contains a node, a non-incremental backup, or backups of another node
+// or cluster. It returns ErrLocked while another backup is being written to dir, and ErrNotReady before the node
+// has joined.
 func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (BackupInfo, error) {
 	if err := checkBackupsToKeep(keep); err != nil {
 		return BackupInfo{}, err
@@ -128,7 +131,8 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 	dir = vfs.Abs(db.opts.FS, dir)
 	var done store.IncrementalResult
 	err := db.runBackup(ctx, dir, func(ctx context.Context, note store.BackupMetadata) (err error) {
-		if db.cluster.View() == nil { // its empty backups would push others out
+		if db.cluster.View() == nil {
+			// A node that has not joined has no data, and its empty backups would displace useful ones.
 			return db.cluster.NotReady()
 		}
 		done, err = db.store.BackupIncremental(ctx, dir, keep, note)
@@ -137,10 +141,12 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 	return db.reportBackup(done), err
 }
 
-// PruneBackups removes the older backups that BackupIncremental would have removed with this keep,
-// when it made the one whose BackupInfo.Dir is given. It is for a backup of all members: give each
-// BackupIncremental a keep of math.MaxInt32, and call this only when all have succeeded. Otherwise
-// runs that fail at one member push the last good run out at the others.
+// PruneBackups deletes the old backups that BackupIncremental would have deleted, with this value of keep, when it
+// wrote backup (a BackupInfo.Dir).
+//
+// Use it to back up a whole cluster: call BackupIncremental on each member with keep set to math.MaxInt32, and
+// prune only after all have succeeded. Otherwise, repeated failures on one member would let the other members
+// delete their parts of the last complete set.
 func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (BackupInfo, error) {
 	if err := checkBackupsToKeep(keep); err != nil {
 		return BackupInfo{}, err
@@ -161,7 +167,7 @@ func checkBackupsToKeep(keep int) error {
 	return nil
 }
 
-// reportBackup logs the warnings, and gives the result in its public form.
+// reportBackup logs a backup's warnings and converts its result to a BackupInfo.
 func (db *DB) reportBackup(done store.IncrementalResult) BackupInfo {
 	for _, warning := range done.Warnings {
 		db.life.Logger.Warn("kvstore: " + warning)
@@ -169,45 +175,46 @@ func (db *DB) reportBackup(done store.IncrementalResult) BackupInfo {
 	return BackupInfo(done)
 }
 
-// RestoreOptions are the settings of Restore. The zero value of every field is its
-// default, and Restore works with nil.
+// RestoreOptions configures [Restore]. A zero field selects its default, and a nil *RestoreOptions selects all
+// defaults.
 type RestoreOptions struct {
-	// NodeID and Cluster name the new node and its cluster, with the defaults of Options.
-	// They may be the old names: the identity is new all the same.
+	// NodeID and Cluster name the new node and cluster, with the same defaults as in Options. Both get new
+	// identities even if they reuse the old names.
 	NodeID, Cluster string
-	// AllowPartial restores what there is although some partitions have no complete owner
-	// among the sources. Logger is told how many.
+	// AllowPartial restores the available data even if no source has a complete replica of some partitions. The
+	// number of such partitions is logged.
 	AllowPartial bool
-	// Strict refuses sources that are not whole by the measure of backup.Check. Without it one owner of
-	// each partition is enough, although it may have missed acknowledged writes.
+	// Strict rejects the sources unless backup.Check finds them complete. By default one replica of each partition
+	// is enough, although it may have missed acknowledged writes.
 	Strict bool
-	// ColdDir is the Options.ColdDir of sources that are stopped nodes. If each had its own, put
-	// their contents together. Backups and checkpoints need none.
+	// ColdDir is the Options.ColdDir of sources that are stopped nodes. If they used different directories, combine
+	// the contents in one. Backups and checkpoints do not need it.
 	ColdDir string
-	// Before chooses, in each directory of DB.BackupIncremental, the newest backup that began before
-	// this second; default the newest. All sources must then be such directories.
+	// Before selects, in each source, the newest backup that began before this second. If it is set, all sources
+	// must be directories written by DB.BackupIncremental. The default is the newest backup.
 	Before time.Time
-	// Logger gets what was restored, and as warnings what may be missing; nil is silent.
+	// Logger receives a summary, and warnings about data that may be missing. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// FS holds the sources and the new directory; default the operating system's.
+	// FS is the file system of the sources and the new directory. The default is the operating system's.
 	FS vfs.FS
 }
 
-// Restore makes dir, which must be empty or not there, the directory of a new cluster of
-// one node that holds the joined data of the sources. These are checkpoints, backups or
-// directories of stopped nodes, all of one cluster, and are only read. A write or delete
-// that none of them has seen is lost: backup.Check tells beforehand whether there can be any.
+// Restore merges the data of the sources into a new one-node cluster in dir, which must be empty or not exist. The
+// sources are checkpoints, backups or directories of stopped nodes, all from one cluster. They are not modified. A
+// write or delete that no source contains is lost; backup.Check reports beforehand whether that is possible.
 //
-// The new cluster and the old one refuse each other. It keeps N, Partitions and
-// SloppyQuorum; its node has the default Zone, DataCenter and Weight.
+// The new and old clusters reject each other's connections. The new cluster keeps N, Partitions and SloppyQuorum,
+// and its node has the default Zone, DataCenter and Weight.
 //
-// The result is durable on return. After an error or a crash dir has all of the data or
-// none; if none, call Restore again.
+// The result is durable when Restore returns. After an error or crash, dir contains either all the data or none. If
+// it contains none, call Restore again.
 //
-// Errors: ErrInvalid for a dir that is not empty or a source that is none, ErrLocked for
-// the directory of a running node, ErrCorrupt for a damaged source, ErrIncompatible for
-// sources of different clusters, ErrDataLoss for partitions that no source owns and,
-// with Strict, for any gap.
+// Restore returns these errors:
+//   - ErrInvalid if dir is not empty, or if a source contains no node's data.
+//   - ErrLocked if a directory belongs to a running node.
+//   - ErrCorrupt if a source is corrupt.
+//   - ErrIncompatible if the sources belong to different clusters.
+//   - ErrDataLoss if no source owns some partition or, with Strict, if any write may be missing.
 func Restore(dir string, from []string, o *RestoreOptions) error {
 	if dir == "" || len(from) == 0 {
 		return errs.Invalidf("Restore needs a directory and at least one source")
@@ -233,93 +240,101 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	return errs.ToPublic(err)
 }
 
-// A Bucket holds the objects of an archive. DirBucket gives one, and so does the module contrib/s3; kvtest.CheckBucket
-// tests your own. Its methods are called concurrently. A call that outlasts its context is left behind.
+// A Bucket is the object store for an [Archive]. [DirBucket] and the module contrib/s3 provide implementations, and
+// kvtest.CheckBucket tests your own. Its methods are called concurrently. A call that outlasts its context is
+// abandoned.
 type Bucket interface {
-	// Put stores an object durably, whole or not at all. Once it has returned, Get and List find the object. It must not
-	// keep data. Names have letters, digits, dashes and dots.
+	// Put stores an object atomically and durably. Once it returns, Get and List must find the object. Put must not
+	// retain data. Names consist of letters, digits, dashes and dots.
 	Put(ctx context.Context, name string, data []byte) error
 	// Get reads length bytes from an offset, or fewer if the object ends before. If there is no such object, the error
 	// matches fs.ErrNotExist.
 	Get(ctx context.Context, name string, offset int64, length int) ([]byte, error)
-	// List gives the next names after the given one, in ascending order: any number, but none only at the end. A bucket
-	// that cannot be read must fail, and not look empty.
+	// List returns a page of the names that sort after the given name, in ascending order. The page may have any
+	// size, but is empty only at the end. If the bucket cannot be read, List must return an error, not an empty
+	// page.
 	List(ctx context.Context, after string) ([]string, error)
 	// Delete removes an object, and succeeds if there is none.
 	Delete(ctx context.Context, name string) error
 }
 
-// DirBucket is a directory that all nodes share. It is created if the one above it exists, but not by a node that has
-// archived there before. So put it two levels below a mount point: a volume that is not mounted is then an error for
-// new nodes too, and does not look like an empty archive.
+// DirBucket returns a Bucket backed by a directory that all nodes share. A missing directory is created only if its
+// parent exists and the node has never archived there. Place it two levels below a mount point, so that even new
+// nodes see an unmounted volume as an error rather than as an empty archive.
 func DirBucket(dir string) Bucket { return &archive.Dir{FS: vfs.OS, Path: vfs.Abs(vfs.OS, dir)} }
 
-// An Archive is a continuous backup, from which a cluster can be restored to any time: see docs/backup.md. All nodes
-// need the same. Writes never wait for it.
+// An Archive configures continuous backup with point-in-time restore; see docs/backup.md. All nodes need the same
+// settings. Writes never wait for the archive.
 type Archive struct {
-	// Bucket is for this cluster alone, and those that are restored in its place.
+	// Bucket stores the archive. Only this cluster, and clusters restored to replace it, may write there.
 	Bucket Bucket
-	// Keys are random secrets of 32 bytes or more. The first one encrypts, and all decrypt. White space around one
-	// does not count. Without the key nothing can be restored.
+	// Keys are random secrets of at least 32 bytes. The first key encrypts, and any key can decrypt. White space
+	// around a key is ignored. Nothing can be restored without the key.
 	Keys [][]byte
 	// Unencrypted allows an archive without Keys.
 	Unencrypted bool
-	// Keep is how far back any time can be restored; default 7 days. The latest state stays for ever, and a deleted
-	// value for about twice Keep. What was written with a longer Keep stays for that long.
+	// Keep is how far into the past a restore can go. The default is 7 days. The latest state is kept forever, and
+	// a deleted value for about twice Keep. Lowering Keep does not affect data that is already archived.
 	Keep time.Duration
-	// Every is how often a node uploads its writes, and so about what is lost with all disks; default 1 s, at most
-	// a minute. A longer time costs fewer requests.
+	// Every is the interval between a node's uploads, and so roughly the span of writes lost if all disks fail. The
+	// default is 1 s and the maximum a minute. A longer interval means fewer requests.
 	Every time.Duration
 }
 
-// RestoreFrom names the data that a new cluster begins with. Give the same to all nodes that form it. Each loads its
-// own partitions, which Ready waits for, and goes on after a crash. Members and nodes that join ignore it.
+// RestoreFrom specifies the initial data of a new cluster. Give the same value to all nodes that form the cluster.
+// Each node loads its own partitions, resuming after a crash, and Ready waits for that. Existing members and nodes
+// that join later ignore it.
 //
-// Ready, or Open without Seeds, fails with ErrIncompatible for a wrong key or cluster, ErrCorrupt for an object that is
-// needed and missing or damaged, and ErrDataLoss for a time that is not covered. Errors name the nearest time that works.
+// Errors are returned by Ready, or by Open if there are no Seeds: ErrIncompatible for a wrong key or cluster,
+// ErrCorrupt if a required object is missing or corrupt, and ErrDataLoss if the archive does not cover the
+// requested time. The message names the nearest time that can be restored.
 type RestoreFrom struct {
-	// Bucket and Keys are those of an Archive. If the new cluster has the same one it goes on writing there, and is
-	// not formed while the old one still does.
+	// Bucket and Keys identify the Archive to restore. The new cluster may continue the same archive, but then does
+	// not form while the old cluster is still writing to it.
 	Bucket Bucket
 	Keys   [][]byte
-	// Backups are sources as for Restore, in the place of a Bucket. They must be a whole cluster.
+	// Backups lists sources, as for Restore, to use instead of a Bucket. They must cover a whole cluster.
 	Backups []string
-	// At is the time to go back to; default the latest. For Backups it is RestoreOptions.Before.
+	// At is the point in time to restore. The default is the latest. With Backups, it acts as
+	// RestoreOptions.Before.
 	At time.Time
-	// IfArchived forms an empty cluster if the Bucket is empty, so that the options can be the same at every start.
-	// With Options.Owners, a new node whose owners have all stopped then fails with ErrReopen, and restores at its next start.
+	// IfArchived forms an empty cluster if the Bucket is empty, so that the same options work for every start. If
+	// Options.Owners is also set, a new node that finds all owners stopped fails with ErrReopen, and restores the
+	// archive when it is reopened.
 	IfArchived bool
-	// AllowPartial restores all that is left although writes are known to be missing, as when a data centre was away
-	// or an object is damaged. If some are from before the time reached, each node names its partitions that may lack
-	// them, in the log and in ArchiveStatus.Fault.
+	// AllowPartial restores the available data even if writes are known to be missing, for example because a data
+	// centre was offline or an object is corrupt. If writes from before the restored time may be missing, each node
+	// lists its affected partitions in its log and in ArchiveStatus.Fault.
 	AllowPartial bool
-	// ClusterID chooses between two clusters that have written to the Bucket side by side. The error names them.
+	// ClusterID selects a cluster if several have written to the Bucket at the same time. Without it, such a
+	// restore fails with an error that lists the IDs.
 	ClusterID string
 }
 
-// An ArchiveStatus tells what could be restored if all disks were lost now.
+// An ArchiveStatus describes what could be restored if all disks were lost now.
 type ArchiveStatus struct {
-	// Enabled says that the node has Options.Archive.
+	// Enabled reports whether Options.Archive is set on this node.
 	Enabled bool
-	// ClusterID is what the names of this cluster's objects begin with.
+	// ClusterID is the prefix of this cluster's object names in the bucket.
 	ClusterID string
-	// RestorableFrom and RestorableUntil bound the times that can be restored, and are zero if there are
-	// none yet. RestorableUntil follows the clock while nothing is written.
+	// RestorableFrom and RestorableUntil are the earliest and latest times that can be restored, or zero if none
+	// can be yet. RestorableUntil keeps advancing while the cluster is idle.
 	RestorableFrom, RestorableUntil time.Time
-	// Behind is the age of RestorableUntil or, while that is zero, of the node's start.
+	// Behind is the time since RestorableUntil, or since the node started if RestorableUntil is zero.
 	Behind time.Duration
-	// Gaps are the latest spans in between that cannot be restored. They are found within about a minute.
+	// Gaps lists the most recent intervals within the restorable range that cannot be restored. A gap is detected
+	// within about a minute.
 	Gaps []Gap
-	// Fault says what is wrong with the archive at some member, and what to do. It is for people.
+	// Fault is a human-readable description of any member's problem with the archive, and how to fix it.
 	Fault string
-	// Restored is the time that the restore has reached with which this cluster began, or zero.
+	// Restored is the point in time from which this cluster was restored, or zero if it was not.
 	Restored time.Time
 }
 
-// A Gap lies between two times that an archive covers.
+// A Gap is an interval of time that an archive cannot restore.
 type Gap struct{ After, Before time.Time }
 
-// String has a line for each thing that there is to tell.
+// String returns a multi-line summary, which is empty if there is nothing to report.
 func (s ArchiveStatus) String() (lines string) {
 	format := func(t time.Time) string { return archive.FormatTime(t.UnixMilli()) }
 	if !s.Restored.IsZero() {
@@ -340,7 +355,8 @@ func (s ArchiveStatus) String() (lines string) {
 }
 
 func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus {
-	origin, _ := archive.ParseOrigin(v.Origin) // one that does not decode tells no time
+	// If the origin cannot be parsed, Restored stays zero.
+	origin, _ := archive.ParseOrigin(v.Origin)
 	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterOf(v.Epoch), Restored: archive.Time(origin.Reached)}
 	if s.Enabled {
 		found := db.archiver.Status(ctx, v)
@@ -385,12 +401,14 @@ func (r *RestoreFrom) validate() error {
 	return err
 }
 
-// restoresAutomatically reports whether these are the options of a service without volumes that restores its own archive.
+// restoresAutomatically reports whether the options describe a service without persistent volumes that restores its
+// archive after all instances have stopped.
 func (o *Options) restoresAutomatically() bool {
 	return o.Owners > 0 && !o.Persistent && o.Expect > 0 && o.Archive != nil && o.RestoreFrom != nil && o.RestoreFrom.IfArchived
 }
 
-// archiveMemoryBytes is the archive's part of MemoryBytes. The smallest budgets have nothing to spare.
+// archiveMemoryBytes returns the part of MemoryBytes reserved for the archive. Nothing is reserved from very small
+// budgets.
 func (o *Options) archiveMemoryBytes() int64 {
 	if o.Archive == nil || o.MemoryBytes < 8<<20 {
 		return 0
@@ -398,7 +416,7 @@ func (o *Options) archiveMemoryBytes() int64 {
 	return min(o.MemoryBytes/4, 64<<20)
 }
 
-// openArchive hands the options, which are valid, to the archiver and the restorer.
+// openArchive configures the archiver and the restorer. The options must already be validated.
 func (db *DB) openArchive() {
 	o := &db.opts
 	remote := func(b Bucket, secrets [][]byte) *archive.Remote {
@@ -428,7 +446,8 @@ func (db *DB) openArchive() {
 	}
 }
 
-// checkArchiveSetup tells, once in a start, why the node is less safe than its operator may think.
+// checkArchiveSetup returns a warning if the archive was turned off since the last start, or lies inside the node's
+// directory. It must be called only once per start.
 func (db *DB) checkArchiveSetup(local *archiver.LocalState) error {
 	if db.archiver == nil {
 		if local.NoteStartWithoutArchive() {
@@ -451,10 +470,11 @@ func (db *DB) isLowOnDiskSpace() bool {
 	})
 }
 
-// lastUploadTimeout is how long Close waits for the bucket, and the most that Shutdown reserves for it.
+// lastUploadTimeout is how long Close waits for the final archive upload, and the most that Shutdown reserves for
+// it.
 const lastUploadTimeout = 5 * time.Second
 
-// closeArchive makes the last upload. It has the time atLeast, unless ctx has a later deadline.
+// closeArchive makes the final upload. It waits for minTimeout or until the deadline of ctx, whichever is later.
 func (db *DB) closeArchive(ctx context.Context, minTimeout time.Duration) error {
 	if db.archiver == nil {
 		return nil

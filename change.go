@@ -22,26 +22,25 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Change is what becomes of a cluster's members. DB.Plan tells what it would do, and
-// DB.Change does it. To replace a machine, Add the new one and Remove the old one.
+// A Change describes a change of a cluster's membership. [DB.Plan] previews it, and [DB.Change] carries it out. To
+// replace a machine, Add the new one and Remove the old one.
 type Change struct {
-	// Add are nodes that join together. Start them, with these ids and with Seeds, after the
-	// change has begun: a node that comes earlier joins by itself. A Zone or Weight that is set
-	// here overrides the node's options. Plan does not know those, so give it the Weight.
+	// Add lists nodes that join together. Start them, with these IDs and with Seeds, after the change has begun; a
+	// node started earlier joins separately. A Zone or Weight set here overrides the node's options. Plan cannot
+	// see those options, so set Weight when planning.
 	Add []ring.Node
-	// Remove names members that go for good. One that is up hands its data over. One that is
-	// down when the change begins is not waited for: what only it has, such as writes at One,
-	// is lost.
+	// Remove lists the members to remove permanently. A live member hands its data over first. A member that is
+	// down when the change begins is not waited for, so data that only it has, such as writes at One, is lost.
 	Remove []string
-	// Weights are new ones, by member. 0 makes a proxy.
+	// Weights maps member IDs to their new weights. A weight of 0 makes the member a proxy.
 	Weights map[string]float64
-	// Zones are new ones, by member.
+	// Zones maps member IDs to their new zones.
 	Zones map[string]string
 	// N is the new number of replicas in each data centre; 0 leaves it as it is.
 	N int
-	// KeepReplicas refuses the change, with ErrInvalid, if it leaves keys with fewer replicas than
-	// are wanted and than they have, or raises N beyond the members. Without it such a change is
-	// carried out; Plan.AtRisk says so beforehand, and so does the log.
+	// KeepReplicas rejects the change with ErrInvalid if it would reduce the number of replicas to less than N, or
+	// raise N above the number of members. By default such a change proceeds, with a warning in Plan.AtRisk and in
+	// the log.
 	KeepReplicas bool
 }
 
@@ -56,16 +55,19 @@ func (c *Change) checkNames() error {
 	return nil
 }
 
-// Change carries out a change while the cluster serves, and tells every second or so how far it
-// has come. It begins when the loop over it does, and ends when the data has moved or with an
-// error. The empty Change follows those that are under way.
+// Change changes the membership while the cluster keeps serving, and yields its progress about once a second. The
+// change starts when the iteration does. The iteration ends when the data has moved, or with an error. An empty
+// Change follows the changes already in progress.
 //
-// Once all nodes in Add are there and the members have agreed on it, a change goes on by itself,
-// also if ctx or the loop ends or any member restarts; only AbortChange stops it. It waits for
-// members that are down and have a part in it; Progress.Waiting names them.
+// Once all nodes in Add are present and the members have agreed on the change, it continues even if ctx ends, the
+// loop exits or members restart. Only [DB.AbortChange] stops it. It waits for any member that it needs and that is
+// down; Progress.Waiting names them.
 //
-// Errors: ErrInvalid as of Plan; ErrUnavailable if most members, or most owners of some keys,
-// are down; ErrNotReady while some members run version 0.1.0; ErrAborted.
+// Change yields these errors:
+//   - ErrInvalid in the same cases as [DB.Plan].
+//   - ErrUnavailable if most members, or most owners of some keys, are down.
+//   - ErrNotReady while some members run version 0.1.0.
+//   - ErrAborted if the change was cancelled or overridden.
 func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
 		change := db.move.NewChange(move.Request(c))
@@ -89,34 +91,35 @@ func toPublicProgress(p move.Progress) Progress {
 	return Progress{Partitions: p.Partitions, Total: p.Total, Received: p.Received, Bytes: p.Bytes, Rate: p.Rate, Left: p.Left, Waiting: p.Waiting}
 }
 
-// AbortChange gives up all changes whose data has not moved yet, whoever asked for them. The
-// data stays where it was, with all writes. Nodes that were joining are dismissed, and need
-// Options.Rejoin or an empty directory to join again.
+// AbortChange cancels all membership changes that are still moving data, whoever started them. The data stays with
+// its previous owners, and no writes are lost. Nodes that were joining are removed, and need Options.Rejoin or an
+// empty directory to join again.
 func (db *DB) AbortChange(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Abort) }
 
-// Leave hands this node's data over to the other members and takes it out of the cluster for good.
-// The node serves until the data has moved; then its calls fail with ErrNotReady, which is Retryable,
-// at another node, for MaxRequest. After Leave, Close it and delete its directory. It is a Change,
-// so it goes on if ctx ends, and may be called again. It may leave fewer replicas than wanted; to
-// have that refused, Remove this node in a Change with KeepReplicas.
+// Leave hands this node's data over to the other members and removes the node from the cluster permanently. The
+// node serves until the data has moved. For MaxRequest after that, its calls fail with a [Retryable] ErrNotReady,
+// so that callers can try another node. After Leave returns, Close the node and delete its directory.
+//
+// Like any Change, Leave continues if ctx ends, and may be called again. It may leave keys with fewer than N
+// replicas. To prevent that, use a [Change] with Remove and KeepReplicas instead.
 func (db *DB) Leave(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Leave) }
 
-// Remove takes a dead member out of the cluster for good, and returns when the others have made
-// up for its replicas. What only it had, such as writes at One, is lost. Its directory is refused
-// from then on; its name is free. A member that is up after all hands its data over, as by Leave.
-// Errors are those of Change.
+// Remove permanently removes a dead member, and returns when the other members have rebuilt its replicas. Data that
+// only the dead member had, such as writes at One, is lost. The cluster rejects its directory from then on, but its
+// name may be reused. If the member is in fact up, it hands its data over as in [DB.Leave]. Remove returns the same
+// errors as [DB.Change].
 func (db *DB) Remove(ctx context.Context, nodeID string) error {
 	change := db.move.NewChange(move.Request{Remove: []string{nodeID}})
 	change.Insist = true
 	return db.runUntilClose(ctx, change.Finish)
 }
 
-// A Recovery tells what was lost with the members that ForceRecoverWithDataLoss did without.
+// A Recovery describes the data that may have been lost in [DB.ForceRecoverWithDataLoss].
 type Recovery struct {
-	// Unsure are the partitions of which most owners were lost. Their keys may lack writes and
-	// deletes that a quorum acknowledged. Of the Gone ones among them no owner was left.
+	// Unsure lists the partitions that lost most of their owners. They may be missing writes and deletes that a
+	// quorum acknowledged. Gone is the subset that lost all owners.
 	Unsure, Gone []uint32
-	// Partitions is the number of all.
+	// Partitions is the total number of partitions in the cluster.
 	Partitions int
 }
 
@@ -127,22 +130,24 @@ func (r Recovery) MayHaveLost(key string) bool {
 	return found
 }
 
-// String is one line.
+// String returns a one-line summary.
 func (r Recovery) String() string {
 	return fmt.Sprintf("%d of %d partitions may have lost writes; of %d no owner was left", len(r.Unsure), r.Partitions, len(r.Gone))
 }
 
-// ForceRecoverWithDataLoss makes the members that are left the cluster, when most members, or most
-// owners of some keys, are gone for good. ACKNOWLEDGED WRITES MAY BE LOST, and deleted keys may be
-// back. Call it at one survivor, which need not be ready, and name all that are gone. It returns
-// when the survivors have copied to each other what they have. The named members are refused for
-// ever; new nodes may join under their names. With an Archive, RestoreFrom loses less.
+// ForceRecoverWithDataLoss lets the surviving members continue as the cluster after most members, or most owners of
+// some keys, are permanently lost. ACKNOWLEDGED WRITES MAY BE LOST, and deleted keys may reappear. If there is an
+// Archive, [RestoreFrom] loses less.
 //
-// It first waits until they count as dead, some 15 s. It is refused with ErrInvalid if one of them
-// answers, if another member is dead too, or if Remove would do; the error names the call that works.
-// An empty node that has taken the place of a named one stays, and gets the data. It cannot tell a
-// dead machine from one behind a broken network, where the others may go on acknowledging writes:
-// make sure.
+// Call it on one survivor, which need not be ready, and name all lost members. It waits about 15 s until they count
+// as dead, and returns when the survivors have exchanged their data. The lost members are rejected permanently, but
+// new nodes may reuse their names. An empty node that has already replaced a lost member stays and receives data.
+//
+// It returns ErrInvalid, naming the call to use instead, if a listed member responds, if an unlisted member is also
+// dead, or if Remove would suffice.
+//
+// Make sure that the members are really gone. The call cannot distinguish dead machines from machines behind a
+// network split, which may still be acknowledging writes.
 func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r Recovery, err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) error {
 		loss, err := db.move.Recover(ctx, gone)
@@ -154,51 +159,53 @@ func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r R
 	return r, err
 }
 
-// Upgrade begins the newest format that all members know, in a cluster or on a single node that an
-// older version has formed: 4, or 3 while some run version 0.3.0. It is for good: older versions can then
-// neither join nor open the directories and their later backups. Status.Format tells the result.
+// Upgrade switches a cluster or single node created by an older version to the newest format that all members
+// support: format 4, or 3 while some members run version 0.3.0. It cannot be undone: older versions can then
+// neither join nor open the directories or later backups. Status.Format reports the current format.
 //
-// Conditions, Touch and the level Strong need format 3, so the first such call begins that too. Until
-// then Update works as in 0.2.0, where it can undo a concurrent Delete. In format 4 proxies have no vote.
+// Conditional writes, Touch and the level Strong need format 3, so the first such call upgrades to it
+// automatically. Until then Update works as in version 0.2.0, and can undo a concurrent Delete. In format 4,
+// proxies do not vote on membership changes.
 //
-// Most members, and most of those with data, must be up. All must be known to run a version later than 0.2.0, or else the error is ErrNotReady
-// and names the others. No data is rewritten, and calls go on meanwhile.
+// A majority of the members, and of the members with data, must be up. All members must be known to run a version
+// later than 0.2.0; otherwise Upgrade returns ErrNotReady and names those that are not. It rewrites no data and
+// does not interrupt calls.
 func (db *DB) Upgrade(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Upgrade) }
 
-// A Plan tells what a Change would do.
+// A Plan describes what a Change would do.
 type Plan struct {
-	// Epoch is the one that the plan starts from.
+	// Epoch is the version of the membership on which the plan is based.
 	Epoch uint64
-	// Moves are replicas that change place: an empty From is an additional one, an empty
-	// To one that is given up.
+	// Moves lists the replicas that would move. An empty From means a new replica, and an empty To means a dropped
+	// replica.
 	Moves []ring.Move
-	// Compared is the number of replicas that stay, and copy what they lack from the other owners
-	// because these get fewer. Progress.Total counts them with the Moves that have a To.
+	// Compared is the number of replicas that stay in place but must fetch missing writes, because their partition
+	// will have fewer owners. Progress.Total is Compared plus the number of Moves with a To.
 	Compared int
-	// Bytes is what would be sent, uncompressed. The owners read a sample of their records for it,
-	// for a second at most.
+	// Bytes estimates the uncompressed size of the data to transfer. The owners sample their records for up to a
+	// second to compute it.
 	Bytes int64
-	// Replicas is how many each key has after the change, in all data centres together, and
-	// WantedReplicas how many it should have.
+	// Replicas is the number of replicas of each key after the change, across all data centres. WantedReplicas is
+	// the configured number.
 	Replicas, WantedReplicas int
 	// Duration is a rough estimate for a cluster under load. An idle one is faster, and one without idle cores slower.
 	Duration time.Duration
-	// Members are those before and after, by ID.
+	// Members lists every node that is a member before or after the change, sorted by ID.
 	Members []PlannedMember
-	// AtRisk says in sentences what the change endangers, and which wishes the members
-	// then cannot meet.
+	// AtRisk contains human-readable warnings about the risks of the change, and about placement goals that could
+	// not be met.
 	AtRisk []string
 }
 
-// A PlannedMember is what one member owns before and after a change.
+// A PlannedMember shows how many partitions a member owns before and after a change.
 type PlannedMember struct {
 	ID            string
 	Before, After int // partitions
 	Dead          bool
 }
 
-// Plan tells what a change of the members would move, together with those that have not
-// ended yet, and changes nothing. A change that makes no sense is ErrInvalid.
+// Plan previews a membership change, combined with any changes in progress, without applying it. It returns
+// ErrInvalid if the change is invalid.
 func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	if err := db.beginCall(ctx); err != nil {
 		return Plan{}, err
@@ -233,7 +240,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	return p, nil
 }
 
-// estimateMoves gives what the moves send, and how long the member takes that gets most.
+// estimateMoves returns the total bytes to transfer, and the time needed by the member that receives the most.
 func (db *DB) estimateMoves(ctx context.Context, v *cluster.View, moves []ring.Move) (bytes int64, duration time.Duration) {
 	moves = slices.DeleteFunc(slices.Clone(moves), func(m ring.Move) bool { return m.To == "" })
 	moving := v.Ring.NewSet()
@@ -250,7 +257,8 @@ func (db *DB) estimateMoves(ctx context.Context, v *cluster.View, moves []ring.M
 	return bytes, duration
 }
 
-// plannedMembers counts what each member owns before and after. after has all of them.
+// plannedMembers counts each member's partitions before and after a change. The new ring must still list the
+// departing members.
 func plannedMembers(v *cluster.View, after *ring.Ring) []PlannedMember {
 	members := make([]PlannedMember, len(after.Nodes()))
 	for i, n := range after.Nodes() {
@@ -268,7 +276,7 @@ func plannedMembers(v *cluster.View, after *ring.Ring) []PlannedMember {
 	return members
 }
 
-// String is a table.
+// String formats the plan as a table.
 func (p Plan) String() string {
 	var b strings.Builder
 	dropped := 0
@@ -298,44 +306,44 @@ func (p Plan) String() string {
 	return b.String()
 }
 
-// A RepairOption is an option of Repair. The set is closed.
+// A RepairOption is an option for [DB.Repair]. Only this package can implement it.
 type RepairOption interface{ repairOption() }
 
 type repairWithOption string
 
 func (repairWithOption) repairOption() {}
 
-// RepairWith limits a repair to exchanges with these nodes; it may be given more
-// than once.
+// RepairWith limits a repair to comparing data with the given node. Repeat the option to select several nodes.
 func RepairWith(nodeID string) RepairOption { return repairWithOption(nodeID) }
 
-// A Progress tells what one step of a Repair did: a part of what this node and
-// another one own together was compared whole.
+// A Progress reports the progress of a Repair or a Change.
 //
-// Of a Change it tells the sums so far: Partitions out of Total replicas have been copied, with
-// Received records in so many Bytes. A member that restarts counts those two anew. On a system with 32 bits
-// they are right only below 2^31.
+// For a Repair, it describes one step, in which this node compared part of its data with one other node.
+//
+// For a Change, it contains running totals: Partitions of Total replicas have been copied, and Received and Bytes
+// count the transferred records and bytes. A member that restarts resets its part of those two counts. On 32-bit
+// systems they are correct only below 2^31.
 type Progress struct {
-	// Node is the other one; it is empty for a Change.
+	// Node is the node with which data was compared. It is empty for a Change.
 	Node string
-	// Partitions were compared, out of Total that both own.
+	// Partitions is the number of partitions compared so far, of the Total that both nodes own.
 	Partitions, Total int
-	// Differed is the number of tokens, so of keys, at which the two were not alike.
+	// Differed is the number of keys, counted by hash, on which the two nodes differed.
 	Differed int
-	// Sent and Received are records that the other one, or this one, lacked.
+	// Sent counts the records that the other node lacked, and Received the records that this node lacked.
 	Sent, Received int
-	// Bytes is what the messages of this step had, both ways.
+	// Bytes is the size of this step's messages in both directions.
 	Bytes int
 
-	// Rate is the bytes a second at which a Change moves data, and Left how long the rest is
-	// expected to take. They are 0 where that is not known.
+	// Rate is the transfer rate of a Change in bytes per second, or 0 if unknown.
 	Rate int64
+	// Left is the estimated remaining time of a Change, or 0 if unknown.
 	Left time.Duration
-	// Waiting says what keeps a Change from going on, and what helps; it is empty if nothing does.
+	// Waiting explains what is blocking a Change and how to fix it. It is empty if the change is not blocked.
 	Waiting string
 }
 
-// String is one line.
+// String returns a one-line summary.
 func (p Progress) String() string {
 	if p.Node == "" {
 		s := fmt.Sprintf("%d of %d replicas copied, %.1f MB", p.Partitions, p.Total, float64(p.Bytes)/1e6)
@@ -349,11 +357,12 @@ func (p Progress) String() string {
 	return fmt.Sprintf("%s: %d of %d partitions, %d keys differed, %d records sent, %d received, %d bytes", p.Node, p.Partitions, p.Total, p.Differed, p.Sent, p.Received, p.Bytes)
 }
 
-// Repair compares all that this node owns with every other owner, by hash trees
-// down to single keys, and brings each side what it lacks. That happens by itself in
-// the background; Repair does it now and tells of each step. A node that is down or
-// fails is an error of its step, and the next node follows. It ends with ctx, when the
-// caller stops, or with ErrClosed when the node is closed, which does not wait for it.
+// Repair runs anti-entropy repair now and yields the progress of each step. It compares this node's data with every
+// other owner's, using Merkle trees, and copies missing writes in both directions. Nodes also do this automatically
+// in the background.
+//
+// If a node is down or fails, Repair yields an error and continues with the next node. It stops when ctx ends or
+// the loop exits. Close interrupts it with ErrClosed.
 func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progress, error] {
 	return func(yield func(Progress, error) bool) {
 		v, err := db.cluster.ServingView()
@@ -371,7 +380,7 @@ func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progre
 	}
 }
 
-// repairWith compares all that is shared with one node, and reports whether the repair goes on.
+// repairWith repairs all partitions shared with node n, and reports whether to continue with the next node.
 func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
 	piece := repair.Chunk{Partitions: v.Shared(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
@@ -396,7 +405,7 @@ func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, 
 	return true
 }
 
-// runUntilClose runs a caller's long work, which Close interrupts.
+// runUntilClose runs a long operation with a context that Close cancels.
 func (db *DB) runUntilClose(ctx context.Context, work func(context.Context) error) error {
 	if ctx == nil {
 		return errNoContext

@@ -34,9 +34,9 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// This file checks the options and hands each part of the node its share of them.
+// This file validates Options, reads them from the environment, and derives each component's configuration.
 
-// validate refuses settings that cannot work, with what to change.
+// validate rejects invalid options with an error that says what to change.
 func (o *Options) validate() error {
 	switch {
 	case o.N < 1 || o.N > MaxReplicas:
@@ -83,7 +83,8 @@ func (o *Options) validate() error {
 	}
 	owners := o.N
 	if o.DataCenter != "" {
-		owners = replica.MaxOwners // there may be more data centres
+		// Other data centres may add replicas, so a level above N can be valid.
+		owners = replica.MaxOwners
 	}
 	if _, err := coord.Level(o.Read).Required(owners); err != nil {
 		return errs.Invalidf("{Options.Read|--read}: %v", trimInvalidPrefix(err))
@@ -126,19 +127,18 @@ const (
 	maxMemoryBytes = min(1<<40, math.MaxInt/2) // less on 32-bit systems
 )
 
-// isValidName reports whether s can stand in a table and a log: it is printable, with no
-// blank at either end. It may be empty.
+// isValidName reports whether s is printable and has no surrounding white space. The empty string is valid.
 func isValidName(s string) bool {
 	return utf8.ValidString(s) && strings.TrimSpace(s) == s && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// trimInvalidPrefix is the text of an ErrInvalid that becomes part of another one.
+// trimInvalidPrefix returns the message of err without the ErrInvalid prefix, for use inside another ErrInvalid.
 func trimInvalidPrefix(err error) string {
 	return strings.TrimPrefix(err.Error(), ErrInvalid.Error()+": ")
 }
 
-// checkOptionsMatchCluster refuses options that contradict how a member's cluster was formed. given are the
-// options without defaults.
+// checkOptionsMatchCluster rejects options that contradict the settings with which the cluster was formed. The
+// argument given contains the user's options before defaults were applied.
 func (db *DB) checkOptionsMatchCluster(v *cluster.View, given *Options) error {
 	if v == nil || v.Self < 0 {
 		return nil
@@ -204,14 +204,17 @@ func (o *Options) moveConfig(dir string, given *Options) move.Config {
 	}
 }
 
-// sharedOptions are what all members need alike. Their names travel between nodes, and so are fixed.
+// sharedOptions lists the options that must be equal on all members. The names are sent between nodes and must not
+// change.
 var sharedOptions = []struct {
 	name, wording string
-	values        func(*Options) []string // nil if it does not matter at this node
+	// values returns nil if this node does not take part in comparing the option.
+	values func(*Options) []string
 }{
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
 	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}", func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
-	// A merge function changes only what its own node's callers read, and kvctl cannot have one.
+	// MergeFunc and KeepSiblings count as equal here: a merge function affects only local reads, and kvctl cannot
+	// have one.
 	{"Conflicts", "{Options.Conflicts|--conflicts}", func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
 	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},
 	{"ArchiveKeys", "{Archive.Keys|the archive's key}", (*Options).archiveKeyDigests},
@@ -227,7 +230,8 @@ func (o *Options) sharedSettings() inspect.Settings {
 	return all
 }
 
-// adminTokenDigests is nil where any process can pose as a member, since that could test its guesses with a digest.
+// adminTokenDigests returns digests of the admin tokens. It returns nil if members are not authenticated, because
+// an impostor could use a digest to guess the token offline.
 func (o *Options) adminTokenDigests() []string {
 	if len(o.ClusterKey) == 0 && o.TLS == nil {
 		return nil
@@ -235,7 +239,8 @@ func (o *Options) adminTokenDigests() []string {
 	return o.secretDigests([]byte(o.AdminToken), []byte(o.SecondAdminToken))
 }
 
-// archiveKeyDigests need no such care, since the keys are long and random. A proxy never uploads.
+// archiveKeyDigests returns digests of the archive keys, which are too long and random to guess. It returns nil for
+// a proxy, which never uploads.
 func (o *Options) archiveKeyDigests() []string {
 	if o.Proxy {
 		return nil
@@ -243,7 +248,8 @@ func (o *Options) archiveKeyDigests() []string {
 	return o.secretDigests(cmp.Or(o.Archive, &Archive{}).Keys...)
 }
 
-// secretDigests stand for secrets among the members, and reach no client. If there is a cluster key, they tell nothing without it.
+// secretDigests returns digests with which members compare secrets. They are keyed with the cluster key, if any,
+// and never sent to clients.
 func (o *Options) secretDigests(secrets ...[]byte) (all []string) {
 	for _, s := range secrets {
 		if len(s) > 0 {
@@ -258,18 +264,19 @@ func (o *Options) secretDigests(secrets ...[]byte) (all []string) {
 	return all
 }
 
-// FromEnv fills the fields that are zero from the variables that 'kvctl serve' reads, such as
-// KVSTORE_SEEDS, KVSTORE_CLUSTER_KEY_FILE and KVSTORE_TLS_CERT. It returns the directory for Open:
-// KVSTORE_DIR, or else "data". Renewed certificates are taken up without a restart. If the seeds are
-// fixed addresses and this node's is among them, Expect defaults to their number.
+// FromEnv fills the zero fields of o from the environment variables that 'kvctl serve' reads, such as
+// KVSTORE_SEEDS, KVSTORE_CLUSTER_KEY_FILE and KVSTORE_TLS_CERT. It returns the directory for Open: KVSTORE_DIR, or
+// "data" by default. Renewed certificates are reloaded without a restart. If the seeds are fixed addresses that
+// include this node's, Expect defaults to their number.
 //
-// It fails with ErrInvalid and names each variable that it cannot use. That includes KVSTORE_CONFIG and
-// KVSTORE_GRANTS, whose files only kvctl reads. For an archive in S3, first set Archive.Bucket and
-// RestoreFrom.Bucket to what contrib/s3 makes of KVSTORE_ARCHIVE and KVSTORE_RESTORE_FROM.
+// FromEnv returns ErrInvalid, naming each variable that it cannot use. That includes KVSTORE_CONFIG and
+// KVSTORE_GRANTS, whose files only kvctl reads. For an archive in S3, first open KVSTORE_ARCHIVE and
+// KVSTORE_RESTORE_FROM with contrib/s3, and set Archive.Bucket and RestoreFrom.Bucket.
 //
-// A variable that begins with KVSTORE_ and is no setting is no error, but the node's log and Status.Advice name it.
-// They also name a variable that only kvctl reads, one whose field has another value already, an empty KVSTORE_ARCHIVE,
-// and an archive's settings without that variable.
+// These cases cause only a warning in the log and in Status.Advice:
+//   - A variable that begins with KVSTORE_ is unknown, or is read only by kvctl.
+//   - A variable's field already has a different value.
+//   - KVSTORE_ARCHIVE is empty, or is missing although other archive variables are set.
 func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
@@ -294,7 +301,8 @@ func (o *Options) FromEnv() (dir string, err error) {
 	return cmp.Or(settings.Variable("DIR"), "data"), nil
 }
 
-// overriddenVariables has a sentence for each variable whose option the program has given another value.
+// overriddenVariables returns a warning for each environment variable whose option the program has set to a
+// different value.
 func (o *Options) overriddenVariables() (all []string) {
 	const sentence = "%s is ignored, since the program sets Options.%s to another value; leave one of them out"
 	if settings.Overrides(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.List(s), nil }) {
@@ -380,7 +388,8 @@ func (o *Options) archiveFromEnv() error {
 	return err
 }
 
-// ignoredVariables has a sentence for each thing that FromEnv has read to no effect. A program may set Archive after that call.
+// ignoredVariables returns the warnings about environment variables that had no effect. It omits the warning about
+// a missing archive if the program set Archive after calling FromEnv.
 func (o *Options) ignoredVariables() []string {
 	if o.missingArchive == "" || o.Archive != nil {
 		return o.unknownVariables
@@ -388,7 +397,7 @@ func (o *Options) ignoredVariables() []string {
 	return append(slices.Clip(o.unknownVariables), o.missingArchive)
 }
 
-// openBucketURL opens the directory of a URL, which is meant for the named option.
+// openBucketURL returns the DirBucket for a URL. The option's name is used only in error messages.
 func openBucketURL(url, option string) (Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
 		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3", option)
@@ -431,7 +440,7 @@ func (o *Options) tlsFromEnv() (err error) {
 	return nil
 }
 
-// withAbsolutePaths gives dir, and a copy of the options, with names that outlast a change of the working directory.
+// withAbsolutePaths returns dir and a copy of the options with all paths made absolute.
 func withAbsolutePaths(dir string, o *Options) (string, *Options) {
 	full := *cmp.Or(o, &Options{})
 	defaults := full.withDefaults(dir)
@@ -448,8 +457,8 @@ func withAbsolutePaths(dir string, o *Options) (string, *Options) {
 	return settings.ResolveDir(log, fsys, dir), &full
 }
 
-// A relativePathError is an error of Open that names the directory as its caller did, since its advice is
-// to be typed in the same place.
+// A relativePathError wraps an error from Open and shows the directory as the caller wrote it. Commands suggested
+// in the message then use the caller's own path.
 type relativePathError struct {
 	error
 	full, given string
@@ -457,7 +466,8 @@ type relativePathError struct {
 
 func (e *relativePathError) Error() string {
 	whole, err := regexp.Compile(`(^|[\s'"])` + regexp.QuoteMeta(e.full) + `($|[\s'"/:;,])`)
-	if err != nil { // the name is not in UTF-8
+	if err != nil {
+		// Compilation fails only if the path is not valid UTF-8.
 		return e.error.Error()
 	}
 	return whole.ReplaceAllStringFunc(e.error.Error(), func(match string) string {

@@ -7,55 +7,54 @@ import (
 	"example.com/kvstore/internal/base/outlet"
 )
 
-// An EventListener is told what happens in a node. Every field may be nil. The
-// functions are called one at a time, in order, from a goroutine of the node, and must not
-// call Close. One that is slow or hangs does not hold the node up: events wait for it, and
-// those beyond 4,096 are dropped and counted in Metrics.DroppedEvents. A panic in one is logged as an error,
-// and the node goes on.
+// An EventListener contains callbacks for events in a node. Any field may be nil. The callbacks run one at a time,
+// in order, on one of the node's goroutines, and must not call Close. A slow callback does not block the node: up
+// to 4,096 events are queued, and further events are dropped and counted in Metrics.DroppedEvents. A panic in a
+// callback is recovered and logged.
 type EventListener struct {
-	// MemberChanged: a member of the cluster changed its state.
+	// MemberChanged is called when a member's state changes.
 	MemberChanged func(MemberInfo)
-	// EpochLearned: the cluster agreed a new epoch.
+	// EpochLearned is called when this node learns of a new epoch, that is, a new version of the membership.
 	EpochLearned func(EpochInfo)
-	// Damaged: data of this node was lost. It answers no reads of these partitions
-	// until it is Healed by the other owners. What was Missing comes back at once.
+	// Damaged is called when this node finds that it has lost data, and Healed when it has recovered the data from
+	// the other owners. In between, it serves no reads of the affected partitions. Records counted in
+	// DamageInfo.Missing are recovered immediately.
 	Damaged, Healed func(DamageInfo)
-	// Moved: this node has stored more of the data that a change gives it. The figures are its own.
+	// Moved is called as this node receives data during rebalancing. The figures cover only this node.
 	Moved func(Progress)
 }
 
-// A MemberInfo tells that a member went from one state to another.
+// A MemberInfo reports that a member's state changed from Before to State.
 type MemberInfo struct{ ID, Addr, Before, State string }
 
-// String is one line.
+// String returns a one-line summary.
 func (i MemberInfo) String() string {
 	return fmt.Sprintf("member %s at %s: %s, was %s", i.ID, i.Addr, i.State, i.Before)
 }
 
-// An EpochInfo tells of a new epoch.
+// An EpochInfo describes a new version of the cluster's membership.
 type EpochInfo struct {
 	Number  uint64
 	Members int
 }
 
-// String is one line.
+// String returns a one-line summary.
 func (i EpochInfo) String() string {
 	return fmt.Sprintf("epoch %d with %d members", i.Number, i.Members)
 }
 
-// A DamageInfo tells of partitions of which this node is, or was, an incomplete owner.
+// A DamageInfo describes data that this node has lost or recovered.
 type DamageInfo struct {
 	Partitions int
-	// Missing, with Damaged: so many single records were lost, though no file is known to
-	// be damaged, and no partition is incomplete. An exchange has found them at another
-	// owner, and brings them back.
+	// Missing, in a Damaged event, counts individual records that were lost although no file is known to be
+	// corrupt. Anti-entropy found them on another owner and restores them, and their partitions stay readable.
 	Missing int
-	// Lost, with Healed: no owner was whole, after all of them had ended without Close
-	// under a lazy SyncPolicy. What the owners had left together is what there is now.
+	// Lost, in a Healed event, reports that all owners crashed under SyncEvery or SyncNever, so that none had
+	// complete data. Only writes that survived on some owner were recovered.
 	Lost bool
 }
 
-// String is one line, for both events.
+// String returns a one-line summary.
 func (i DamageInfo) String() string {
 	switch {
 	case i.Lost:
@@ -66,13 +65,13 @@ func (i DamageInfo) String() string {
 	return fmt.Sprintf("this node's data of %d partitions", i.Partitions)
 }
 
-// RecentLog gives the node's latest 50 warnings and errors and its latest 50 lines of the level Info,
-// the oldest first, whatever Options.Logger does with them. The values of attributes are strings.
+// RecentLog returns the node's last 50 warnings and errors and its last 50 Info lines, oldest first, regardless of
+// Options.Logger. Attribute values are converted to strings.
 //
 // Deprecated: This serves the console, and keeps working. Use Options.Logger instead.
 func (db *DB) RecentLog() []slog.Record { return db.journal.Recent() }
 
-// withAsyncDelivery gives a listener that calls l through an outlet, and logs its panics.
+// withAsyncDelivery returns a listener that queues each callback of l on o, and logs any panic.
 func (l *EventListener) withAsyncDelivery(o *outlet.Outlet, log *slog.Logger) *EventListener {
 	return &EventListener{MemberChanged: asyncListener(o, log, l.MemberChanged), EpochLearned: asyncListener(o, log, l.EpochLearned),
 		Damaged: asyncListener(o, log, l.Damaged), Healed: asyncListener(o, log, l.Healed), Moved: asyncListener(o, log, l.Moved)}

@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A node with nil options is a store of its own, here in memory.
+// With an empty directory name and nil options, Open returns a standalone in-memory store.
 func Example() {
 	ctx := context.Background()
 	db, err := kvstore.Open("", nil)
@@ -40,8 +40,8 @@ func Example() {
 	// true
 }
 
-// Three nodes of one process form a cluster. In life each would be in a service
-// of its own, with a fixed NodeID and address, the same Seeds, and Expect.
+// This example forms a cluster of three nodes in one process. In production, each node would run in its own
+// process, with a fixed NodeID and address, and the same Seeds and Expect.
 func Example_cluster() {
 	ctx := context.Background()
 	var nodes []*kvstore.DB
@@ -82,8 +82,7 @@ func Example_cluster() {
 	// everywhere
 }
 
-// Increments add up, whichever nodes they are made through, and a request that is sent
-// again counts once.
+// Increments from all nodes add up, and a request that is retried with the same RequestID counts only once.
 func ExampleDB_Counter() {
 	ctx := context.Background()
 	db, err := kvstore.Open("", nil)
@@ -93,7 +92,7 @@ func ExampleDB_Counter() {
 	defer db.Close()
 
 	likes := db.Counter("likes/42")
-	for range 3 { // as a client does that gets no answer
+	for range 3 { // Retry, as a client would after a timeout.
 		if err := likes.Add(ctx, 1, kvstore.RequestID("request 1")); err != nil {
 			log.Fatal(err)
 		}
@@ -105,7 +104,7 @@ func ExampleDB_Counter() {
 	// Output: 11 <nil>
 }
 
-// A set keeps what was added, until somebody who could see that removes it.
+// An element stays in a set until a caller that has seen it removes it.
 func ExampleDB_Set() {
 	ctx := context.Background()
 	db, err := kvstore.Open("", nil)
@@ -125,7 +124,7 @@ func ExampleDB_Set() {
 	// Output: [blue small] <nil>
 }
 
-// A map has registers, counters and sets, each of which merges by itself.
+// A map contains registers, counters and sets, each of which merges concurrent changes independently.
 func ExampleDB_Map() {
 	ctx := context.Background()
 	db, err := kvstore.Open("", nil)
@@ -146,7 +145,7 @@ func ExampleDB_Map() {
 			log.Fatal(err)
 		}
 	}
-	state, err := user.State(ctx) // all of it with one read
+	state, err := user.State(ctx) // Read all fields at once.
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -159,10 +158,10 @@ func ExampleDB_Map() {
 	// name, a register: [] ["Ada"]
 }
 
-// A checkpoint is a copy of a node's data that opens as the node again.
+// A checkpoint is a copy of a node's data. Opening the copy restores the node.
 func ExampleDB_Checkpoint() {
 	ctx := context.Background()
-	disk := vfs.NewMem(1) // by default the operating system's
+	disk := vfs.NewMem(1) // The default is the operating system's file system.
 	db, err := kvstore.Open("/node", &kvstore.Options{FS: disk})
 	if err != nil {
 		log.Fatal(err)
@@ -187,7 +186,7 @@ func ExampleDB_Checkpoint() {
 	// Output: hello <nil>
 }
 
-// What the Put of a fake does with its arguments.
+// A fake store can use CallOf to read the options passed to its Put method.
 func ExampleCallOf() {
 	opts := []kvstore.PutOption{kvstore.All, kvstore.TTL(time.Minute), kvstore.Replaces(kvstore.NewVersion(1))}
 	call, err := kvstore.CallOf(opts)

@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore"
 )
 
-// nodeTLS is for a node whose certificate, key and authority are in dir. They are read at
-// each new connection, so files that were renewed count at once.
+// nodeTLS returns the TLS configuration for a node whose certificate, key and CA are in dir. The files are read for
+// each new connection, so renewals take effect immediately.
 func nodeTLS(dir string) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		cert, err := tls.LoadX509KeyPair(filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key"))
@@ -31,14 +31,14 @@ func nodeTLS(dir string) *tls.Config {
 	}}
 }
 
-// Nodes that prove who they are with certificates, which somebody renews on disk.
+// In this example, nodes authenticate with certificates that another program renews on disk.
 func ExampleOptions_tLS() {
 	db, err := kvstore.Open("data", &kvstore.Options{
 		NodeID:    "kv-0",
 		Listen:    ":7000",
-		Advertise: "kv-0.kv.example.com:7000", // a name that the certificate is for
+		Advertise: "kv-0.kv.example.com:7000", // must match a name in the certificate
 		Seeds:     []string{"kv-0.kv.example.com:7000", "kv-1.kv.example.com:7000", "kv-2.kv.example.com:7000"},
-		Expect:    3, // the same seeds at all three, which form the cluster together
+		Expect:    3, // All three nodes use the same Seeds and Expect.
 		TLS:       nodeTLS("/etc/kvstore/tls"),
 	})
 	if err != nil {

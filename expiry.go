@@ -10,11 +10,13 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file has what a read does about values that expire around the time of its answers.
+// This file handles values that expire while they are being read.
 
-// itemAtLevel is item for what a call at a level has found. A strong one has judged expiry already, and has
-// had an expired value deleted. One that has expired since must not be missed by this caller, and then
-// be found by another whose node has a slower clock (rule: seal).
+// itemAtLevel converts a record that was read at the given level to an Item.
+//
+// A Strong read has already deleted the value if it had expired. A value that has expired since then is still
+// returned. Otherwise this caller would miss a value that a later caller could find on a node with a slower clock
+// (rule: seal).
 func (db *DB) itemAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
@@ -27,7 +29,8 @@ func (db *DB) itemAtLevel(level Consistency, key string, rec replica.Record, clo
 	return db.opts.Conflicts.itemFromRecord(key, rec, func() time.Time { return now })
 }
 
-// needsExpiryCheck reports whether a value of rec has expired too recently for a read to answer with its item.
+// needsExpiryCheck reports whether a value in rec expired so recently that the read must check with the owners
+// before returning.
 func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record) bool {
 	if it.found {
 		return db.coord.HasJustThinnedOut(it.Key, coord.Level(level), rec)
@@ -35,14 +38,15 @@ func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record)
 	return db.coord.HasJustExpired(it.Key, coord.Level(level), *rec)
 }
 
-// maxRereads ends a read of a key whose siblings keep expiring. Its last answer is what the key held when that attempt began,
-// but for causal writes that have come since, and those take effect at no single moment anyway.
+// maxRereads limits how often a key is reread while its siblings keep expiring. The last result is still valid: it
+// shows the key at the start of that attempt, plus later causal writes, which are not linearizable anyway.
 const maxRereads = 4
 
-// maxConfirmations limits how often a read asks the owners to confirm an expiry before it takes a ballot.
+// maxConfirmations limits how often a read asks the owners to confirm an expiry before it falls back to Paxos.
 const maxConfirmations = 4
 
-// expiringReads are the results of a Get or a GetMany, by the index of the key, while their expiries are settled.
+// expiringReads holds the results of a Get or GetMany while recent expiries are checked. All slices are indexed
+// like keys.
 type expiringReads struct {
 	level  Consistency
 	keys   []string
@@ -51,15 +55,15 @@ type expiringReads struct {
 	failed []error
 }
 
-// resolveExpiry is resolveExpiries for a read of one key.
+// resolveExpiry calls resolveExpiries for a single key.
 func (db *DB) resolveExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
 	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
 	db.resolveExpiries(ctx, &r, []int{0}, db.coord.DeadlineAfter(&got))
 	return r.items[0], r.failed[0]
 }
 
-// resolveExpiries corrects the results at the indexes in open, for which needsExpiryCheck holds. Usually the owners
-// confirm all expiries at once. A key that they do not confirm may have been written meanwhile, and is read again.
+// resolveExpiries finalizes the results at the unresolved indexes, whose values have just expired. Usually the
+// owners confirm all expiries at once. An unconfirmed key may have been written meanwhile, and is read again.
 func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -83,7 +87,7 @@ func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved 
 	})
 }
 
-// reread replaces the results at some indexes by a new read. It returns those for which needsExpiryCheck still holds.
+// reread reads the keys at the given indexes again, and returns the indexes that still need an expiry check.
 func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (unresolved []int) {
 	for _, i := range indexes {
 		r.got[i] = coord.Found{}
@@ -103,8 +107,8 @@ func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (unre
 	return unresolved
 }
 
-// deleteOrReread settles the expiry of one key without a confirmation. If the last value has expired, it has that
-// deleted, so that no later read finds it. If one of several has, it reads again.
+// deleteOrReread resolves an expiry that the owners have not confirmed. If the key's last value has expired, it
+// deletes the value so that no later read can find it. If only some siblings have expired, it reads the key again.
 func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {
@@ -123,7 +127,8 @@ func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, go
 		if err != nil {
 			return it, err
 		}
-		set, _ := got.Set() // itemAtLevel has decoded it.
+		// Decoding cannot fail, because itemAtLevel has already decoded the record.
+		set, _ := got.Set()
 		mustRead := it.found && attempt < maxRereads && siblings.ThinsOut(set, began, db.cluster.Time())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)
 		if !mustRead && !mustDelete {

@@ -16,51 +16,49 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Explanation tells where a key lives, what each of its replicas holds, and what
-// other members keep for them.
+// An Explanation shows where a key is stored, what each replica holds, and which hints are waiting for the
+// replicas.
 type Explanation struct {
 	Key       string
 	Token     uint64
 	Partition int
-	// Epoch is the one in which these nodes own the key.
+	// Epoch is the version of the membership that was used to find the owners.
 	Epoch uint64
-	// Replicas are the owners, the first owner first.
+	// Replicas lists the key's owners in order of preference.
 	Replicas []ReplicaState
 	// Fallbacks are the nodes that keep hints for owners that are away, in the order
 	// in which they are asked.
 	Fallbacks []string
-	// Promised and Horizon are the highest of all owners that told theirs: some owner
-	// takes nothing new stamped at or before Promised, and may have forgotten deletes at
-	// or before Horizon. Zero: none yet.
+	// Promised and Horizon are the latest such times that any owner reported, or zero. Some owner rejects new
+	// writes with timestamps up to Promised, and some owner may have purged tombstones up to Horizon.
 	Promised, Horizon time.Time
-	// Silent are the members that did not say what they keep, and why.
+	// Silent lists the members that did not report their hints, with the reasons.
 	Silent []ReplicaError
 }
 
-// A ReplicaState is what one owner answered, and what members keep for it.
+// A ReplicaState describes one owner's copy of a key, and the hints waiting for that owner.
 type ReplicaState struct {
 	Node string
 	// State is "value", "siblings", "tombstone", "expired", "absent", "damaged", or
 	// "no answer".
 	State string
-	// Version is what the replica holds; zero where it holds nothing.
+	// Version is the version of the replica's copy, or zero if it has none.
 	Version Version
-	// Item is the replica's value, with all siblings. Only DB.Explain tells it, a client does not.
+	// Item is the replica's value, with all siblings. It is set by DB.Explain, but not by a client's Explain.
 	Item Item `json:"-"`
-	// Promised and Horizon are this owner's; zero: none yet, or it did not say.
+	// Promised and Horizon are this owner's values of the same fields in Explanation, or zero if it reported none.
 	Promised, Horizon time.Time
 	// Hints are the members that keep a write of the key for this owner.
 	Hints []string
-	// Marks are the members that had no room, or no time, for hints of the key's partition, so that
-	// this owner has to exchange it; the owner itself until it has done so.
+	// Marks lists the members that could not store hints for the key's partition, and noted instead that this owner
+	// needs anti-entropy repair. Once notified, the owner itself is listed until the repair is done.
 	Marks []string
-	// Err is why there is no answer.
+	// Err is the reason why the replica could not be read, or nil.
 	Err error
 }
 
-// Explain asks every owner of the key for its copy, and every member what it keeps for
-// them, with one message each and all at once. It repairs nothing. Who does not answer
-// is part of the answer.
+// Explain asks every owner for its copy of the key, and every member for its hints, in parallel. It repairs
+// nothing. Members that do not respond are reported in the result, not as an error.
 func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	if err := db.checkKey(key); err != nil {
 		return Explanation{}, err
@@ -117,7 +115,8 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 		s.State = "damaged"
 	case err != nil:
 		s.State = "no answer"
-	case it.Version.seen.Max().IsZero(): // also if that is sealed
+	case it.Version.seen.Max().IsZero():
+		// A key whose only record is a Paxos no-op also counts as absent.
 		s.State = "absent"
 	case it.siblings != nil:
 		s.State = "siblings"
@@ -131,7 +130,7 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 	return s
 }
 
-// addHints notes what a member keeps for this replica, whose UID is given.
+// addHints adds keeper to s.Hints or s.Marks if it has a hint or a dirty mark for the owner with the given UID.
 func (s *ReplicaState) addHints(uid uint64, keeper string, kept []replica.Missed) {
 	for _, m := range kept {
 		if m.Owner == uid && m.Hint {
@@ -150,7 +149,7 @@ func stampTime(stamp uint64) time.Time {
 	return vclock.StampTime(stamp)
 }
 
-// String is a table.
+// String formats the explanation as a table.
 func (e Explanation) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: token %016x, partition %d, epoch %d\n", QuoteKey(e.Key), e.Token, e.Partition, e.Epoch)

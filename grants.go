@@ -7,31 +7,32 @@ import (
 	"example.com/kvstore/internal/base/outlet"
 )
 
-// A Grant gives some clients some rights: see Options.Grants. All who have one may ask for the status
-// and the metrics, and one without prefixes sees nothing else.
+// A Grant gives a set of clients access to a set of keys; see Options.Grants. Every grant allows reading the status
+// and the metrics. A grant without prefixes can read nothing else.
 type Grant struct {
-	// Name stands for its holders in the audit log. Each grant has its own.
+	// Name identifies the grant in the audit log, and must be unique.
 	Name string
-	// Tokens are the secrets of its holders; several, so that one can replace another.
+	// Tokens lists the secrets that clients may present. Use several to rotate a token.
 	Tokens []string
-	// Subject admits verified client certificates that have this URI, DNS name or common name. "*" is for
-	// those that no other grant names.
+	// Subject matches verified client certificates with this URI, DNS name or common name. "*" matches those that
+	// no other grant names.
 	Subject string
-	// Read and Write are prefixes of keys, and of the names of groups; "" is that of all, and one with a
-	// * is refused. A key in a group goes by the group alone. Neither right includes the other, and a write
-	// that tells what the key holds, such as a condition, an Update or a lock, needs both.
+	// Read and Write list the allowed prefixes of keys and group names. The prefix "" matches everything, and a
+	// prefix containing * is rejected. A key in a group is matched only by its group's name. Neither right implies
+	// the other. A write that reveals the key's contents, such as a conditional write, an Update or a lock, needs
+	// both.
 	Read, Write []string
-	// Admin allows changes of the members, repairs and backups. It gives no right to any key.
+	// Admin allows membership changes, repairs and backups. It gives no access to keys.
 	Admin bool
 }
 
-// SetGrants replaces the grants of this node, for its clients and for the servers of packages gateway,
-// admin and resp. Every later call is judged by the new ones. Within two seconds the connections and
-// watches end that have lost their right, and no others.
+// SetGrants replaces this node's grants, for its clients and for the servers in packages gateway, admin and resp.
+// The new grants apply to every later call. Connections and watches that have lost access are closed within two
+// seconds, and others are unaffected.
 //
-// From the first call on the node takes no caller without credentials, even if grants is empty. Grants
-// are not stored, and not sent to other members; Status tells if theirs differ. After an ErrInvalid the
-// earlier ones stay, and Status.GrantsFault tells so until a later call succeeds.
+// After the first call, the node rejects callers without credentials, even if grants is empty. Grants are neither
+// stored nor sent to other members; Status.OtherGrants reports differences. If SetGrants returns ErrInvalid, the
+// previous grants stay in force, and Status.GrantsFault reports that until a later call succeeds.
 func (db *DB) SetGrants(grants []Grant) error {
 	if db.life.Closing.Load() {
 		return ErrClosed
@@ -47,8 +48,8 @@ func accessGrants(grants []Grant) []access.Grant {
 	return all
 }
 
-// initAccessControl makes the judge. Without Options.Audit it writes to log, which must not lead to RecentLog:
-// refusals name keys, and the console shows that to callers who may see none.
+// initAccessControl sets up authorization. Audit lines go to log unless Options.Audit is set. That logger must not
+// feed RecentLog, because denials name keys and the console shows RecentLog to users without access to keys.
 func (db *DB) initAccessControl(log *slog.Logger) error {
 	o := &db.opts
 	if o.Audit != nil {
@@ -62,7 +63,7 @@ func (db *DB) initAccessControl(log *slog.Logger) error {
 	return db.access.Set(accessGrants(o.Grants))
 }
 
-// droppedAuditLines counts those that were omitted, and those that a log of their own did not take.
+// droppedAuditLines returns the number of audit lines dropped by the rate limit or by a slow Options.Audit.
 func (db *DB) droppedAuditLines() uint64 {
 	_, dropped := db.access.Refusals()
 	if db.audit != db.log {

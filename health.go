@@ -23,39 +23,41 @@ import (
 )
 
 const (
-	// probeSyncTimeout is how long the log may take to sync. Probes usually give up after a second.
+	// probeSyncTimeout is how long Health waits for the write-ahead log to sync. Readiness probes usually time out
+	// after a second.
 	probeSyncTimeout = 800 * time.Millisecond
-	// probePeersTimeout is how long other members may take to say what they keep for this one.
+	// probePeersTimeout is how long Health waits for other members to report writes that this node has missed.
 	probePeersTimeout = 250 * time.Millisecond
-	// slowPeersTimeout is how long they may take, after probeSyncTimeout, to say that they are slow too.
+	// slowPeersTimeout is how long Health waits, after a slow sync, to learn whether other members are slow too.
 	slowPeersTimeout = 100 * time.Millisecond
-	// probeCacheTime bounds the work that callers of Health can cause.
+	// probeCacheTime is how long a probe's result is reused, which limits the load that Health can cause.
 	probeCacheTime = 100 * time.Millisecond
-	// probeKey is a key of the node's own state. It is only ever deleted.
+	// probeKey is the internal key that Health deletes to force a sync. It never has a value.
 	probeKey = "node/probe"
 )
 
-// Health returns nil if this node should be sent calls now, and else the reason. It is what
-// /readyz of package admin answers, and takes less than a second. A node is not healthy while
+// Health returns nil if this node should receive traffic, and otherwise the reason why not. It takes less than a
+// second, and backs /readyz in package admin. A node is unhealthy in these cases:
 //
-//   - it is not Ready, is joining or leaving, or Shutdown or Close was called;
-//   - its volume is full, or its log does not sync a record that Health writes;
-//   - it lacks data: it lost some, or has missed writes that members of its data centre keep for it;
-//   - it reaches fewer than half of the members that hold data. Only those of its data centre
-//     count if Options.Read and Write are local levels, and one is enough at One and LocalOne.
+//   - It is not ready, is joining or leaving, or Shutdown or Close was called.
+//   - Its volume is full, or a test write does not sync in time.
+//   - It has lost data, or has missed writes that members in its data centre hold for it.
+//   - It reaches fewer than half of the members that store data. If Options.Read and Write are local levels, only
+//     its own data centre counts. At One and LocalOne, one member is enough.
 //
-// What an established member gains in a change does not count as lacking: the old owners still
-// answer for it, and all members may gain at once. Nor do missed writes while all others have
-// missed some too. Nor does a slow log while half of the others have one, up to half of MaxRequest.
-// Nor does a full volume, or the writes that it has missed, while half of the others refuse writes too.
+// To avoid taking all nodes out of service at once, Health ignores:
 //
-// A standby is healthy also while it gets an owner's data. But a new one waits while an owner is
-// handing over, so that a deploy goes no faster than the data. Without Options.Persistent it also waits
-// while its data centre has no owners, and while an owner is missing, which has that owner replaced within
-// seconds. It is new until Health has once succeeded, so leave the first call to the platform's probe. A scrape
-// of the metrics does not count.
+//   - Data that an existing member is receiving during rebalancing, which the old owners still serve.
+//   - Missed writes, if all other members have missed some too.
+//   - Slow syncs of up to half of MaxRequest, if half of the other members are slow too.
+//   - A full volume and the writes missed because of it, if half of the other members reject writes too.
 //
-// Calls within 100 ms share one sync, and one question to the other members.
+// A standby stays healthy while it receives an owner's data. However, a new standby is unhealthy during a handover,
+// so that a deploy cannot outrun the data. Without Options.Persistent, it is also unhealthy while its data centre
+// has no owners or an owner is missing; the missing owner is then replaced within seconds. A standby is new until
+// Health first succeeds, so leave the first call to the platform's probe. Scraping the metrics does not count.
+//
+// Calls within 100 ms share one sync and one query to the other members.
 func (db *DB) Health(ctx context.Context) error {
 	if err := db.beginCall(ctx); err != nil {
 		return err
@@ -79,11 +81,13 @@ func (db *DB) checkHealth(ctx context.Context) error {
 	p := db.currentHealthProbe()
 	if _, err := run.Wait(ctx, p.began.Add(probeSyncTimeout), p.done); err != nil {
 		if ended := run.ContextErr(ctx); ended != nil {
-			return ended // what follows would wait for the other members
+			// Return now, because the checks below would wait for other members.
+			return ended
 		}
 		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), p.checkMissedWrites(), db.checkServingState())
 	}
-	// Once more, since marks may have come here from another member before that was asked.
+	// Check the state again: a member may have handed this node its record of missed writes just before the probe
+	// asked that member.
 	return cmp.Or(p.err, db.checkServingState())
 }
 
@@ -91,8 +95,9 @@ func notReadyf(format string, a ...any) error {
 	return fmt.Errorf("%w: %w", ErrNotReady, fmt.Errorf(format, a...))
 }
 
-// checkServingState is the part of Health that does not wait for the disk. Replicas run full together, and turning
-// callers away from all of them would also stop reads, and the deletes that make room.
+// checkServingState runs the health checks that do not wait for the disk. It tolerates a full volume if other
+// members are full too, because taking them all out of service would also stop reads, and the deletes that free
+// space.
 func (db *DB) checkServingState() error {
 	v, err := db.cluster.ServingView()
 	refuses := db.store.Engine().Refuses()
@@ -117,7 +122,8 @@ func (db *DB) checkServingState() error {
 		}
 	}
 	lacking := db.store.Damage.Incomplete()
-	if !refuses { // A full node cannot take what it has missed.
+	if !refuses {
+		// Missed writes count only if the node has the disk space to receive them.
 		lacking = db.repair.PendingLocalRepairs().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
@@ -128,8 +134,9 @@ func (db *DB) checkServingState() error {
 
 var errWaitingForOwner = errors.New("this node is new, and waits for an owner that is missing")
 
-// checkCanSpareOwner fails while a data centre cannot spare another owner. A platform stops an old instance as soon as a new
-// one is healthy. A standby that has served is not judged by this, since all may be standbys at once.
+// checkCanSpareOwner returns an error while the data centre cannot afford to lose another owner. That pauses a
+// deploy, because the platform stops an old instance as soon as a new one is healthy. Only new standbys use this
+// check, because otherwise all serving instances could become unhealthy at once.
 func (db *DB) checkCanSpareOwner(v *cluster.View) error {
 	if err := db.checkCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
@@ -143,8 +150,9 @@ func (db *DB) checkCanSpareOwner(v *cluster.View) error {
 	return nil
 }
 
-// checkCentreHasOwners fails if this node is a new standby in a data centre without owners, and has no volume. It can take no
-// owner's place there, so a deploy that has changed the centre's name must not stop the old instances. v may be nil.
+// checkCentreHasOwners returns an error if this node is a new standby without a persistent volume in a data centre
+// without owners. Such a node cannot replace any owner, so a deploy that renamed the data centre must not stop the
+// old instances. The view may be nil.
 func (db *DB) checkCentreHasOwners(v *cluster.View) error {
 	isNewStandby := v != nil && v.Self >= 0 && v.Standing(int(v.Self)).Standby && !db.wasHealthy.Load()
 	if !isNewStandby || db.opts.Proxy || v.Policy.Owners == 0 || v.Policy.Persistent {
@@ -159,13 +167,13 @@ func (db *DB) checkCentreHasOwners(v *cluster.View) error {
 		db.opts.DataCenter, max(v.Policy.Owners, v.Ring.N()))
 }
 
-// usesLocalLevels reports whether calls at the default levels can do without other data centres.
+// usesLocalLevels reports whether calls at the default levels work without other data centres.
 func (o *Options) usesLocalLevels() bool {
 	local := func(l Consistency) bool { return l == LocalOne || l == LocalQuorum || l == One }
 	return local(o.Read) && local(o.Write)
 }
 
-// checkOwnersReachable fails if this node is cut off from most of the members that matter at a level.
+// checkOwnersReachable returns an error if this node reaches too few owners to serve calls at the given level.
 func checkOwnersReachable(v *cluster.View, level Consistency) error {
 	up, all := 0, 0
 	for i := range v.Nodes {
@@ -182,15 +190,16 @@ func checkOwnersReachable(v *cluster.View, level Consistency) error {
 	return nil
 }
 
-// A healthProbe is one trial of the log, and one question to the other members.
+// A healthProbe is one test sync of the write-ahead log, together with one query to the other members.
 type healthProbe struct {
 	began        time.Time
-	syncsAtStart uint64        // of the log until then
-	previousTook time.Duration // what the proof before took
+	syncsAtStart uint64
+	// previousTook is how long the previous probe's sync took.
+	previousTook time.Duration
 	peerReports
 
 	done  chan struct{} // closed when the fields below are set
-	took  time.Duration // by the log
+	took  time.Duration // duration of the sync
 	ended time.Time
 	err   error
 }
@@ -204,13 +213,13 @@ func (p *healthProbe) isOutdated() bool {
 	}
 }
 
-// healthProbes run one at a time, so a disk that hangs holds one goroutine.
+// healthProbes allows one probe at a time, so that a hung disk blocks only one goroutine.
 type healthProbes struct {
 	sync.Mutex
 	latest *healthProbe
 }
 
-// currentHealthProbe gives the proof that is running or has just ended, or starts one.
+// currentHealthProbe returns the running or recently finished probe, or starts a new one.
 func (db *DB) currentHealthProbe() *healthProbe {
 	db.probes.Lock()
 	defer db.probes.Unlock()
@@ -237,13 +246,17 @@ func (db *DB) currentHealthProbe() *healthProbe {
 	return p
 }
 
-// Hearsay is what the other members say. Its functions wait for their answers.
+// peerReports gives access to the other members' replies to a health probe. Its functions block until the replies
+// arrive.
 type peerReports struct {
-	checkMissedWrites  func() error // fails if they keep writes for this node that it could take
-	othersRefuseWrites func() bool  // reports whether half of them take no writes
+	// checkMissedWrites returns an error if another member holds writes that this node has missed and could store.
+	checkMissedWrites func() error
+	// othersRefuseWrites reports whether at least half of the other members reject writes.
+	othersRefuseWrites func() bool
 }
 
-// requestPeerReports asks the other members for their condition. Standbys may be many, and need not ask.
+// requestPeerReports asks the other members for their state. Standbys skip the query, because they store no data
+// and may be numerous.
 func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 	v := db.cluster.View()
 	if v.Self >= 0 && v.Standing(int(v.Self)).Standby {
@@ -270,10 +283,11 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 	return peerReports{checkMissedWrites: missed, othersRefuseWrites: func() bool { return db.inspect.OthersRefuseWrites(v, answers()) }}
 }
 
-// checkSyncLatency judges a log that has had the proof's record for so long, and has made ownSyncs for
-// it. A record waits for the sync that is under way before it gets its own, so a log that has ended
-// another one has twice the time. And where most members are slow, turning callers away would leave
-// them none.
+// checkSyncLatency returns an error if the probe's write has taken too long to sync. The argument ownSyncs is the
+// number of completed syncs that the probe itself caused.
+//
+// A write must first wait for any sync in progress, so the limit doubles if another sync has completed meanwhile.
+// Slowness is also tolerated if most members are slow, because otherwise no node would be healthy.
 func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint64) error {
 	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousTook <= 2*probeSyncTimeout
 	if took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout) || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
@@ -282,7 +296,7 @@ func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint
 	return notReadyf("the log takes %v or more to sync; check the disk", took.Round(time.Millisecond))
 }
 
-// A Limit is how much a node uses of something that can run out. It is measured every 10 s.
+// A Limit reports a node's use of a finite resource. It is measured every 10 s.
 type Limit struct {
 	// Resource is one of
 	//
@@ -294,15 +308,15 @@ type Limit struct {
 	//	"memory"       of the whole process, out of the machine's or container's; on Linux
 	//	"descriptors"  of the whole process; on Linux
 	Resource string
-	// Used and Most are bytes, or a number of descriptors.
+	// Used is the current use and Most the maximum, in bytes or in file descriptors.
 	Used, Most int64
-	// Near holds from 85 % on, until the use is below 80 %. The log says when it changes.
+	// Near becomes true when use reaches 85%, and false again below 80%. Each change is logged.
 	Near bool
-	// Advice says what happens at the limit, and what to change. It is for people.
+	// Advice is a human-readable explanation of what happens at the limit and what to change.
 	Advice string
 }
 
-// String is one line.
+// String returns a one-line summary.
 func (l Limit) String() string {
 	if l.Resource == "descriptors" {
 		return fmt.Sprintf("%s, %d of %d: %s", l.Resource, l.Used, l.Most, l.Advice)
@@ -314,14 +328,15 @@ func (db *DB) startLimitMonitor() {
 	g := limits.Gauges{FS: db.opts.FS, Dir: db.store.Dir(), ColdDir: db.opts.ColdDir, Engine: db.store.Engine().Metrics,
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
 		HandoverBytes: db.opts.maxHandoverBytes()}
-	if db.opts.Seed == 0 { // a repeatable run does not depend on its process
+	if db.opts.Seed == 0 {
+		// With a fixed Seed, process-wide measurements are skipped so that the run stays deterministic.
 		g.System = vfs.OS
 		g.MaxFiles = vfs.MaxFiles
 	}
 	db.limits.Start(db.life, g)
 }
 
-// readLimits gives all, or only those that are near.
+// readLimits returns the limits that are nearly reached, or every limit if all is true.
 func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 	for _, r := range db.limits.Readings() {
 		if all || r.Near {
@@ -332,13 +347,14 @@ func (db *DB) readLimits(reader wording.Reader, all bool) (found []Limit) {
 	return found
 }
 
-// Status.Advice is the one list of what a node knows to be wrong. The console's verdict and the metric behind the
-// alert KvstoreNeedsHelp are made from it. The log is for events, and nobody may be reading it.
+// Every lasting problem that a node knows of belongs in Status.Advice, because nobody may be reading the log. The
+// console's summary and the KvstoreNeedsHelp alert are derived from it.
 
-// adviceSeparator stands between two findings.
+// adviceSeparator separates the problems in Status.Advice.
 const adviceSeparator = ". Also, "
 
-// buildAdvice gives the Advice of s, whose other fields are set. The present troubles come first, and may be nil.
+// buildAdvice returns the text for s.Advice, starting with the non-nil problems. The other fields of s must already
+// be set.
 func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
 	for _, fault := range slices.Concat(problems, []error{db.checkCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems()) {
@@ -349,7 +365,7 @@ func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) str
 	return strings.Join(slices.Concat(all, db.opts.ignoredVariables(), db.opts.doubts.All(), s.adviceFromFields()), adviceSeparator)
 }
 
-// compareSettings has an error for each setting in which other members differ from this node.
+// compareSettings returns an error for each setting in which other members differ from this node.
 func (db *DB) compareSettings(ctx context.Context, v *cluster.View) (faults []error) {
 	others := db.inspect.MismatchedSettings(ctx, v)
 	for _, s := range sharedOptions {
@@ -365,8 +381,8 @@ func formatAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
-// adviceFromFields are those that have a field of their own. The indexes are left out: a large node is at that
-// limit for good, and only reads more.
+// adviceFromFields describes the problems that also have their own Status field. It omits the "indexes" limit,
+// which large nodes reach permanently and which only costs extra reads.
 func (s Status) adviceFromFields() []string {
 	all := s.warnings()
 	for _, l := range s.Limits {
@@ -380,7 +396,8 @@ func (s Status) adviceFromFields() []string {
 	return all
 }
 
-// adviceBeyondFields is the Advice without adviceFromFields, for those who show the fields in a way of their own.
+// adviceBeyondFields returns s.Advice without the problems that have their own Status field, for callers that
+// display those fields separately.
 func (s Status) adviceBeyondFields() string {
 	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.adviceFromFields(), adviceSeparator)), adviceSeparator)
 }
@@ -389,7 +406,7 @@ func (s Status) formatNearLimit(l Limit) string {
 	return fmt.Sprintf("%s is near a limit: %v", s.NodeID, l)
 }
 
-// warnings are the findings about grants, links and disks.
+// warnings describes the problems with grants, network links and disks.
 func (s Status) warnings() (all []string) {
 	if s.GrantsFault != "" {
 		all = append(all, fmt.Sprintf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault))

@@ -12,27 +12,29 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has what it takes to implement KV in another package: in a fake, a cache or a client.
+// This file contains helpers for implementing KV in another package, such as a fake, a cache or a client.
 
-// A Call is what the options of one call say. A field is zero where they say nothing.
+// A Call contains the parsed options of one call; see [CallOf]. Fields for absent options are zero.
 type Call struct {
 	Level    Consistency
-	TTL      time.Duration // of ExpiresAt, what is left of it
+	TTL      time.Duration // for ExpiresAt, the remaining time
 	Sloppy   bool
 	Replaces *Version
-	// IfAbsent and IfUnchanged are conditions; Level is then Strong. A KV that cannot keep them, or
-	// KeepTTL, must refuse the call with ErrInvalid.
+	// IfAbsent and IfUnchanged are the write's conditions. If either is set, Level is Strong. A KV that does not
+	// support conditions or KeepTTL must reject them with ErrInvalid.
 	IfAbsent    bool
 	IfUnchanged *Version
 	KeepTTL     bool
-	// Prefix, Cursor and KeysOnly are those of a Scan. A Group is given as the prefix that just its keys have.
+	// Prefix, Cursor and KeysOnly are the options of a Scan. A Group is represented by the Prefix that only its
+	// keys have.
 	Prefix   string
-	Cursor   Cursor // always a key, also if the option was in the form of Cursor.Text
+	Cursor   Cursor // always a key, even if the option came from Cursor.Text
 	KeysOnly bool
-	// NamePrefix is a Prefix that was given beside a Group. The field Prefix is then the group's, followed by this.
-	// Padding follows the name in a key, so a key with that Prefix counts only if its name begins with NamePrefix.
+	// NamePrefix is the argument of a Prefix option that was combined with a Group. The field Prefix is then the
+	// group's prefix followed by NamePrefix. Check each key's name against NamePrefix too, because the padding
+	// after a shorter name may happen to match Prefix.
 	NamePrefix string
-	// Key, WatchCursor and Heartbeat are those of a Watch, which may have a Prefix instead of a Key.
+	// Key, WatchCursor and Heartbeat are the options of a Watch, which may have a Prefix instead of a Key.
 	Key         string
 	WatchCursor WatchCursor
 	Heartbeat   bool
@@ -40,8 +42,8 @@ type Call struct {
 	RepairWith []string
 }
 
-// CallOf reads the options of any call, for those who implement KV. It fails with ErrInvalid for a
-// TTL that is too short, a Cursor that is corrupted or of another group, and options that do not go together.
+// CallOf parses the options of any call, for implementations of [KV]. It returns ErrInvalid if a TTL is too short,
+// if a Cursor is corrupt or belongs to another group, or if options conflict.
 func CallOf[Option any](opts []Option) (Call, error) {
 	var w coord.Write
 	err := applyOptions(&w, opts)
@@ -104,7 +106,8 @@ type BatchWrite struct {
 	Call
 }
 
-// Writes gives the operations in their order, each with the error of CallOf for its options.
+// Writes iterates over the batch's operations in order. Each comes with the error, if any, that [CallOf] returned
+// for its options.
 func (b *Batch) Writes() iter.Seq2[BatchWrite, error] {
 	return func(yield func(BatchWrite, error) bool) {
 		for _, o := range b.ops {
@@ -119,9 +122,8 @@ func (b *Batch) Writes() iter.Seq2[BatchWrite, error] {
 	}
 }
 
-// NewItem makes an item that is Found, for those who implement KV and set its other fields. It
-// keeps value and siblings, and with siblings it is Conflicted. The item of a key without a value
-// is Item{Key: key}.
+// NewItem returns an item that is Found, for implementations of [KV]. It retains value and siblings. If there are
+// siblings, the item is Conflicted. For a key without a value, use Item{Key: key}.
 func NewItem(key string, value []byte, siblings ...Item) Item {
 	if value == nil {
 		value = []byte{}
@@ -129,24 +131,24 @@ func NewItem(key string, value []byte, siblings ...Item) Item {
 	return Item{Key: key, Value: value, found: true, siblings: siblings, conflicted: len(siblings) > 0}
 }
 
-// Resolved gives the same item, but not Conflicted.
+// Resolved returns a copy of the item for which Conflicted reports false.
 func (it Item) Resolved() Item {
 	it.conflicted = false
 	return it
 }
 
-// NewVersion makes the version of a fake's n-th write, which is After those of lower numbers.
-// It means nothing to a real cluster.
+// NewVersion returns a version for the n-th write of a fake store. It is After the versions with lower n, and is
+// meaningless to a real cluster.
 func NewVersion(n uint64) Version { return Version{coord.PlainVersion(vclock.Dot{Stamp: n, Actor: 1})} }
 
-// VersionOf makes the version that has seen what the clock has. Version.Clock is the reverse.
+// VersionOf converts a vector clock to a Version. It is the inverse of [Version.Clock].
 func VersionOf(clock vclock.Version) Version { return Version{clock} }
 
-// Clock gives the writes that v has seen. It must not be modified.
+// Clock returns the version's vector clock, which must not be modified.
 func (v Version) Clock() vclock.Version { return v.seen }
 
-// NewQuorumError completes e with the error that it wraps, such as ErrUnavailable, and its
-// outcome. cause only adds to the text, and may be nil.
+// NewQuorumError returns a copy of e that wraps kind, such as ErrUnavailable, and has the outcome o. The optional
+// cause only adds detail to the message.
 func NewQuorumError(e QuorumError, kind, cause error, o Outcome) *QuorumError {
 	e.kind = kind
 	e.cause = cause
@@ -154,11 +156,11 @@ func NewQuorumError(e QuorumError, kind, cause error, o Outcome) *QuorumError {
 	return &e
 }
 
-// NewConflictError makes the error of an Update that gave up at the item.
+// NewConflictError returns the error for an Update that gave up, given the key's current item.
 func NewConflictError(it Item, o Outcome) *ConflictError { return &ConflictError{Item: it, outcome: o} }
 
-// NewBatchError makes the error of a GetMany, if read is set, or else of an Apply, out of the
-// error of each key. It is nil if all those are.
+// NewBatchError combines per-key errors into a *[BatchError], or returns nil if all are nil. Set read to true for
+// GetMany and false for Apply.
 func NewBatchError(keys []string, failed []error, read bool) error {
 	e := &BatchError{Of: len(keys), read: read}
 	for i, err := range failed {

@@ -15,31 +15,31 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Mergeable gives values that merge by themselves. It stands beside KV: a DB has it, and so
-// have the nodes of kvtest.
+// Mergeable provides counters, sets and maps whose concurrent changes merge automatically (CRDTs). Every [Store]
+// implements it.
 type Mergeable interface {
 	Counter(key string) Counter
 	Set(key string) Set
 	Map(key string) Map
 }
 
-// A Mutator is what Counter, Set and Map need of whoever has the keys. A DB is one; so is what
-// wraps it, to record calls for instance.
+// A Mutator is the backend that Counter, Set and Map use. [DB] implements it, and so can a wrapper, for example to
+// record calls.
 type Mutator interface {
 	Get(ctx context.Context, key string, opts ...GetOption) (Item, error)
 	// Mutate applies m to the value at key, and creates it if there is none, unless m only removes.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error
 }
 
-// A MutateGetter is a Mutator that can tell what a change has made, which Counter.AddAndGet needs. A DB
-// and a client are.
+// A MutateGetter is a Mutator that can return the result of a change, as [Counter.AddAndGet] requires. [DB] and
+// client.Client implement it.
 type MutateGetter interface {
 	Mutator
-	// MutateAndGet is Mutate, and gives the value as m left it.
+	// MutateAndGet is like Mutate, but also returns the resulting value.
 	MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error)
 }
 
-// MergeableBy gives handles whose calls go to m.
+// MergeableBy returns a Mergeable whose counters, sets and maps are backed by m.
 func MergeableBy(m Mutator) Mergeable { return mutatorHandles{m} }
 
 type mutatorHandles struct{ Mutator }
@@ -61,21 +61,23 @@ var (
 	_ MutateGetter = (*DB)(nil)
 )
 
-// Mutate applies m to the counter, set or map at key: what the methods of Counter, Set and
-// Map do, which are the usual way. Its errors are theirs. Default is Options.Write.
+// Mutate applies m to the counter, set or map at key. Most programs should use the methods of [Counter], [Set] and
+// [Map], which call it and document its errors. The level Default means Options.Write.
 //
-// At a level of a majority it is one step in the key's order, like an Update. At a lower one it reads
-// key at Options.Read, or at its own level while that cannot be had, and an owner applies m to that joined
-// with its own copy. The value keeps its expiry unless m has a TTL. One that is empty or has expired counts as none.
-// Removing the last element of a set, or the last field of a map, deletes the key and with it the expiry. A removal
-// from a key without a value leaves it without one.
+// At a level that needs a majority, Mutate is atomic, like Update. At a lower level, it reads the key at
+// Options.Read, or at its own level if that is unavailable. An owner then merges the result with its own copy and
+// applies m.
+//
+// The value keeps its expiry unless m has a TTL. An empty or expired value counts as absent. Removing the last
+// element of a set or the last field of a map deletes the key and its expiry. Removing from an absent key does not
+// create it.
 func (db *DB) Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error {
 	_, err := db.mutate(ctx, coord.Write{Key: key, Mutation: &m}, level)
 	return err
 }
 
-// MutateAndGet is Mutate, and gives the value as m left it, without later changes. If a removal leaves the key
-// without a value, that is an empty set or map.
+// MutateAndGet is like [DB.Mutate], but also returns the value immediately after the change. If a removal leaves
+// the key without a value, it returns an empty set or map.
 func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level Consistency) (Item, error) {
 	return db.mutateAndGet(ctx, coord.Write{Key: key, Mutation: &m, StrictType: coord.IsForRedis(ctx)}, level)
 }
@@ -86,12 +88,13 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
-	// The value counts even if it has expired since. Only the deletes of ballots have expired at this time.
+	// Evaluate expiry at the earliest possible time, so that the value is returned even if it has just expired.
+	// Only Paxos deletes count as expired that early.
 	it, err := db.opts.Conflicts.itemFromRecord(w.Key, made, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err
 	}
-	// Callers decode what they get, so a removal from nothing gives the empty state, under any dot.
+	// The key has no value, but callers decode the result, so return an encoded empty state. The dot is arbitrary.
 	empty, err := crdt.State{}.Apply(*w.Mutation, vclock.Dot{Stamp: 1})
 	it.Value = empty.Append(nil)
 	it.found = true
@@ -124,57 +127,52 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 	return made, db.toPublicError(err)
 }
 
-// A Counter is a number that all nodes count up and down, also while they do not
-// hear of each other: what was counted on both sides of a partition adds up when they
-// meet. The zero value of a key is 0; DB.Delete sets it back.
+// A Counter is an integer that any node can increment or decrement. Changes made on both sides of a network split
+// add up when it heals. An absent key counts as 0, so [DB.Delete] resets a counter.
 //
-// A Counter is a handle, cheap to make and not to be kept up to date.
+// A Counter is a cheap handle and caches no data.
 type Counter struct{ at crdtLocation }
 
-// Counter gives the counter at key.
+// Counter returns the counter at key.
 func (db *DB) Counter(key string) Counter { return mutatorHandles{db}.Counter(key) }
 
-// A RequestID names one Add, so that it can be sent again when its outcome is not
-// known: a counter counts the same id once, whichever node it is sent to, whatever the
-// delta. An id has at most crdt.MaxRequestBytes (64) bytes and must not be used for
-// anything else; "" is none.
+// A RequestID makes [Counter.Add] safe to retry after an unknown outcome. A counter applies each ID only once,
+// regardless of the node or the delta. An ID has at most crdt.MaxRequestBytes (64) bytes and must be unique to its
+// request. The empty string means no ID.
 //
-// A counter remembers the last crdt.MaxRequests (256) ids, a map's counters as many
-// each. An id that comes again after 256 others were counted is counted again: so
-// give up a request before that many could have been made. Both sides of a partition count
-// an id that reaches both, and take one back when they meet, provided that
-// neither has counted 256 others by then. A counter that expires, or is deleted or
-// removed from its map, forgets its ids.
+// Each counter, including each counter in a map, remembers the last crdt.MaxRequests (256) IDs. An older ID is
+// applied again, so stop retrying before 256 other requests could have been made. If an ID reaches both sides of a
+// network split, both apply it, and the duplicate is undone when the split heals if both still remember the ID. A
+// counter forgets its IDs when it expires, is deleted, or is removed from its map.
 type RequestID string
 
 func (RequestID) counterOption() {}
 
-// Add counts by delta, which may be negative, at the level in opts, else
-// Options.Write. See DB.Mutate for how it is ordered with other calls.
+// Add adds delta, which may be negative, to the counter. It uses the level in opts, or Options.Write by default.
+// See [DB.Mutate] for how it is ordered with other calls.
 //
 // With a RequestID it is safe to retry until it succeeds. Without one a retry after an
 // Unknown outcome may count twice.
 //
-// With TTL the counter expires that long after the last Add, with TTLIfNone after the first; without
-// either it keeps its expiry. Then it is 0 again, and has forgotten its ids. Changes of sets and maps
-// take the same options. A field expires with its map.
+// With [TTL] the counter expires that long after the last Add, and with [TTLIfNone] after the first. Otherwise it
+// keeps its expiry. An expired counter is 0 and has forgotten its request IDs. Sets and maps accept the same
+// options. A field expires with its map.
 //
-// Errors beside those of Update: ErrWrongType if the key holds something else,
-// ErrOverflow if the count would leave the range of an int64. Both leave nothing behind.
+// Besides the errors of Update, Add returns ErrWrongType if the key holds another type, and ErrOverflow if the
+// count would overflow an int64. In both cases it has no effect.
 //
-// The value of the key takes some 30 bytes, 34 to 43 for each node that coordinated an Add,
-// and 11 and the id for each id remembered. Each Add rewrites it. What a node counted before
-// it started anew takes as much again, until all owners have agreed on a horizon, which takes
-// them half a minute when all are up, and the next Add.
+// Each Add rewrites the stored value. That takes about 30 bytes, plus 34 to 43 for each node that has coordinated
+// an Add, plus each remembered ID and 11 bytes for it. A node that restarts gets a new entry. A later Add drops the
+// old entry once all owners are known to have it, which takes about half a minute if all are up.
 func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
 	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
 }
 
-// AddAndGet is Add, and gives the count as this call left it. At a level of a majority, and at
-// others while nothing fails, each call sees all earlier ones, so calls that add 1 get
-// different counts. For a RequestID that was counted before it gives the present count.
+// AddAndGet is like Add, but also returns the resulting count. At a level that needs a majority, each call sees all
+// earlier calls, so calls that add 1 get distinct counts. At other levels, that holds only in the absence of
+// failures. For a repeated RequestID, it returns the current count.
 //
-// If the counter's Mutator is no MutateGetter it is ErrInvalid, and counts nothing.
+// If the counter's Mutator is not a [MutateGetter], AddAndGet has no effect and returns ErrInvalid.
 func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOption) (int64, error) {
 	by, ok := c.at.mutator.(MutateGetter)
 	if !ok {
@@ -189,18 +187,18 @@ func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOpti
 		return 0, err
 	}
 	n, err := c.countFromState(c.at.stateFromItem(it))
-	if err != nil { // not wrapped: ErrOverflow would say that nothing was counted
+	if err != nil {
+		// The error is not wrapped, because ErrOverflow would imply that the change had no effect.
 		return 0, fmt.Errorf("kvstore: the change was made, but the count cannot be told: %v", err)
 	}
 	return n, nil
 }
 
-// Value gives the count, at the level in opts, else Options.Read: at Quorum it includes
-// every Add that was acknowledged at Quorum before it began. A counter that was
-// never added to is 0.
+// Value returns the count, which is 0 for an absent key. It reads at the level in opts, or at Options.Read by
+// default. At Quorum, it includes every Add previously acknowledged at Quorum.
 //
-// Errors beside those of Get: ErrWrongType; ErrOverflow, where what was counted apart is
-// together beyond an int64, until enough is counted back.
+// Besides the errors of Get, Value can return ErrWrongType. If concurrent changes together overflow an int64, it
+// returns ErrOverflow until further changes bring the count back into range.
 func (c Counter) Value(ctx context.Context, opts ...GetOption) (int64, error) {
 	return c.countFromState(c.at.readState(ctx, opts))
 }
@@ -216,15 +214,14 @@ func (c Counter) countFromState(s crdt.State, err error) (int64, error) {
 	return n, nil
 }
 
-// A Set is a set of byte strings that all nodes change, also while they do not hear of each
-// other. What was added on either side of a partition is in it when they meet; a Remove
-// removes what its author could see, so an element that is removed and added concurrently
-// stays. DB.Delete empties it, and removing its last element deletes its key.
+// A Set is a set of byte strings that any node can modify. Elements added on either side of a network split are all
+// present when it heals. If an element is added and removed concurrently, the add wins. [DB.Delete] empties a set,
+// and removing the last element deletes its key.
 //
-// A Set is a handle, cheap to make and not to be kept up to date.
+// A Set is a cheap handle and caches no data.
 type Set struct{ at crdtLocation }
 
-// Set gives the set at key.
+// Set returns the set at key.
 func (db *DB) Set(key string) Set { return mutatorHandles{db}.Set(key) }
 
 // Add adds an element of at most crdt.MaxNameBytes (4 KiB): see Update.
@@ -237,26 +234,25 @@ func (s Set) Remove(ctx context.Context, element string, opts ...ChangeOption) e
 	return s.Update(ctx, nil, []string{element}, opts...)
 }
 
-// Update adds and removes elements in one write, at the level in opts, else
-// Options.Write. It removes from what it has read: see DB.Mutate. What is
-// in both is in the set afterwards. It is safe to retry.
+// Update adds and removes elements in one write. It uses the level in opts, or Options.Write by default. It removes
+// only elements that it has read; see [DB.Mutate]. An element in both lists ends up in the set. Update is safe to
+// retry.
 //
-// Errors beside those of DB.Update: ErrWrongType if the key holds something else;
-// ErrValueTooLarge if the set would grow beyond Options.MaxValueBytes, or the change
-// alone is larger, where each element takes its bytes and 11 more; ErrInvalid for an element that is too long. They leave
-// nothing behind. What two sides made too large together can be read, and made
-// smaller.
+// Besides the errors of [DB.Update], it returns these, in which case it has no effect:
+//   - ErrWrongType if the key holds another type.
+//   - ErrInvalid if an element is too long.
+//   - ErrValueTooLarge if the change or the grown set would exceed Options.MaxValueBytes, counting 11 extra bytes
+//     per element. A set that concurrent changes made too large can still be read and shrunk.
 //
-// Each Update reads and rewrites the whole set; a set of many elements is better spread
-// over several keys. What was removed takes no room; each node that coordinated an Update
-// lately takes some 16 bytes.
+// Each Update reads and rewrites the whole set, so spread a large set over several keys. Removed elements take no
+// space. Each node that recently coordinated an Update adds about 16 bytes.
 func (s Set) Update(ctx context.Context, add, remove []string, opts ...ChangeOption) error {
 	return applyMutation(ctx, s.at, crdt.Mutation{Add: add, Drop: remove}, opts)
 }
 
-// Elements gives what is in the set, in ascending order, at the level in opts, else
-// Options.Read; none for a set that was never changed. Errors: those of Get, but
-// ErrNotFound, and ErrWrongType.
+// Elements returns the set's elements in ascending order. It reads at the level in opts, or at Options.Read by
+// default. An absent key is an empty set, not an error. Besides the other errors of Get, it can return
+// ErrWrongType.
 func (s Set) Elements(ctx context.Context, opts ...GetOption) ([]string, error) {
 	state, err := s.at.readState(ctx, opts)
 	return state.Elements(), err
@@ -277,56 +273,54 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 	return state.Contains(element), err
 }
 
-// A Map is a record of named fields that all nodes change, also while they do not hear of
-// each other: counters, sets and registers, each of which merges by itself. A field
-// is named by its name and its kind, so a counter and a set of one name are two fields. A field
-// comes to be with its first change; a set of which the last element was removed is
-// gone.
+// A Map is a collection of named fields that any node can modify. Each field is a counter, set or register, and
+// merges concurrent changes independently. A field is identified by its name and kind, so a counter and a set may
+// have the same name. A field is created by its first change, and a set disappears with its last element.
 //
-// A Map is a handle, cheap to make and not to be kept up to date. Each change of a
-// field reads and rewrites the whole map, as Set.Update says.
+// A Map is a cheap handle and caches no data. Each change to a field reads and rewrites the whole map; see
+// [Set.Update].
 type Map struct{ at crdtLocation }
 
-// Map gives the map at key.
+// Map returns the map at key.
 func (db *DB) Map(key string) Map { return mutatorHandles{db}.Map(key) }
 
-// Counter gives a field of the map; a name has at most crdt.MaxNameBytes (4 KiB).
+// Counter returns the map's counter with the given name. Field names have at most crdt.MaxNameBytes (4 KiB).
 func (m Map) Counter(name string) Counter { return Counter{m.at.withField(name, crdt.CounterKind)} }
 
-// Set gives a field of the map.
+// Set returns the map's set with the given name.
 func (m Map) Set(name string) Set { return Set{m.at.withField(name, crdt.SetKind)} }
 
-// Register gives a field of the map.
+// Register returns the map's register with the given name.
 func (m Map) Register(name string) Register { return Register{m.at.withField(name, crdt.RegisterKind)} }
 
-// Remove removes a field, as far as its author could see it: what was added to its set, or
-// assigned, concurrently stays. A counter to which a node added concurrently keeps
-// all that this node had counted, with what it has taken over from former starts of nodes.
+// Remove removes a field. Set elements and register values written concurrently survive. If a node concurrently
+// adds to a counter, that node's whole contribution survives, including counts that it took over from nodes that
+// have restarted.
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {
 	p := m.at
 	p.field = f
 	return applyMutation(ctx, p, crdt.Mutation{Remove: true}, opts)
 }
 
-// State reads the whole map at once, at the level in opts, else Options.Read: its Fields,
-// and of each Field the Count, the Elements or the Values. Errors: those of Get, but
-// ErrNotFound, and ErrWrongType.
+// State reads the whole map at the level in opts, or at Options.Read by default. Use the result's Fields and Field
+// methods to inspect it. An absent key is an empty map, not an error. Besides the other errors of Get, State can
+// return ErrWrongType.
 func (m Map) State(ctx context.Context, opts ...GetOption) (crdt.State, error) {
 	return m.at.readState(ctx, opts)
 }
 
-// A Register is a field of a Map that holds a value. Of values that were put concurrently it
-// keeps all, until the next Put.
+// A Register is a field of a Map that holds a byte value. It keeps all concurrently written values until the next
+// Put.
 type Register struct{ at crdtLocation }
 
-// Put puts a value, in place of those that its author could see, at the level in opts,
-// else Options.Write. Errors are those of Set.Update. It is safe to retry.
+// Put replaces the register's values, except for those written concurrently. It uses the level in opts, or
+// Options.Write by default. It returns the same errors as [Set.Update], and is safe to retry.
 func (r Register) Put(ctx context.Context, value []byte, opts ...ChangeOption) error {
 	return applyMutation(ctx, r.at, crdt.Mutation{Value: value}, opts)
 }
 
-// Value gives the value with the highest stamp, at the level in opts, else
-// Options.Read. It fails with ErrNotFound where there is none, and with ErrWrongType.
+// Value returns the register's value with the latest timestamp. It reads at the level in opts, or at Options.Read
+// by default. It returns ErrNotFound if the register is empty, and ErrWrongType if the key does not hold a map.
 func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) {
 	all, err := r.Values(ctx, opts...)
 	switch {
@@ -338,14 +332,14 @@ func (r Register) Value(ctx context.Context, opts ...GetOption) ([]byte, error) 
 	return all[0], nil
 }
 
-// Values gives all values that were put concurrently, the one with the highest stamp
-// first, and none where there is none. They are the caller's own.
+// Values returns all of the register's concurrently written values, newest first. The caller may keep and modify
+// them.
 func (r Register) Values(ctx context.Context, opts ...GetOption) ([][]byte, error) {
 	state, err := r.at.readState(ctx, opts)
 	return state.Values(), err
 }
 
-// A crdtLocation is where such a value is: a key, or a field of the map at a key.
+// A crdtLocation identifies a counter, set, map or register by its key and, inside a map, its field.
 type crdtLocation struct {
 	mutator Mutator
 	key     string
@@ -353,13 +347,13 @@ type crdtLocation struct {
 	field   crdt.Field
 }
 
-// withField gives the place of a map's field.
+// withField returns the location of a field in the map at p.
 func (p crdtLocation) withField(name string, k crdt.Kind) crdtLocation {
 	p.field = crdt.Field{Name: name, Kind: k}
 	return p
 }
 
-// applyMutation applies m, which has no place yet.
+// applyMutation applies m, with the given options, to the value at p.
 func applyMutation[Option any](ctx context.Context, p crdtLocation, m crdt.Mutation, opts []Option) error {
 	m, level, err := buildMutation(p, m, opts)
 	if err != nil {
@@ -368,7 +362,7 @@ func applyMutation[Option any](ctx context.Context, p crdtLocation, m crdt.Mutat
 	return p.mutator.Mutate(ctx, p.key, m, level)
 }
 
-// readState gives the state at a place, which is empty if there is no value.
+// readState reads the CRDT at p. The state is empty if the key has no value.
 func (p crdtLocation) readState(ctx context.Context, opts []GetOption) (crdt.State, error) {
 	it, err := p.getItem(ctx, opts)
 	if err != nil {
@@ -377,7 +371,7 @@ func (p crdtLocation) readState(ctx context.Context, opts []GetOption) (crdt.Sta
 	return p.stateFromItem(it)
 }
 
-// getItem reads the key, which need not have a value.
+// getItem reads the key without treating a missing value as an error.
 func (p crdtLocation) getItem(ctx context.Context, opts []GetOption) (Item, error) {
 	it, err := p.mutator.Get(ctx, p.key, opts...)
 	if errors.Is(err, ErrNotFound) {
@@ -386,7 +380,7 @@ func (p crdtLocation) getItem(ctx context.Context, opts []GetOption) (Item, erro
 	return it, err
 }
 
-// stateFromItem gives the state that the item of the key has at the place.
+// stateFromItem extracts the CRDT at p from the key's item, and checks its type.
 func (p crdtLocation) stateFromItem(it Item) (crdt.State, error) {
 	s, err := it.mergedState()
 	if err == nil && s.Kind() != 0 && s.Kind() != p.kind {
@@ -401,7 +395,7 @@ func (p crdtLocation) stateFromItem(it Item) (crdt.State, error) {
 	return s, nil
 }
 
-// mergedState merges the states in an item.
+// mergedState decodes the item's values as CRDTs and merges them.
 func (it *Item) mergedState() (crdt.State, error) {
 	if it.found && it.siblings == nil {
 		return siblings.MergeStates([]vclock.Sibling{{Value: it.Value}})
@@ -413,33 +407,33 @@ func (it *Item) mergedState() (crdt.State, error) {
 	return siblings.MergeStates(values)
 }
 
-// Counters reads all counters of the map at once, by their names. Errors are those of State, and
-// ErrOverflow.
+// Counters returns the values of all counters in the map, by name. It can return ErrOverflow and the errors of
+// [Map.State].
 func (m Map) Counters(ctx context.Context, opts ...GetOption) (map[string]int64, error) {
 	return readFieldsOfKind(ctx, m, crdt.CounterKind, opts, crdt.State.Count)
 }
 
-// Sets reads the elements of all sets of the map at once, by their names.
+// Sets returns the elements of all sets in the map, by name.
 func (m Map) Sets(ctx context.Context, opts ...GetOption) (map[string][]string, error) {
 	return readFieldsOfKind(ctx, m, crdt.SetKind, opts, func(s crdt.State) ([]string, error) { return s.Elements(), nil })
 }
 
-// Registers reads the Value of all registers of the map at once, by their names.
+// Registers returns the newest value of each register in the map, by name.
 func (m Map) Registers(ctx context.Context, opts ...GetOption) (map[string][]byte, error) {
 	return readFieldsOfKind(ctx, m, crdt.RegisterKind, opts, func(s crdt.State) ([]byte, error) { return s.Values()[0], nil })
 }
 
-// RemoveCounter removes the counter with a name: see Remove.
+// RemoveCounter removes the named counter. See [Map.Remove].
 func (m Map) RemoveCounter(ctx context.Context, name string, opts ...ChangeOption) error {
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.CounterKind}, opts...)
 }
 
-// RemoveSet removes the set with a name: see Remove.
+// RemoveSet removes the named set. See [Map.Remove].
 func (m Map) RemoveSet(ctx context.Context, name string, opts ...ChangeOption) error {
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.SetKind}, opts...)
 }
 
-// RemoveRegister removes the register with a name: see Remove.
+// RemoveRegister removes the named register. See [Map.Remove].
 func (m Map) RemoveRegister(ctx context.Context, name string, opts ...ChangeOption) error {
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.RegisterKind}, opts...)
 }

@@ -17,103 +17,100 @@ import (
 
 // Metrics is a snapshot of what a node did since it was opened.
 type Metrics struct {
-	// Calls on this DB, failed ones included.
+	// Gets, Puts, Deletes and Updates count the calls on this DB, including failed calls.
 	Gets, Puts, Deletes, Updates uint64
-	// FailedGets are without ErrNotFound.
+	// FailedGets and FailedWrites count failed calls. ErrNotFound from a Get is not a failure.
 	FailedGets, FailedWrites uint64
-	// Restamps: a write found a newer one and was sent again above it.
+	// Restamps counts writes that were resent with a later timestamp because an owner had a newer write.
 	Restamps uint64
-	// WriteBacks: a read found its owners different and repaired them.
+	// WriteBacks counts read repairs: reads that found the owners' copies different and updated them.
 	WriteBacks uint64
-	// SpareReads: a read asked one more owner because the first were slow.
+	// SpareReads counts hedged reads: reads that asked an extra owner because the first owners were slow.
 	SpareReads uint64
-	// Reruns: an Update found other values beside what it wrote, or would have,
-	// and ran its function again.
+	// Reruns counts how often an Update ran its function again because of a concurrent write.
 	Reruns uint64
-	// Ballots were proposed by this node, for conditions, Update and the level Strong. Outbid of
-	// them met another call of their key and were followed by a new one. Seals wrote a value again
-	// without changing it, to be sure of it.
+	// Ballots counts the Paxos rounds that this node started for conditional writes, Update and the level Strong.
+	// Outbid counts the rounds that lost to another call on the same key and were retried. Seals counts the rounds
+	// that rewrote an unchanged value to confirm it.
 	Ballots, Outbid, Seals uint64
-	// Forwards: a causal write was handed to an owner of its key, or any call to another
-	// member while this node's clock was wrong.
+	// Forwards counts calls passed to another node: causal writes sent to an owner of their key, and all calls
+	// while this node's clock is wrong.
 	Forwards uint64
-	// ServedReads, ServedWrites and ServedForwards were asked for by other
-	// coordinators.
+	// ServedReads, ServedWrites and ServedForwards count the requests served for other nodes.
 	ServedReads, ServedWrites, ServedForwards uint64
-	// ServedDigests were answered in place of large values; DigestMisses: they did
-	// not agree, so that the key was read again.
+	// ServedDigests counts reads answered with a hash instead of a large value. DigestMisses counts reads that were
+	// repeated because the hashes differed.
 	ServedDigests, DigestMisses uint64
-	// ServedBatches are messages of others that read or wrote several keys.
+	// ServedBatches counts the multi-key requests served for other nodes.
 	ServedBatches uint64
-	// Expired were not begun when their turn came: nobody waited for them any more.
+	// Expired counts requests that were dropped because their deadline passed before they could start.
 	Expired uint64
-	// ServedRecords came in batches: hints, and what exchanges found missing.
+	// ServedRecords counts the records received through hinted handoff and anti-entropy.
 	ServedRecords uint64
-	// HintsKept were stored for nodes that missed a write, HintsDelivered have
-	// reached them; HintsRefused came too late to matter, or the node will never
-	// take them. HintsDropped could not be stored.
+	// HintsKept counts the hints stored for nodes that missed a write, and HintsDelivered the hints that reached
+	// them. HintsRefused counts hints that were obsolete or permanently rejected. HintsDropped counts hints that
+	// could not be stored.
 	HintsKept, HintsDelivered, HintsRefused, HintsDropped uint64
-	// HintsYielded were not stored, as the log was behind with clients' writes: their
-	// partitions are marked for an exchange instead.
+	// HintsYielded counts hints that were skipped because the write-ahead log was overloaded. Their partitions are
+	// marked for anti-entropy instead.
 	HintsYielded uint64
-	// HintsCounted are those that this node kept in the place of an owner, for a Sloppy
-	// write.
+	// HintsCounted counts the Sloppy writes that this node stored in place of an owner.
 	HintsCounted uint64
-	// Exchanges are comparisons with other owners that this node asked for, and
-	// FailedExchanges those of them that were not finished. Their messages had
-	// ExchangeBytes; they found ExchangeTokens tokens different, and brought
-	// ExchangedSent records to others and ExchangedReceived here.
+	// Exchanges counts the anti-entropy comparisons that this node started, and FailedExchanges those that did not
+	// finish. ExchangeBytes is the size of their messages, and ExchangeTokens the number of key hashes that
+	// differed. ExchangedSent and ExchangedReceived count the records copied.
 	Exchanges, FailedExchanges, ExchangeBytes, ExchangeTokens, ExchangedSent, ExchangedReceived uint64
-	// Rounds confirmed or raised the horizon of some of this node's partitions; FailedRounds were
-	// driven by this node and came to nothing. Rereads were needed for records that
-	// came late.
+	// Rounds counts how often the owners confirmed or advanced the time up to which this node may purge tombstones.
+	// FailedRounds counts this node's failed attempts to do so. Rereads counts writes that arrived so late that
+	// they had to be checked against the other owners.
 	Rounds, FailedRounds, Rereads uint64
-	// HorizonAge is how long ago all owners of this node's partitions were last proven to hold the same.
-	// Keys that were deleted or have expired since then cannot be purged. It stays below a minute or so
-	// while all owners are up; in a large cluster without writes, below a quarter of an hour.
+	// HorizonAge is the time since all owners of this node's partitions were last known to have every write. Keys
+	// deleted or expired since then cannot be purged yet. While all owners are up, it stays below about a minute,
+	// or 15 minutes in a large idle cluster.
 	HorizonAge time.Duration
-	// HintAge is for how long this node has kept writes for other members, and CatchUpAge for how long it
-	// has lacked data that it missed or lost. Both count from the last time that nothing was left, or from
-	// the node's start.
+	// HintAge is how long this node has had undelivered hints. CatchUpAge is how long it has lacked data that it
+	// missed or lost. Both are measured from when the backlog was last empty, or from the node's start.
 	HintAge, CatchUpAge time.Duration
-	// MoveAge is, likewise, for how long it has had partitions to copy in a change of the members.
+	// MoveAge is how long this node has had partitions left to copy for rebalancing.
 	MoveAge time.Duration
-	// NeedExchange are partitions of which this node has to compare its copy.
+	// NeedExchange is the number of this node's partitions that are waiting for anti-entropy repair.
 	NeedExchange int
-	// Damages is how often data of this node was found to be lost. Of Incomplete
-	// partitions some is still; Healed came back from the other owners. Missing counts
-	// single records that were found to be lost though no file is known to be damaged:
-	// exchanges bring them back.
+	// Damages counts how often this node found that it had lost data. Healed counts the partitions recovered from
+	// other owners. Missing counts individual records that were lost without known file corruption, which
+	// anti-entropy restores.
 	Damages, Healed, Missing uint64
-	Incomplete               int
-	// PendingHints are stored now, for other nodes, in PendingHintBytes.
+	// Incomplete is the number of partitions whose lost data has not been recovered yet.
+	Incomplete int
+	// PendingHints is the number of hints now stored for other nodes, and PendingHintBytes is their size.
 	PendingHints     int
 	PendingHintBytes int64
-	// MovedInBytes came to this node, and MovedOutBytes went from it, in changes of the members.
+	// MovedInBytes and MovedOutBytes count the bytes that this node received and sent for rebalancing.
 	MovedInBytes, MovedOutBytes uint64
-	// Watches run at this node now, those of clients among them, and StaleWatches of them lack
-	// proof. They hold WatchBytes. WatchLinks is how many nodes this one tells of its changes.
+	// Watches is the number of active watches on this node, including those of clients, and StaleWatches is how
+	// many are Stale. WatchLinks is the number of nodes to which this node reports changes.
 	Watches, StaleWatches, WatchLinks int
-	WatchBytes                        int64
-	// WatchReports of changed keys came from owners, and WatchListings of their whole copies.
+	// WatchBytes is the memory used by the active watches.
+	WatchBytes int64
+	// WatchReports counts the reports of changed keys received from owners. WatchListings counts the full listings
+	// of watched keys.
 	WatchReports, WatchListings uint64
-	// DroppedLogLines and DroppedEvents did not reach Options.Logger and Options.Events, which
-	// were too slow, or could not write.
+	// DroppedLogLines and DroppedEvents count what was dropped because Options.Logger or Options.Events was too
+	// slow or failed.
 	DroppedLogLines, DroppedEvents uint64
-	// Denied counts the calls and connections that were refused for their credentials or rights, and
-	// DroppedAuditLines what is missing in Options.Audit.
+	// Denied counts the calls and connections rejected by authentication or authorization. DroppedAuditLines counts
+	// the lines missing from Options.Audit.
 	Denied, DroppedAuditLines uint64
-	// Latencies are those of each call at its default level, and at the others that were used;
-	// nil before MeasureLatencies.
+	// Latencies contains a histogram for each kind of call, at its default level and at every other level used. It
+	// is nil until MeasureLatencies is called.
 	Latencies []Latency
-	// Limits are those that are known; nil in the first second.
+	// Limits reports the use of each measured resource. It is nil during the first second.
 	Limits []Limit
 
 	Engine    lsm.Metrics
 	Transport transport.Metrics
 }
 
-// Metrics gives a snapshot. After Close it is the last one.
+// Metrics returns a snapshot of the node's metrics. After Close, it returns the final values.
 func (db *DB) Metrics() Metrics {
 	c, o, h, r := &db.coord.Counts, &db.coord.Owner().Counts, &db.hints.Counts, &db.repair.Counts
 	m := Metrics{
@@ -157,7 +154,7 @@ func (db *DB) Metrics() Metrics {
 	return m
 }
 
-// String is a table.
+// String formats the metrics as a table.
 func (m Metrics) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "calls      %12s %12s %12s %12s\n", "get", "put", "delete", "update")
@@ -194,10 +191,12 @@ type Latency struct {
 	// Level is "one", "quorum", "all", "local_one", "local_quorum", "each_quorum", "strong" or
 	// "at_least".
 	Level string
-	// Count calls took Sum together.
+	// Count is the number of calls.
 	Count uint64
-	Sum   float64 // seconds: a busy node would overflow a Duration
-	// Within[i] of them took at most Bounds[i]. Bounds ascend.
+	// Sum is the total latency in seconds. A Duration could overflow on a busy node.
+	Sum float64
+	// Bounds lists the buckets' upper bounds in ascending order. Within[i] is the number of calls that took at most
+	// Bounds[i].
 	Bounds []time.Duration
 	Within []uint64
 }
@@ -208,7 +207,7 @@ const (
 	callGet callKind = iota
 	callGetMany
 	callScan
-	callPut // this and the following ones write
+	callPut // callPut and all later kinds are writes
 	callDelete
 	callUpdate
 	callApply
@@ -217,27 +216,29 @@ const (
 
 var (
 	callLabels = [...]string{"get", "get_many", "scan", "put", "delete", "update", "apply", "mutate"}
-	// levelLabels begin with One. All levels after Strong share the last.
+	// levelLabels is indexed by level-One. All AtLeast levels share the last label.
 	levelLabels = [Strong + 1]string(append(levelNames("_"), "at_least"))
 	// latencyBounds go from 1 µs to 10 s.
 	latencyBounds = [...]time.Duration{1e3, 5e3, 25e3, 1e5, 25e4, 5e5, 1e6, 25e5, 5e6, 1e7, 25e6, 5e7, 1e8, 25e7, 5e8, 1e9, 25e8, 5e9, 1e10}
 )
 
-// A latencyStripe has a part of the counts of every histogram.
+// A latencyStripe is one shard of the latency counters, indexed by call, level and bucket.
 type latencyStripe [len(callLabels)][len(levelLabels)][len(latencyBounds) + 1]struct{ calls, nanos atomic.Uint64 }
 
-// latencyRecorder has a stripe for each processor, so that calls share no cache line.
+// A latencyRecorder holds the latency histograms, with one stripe per processor to avoid cache line contention.
 type latencyRecorder struct {
-	began       time.Time // the time since takes one reading of the clock, the time of day two
-	stripes     []latencyStripe
-	localStripe sync.Pool // of pointers into stripes; a Pool keeps one with each processor
+	// began is the origin for all timings. Measuring from it takes one clock read, whereas time.Now takes two.
+	began   time.Time
+	stripes []latencyStripe
+	// localStripe holds pointers into stripes. A sync.Pool tends to return the same pointer on the same processor.
+	localStripe sync.Pool
 }
 
-// A latencyRecorderPointer is nil until MeasureLatencies.
+// A latencyRecorderPointer is nil until MeasureLatencies is called.
 type latencyRecorderPointer = atomic.Pointer[latencyRecorder]
 
-// MeasureLatencies makes the node time its calls from now on, for Metrics.Latencies. That costs
-// each call two readings of the clock. admin.Handler calls it; calling it again changes nothing.
+// MeasureLatencies turns on the histograms in Metrics.Latencies, at a cost of two clock reads per call. Calling it
+// again has no effect. It is called by admin.Handler.
 func (db *DB) MeasureLatencies() {
 	l := &latencyRecorder{began: run.Now(), stripes: make([]latencyStripe, runtime.GOMAXPROCS(0))}
 	var turn atomic.Uint32
@@ -253,7 +254,7 @@ type stopwatch struct {
 	level    int
 }
 
-// startStopwatch starts to time a call, if latencies are measured. level may be Default.
+// startStopwatch starts timing a call if latencies are being measured. The level may be Default.
 func (db *DB) startStopwatch(call callKind, level Consistency) stopwatch {
 	l := db.latencies.Load()
 	if l == nil {
@@ -281,7 +282,7 @@ func (s stopwatch) record() {
 	s.recorder.localStripe.Put(stripe)
 }
 
-// levelIndex is the place of a call's level in levelLabels.
+// levelIndex returns the index of a call's level in levelLabels.
 func (db *DB) levelIndex(call callKind, level Consistency) int {
 	if level == Default {
 		level = db.opts.Read
@@ -292,7 +293,7 @@ func (db *DB) levelIndex(call callKind, level Consistency) int {
 	return min(int(level-One), len(levelLabels)-1)
 }
 
-// histograms gives those of the default levels, and of the others that were used.
+// histograms returns the latency histograms for the default levels and for every other level that was used.
 func (db *DB) histograms() (all []Latency) {
 	l := db.latencies.Load()
 	if l == nil {

@@ -25,7 +25,7 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// clientHandler is a DB as the serve.Node of its clients: it makes calls of their requests.
+// clientHandler implements serve.Node by translating remote clients' requests into calls on the DB.
 type clientHandler struct{ db *DB }
 
 func (s clientHandler) Peek(key string, level coord.Level) (wire.Item, bool) {
@@ -93,11 +93,14 @@ func (s clientHandler) Update(ctx context.Context, q *wire.Request, fn func(wire
 	}, clientOptions{&q.Options})
 	it.siblings = nil
 	if runs == 1 || err != nil {
-		it.Value = nil // the client has it
+		// The client already has the value, so it is not sent back.
+		it.Value = nil
 		return newReply(it, err)
 	}
 	p := newReply(it, nil)
-	p.Body = []byte{1} // the item has the value, since the client cannot tell which run's has taken effect
+	// A non-empty body signals that the item includes its value. After several runs of fn, the client cannot know
+	// which result was stored.
+	p.Body = []byte{1}
 	return p
 }
 
@@ -131,7 +134,7 @@ func (s clientHandler) apply(ctx context.Context, q *wire.Request) wire.Reply {
 	return wire.Reply{Results: resultsFromError(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
 }
 
-// scan gives one page and where the next begins, so that any node can go on.
+// scan returns one page and the position of the next, so that the client can continue on any node.
 func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	level, err := nonStrongLevel("scans", Consistency(q.Level), s.db.opts.Read)
 	if err != nil {
@@ -163,7 +166,8 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	}
 	after, token := scan.Position()
 	if after != q.Key && !q.Caller.Sees(after) {
-		// The client must not learn that key, so its next page begins a little earlier and passes over it again.
+		// The scan stopped at a key that the client may not see. Return a slightly earlier position that does not
+		// reveal the key.
 		after, token = q.Key, q.Caller.Blur(from, token)
 		if len(results) > 0 {
 			after = results[len(results)-1].Item.Key
@@ -176,9 +180,9 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// visiblePage gives the items of the next page that the caller may see, and the token at which that page
-// began. It passes over a first page that has only other keys, since a blurred cursor may lead to the page
-// on which the last call has ended.
+// visiblePage returns the items of the next page that the caller may see, and the token at which the page began. It
+// skips a first page with only hidden keys. Otherwise a client whose position was rounded down to hide a key could
+// get the same page forever.
 func (s clientHandler) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
@@ -191,7 +195,7 @@ func (s clientHandler) visiblePage(ctx context.Context, scan *coord.Scan, caller
 	}
 }
 
-// setScanResult makes r the result for an item of a scan, which goes to the client with its key.
+// setScanResult stores a scanned item, including its key, in r.
 func setScanResult(r *wire.Result, it *Item) {
 	it.fillWireItem(&r.Item)
 	r.Item.Key = it.Key
@@ -201,7 +205,8 @@ func newReply(it Item, err error) wire.Reply {
 	return wire.Reply{Result: wire.Result{Err: toWireError(err), Item: it.toWire()}}
 }
 
-// resultsFromError spreads the error of a call over its n keys.
+// resultsFromError returns one result for each of n keys. A BatchError sets the errors of its failed keys, and any
+// other error applies to all keys.
 func resultsFromError(n int, err error) []wire.Result {
 	results := wire.NewResults(n)
 	if e, ok := errors.AsType[*BatchError](err); ok {
@@ -216,13 +221,13 @@ func resultsFromError(n int, err error) []wire.Result {
 	return results
 }
 
-// toWire is the item on its way to a client, who knows the key.
+// toWire converts the item for sending to a client. It omits the key, which the client already knows.
 func (it *Item) toWire() (w wire.Item) {
 	it.fillWireItem(&w)
 	return w
 }
 
-// fillWireItem is sent that fills in an item which is zero.
+// fillWireItem is like toWire, but stores the result in w, which must be zero.
 func (it *Item) fillWireItem(w *wire.Item) {
 	w.Value = it.Value
 	w.Found = it.found
@@ -250,9 +255,9 @@ func toWireError(err error) error {
 	return err
 }
 
-// The functions below answer what clients ask about the cluster. These calls are rare, and travel as JSON.
+// The functions below serve status and administration requests. These are rare, so they use JSON.
 
-// maxChangeBytes bounds the JSON of a Change.
+// maxChangeBytes limits the size of a JSON-encoded Change.
 const maxChangeBytes = 256 << 10
 
 func (s clientHandler) Layout(v *cluster.View) wire.Layout {
@@ -288,7 +293,8 @@ func (s clientHandler) answerInspection(ctx context.Context, q *wire.Request) wi
 		return jsonReply(s.db.Plan(ctx, change))
 	case wire.Explain:
 		e, err := s.db.Explain(ctx, q.Key)
-		var reasons []wire.Result // which JSON cannot carry
+		// Errors cannot be encoded as JSON, so they are sent separately as results.
+		var reasons []wire.Result
 		for i, r := range e.Replicas {
 			reasons = append(reasons, wire.Result{Err: r.Err})
 			e.Replicas[i].Err = nil
@@ -336,7 +342,8 @@ func (s clientHandler) Administer(ctx context.Context, q *wire.Request, step fun
 		err = s.db.Backup(ctx, q.Key)
 	case wire.BackupIncremental:
 		number, onlyPrunes := strings.CutPrefix(string(q.Value), wire.OnlyPrune)
-		keep, _ := strconv.Atoi(number) // 0 is refused
+		// A malformed number becomes 0, which both calls below reject.
+		keep, _ := strconv.Atoi(number)
 		if onlyPrunes {
 			return jsonReply(s.db.PruneBackups(ctx, q.Key, keep))
 		}

@@ -21,127 +21,126 @@ import (
 
 // A Status is the cluster as one node sees it.
 type Status struct {
-	// NodeID is the node that answers, a member of Cluster.
+	// NodeID and Cluster are the names of the reporting node and its cluster.
 	NodeID, Cluster string
 	// Ready reports whether the node coordinates requests.
 	Ready bool
-	// KeepsSiblings is the node's DB.KeepsSiblings. Nodes of version 0.2.0 and before do not tell.
+	// KeepsSiblings is the result of DB.KeepsSiblings. Versions up to 0.2.0 do not report it.
 	KeepsSiblings bool
-	// Epoch is the newest one the node knows; 0 before it joined.
+	// Epoch is the newest version of the membership that the node knows, or 0 before it has joined.
 	Epoch uint64
-	// Format is that of the cluster, up to 4: see DB.Upgrade. It is 0 before the node joined, and from
-	// nodes of version 0.2.0 and before.
+	// Format is the cluster's data format, at most 4; see DB.Upgrade. It is 0 before the node has joined, and for
+	// versions up to 0.2.0.
 	Format int
-	// N is the wanted number of replicas of each key in each data centre; fewer nodes
-	// hold fewer.
+	// N is the configured number of replicas of each key in each data centre.
 	N int
-	// MissingReplicas is how many replicas each key has fewer than that, in all data centres
-	// together, because too few members hold data. A member that is down still counts.
+	// MissingReplicas is how many replicas each key lacks, across all data centres, because too few members store
+	// data. A replica on a member that is down does not count as missing.
 	MissingReplicas int
-	// AtRisk is the number of partitions whose keys lose their quorum if one more member
-	// goes, or have lost it: that of all owners, or of those in a data centre that has three
-	// or more. With one or two replicas that is every partition, always.
+	// AtRisk is the number of partitions that have no quorum or would lose it if one more member failed. It
+	// considers the overall quorum and the local quorum of each data centre with at least three replicas. With one
+	// or two replicas, every partition is always at risk.
 	AtRisk int
-	// NoQuorum is how many of those have lost it: too many of their owners are Silent, have lost
-	// the data, or take no writes. A slow disk counts as that once writes take half of MaxRequest.
+	// NoQuorum is the number of partitions without a quorum, because too many owners are Silent, have lost data, or
+	// reject writes. An owner counts as rejecting writes once they take half of MaxRequest.
 	NoQuorum int
-	// Change tells how far the changes of members have come; it is nil if none is under way.
+	// Change is the progress of the current membership changes, or nil if there are none.
 	Change *Progress
-	// Advice has all that the node knows to be wrong, for as long as it lasts, and says what to do: it is not
-	// ready, members do not answer, lost data cannot come back by itself, its set-up is wrong, or one of the
-	// fields below tells of a fault. It is for people, and empty if there is nothing to do.
+	// Advice is a human-readable description of every current problem that the node knows of, and how to fix it. It
+	// covers readiness, unresponsive members, lost data that cannot recover automatically, misconfiguration, and
+	// the problems in the fields below. It is empty if there is nothing to do.
 	Advice string
-	// EstimatedKeys is the node's DB.EstimatedKeys. Nodes of version 0.2.0 and before do not tell.
+	// EstimatedKeys is the result of DB.EstimatedKeys. Versions up to 0.2.0 do not report it.
 	EstimatedKeys int64
-	// These say how far the node's background work is behind, as in its Metrics, where CompactionAge
-	// is Engine.DebtAge. Nodes of version 0.3.0 and before do not tell.
+	// These ages show how far the node's background work is behind; see Metrics. CompactionAge is
+	// Metrics.Engine.DebtAge. Versions up to 0.3.0 do not report them.
 	HorizonAge, HintAge, CatchUpAge, MoveAge, CompactionAge time.Duration
-	// Limits are those that the node itself is Near. Metrics has all.
+	// Limits lists the resources that this node has nearly exhausted. Metrics.Limits lists all resources.
 	Limits []Limit
-	// OtherGrants names the members whose grants differ from those of the node, so that a token may
-	// work at one and not at the other. Versions up to 0.3.0 have none.
+	// OtherGrants lists the members whose grants differ from this node's, so that a token may work on only some
+	// nodes. Versions up to 0.3.0 have no grants.
 	OtherGrants []string
-	// GrantsFault says why the node could not use the last change of its grants. The earlier ones are then
-	// still in force, with any token that the change was to revoke.
+	// GrantsFault explains why the node rejected the last change of its grants. The previous grants are then still
+	// in force, including any token that the change should have revoked.
 	GrantsFault string
-	// Readable are the prefixes of the keys that the asking client may read, if its grant hides others from
-	// its scans. Versions up to 0.4.0 do not tell.
+	// Readable lists the key prefixes that the requesting client may read, if its grant restricts it. Versions up
+	// to 0.4.0 do not report it.
 	Readable []string `json:",omitempty"`
-	// Archive tells until when the cluster could be restored.
+	// Archive describes the state of the continuous backup.
 	Archive ArchiveStatus
 	// Members are sorted by ID.
 	Members []MemberStatus
-	// Links tell how the members that answer reach the others. Above 16 members they are only the node's
-	// own, and those that are down. Versions up to 0.3.0 do not tell.
+	// Links lists the connections from each responding member to the others. With more than 16 members, it includes
+	// only this node's links and links that are down. Versions up to 0.3.0 do not report it.
 	Links []Link
 }
 
 // A MemberStatus is one member as another node sees it.
 type MemberStatus struct {
 	ID, Addr, Zone, DataCenter string
-	// State is "alive", "suspect", "dead", or "unknown" before any news. It is what gossip
-	// says: of a member that was closed or lost just now it still is "alive", some 10 s
-	// long, and several times that if the node hears from nobody and so doubts itself.
-	// Calls go by the connection and do without the member at once.
+	// State is the member's state according to gossip: "alive", "suspect", "dead", or "unknown" before the first
+	// heartbeat. A stopped member remains "alive" for about 10 s, and several times longer if the reporting node
+	// hears from nobody. Calls do not wait for that: they skip a member as soon as its connection fails.
 	State string
-	// Silent says that it did not answer this call of Status, whatever its State.
+	// Silent reports that the member did not respond to this Status call, regardless of its State.
 	Silent bool
-	// HeartbeatAge is how long ago news of its life came; 0 for the node itself, and
-	// before any news.
+	// HeartbeatAge is the time since the member was last known to be alive. It is 0 for the reporting node and
+	// before the first heartbeat.
 	HeartbeatAge time.Duration
-	// Degraded says that its log has been slow for some seconds, so that other owners
+	// Degraded reports that the member's write-ahead log has been slow for several seconds. Other owners then
 	// coordinate causal writes in its place.
 	Degraded bool
-	// Incarnation counts the member's starts and refutations.
+	// Incarnation increases whenever the member starts, or refutes gossip that it has failed.
 	Incarnation uint64
-	// Partitions is the number of partitions of which it is an owner, or becomes one in the
-	// present move, of which it is the first owner of Primary.
+	// Partitions is the number of partitions that the member owns or is receiving. Primary is the number for which
+	// it is the first owner.
 	Partitions, Primary int
 	Weight              float64
 	Self                bool
-	// Joining says that it has not got its data yet, Leaving that it is on its way out.
+	// Joining reports that the member has not received its data yet. Leaving reports that it is being removed.
 	Joining, Leaving bool
-	// Standby says that it only coordinates calls: it owns nothing so far, and has no vote. In format 4 every proxy is one.
+	// Standby reports that the member only coordinates calls: it owns no data and does not vote. In format 4, this
+	// includes every proxy.
 	Standby bool
-	// Stopping says that it has called Shutdown, and has not started again since.
+	// Stopping reports that the member has called Shutdown and has not restarted since.
 	Stopping bool
-	// Lacking is the number of partitions whose data this member should have and has not
-	// yet: it lost its disk, missed writes while it was away, or gains them in a change. Each
-	// pending hint counts as a partition, so the true number may be lower. Of a member that does
-	// not answer it is all of them, since it may come back with nothing. Of one that is Joining,
-	// and no proxy, it is at least 1.
+	// Lacking is the number of partitions for which the member is missing data, because it lost its disk, missed
+	// writes, or is still receiving them. Each pending hint counts as a partition, so the true number may be lower.
+	// A Silent member counts as lacking all its partitions, because it may return empty. A Joining member other
+	// than a proxy lacks at least 1.
 	Lacking int
-	// SafeToStop says that without this member every key keeps its quorum, also in each data
-	// centre. With one or two replicas no wait would bring that about, so there it says that the
-	// other one, if any, has everything; calls at Quorum fail until the member is back.
-	// A member whose disk is full or hangs belongs to no quorum. One that is Leaving is needed
-	// until it has left, and so is one without which another member would reach no quorum over its Links.
+	// SafeToStop reports that every key keeps its quorum, overall and in each data centre, without this member.
+	// Members with a full or hung disk do not count towards a quorum. It is false while the member is Leaving, or
+	// if broken Links would leave another member without a quorum.
+	//
+	// With one or two replicas, stopping a member always breaks the quorum. SafeToStop then reports that the other
+	// replica, if any, is up to date. Calls at Quorum fail until the member returns.
 	SafeToStop bool
-	// Kept is what the answering node keeps for this member until it is back.
+	// Kept describes the hints that the reporting node holds for this member.
 	Kept HintStatus
-	// RefusesWrites says that its volume is full, or that its disk has failed or hangs.
+	// RefusesWrites reports that the member's volume is full, or that its disk has failed or hangs.
 	RefusesWrites bool
 }
 
-// A HintStatus is what a node keeps for another one.
+// A HintStatus describes the hints that one node holds for another.
 type HintStatus struct {
-	// Hints are writes that it missed, of so many Bytes on disk.
+	// Hints is the number of missed writes that are stored, and Bytes is their size on disk.
 	Hints int
 	Bytes int64
-	// Partitions are those for whose hints there was no room or no time: the other node exchanges
-	// them with their owners when it is back.
+	// Partitions is the number of partitions for which hints could not be stored. The other node repairs them by
+	// anti-entropy when it returns.
 	Partitions int
 }
 
-// stateUnknown is the state of a member of which there is no news yet.
+// stateUnknown is the State of a member that gossip has not reported on yet.
 const stateUnknown = "unknown"
 
-// minReportedBacklogAge is the age of background work from which the table of a Status tells it.
+// minReportedBacklogAge is how far background work must be behind for Status.String to mention it.
 const minReportedBacklogAge = 30 * time.Minute
 
-// Status gives the cluster as this node sees it. It asks all members what they lack, and
-// waits half a second at most for one that does not answer, which is then Silent. Where the
-// network is known to take about that long, it waits up to two seconds more.
+// Status returns the state of the cluster as this node sees it. It queries all members, and marks as Silent those
+// that do not respond within half a second. On a network that is known to be that slow, it waits up to two seconds
+// longer.
 func (db *DB) Status(ctx context.Context) (Status, error) {
 	if ctx == nil {
 		return Status{}, errNoContext
@@ -208,9 +207,11 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 			s.OtherGrants = append(s.OtherGrants, n.ID)
 		}
 	}
-	// Of a member that has only just started, or is turned away, the others all seem to be silent.
+	// Skip the advice about other members if this node has just started or is being rejected, because they would
+	// all appear silent.
 	if db.cluster.Ready() || db.cluster.IsStrandedWithoutMajority() {
-		// A member that has never been ready has not looked at the archive, and only owners know how far it reaches.
+		// The archive's status is reliable only if this node has been ready, and so has read the bucket, and if
+		// some owner has responded.
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
@@ -220,10 +221,10 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	return s, nil
 }
 
-// EstimatedKeys is about how many keys of the cluster have a value, judged by the members that answer.
-// It waits 80 ms and two round trips for them, at most once a second, and reads no data. Until a member has
-// next sampled its data, expired keys still count, and so does each overwrite and each causal or conditional
-// delete. To count keys, Scan them.
+// EstimatedKeys returns the approximate number of keys in the cluster, based on the members that respond. It
+// queries them at most once a second, waits up to 80 ms plus two round trips, and reads no data. Expired keys,
+// overwrites, and causal or conditional deletes inflate the estimate until a member next samples its data. For an
+// exact count, use Scan.
 func (db *DB) EstimatedKeys() int64 {
 	v := db.cluster.View()
 	if v == nil {
@@ -232,7 +233,7 @@ func (db *DB) EstimatedKeys() int64 {
 	return db.inspect.EstimatedKeys(v)
 }
 
-// String is a table.
+// String formats the status as a table.
 func (s Status) String() string {
 	advice := ""
 	if untold := s.adviceBeyondFields(); untold != "" {
@@ -324,7 +325,7 @@ func (s Status) String() string {
 	return b.String()
 }
 
-// formatBacklog has a line for each kind of background work that is minReportedBacklogAge.
+// formatBacklog returns a line for each kind of background work that is more than minReportedBacklogAge behind.
 func (s Status) formatBacklog() (lines string) {
 	if s.HorizonAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
@@ -344,7 +345,7 @@ func (s Status) formatBacklog() (lines string) {
 	return lines
 }
 
-// totalReplicas is how many each key has in all data centres together, those of joiners aside.
+// totalReplicas returns the number of replicas of each key across all data centres, excluding joining members.
 func (s Status) totalReplicas() (total int) {
 	in := map[string]int{}
 	for _, m := range s.Members {
@@ -356,8 +357,8 @@ func (s Status) totalReplicas() (total int) {
 	return total
 }
 
-// Ring returns the placement of the newest epoch known; nil before the node has
-// joined. While data moves it has the old owners.
+// Ring returns the newest known assignment of partitions to members, or nil before the node has joined. During
+// rebalancing, it shows the old owners.
 func (db *DB) Ring() *ring.Ring {
 	if v := db.cluster.View(); v != nil {
 		return v.Ring
@@ -377,8 +378,8 @@ func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 	})
 }
 
-// CheckSafeToStop returns nil if a node is SafeToStop and no other member is Lacking anything, or
-// if it is no member. A silent member without partitions does not count. Otherwise it says why not, with ErrNotReady.
+// CheckSafeToStop returns nil if the node is SafeToStop and no other member lacks data, or if the node is not a
+// member. Otherwise it returns ErrNotReady with the reason. It ignores Silent members that own no partitions.
 func (s Status) CheckSafeToStop(nodeID string) error {
 	i := slices.IndexFunc(s.Members, func(m MemberStatus) bool { return m.ID == nodeID })
 	if i < 0 {
@@ -393,7 +394,8 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 	for _, m := range s.Members {
 		switch {
 		case m.ID == nodeID || m.Lacking == 0:
-		case m.Silent && m.Partitions == 0: // a joiner that has died belongs to no quorum
+		case m.Silent && m.Partitions == 0:
+			// A member that died before it was given partitions belongs to no quorum.
 		case m.Silent:
 			return notYet("%s does not answer", m.ID)
 		default:
@@ -409,15 +411,14 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 	return nil
 }
 
-// Announce says at which address this node's process offers a service, such as "redis" or "http",
-// for Services at any member to find. The empty address takes that back. It lasts until Close.
+// Announce publishes the address at which this process offers a service, such as "redis" or "http", so that
+// Services can find it on any member. The announcement lasts until Close, or until an empty address withdraws it.
 //
 // Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
 func (db *DB) Announce(service, addr string) { db.inspect.Announce(service, addr) }
 
-// Services asks all members what they have announced for a service, and gives the addresses by
-// node id. A member that is down, runs an older version or takes more than half a second has no
-// entry. The name has 1 to 128 bytes.
+// Services returns the addresses that members have announced for a service, by node ID. It omits members that are
+// down, run an older version, or take more than half a second. The service name must have 1 to 128 bytes.
 //
 // Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
 func (db *DB) Services(ctx context.Context, service string) (map[string]string, error) {
@@ -431,25 +432,27 @@ func (db *DB) Services(ctx context.Context, service string) (map[string]string, 
 	return db.inspect.Services(ctx, service)
 }
 
-// A Link is how one member reaches another. Each dials its own connections, so a pair has two links.
+// A Link describes the connection from one member to another. Each member dials its own connections, so each pair
+// has two links.
 type Link struct {
 	From, To string
-	// Up is false while From has no connection to To, or takes it for dead.
+	// Up is false while From has no connection to To or considers it dead.
 	Up bool
-	// RoundTrip is what the network has lately taken at best, or 0 if that was not measured.
+	// RoundTrip is the shortest recent round-trip time, or 0 if none was measured.
 	RoundTrip time.Duration
-	// SentBytes are those of From's requests since it started, and ReceivedBytes those of the replies.
+	// SentBytes is the total size of From's requests since it started, and ReceivedBytes the total size of the
+	// replies.
 	SentBytes, ReceivedBytes uint64
 }
 
-// BrokenLinks are those of s.Links that are down although both their members answer.
+// BrokenLinks returns the links that are down although the members at both ends respond.
 func (s Status) BrokenLinks() []Link {
 	return slices.DeleteFunc(slices.Clone(s.Links), func(l Link) bool {
 		return l.Up || slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.ID == l.To && m.Silent })
 	})
 }
 
-// formatBrokenLinks names the first few broken links, or is empty.
+// formatBrokenLinks describes the first few broken links, or returns "" if there are none.
 func (s Status) formatBrokenLinks() string {
 	const maxListed = 3
 	var listed []string
@@ -463,7 +466,8 @@ func (s Status) formatBrokenLinks() string {
 	return strings.Join(listed, ", ")
 }
 
-// formatDataCentres has a line for each data centre, with the answering node's own links to it.
+// formatDataCentres returns a line for each data centre, with its members and this node's latency and traffic to
+// them.
 func (s Status) formatDataCentres() (lines string) {
 	members := map[string][]string{}
 	for _, m := range s.Members {
@@ -489,25 +493,25 @@ func (s Status) formatDataCentres() (lines string) {
 
 // Package autoscale is built on the calls below.
 
-// A Load is how busy one member is.
+// A Load describes how busy one member is.
 type Load struct {
 	ID string
-	// Calls a second: keys that it read or wrote for its own callers, and for other members.
+	// Calls is the number of keys read or written per second, for local callers and for other members.
 	Calls float64
-	// Bytes a second that it wrote to its log, sent to other members and received from them.
+	// Bytes is the number of bytes per second written to the write-ahead log or exchanged with other members.
 	Bytes float64
-	// CPU is the share that its whole process used of what it may use, from 0 to 1: that is the
-	// least of GOMAXPROCS, the cores that it is bound to, and its container's limit. It is −1
-	// where the system does not tell, and with Options.Seed, which is for repeatable runs.
+	// CPU is the process's CPU utilization, from 0 to 1, relative to the smallest of GOMAXPROCS, its CPU affinity
+	// and its container's limit. It is −1 if the system does not report it or if Options.Seed is set.
 	CPU float64
-	// QueueDelay is how long its latest writes waited for the log, the sync included.
+	// QueueDelay is how long recent writes waited for the write-ahead log, including the sync.
 	QueueDelay time.Duration
-	// UsedBytes is about what its data takes, without ColdDir. FreeBytes is what is left on
-	// the volume, or −1 if that does not tell.
+	// UsedBytes is the approximate size of the member's data, excluding ColdDir. FreeBytes is the free space on its
+	// volume, or −1 if unknown.
 	UsedBytes, FreeBytes int64
-	// Err is why there are no figures: it is down, restarted meanwhile, or runs version 0.1.0.
+	// Err is set if the member could not be measured because it is down, restarted meanwhile, or runs version
+	// 0.1.0.
 	Err error
-	// RoundTrip is how long it took to answer, the shorter of two times; 0 for the node itself.
+	// RoundTrip is the shorter of the member's two response times. It is 0 for the local node.
 	RoundTrip time.Duration
 }
 
@@ -538,8 +542,8 @@ func (db *DB) loadGauges() inspect.Gauges {
 	}
 }
 
-// Intent gives the note that the members last agreed on by SwapIntent, as of the newest epoch
-// that this node knows. A cluster has one; package autoscale needs it for itself.
+// Intent returns the value last stored by SwapIntent, and the newest epoch that this node knows. A cluster has only
+// one such value, which package autoscale uses.
 //
 // Deprecated: This serves package autoscale, and keeps working. Get a key at the level Strong instead.
 func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err error) {
@@ -550,13 +554,13 @@ func (db *DB) Intent(ctx context.Context) (intent []byte, epoch uint64, err erro
 	return intent, epoch, err
 }
 
-// SwapIntent has the members agree on an intent of at most 4 KiB, if epoch is still the newest:
-// neither the intent nor the members have changed since. Of callers with the same epoch and
-// different intents at most one gets true, so put the node's name in. One whose intent was agreed
-// and replaced at once may get false. After an error it may still be agreed.
+// SwapIntent stores a cluster-wide value of at most 4 KiB, provided that neither the value nor the membership has
+// changed since the given epoch. Among callers with the same epoch and different values, at most one gets true, so
+// include the node's name in the value. A caller may get false if its value was stored and immediately replaced.
+// After an error, the value may still be stored.
 //
-// It costs an epoch, which every member stores: it is for rare decisions. Without a majority of
-// the members it fails with ErrTimeout, and while some run version 0.1.0 with ErrNotReady.
+// Each swap creates an epoch that every member stores, so use it rarely. It returns ErrTimeout without a majority
+// of the members, and ErrNotReady while some run version 0.1.0.
 //
 // Deprecated: This serves package autoscale, and keeps working. Put a key with IfUnchanged instead.
 func (db *DB) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
