@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// Status gives the cluster as one node sees it, ready or not: the seed that Node("") gives, while
-// that answers. See [kvstore.DB.Status].
+// Status returns the state of the cluster as one node sees it, even if that node is not ready. It asks the default
+// node (see [Client.Node]) if that responds. See [kvstore.DB.Status].
 func (c *Client) Status(ctx context.Context) (s kvstore.Status, err error) {
 	if t := c.members.table.Load(); len(t.routes) > 0 {
 		if s, err = c.Node(cmp.Or(t.routeTo(t.defaultNode), t.routes[0]).Node).Status(ctx); !errs.Is(err, errs.Unavailable, errs.NotReady) {
@@ -26,7 +26,7 @@ func (c *Client) Status(ctx context.Context) (s kvstore.Status, err error) {
 	return decodeJSONReply[kvstore.Status](&p, c.do(ctx, "", &wire.Request{Op: wire.Status}, &p))
 }
 
-// Explain tells what each owner of the key holds: see [kvstore.DB.Explain].
+// Explain reports what each owner of the key holds. See [kvstore.DB.Explain].
 func (c *Client) Explain(ctx context.Context, key string) (kvstore.Explanation, error) {
 	var p wire.Reply
 	q, err := newRequest[any](wire.Explain, key, nil, nil, kvstore.Default)
@@ -37,7 +37,8 @@ func (c *Client) Explain(ctx context.Context, key string) (kvstore.Explanation, 
 	if err != nil || len(p.Results) != len(e.Replicas)+len(e.Silent) {
 		return kvstore.Explanation{}, cmp.Or(err, wire.ErrMalformed)
 	}
-	e.Key = key // JSON has no strings of any bytes
+	// Restore the key, because JSON does not preserve binary strings.
+	e.Key = key
 	for i := range e.Replicas {
 		e.Replicas[i].Err = p.Results[i].Err
 	}
@@ -47,7 +48,7 @@ func (c *Client) Explain(ctx context.Context, key string) (kvstore.Explanation, 
 	return e, nil
 }
 
-// Plan tells what a change would move, and changes nothing: see [kvstore.DB.Plan].
+// Plan previews a membership change without applying it. See [kvstore.DB.Plan].
 func (c *Client) Plan(ctx context.Context, change kvstore.Change) (kvstore.Plan, error) {
 	var p wire.Reply
 	q, err := changeRequest(wire.Plan, change)
@@ -61,15 +62,15 @@ func (c *Client) Plan(ctx context.Context, change kvstore.Change) (kvstore.Plan,
 	return plan, err
 }
 
-// Change carries out a change of the members: see [kvstore.DB.Change]. It is for administrators. If
-// the node that tells of it goes, the empty Change follows it at another.
+// Change changes the cluster's membership. It requires administrator rights. If the node that reports the progress
+// fails, pass an empty Change to keep following it. See [kvstore.DB.Change].
 func (c *Client) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvstore.Progress, error] {
 	return func(yield func(kvstore.Progress, error) bool) {
 		c.anyNodeExcept(change.Remove...).Change(ctx, change)(yield)
 	}
 }
 
-// Change is [Client.Change] led by this node.
+// Change is like [Client.Change], but is coordinated by this node.
 func (n Node) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvstore.Progress, error] {
 	return func(yield func(kvstore.Progress, error) bool) {
 		q, err := changeRequest(wire.Change, change)
@@ -84,8 +85,8 @@ func (n Node) Change(ctx context.Context, change kvstore.Change) iter.Seq2[kvsto
 	}
 }
 
-// checkSupportsKeepReplicas fails at a node that would ignore Change.KeepReplicas. Its plans do not tell
-// the replicas either.
+// checkSupportsKeepReplicas returns an error if the node is so old that it would ignore Change.KeepReplicas. Such a
+// node is recognized by leaving Plan.Replicas unset.
 func (n Node) checkSupportsKeepReplicas(ctx context.Context) error {
 	var p wire.Reply
 	t, r, err := n.beginTask(ctx)
@@ -101,30 +102,33 @@ func (n Node) checkSupportsKeepReplicas(ctx context.Context) error {
 
 var errKeepReplicasUnsupported = errs.Invalidf("the node runs version 0.2.0, which does not know {Change.KeepReplicas|--keep-replicas}; upgrade the members first")
 
-// AbortChange gives up the changes under way: see [kvstore.DB.AbortChange]. It is for administrators.
+// AbortChange cancels the membership changes in progress. It requires administrator rights. See
+// [kvstore.DB.AbortChange].
 func (c *Client) AbortChange(ctx context.Context) error {
 	return c.anyNodeExcept().runToCompletion(ctx, wire.AbortChange, "")
 }
 
-// Upgrade begins the newest format that all members know, for good: see [kvstore.DB.Upgrade]. It is for administrators.
+// Upgrade permanently switches the cluster to the newest format that all members support. It requires administrator
+// rights. See [kvstore.DB.Upgrade].
 func (c *Client) Upgrade(ctx context.Context) error {
 	n := c.anyNodeExcept()
 	s, err := n.Status(ctx)
 	if err != nil {
 		return err
 	}
-	if s.Epoch > 0 && s.Format == 0 { // it would not know the call
+	if s.Epoch > 0 && s.Format == 0 {
+		// A member that reports no format is too old to understand the Upgrade request.
 		return fmt.Errorf("%w: format 3 can begin only when all members run a version later than 0.2.0; upgrade %s, and any other that is older", errs.NotReady, s.NodeID)
 	}
 	return n.runToCompletion(ctx, wire.Upgrade, "")
 }
 
-// Remove takes a member out for good: see [kvstore.DB.Remove]. It is for administrators.
+// Remove permanently removes a member. It requires administrator rights. See [kvstore.DB.Remove].
 func (c *Client) Remove(ctx context.Context, nodeID string) error {
 	return c.anyNodeExcept(nodeID).runToCompletion(ctx, wire.Remove, nodeID)
 }
 
-// anyNodeExcept gives a node to lead a change: if possible one that is ready and stays.
+// anyNodeExcept picks a node to coordinate a membership change, preferring one that is ready and not leaving.
 func (c *Client) anyNodeExcept(leaving ...string) Node {
 	if r, _ := c.members.table.Load().chooseRoute(&routeCriteria{avoid: slices.Compact(slices.Sorted(slices.Values(leaving)))}, monotonicNow()); r != nil {
 		return c.Node(r.Node)
@@ -140,7 +144,8 @@ func changeRequest(op wire.Op, change kvstore.Change) (wire.Request, error) {
 	return wire.Request{Op: op, Entry: wire.Entry{Value: body}}, err
 }
 
-// decodeJSONReply gives the value in a reply, which may come with an error.
+// decodeJSONReply decodes the body of p. It does so even if err is not nil, because a reply may contain both a
+// value and an error.
 func decodeJSONReply[T any](p *wire.Reply, err error) (value T, _ error) {
 	if bad := wire.DecodeJSON(p.Body, &value); err == nil && bad != nil {
 		err = errors.Join(wire.ErrMalformed, bad)

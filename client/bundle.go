@@ -13,42 +13,50 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Writes that go to one node together share their system calls, and the syncs of all owners. So a
-// client with many writes under way fills one owner's bundle before it begins the next. Each process
-// ranks the nodes by chance, so that many processes load them evenly.
+// Concurrent writes through the same node share system calls, and share disk syncs on all owners. A busy client
+// therefore bundles writes: it sends up to maxBundleWrites to one owner before using the next. Each process ranks
+// the nodes randomly, so that the load of many processes is spread evenly.
 const (
-	// minWritesToBundle is how many writes must be under way. Fewer have little to share.
+	// minWritesToBundle is the number of in-flight writes at which the client starts sending them to the same node.
+	// Fewer writes would gain little.
 	minWritesToBundle = 8
-	// maxBundleWrites fill a bundle. More gain little, and a node that hangs would hold them all.
+	// maxBundleWrites limits the in-flight writes bundled on one node. More would gain little, and would all stall
+	// if the node hung.
 	maxBundleWrites = 32
-	// maxBundledBatchKeys is the size up to which a batch goes to as few owners as can be. A larger one gains more from
-	// several nodes that work on it than their messages cost.
+	// maxBundledBatchKeys is the largest batch that is sent to as few owners as possible. Larger batches are faster
+	// when spread over several nodes.
 	maxBundledBatchKeys = 128
-	// assumedReplicationDelay is the time in which a write below a quorum is taken to reach the other owners.
+	// assumedReplicationDelay is how long a write below quorum is assumed to take to reach the remaining owners.
 	assumedReplicationDelay = silentAfter
 )
 
-// processSeed is for the clients that have no Seed.
+// processSeed determines the ranking of nodes for clients without Options.Seed.
 var processSeed = run.Rand(0, "ranks", 0).Uint64()
 
 func nodeRank(node string, seed uint64) uint64 {
 	return run.Mix(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 
-// bundlingState says whether a client bundles its writes now. Calls below a quorum mostly see the caller's
-// earlier writes, but only since all go to the first owner. A client that makes such calls keeps that.
+// bundlingState tracks whether the client may bundle writes. Calls below quorum usually see the caller's earlier
+// writes only because all calls for a key go to its first owner. Bundling would break that, so such calls turn it
+// off.
 type bundlingState struct {
-	writes    atomic.Int32 // as in health, at all nodes
-	weakReads atomic.Bool  // it has made one
-	resumeAt  atomic.Int64 // the instant when its last weak write has spread; 0 before the first
+	// writes is the sum of nodeHealth.writes over all nodes.
+	writes atomic.Int32
+	// weakReads is set permanently once the client has read below quorum.
+	weakReads atomic.Bool
+	// resumeAt is the instant at which bundling resumes after a write below quorum, or 0 if there was no such
+	// write.
+	resumeAt atomic.Int64
 }
 
-// mayBeBelowQuorum reports whether a level may be below a quorum. The nodes vouch for Default: see wire.Layout.Bundles.
+// mayBeBelowQuorum reports whether l may need fewer owners than a majority. Default counts as a quorum, because
+// nodes with another default do not set wire.Layout.Bundles.
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
 
-// noteRequest is told of every request.
+// noteRequest suspends bundling if q may be below quorum. It is called for every request.
 func (b *bundlingState) noteRequest(q *wire.Request) {
 	isWeak := mayBeBelowQuorum(q.Level)
 	for i := range q.Entries {
@@ -68,8 +76,8 @@ func (b *bundlingState) isAllowed() bool {
 	return !b.weakReads.Load() && (resumes == 0 || monotonicNow() > resumes)
 }
 
-// canUseAnyOwner reports whether all owners are equally good for an entry outside a session. Conditions take turns at the
-// first owner. Below a quorum, only a common coordinator orders the writes of a key.
+// canUseAnyOwner reports whether any owner can coordinate e equally well, outside a session. Conditional writes
+// should queue at the key's first owner, and writes below quorum are ordered only if they share a coordinator.
 func canUseAnyOwner(e *wire.Entry) bool {
 	if e.HasMore() || e.Replaces || e.Sloppy {
 		return false
@@ -77,12 +85,13 @@ func canUseAnyOwner(e *wire.Entry) bool {
 	return e.Level == coord.Default || e.Level == coord.Quorum
 }
 
-// canBundleNow reports whether the client's other calls let it turn from the first owners.
+// canBundleNow reports whether the client's read level and earlier calls allow it to use owners other than a key's
+// first.
 func (c *Client) canBundleNow() bool {
 	return !mayBeBelowQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
 }
 
-// canBundleBatch reports whether the entries of a batch may go to any of their owners.
+// canBundleBatch reports whether each entry of a batch may be sent to any of its owners.
 func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool {
 	if len(entries) > maxBundledBatchKeys || session.In(ctx) || !c.canBundleNow() {
 		return false
@@ -95,13 +104,13 @@ func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool 
 	return true
 }
 
-// A bundledSubBatch is a share of a batch that takes all keys of which its node is an owner.
+// A bundledSubBatch identifies a sub-batch that accepts every key that its node owns.
 type bundledSubBatch struct {
 	index  int
 	member int32 // the node's index in the ring
 }
 
-// findSubBatchAtOwner gives the first of the shares whose node is an owner of the token.
+// findSubBatchAtOwner returns the index of the first bundled sub-batch whose node owns the token.
 func (t *routingTable) findSubBatchAtOwner(bundles []bundledSubBatch, token uint64) (index int, ok bool) {
 	for _, b := range bundles {
 		if slices.Contains(t.ring.Owners(t.ring.Partition(token)), b.member) {
@@ -111,7 +120,8 @@ func (t *routingTable) findSubBatchAtOwner(bundles []bundledSubBatch, token uint
 	return 0, false
 }
 
-// chooseBundleRoute gives the route to the owner whose bundle a write joins, or nil if all are full.
+// chooseBundleRoute returns the route to the best-ranked eligible owner with fewer than maxBundleWrites in flight,
+// or nil.
 func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner int32) bool) (best *route) {
 	for _, i := range owners {
 		r := routes[i]
@@ -125,7 +135,8 @@ func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner in
 	return best
 }
 
-// doBundled is do for a write that any owner may coordinate.
+// doBundled sends a write that any owner may coordinate. If many writes are in flight, it prefers the node that the
+// others use.
 func (t *task) doBundled(q *wire.Request, p *wire.Reply) error {
 	underWay := t.client.bundling.writes.Add(1)
 	defer t.client.bundling.writes.Add(-1)

@@ -17,20 +17,21 @@ import (
 )
 
 const (
-	// maxCalls bounds the requests that a client waits for at a time.
+	// maxCalls limits the number of requests that a client has in flight.
 	maxCalls = 1 << 16
-	// maxPooledBufferBytes is the largest buffer that a pooled call keeps.
+	// maxPooledBufferBytes is the largest buffer that a call keeps when it returns to the pool.
 	maxPooledBufferBytes = 4 << 10
-	// sweepInterval is the resolution of hedging. The odd rest keeps it apart from other timers in a
-	// simulation.
+	// sweepInterval is how often the client checks for slow calls. The extra nanoseconds keep it from coinciding
+	// with other timers in a simulation.
 	sweepInterval = 5*time.Millisecond + 23*time.Nanosecond
-	// silentAfter is how much longer than usual a node may say nothing while a request waits.
+	// silentAfter is how long a node may stay unresponsive, once a request is already slow, before the client
+	// avoids it.
 	silentAfter = 200 * time.Millisecond
 )
 
 var errTooManyCalls = fmt.Errorf("%w: the client has %d calls in flight", errs.Overloaded, maxCalls)
 
-// An answer is a reply, or why none came.
+// An answer is a node's reply, or the error that prevented receiving one.
 type answer struct {
 	wire.Reply
 	transportErr error
@@ -44,27 +45,31 @@ func decodeAnswer(reply []byte, err error) (a answer) {
 	return a
 }
 
-// A call waits for the answer to a request, which a hedge sends to a second node. Calls are pooled.
+// A call is one in-flight request. In its arrays, index 0 is the original request and index 1 the hedged copy, if
+// any. Calls are pooled.
 type call struct {
-	wake    run.Signal
-	wakeAt  atomic.Int64 // from this instant on the sweeper sets wake; 0 is never
+	wake run.Signal
+	// wakeAt is the instant from which the sweeper signals wake, or 0 for never.
+	wakeAt  atomic.Int64
 	message []byte
 	to      [2]*route
 	sent    [2]instant
 
 	mu struct {
 		sync.Mutex
-		generation uint64 // tells the answers to earlier requests apart; only the owner writes it
+		// generation increases when the call is reused, so that late replies to earlier requests are ignored. Only
+		// the goroutine using the call writes it.
+		generation uint64
 		pending    int
 		isDone     bool
-		answeredBy uint64 // index in to
+		answeredBy uint64 // index into call.to
 		answer     answer
 	}
 }
 
 func newCall() *call { return &call{wake: run.NewSignal()} }
 
-// Complete keeps the first good answer, or else the last.
+// Complete receives a reply from the transport. The call keeps the first successful reply, or the last failure.
 func (k *call) Complete(tag uint64, reply []byte, err error) {
 	a := decodeAnswer(reply, err)
 	k.mu.Lock()
@@ -77,19 +82,22 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 	k.mu.answeredBy = tag & 1
 	k.mu.isDone = k.mu.pending == 0 || (a.transportErr == nil && a.Err == nil)
 	if k.mu.isDone {
-		k.to[k.mu.answeredBy].mux.Hold() // the caller is likely to send again
+		// Briefly delay socket writes, because the woken caller will probably send another request that can share
+		// one.
+		k.to[k.mu.answeredBy].mux.Hold()
 		k.wake.Set()
 	}
 }
 
-// send sends the message for the i-th time. After an error nothing was sent, and Complete is owed.
+// send sends the original request (i = 0) or its hedged copy (i = 1). If it returns an error, nothing was sent and
+// the transport will not call Complete.
 func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
 	k.to[i], k.sent[i] = r, monotonicNow()
 	r.health.lastSentAt.Store(int64(k.sent[i]))
 	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|i)
 }
 
-// addPending counts an answer that is to come.
+// addPending records that one more reply is expected.
 func (k *call) addPending() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -102,7 +110,7 @@ func (k *call) isDone() bool {
 	return k.mu.isDone
 }
 
-// recycleCall makes a call fit for another request.
+// recycleCall resets k and returns it to the pool.
 func (c *Client) recycleCall(k *call) {
 	k.wakeAt.Store(0)
 	k.mu.Lock()
@@ -123,18 +131,19 @@ func (c *Client) recycleCall(k *call) {
 	c.calls.Put(k)
 }
 
-// exchange sends q over a route and waits for the reply. The error is that of the reply, or
-// says why none came.
+// exchange sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
+// arrived.
 func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
-	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) { // it would take the request for malformed
+	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) {
+		// A node without watches runs version 0.2.0, and would reject this request as malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older", errs.NotReady, r.Node)
 	}
 	t.client.bundling.noteRequest(q)
 	if !q.Op.Writes() {
 		return t.roundTrip(r, q, p)
 	}
-	// A write that is refused as late while the client still waits had its deadline from a poor
-	// reading. The refusal brings a fresh one.
+	// If the node rejects a write as late while the client is still waiting, the estimate of the node's clock was
+	// poor. The rejection includes a fresh clock reading, so retry once.
 	for again := false; ; again = true {
 		q.Deadline = r.clock.toNodeDeadline(t.deadline)
 		err := t.roundTrip(r, q, p)
@@ -163,11 +172,13 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	if err := t.send(k, r, q.Op); err != nil {
 		return t.noReplyError(r, err, false)
 	}
-	mutates := !q.Op.Reads() && q.Op != wire.Update && q.Op != wire.Stop // an Update only reads until its Next
+	// The first request of an Update only reads. The write is sent in a later wire.Next.
+	mutates := !q.Op.Reads() && q.Op != wire.Update && q.Op != wire.Stop
 	if err := t.awaitReply(k, q.Op, mutates); err != nil {
 		return t.noReplyError(r, err, mutates)
 	}
-	a, by, now := &k.mu.answer, k.mu.answeredBy, monotonicNow() // they stay as they are once it is done
+	// No lock is needed, because these fields do not change once the call is done.
+	a, by, now := &k.mu.answer, k.mu.answeredBy, monotonicNow()
 	if a.transportErr != nil {
 		return t.noReplyError(k.to[by], a.transportErr, mutates && errs.MayHaveActed(a.transportErr))
 	}
@@ -182,7 +193,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	return errorFromWire(t.key, p.Err)
 }
 
-// send waits for room on the connection, while the node is heard from.
+// send sends the request, retrying while the connection is busy and the node is still responsive.
 func (t *task) send(k *call, r *route, op wire.Op) error {
 	k.addPending()
 	for pause := time.Millisecond; ; pause = min(2*pause, minRedialBackoff) {
@@ -196,8 +207,8 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 	}
 }
 
-// awaitReply returns when the call is done, which the transport sees to by the deadline. A request that
-// changes nothing is given up as soon as its node is.
+// awaitReply waits until k is done, which the transport guarantees by the deadline. It hedges slow reads, and
+// abandons a read-only request as soon as its node is considered down.
 func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	r := k.to[0]
 	slow := k.sent[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
@@ -235,8 +246,8 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	}
 }
 
-// hedge sends a slow read to a second node, if there is a good one and the budget allows it. At a
-// node that has fallen silent the read has as good as failed, so a retry may pay for it.
+// hedge sends a copy of a slow read to a second node, if a healthy node exists and the hedge budget allows it. If
+// the first node is unresponsive, the read has effectively failed, so the retry budget may be used too.
 func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
 	w := t.routeCriteria
 	w.avoid = append(slices.Clip(w.avoid), k.to[0].Node)
@@ -257,9 +268,10 @@ func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
 	}
 }
 
-// A sweeper wakes the calls that are late, which spares each a timer.
+// A sweeper periodically wakes slow calls, so that each call does not need its own timer.
 type sweeper struct {
-	asleep atomic.Bool // while there are no calls
+	// asleep is set while no calls are in flight.
+	asleep atomic.Bool
 	alarm  run.Signal
 }
 
@@ -278,7 +290,8 @@ func (c *Client) sweepSlowCalls() {
 			}
 		}
 		c.sweeper.asleep.Store(true)
-		if c.life.Calls.Inside() > 0 { // they may have seen it awake
+		if c.life.Calls.Inside() > 0 {
+			// Calls that started before asleep was set have not signalled the alarm, so signal it for them.
 			c.sweeper.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, c.sweeper.alarm)

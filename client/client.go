@@ -24,18 +24,17 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// ErrDenied says that a node does not take the client's credentials, or that they are not enough
-// for a call, or that Dial failed for a certificate of either side that is not merely out of date.
-// The text says what to set. It is also kvstore.ErrInvalid.
+// ErrDenied means that a node rejected the client's credentials, or that they do not permit the call. Dial also
+// returns it if either side rejects the other's certificate for a reason other than its validity period. The
+// message says what to change. ErrDenied also matches kvstore.ErrInvalid.
 var ErrDenied = access.ErrDenied
 
 var errNoContext = errs.Invalidf("nil context")
 
-// otherMembersTimeout is how long Dial waits for the other members after the first has answered.
+// otherMembersTimeout is how long Dial waits for the other members after the first has responded.
 const otherMembersTimeout = 250 * time.Millisecond
 
-// A Client is a cluster seen from outside. All methods may be called concurrently; one client is
-// enough for a process.
+// A Client is a connection to a cluster. It is safe for concurrent use, and one Client is enough for a process.
 type Client struct {
 	opts          Options
 	life          *run.Lifecycle
@@ -46,13 +45,14 @@ type Client struct {
 	close         func() error
 
 	subscriptions subscriptions
-	recording     recordingTransport // nil but in a test
+	recording     recordingTransport // nil except in tests
 
 	retries, hedges retryBudget
 	bundling        bundlingState
-	conversations   atomic.Uint64 // so far
-	random          atomic.Uint64
-	count           struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }
+	// conversations generates the IDs of multi-step requests and watches.
+	conversations atomic.Uint64
+	random        atomic.Uint64
+	count         struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }
 }
 
 var (
@@ -62,11 +62,12 @@ var (
 	_ kvstore.Watcher   = (*Client)(nil)
 )
 
-// Dial connects to the cluster of the seeds: "host:port", "dns://name:port" or "srv://name", where
-// nodes listen. One that answers is enough, and it need not be ready. ctx bounds only Dial.
+// Dial connects to a cluster. Each seed is a node's address, as "host:port", "dns://name:port" or "srv://name". One
+// responding seed is enough, and it need not be ready. The context applies only to Dial, not to the returned
+// Client.
 //
-// Errors: kvstore.ErrInvalid for seeds or options that cannot work, ErrDenied, and
-// kvstore.ErrUnavailable, with the reason for each seed, if none answers.
+// Dial returns kvstore.ErrInvalid for invalid seeds or options, [ErrDenied] if authentication fails, and
+// kvstore.ErrUnavailable, with the reasons, if no seed responds.
 func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	o = cmp.Or(o, &Options{})
 	if err := o.validate(seeds); err != nil {
@@ -80,14 +81,14 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 	c.retries.init(callsPerRetry, initialRetries)
 	c.hedges.init(callsPerHedge, 0)
 	if err := c.connect(ctx); err != nil {
-		_ = c.Close() // err says more
+		_ = c.Close() // The connection error is more useful.
 		return nil, err
 	}
 	return c, nil
 }
 
-// mayBeTemporary is false for the error of a connection on which one side refused the other's certificate,
-// unless that is only out of date: a renewal or the right time of day ends that without a change here.
+// mayBeTemporary reports whether a connection error may clear without reconfiguration. A rejected certificate is
+// permanent, unless it is merely outside its validity period, which a renewal or clock correction can fix.
 func mayBeTemporary(err error) bool {
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return !strings.Contains(alert.Error(), "certificate") || strings.Contains(alert.Error(), "expired")
@@ -150,9 +151,8 @@ func (c *Client) Ready(ctx context.Context) error {
 	return fmt.Errorf("%w: none of the nodes that answer is%s: %w", errs.NotReady, t.formatAddrErrors(), err)
 }
 
-// Close waits for the requests that nodes are working on, and closes the connections. Later
-// calls fail with kvstore.ErrClosed. It may be called again, also by the function of an Update or
-// in a loop over Scan or Watch.
+// Close waits for in-flight requests and closes the connections. Later calls fail with kvstore.ErrClosed. Close may
+// be called more than once, and from an Update function or a loop over Scan or Watch.
 func (c *Client) Close() error { return c.close() }
 
 func (c *Client) shutDown() (err error) {
@@ -166,25 +166,26 @@ func (c *Client) shutDown() (err error) {
 	return err
 }
 
-// Ring is the placement of the newest epoch that a node has told of; nil if none has joined yet.
+// Ring returns the newest known assignment of partitions to members, or nil if no node has reported one yet.
 func (c *Client) Ring() *ring.Ring { return c.members.table.Load().ring }
 
 // Metrics is a snapshot of what a client did since Dial.
 type Metrics struct {
-	// Calls counts each page of a scan and each node's share of a batch as one.
+	// Calls is the number of calls. Each page of a scan, and each node's part of a batch, counts as one.
 	Calls uint64
-	// Indirect requests went to a node that does not own their key, which costs a hop.
+	// Indirect counts requests sent to a node that does not own the key, which adds a network hop.
 	Indirect uint64
-	// Retries were sent after a failure, Redirects after a node was closing, gone or not
-	// ready, and Hedges beside a read that was slow.
+	// Retries counts requests resent after a failure. Redirects counts requests resent because a node was closing,
+	// unreachable or not ready. Hedges counts slow reads that were also sent to a second node.
 	Retries, Redirects, Hedges uint64
-	// Epoch is the newest one known.
+	// Epoch is the newest version of the membership that the client knows.
 	Epoch uint64
-	// Connected are the ids of the nodes that answer, and Avoided those of them whose breaker is open.
+	// Connected lists the IDs of the connected nodes. Avoided lists those that the client avoids because they keep
+	// failing or are unresponsive.
 	Connected, Avoided []string
 }
 
-// Metrics gives a snapshot.
+// Metrics returns a snapshot of the client's metrics.
 func (c *Client) Metrics() Metrics {
 	n, t := &c.count, c.members.table.Load()
 	m := Metrics{Calls: n.calls.Load(), Indirect: n.indirect.Load(), Retries: n.retries.Load(), Redirects: n.redirects.Load(), Hedges: n.hedges.Load(), Epoch: t.epoch}
@@ -204,7 +205,7 @@ func (c *Client) Metrics() Metrics {
 
 func (c *Client) nextRandom() uint64 { return run.Mix(c.random.Add(1)) }
 
-// jitter takes up to a half off d.
+// jitter returns a random duration between d/2 and d.
 func (c *Client) jitter(d time.Duration) time.Duration {
 	return d - time.Duration(c.nextRandom()%uint64(d/2))
 }

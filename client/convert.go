@@ -12,10 +12,10 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// This file translates between the types of callers and those of messages.
+// This file converts between the public types and the wire types.
 
-// newEntry makes an entry whose level is the given one unless the call has its own. It refuses
-// what no node would take; the nodes' own limits are theirs to check.
+// newEntry builds the wire entry for one key, using level unless call specifies its own. It checks only the
+// absolute size limits, because each node enforces its configured limits.
 func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.Entry, error) {
 	e := wire.Entry{Key: key, Value: value, Options: coord.Options{TTL: call.TTL, Sloppy: call.Sloppy, IfAbsent: call.IfAbsent, KeepTTL: call.KeepTTL}}
 	if call.Replaces != nil {
@@ -37,7 +37,7 @@ func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consis
 	return e, checkValue(value)
 }
 
-// nonStrongLevel is the default level of calls that cannot be Strong.
+// nonStrongLevel replaces a default level of Strong with Quorum, for calls that do not support Strong.
 func nonStrongLevel(level kvstore.Consistency) kvstore.Consistency {
 	if level == kvstore.Strong {
 		return kvstore.Quorum
@@ -52,7 +52,7 @@ func checkValue(value []byte) error {
 	return nil
 }
 
-// newRequest makes the request of a call about one key.
+// newRequest builds the request for a single-key call.
 func newRequest[Option any](op wire.Op, key string, value []byte, opts []Option, level kvstore.Consistency) (q wire.Request, err error) {
 	call, err := kvstore.CallOf(opts)
 	q.Op = op
@@ -108,7 +108,7 @@ func errorFromWire(key string, err error) error {
 	return err
 }
 
-// failedOutcome is that of a call that failed.
+// failedOutcome returns the Outcome of a failed call.
 func failedOutcome(unknown bool) kvstore.Outcome {
 	if unknown {
 		return kvstore.Unknown

@@ -1,4 +1,4 @@
-// Package client uses a kvstore cluster from a process that stores nothing.
+// Package client connects to a kvstore cluster from a process that stores no data.
 //
 //	c, err := client.Dial(ctx, []string{"127.0.0.1:7470"}, nil)
 //	if err != nil {
@@ -7,10 +7,10 @@
 //	defer c.Close()
 //	_, err = c.Put(ctx, "greeting", []byte("hello"))
 //
-// A Client is a kvstore.KV with the levels, options, errors and outcomes of a kvstore.DB, whose
-// methods document them. It learns the members from any one of them and sends each call to an
-// owner of its key, or else to any node that it can reach. That node coordinates the call.
+// A [Client] is a [kvstore.Store]. It has the same consistency levels, options and errors as [kvstore.DB], whose
+// methods document them. It discovers the members from any one node, and sends each call to an owner of the key if
+// possible, and otherwise to any reachable node.
 //
-// It sends a write again only if that is known to have done nothing. When a node crashes under
-// a write the outcome is unknown, and kvstore.OutcomeOf says so.
+// The client retries a write only if the write is known to have had no effect. If a node crashes during a write,
+// [kvstore.OutcomeOf] reports that the outcome is unknown.
 package client

@@ -8,18 +8,18 @@ import (
 )
 
 const (
-	// maxFailures in a row open a node's breaker.
+	// maxFailures is the number of consecutive failures that opens a node's circuit breaker.
 	maxFailures = 3
-	// trialInterval is how often a node gets a call although it is slow or its breaker is open.
+	// trialInterval is how often a slow or failing node gets a trial call to check whether it has recovered.
 	trialInterval = 500 * time.Millisecond
-	// latencyWindow is how far back the mean latency looks.
+	// latencyWindow is the time constant of the moving average of a node's latency.
 	latencyWindow = 250 * time.Millisecond
-	// What takes slowFactor times as long as it might, and slowSlack more, is slow.
+	// A latency counts as slow if it exceeds slowFactor times the usual latency plus slowSlack.
 	slowFactor, slowSlack = 3, 10 * time.Millisecond
 
-	// So many calls earn one retry, or one hedge: 10 % and 5 %.
+	// callsPerRetry and callsPerHedge limit retries to 10% of calls and hedged reads to 5% of reads.
 	callsPerRetry, callsPerHedge = 10, 20
-	// A new client has initialRetries in advance. None saves more than maxSavedRequests of either.
+	// initialRetries is a new client's retry budget.
 	initialRetries, maxSavedRequests = 10, 256
 )
 
@@ -30,18 +30,23 @@ var clockOrigin = run.Now()
 
 func monotonicNow() instant { return run.Since(clockOrigin) }
 
-// nodeHealth is what a client has seen of a node. Of concurrent changes one may be lost.
+// nodeHealth tracks a node's latency and circuit breaker. It uses no lock, and tolerates losing one of two
+// concurrent updates. The breaker has these states:
 //
 //	closed --maxFailures--> open --trialInterval--> one call --success--> closed
 type nodeHealth struct {
-	failures atomic.Int32 // in a row
-	silent   atomic.Bool  // it has left a call unanswered for long, and said nothing since
-	latency  atomic.Int64 // of gets: a mean in which each weighs as much as the time since the last
+	failures atomic.Int32 // consecutive failures
+	// silent is set when the node leaves a call unanswered for too long, and cleared by its next reply.
+	silent atomic.Bool
+	// latency is a time-weighted moving average of the latency of Get.
+	latency atomic.Int64
 
-	lastReplyAt, lastMeasuredAt, lastSentAt atomic.Int64 // the last instant of each
+	lastReplyAt, lastMeasuredAt, lastSentAt atomic.Int64 // instants from monotonicNow
 
-	rank   uint64       // the lowest is the first to get a bundle
-	writes atomic.Int32 // under way, of those that any owner may coordinate
+	// rank orders the nodes for bundled writes. The lowest rank is used first.
+	rank uint64
+	// writes counts the in-flight writes to this node that any owner could have coordinated.
+	writes atomic.Int32
 }
 
 func (h *nodeHealth) isBreakerOpen() bool        { return h.failures.Load() >= maxFailures }
@@ -57,7 +62,7 @@ func (h *nodeHealth) isTrialDue(now instant) bool {
 	return now-instant(h.lastSentAt.Load()) > trialInterval
 }
 
-// noteReply notes that the node has answered something.
+// noteReply records that the node has responded.
 func (h *nodeHealth) noteReply(now instant) {
 	h.lastReplyAt.Store(int64(now))
 	if h.silent.Load() {
@@ -65,7 +70,7 @@ func (h *nodeHealth) noteReply(now instant) {
 	}
 }
 
-// noteResult takes in the result of a call.
+// noteResult updates the circuit breaker with the result of a call.
 func (h *nodeHealth) noteResult(err error) {
 	if isTransient(err) {
 		h.failures.Store(min(h.failures.Load()+1, maxFailures))
@@ -74,7 +79,7 @@ func (h *nodeHealth) noteResult(err error) {
 	}
 }
 
-// noteLatency takes in how long a get took, or has gone unanswered.
+// noteLatency adds to the moving average how long a Get took, or has been waiting so far.
 func (h *nodeHealth) noteLatency(now instant, took time.Duration) {
 	since := float64(max(int64(now)-h.lastMeasuredAt.Swap(int64(now)), 0))
 	mean := h.meanLatency()
@@ -84,11 +89,13 @@ func (h *nodeHealth) noteLatency(now instant, took time.Duration) {
 	h.latency.Store(int64(took))
 }
 
-// A retryBudget allows extra requests in proportion to the calls, so that a cluster in trouble does
-// not get a multiple of its load.
+// A retryBudget allows retries or hedged reads in proportion to the number of calls, so that they cannot multiply
+// the load on a struggling cluster.
 type retryBudget struct {
+	// price is the number of calls that earn one extra request.
 	price int64
-	calls atomic.Int64 // that have not been spent
+	// calls is the unspent credit, in calls.
+	calls atomic.Int64
 }
 
 func (b *retryBudget) init(price, initial int64) {

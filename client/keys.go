@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// Get returns the key's value, or kvstore.ErrNotFound: see [kvstore.DB.Get].
+// Get returns the key's value, or kvstore.ErrNotFound. See [kvstore.DB.Get].
 func (c *Client) Get(ctx context.Context, key string, opts ...kvstore.GetOption) (kvstore.Item, error) {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Get(ctx, key, slices.Clone(opts)...)
@@ -31,7 +31,7 @@ func (c *Client) Get(ctx context.Context, key string, opts ...kvstore.GetOption)
 	return itemFromWire(key, &p.Item), err
 }
 
-// Put stores value under key: see [kvstore.DB.Put].
+// Put stores value under key. See [kvstore.DB.Put].
 func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Put(ctx, key, value, slices.Clone(opts)...)
@@ -44,7 +44,7 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, opts ...kvst
 	return kvstore.VersionOf(p.Item.Version), err
 }
 
-// Delete removes the key's value: see [kvstore.DB.Delete].
+// Delete removes the key's value. See [kvstore.DB.Delete].
 func (c *Client) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOption) error {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Delete(ctx, key, slices.Clone(opts)...)
@@ -57,7 +57,7 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...kvstore.DeleteO
 	return c.write(ctx, coord.OpDelete, &q, &wire.Reply{})
 }
 
-// Touch makes the key's value expire ttl from now: see [kvstore.DB.Touch].
+// Touch makes the key's value expire ttl from now. See [kvstore.DB.Touch].
 func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.(kvstore.Toucher).Touch(ctx, key, ttl)
@@ -74,7 +74,7 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error
 	return err
 }
 
-// write is do for a request that may have a condition.
+// write sends a write request, and marks a ConflictError as Refused if the write was conditional.
 func (c *Client) write(ctx context.Context, op string, q *wire.Request, p *wire.Reply) error {
 	err := c.do(ctx, op, q, p)
 	if e, ok := err.(*kvstore.ConflictError); ok {
@@ -83,7 +83,7 @@ func (c *Client) write(ctx context.Context, op string, q *wire.Request, p *wire.
 	return err
 }
 
-// Mutate changes the counter, set or map at key: see [kvstore.DB.Mutate].
+// Mutate changes the counter, set or map at key. See [kvstore.DB.Mutate].
 func (c *Client) Mutate(ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency) error {
 	if _, r := c.recorders(ctx); r != nil {
 		return r.Mutate(ctx, key, m, level)
@@ -91,7 +91,7 @@ func (c *Client) Mutate(ctx context.Context, key string, m crdt.Mutation, level 
 	return c.mutate(ctx, key, "", &m, level, &wire.Reply{})
 }
 
-// MutateAndGet is Mutate, and gives the value as m left it: see [kvstore.DB.MutateAndGet].
+// MutateAndGet is like Mutate, but also returns the resulting value. See [kvstore.DB.MutateAndGet].
 func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, level kvstore.Consistency) (kvstore.Item, error) {
 	if _, r := c.recorders(ctx); r != nil {
 		return r.(kvstore.MutateGetter).MutateAndGet(ctx, key, m, level)
@@ -101,7 +101,8 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 	return itemFromWire(key, &p.Item), err
 }
 
-// mutate sends m behind head. During an upgrade it passes over the nodes that cannot read the two.
+// mutate sends the encoded mutation, prefixed with head. If a node is too old to decode the request, mutate tries
+// another node.
 func (c *Client) mutate(ctx context.Context, key, head string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
@@ -125,23 +126,23 @@ func (c *Client) mutate(ctx context.Context, key, head string, m *crdt.Mutation,
 	})
 }
 
-// Counter gives the counter at key.
+// Counter returns the counter at key.
 func (c *Client) Counter(key string) kvstore.Counter { return kvstore.MergeableBy(c).Counter(key) }
 
-// Set gives the set at key.
+// Set returns the set at key.
 func (c *Client) Set(key string) kvstore.Set { return kvstore.MergeableBy(c).Set(key) }
 
-// Map gives the map at key.
+// Map returns the map at key.
 func (c *Client) Map(key string) kvstore.Map { return kvstore.MergeableBy(c).Map(key) }
 
-// A recordingTransport is a Transport that wants to see the client's calls of keys, as that of kvtest does.
-// It gives what makes a call in the client's place, or nil to let the client make it.
+// A recordingTransport is a Transport that intercepts the client's calls, as kvtest does to record histories.
+// Recorders returns the wrappers through which to make a call, or nil to make it directly.
 type recordingTransport interface {
 	Recorders(ctx context.Context, c *Client) (kvstore.KV, kvstore.Mutator)
 }
 
-// recorders gives nil but in a test. Those who call them clone the options, or these would be on
-// the heap in every program.
+// recorders returns the wrappers that record calls in tests, and otherwise nil. Callers pass them a clone of their
+// options, so that the originals do not escape to the heap in production.
 func (c *Client) recorders(ctx context.Context) (kvstore.KV, kvstore.Mutator) {
 	if c.recording == nil {
 		return nil, nil

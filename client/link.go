@@ -17,26 +17,27 @@ import (
 )
 
 const (
-	// heartbeatTimeout is how long a node may leave a call that waits for news unanswered before it counts as gone.
+	// heartbeatTimeout is how long a node may leave a long poll unanswered before it is considered down.
 	heartbeatTimeout = 3 * wire.Heartbeat
-	// Pauses between attempts to connect grow from the first to the second.
+	// The delay between connection attempts doubles from minRedialBackoff to maxRedialBackoff.
 	minRedialBackoff, maxRedialBackoff = 20 * time.Millisecond, 500 * time.Millisecond
 )
 
-// A link is the connection of one lane to one address. It always has an AwaitLayout pending, by
-// which the node tells of changes. It carries calls only after the first answer: a node that has given
-// that waits for the client before it closes.
+// A link maintains one connection to one address. It always has an AwaitLayout long poll pending, through which the
+// node reports cluster changes. It carries calls only after the first reply, because only then will the node wait
+// for this client before closing.
 type link struct {
 	*memberTracker
 	addr string
 	lane int
 
-	// Written by keep, under members.mu.
+	// These fields are written by reconnectLoop while it holds memberTracker.mu.
 	route *route // nil while the node does not answer
-	err   error  // why not; nil before the first attempt has ended
+	// err is the reason why route is nil. It is nil until the first attempt has ended.
+	err error
 }
 
-// reconnectLoop connects again and again, until nobody tells of the address any more.
+// reconnectLoop keeps the link connected until its address no longer belongs to a seed or member.
 func (l *link) reconnectLoop() {
 	for pause, wanted := minRedialBackoff, true; wanted; pause = min(2*pause, maxRedialBackoff) {
 		peer := l.lanes[l.lane].Peer(l.addr)
@@ -45,7 +46,7 @@ func (l *link) reconnectLoop() {
 			pause = minRedialBackoff
 			l.route.health.silent.Store(true)
 		}
-		// On a connection that is still there, answers may yet come.
+		// Keep a working connection open, because replies to in-flight calls may still arrive.
 		lost := errs.Is(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
 		if lost || errors.Is(err, transport.ErrWrongCluster) {
 			peer.Close()
@@ -65,10 +66,10 @@ func (l *link) reconnectLoop() {
 	}
 }
 
-// pollLayout takes in what a node tells, until that fails.
+// pollLayout long-polls the node for changes to the cluster layout and applies them, until a request fails.
 func (l *link) pollLayout(peer *transport.Peer) error {
 	for q := (wire.Request{Op: wire.AwaitLayout}); ; {
-		q.Value, _ = json.Marshal(wire.Known{Epoch: l.table.Load().epoch}) // it cannot fail
+		q.Value, _ = json.Marshal(wire.Known{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
 		var a answer
 		answers, err := sendAsync(peer, &q, run.Now().Add(heartbeatTimeout))
 		if errors.Is(err, transport.ErrBusy) && l.life.Pause(minRedialBackoff) {
@@ -96,34 +97,36 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 	}
 }
 
-// A answerChan has room for one answer.
+// An answerChan receives the answer to one request. It has capacity 1.
 type answerChan chan answer
 
 func (m answerChan) Complete(_ uint64, reply []byte, err error) { m <- decodeAnswer(reply, err) }
 
-// sendAsync sends a request that is no caller's, so that Close does not wait for it.
+// sendAsync sends an internal request and returns a channel for its answer. Close does not wait for such requests.
 func sendAsync(peer *transport.Peer, q *wire.Request, deadline time.Time) (<-chan answer, error) {
 	answers := make(answerChan, 1)
 	return answers, peer.Call(uint8(q.Op), deadline, nil, q.Append(nil), answers, 0)
 }
 
-// maxClockReadings is of how many readings the best counts. Several, so that one that was held up does
-// no harm; few, so that the two clocks may drift or stand still.
+// maxClockReadings is how many recent readings of a node's clock are kept. Keeping several tolerates a delayed
+// reading, and keeping only a few lets the estimate follow clocks that drift or pause.
 const maxClockReadings = 4
 
-// A nodeClock turns deadlines into readings of one node's clock. A reading is taken as made when
-// it was received, so a deadline errs on the early side, by the time that the reading was under way.
+// A nodeClock converts the client's deadlines to one node's monotonic clock. It treats each reading as taken on
+// arrival, so converted deadlines are early by the network delay.
 type nodeClock struct {
-	id    uint64
-	ahead atomic.Int64 // of the client's clock, at least: the largest of mu.ahead
+	id uint64
+	// ahead is a lower bound on how far the node's clock is ahead of the client's. It is the maximum of mu.ahead.
+	ahead atomic.Int64
 
 	mu struct {
 		sync.Mutex
-		ahead []time.Duration // by each of the last readings
+		// ahead contains the clock offset computed from each recent reading.
+		ahead []time.Duration
 	}
 }
 
-// addReading takes in a reading that was received no later than now.
+// addReading records a reading of the node's clock that arrived no later than now.
 func (c *nodeClock) addReading(reading time.Duration, now instant) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,6 +138,7 @@ func (c *nodeClock) addReading(reading time.Duration, now instant) {
 }
 
 func (c *nodeClock) toNodeDeadline(t time.Time) wire.Deadline {
-	at := min(t.Sub(clockOrigin), math.MaxInt64/2) // so that the sum does not overflow
+	// Cap the deadline so that adding the clock offset cannot overflow.
+	at := min(t.Sub(clockOrigin), math.MaxInt64/2)
 	return wire.Deadline{Clock: c.id, At: max(at+time.Duration(c.ahead.Load()), 0)}
 }

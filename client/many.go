@@ -16,10 +16,10 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// maxParallelSubBatches bounds the nodes that one batch waits for at a time.
+// maxParallelSubBatches limits the number of nodes to which one batch is sent concurrently.
 const maxParallelSubBatches = 32
 
-// GetMany reads several keys, with at most one request to each of their owners: see [kvstore.DB.GetMany].
+// GetMany reads several keys, with at most one request to each of their owners. See [kvstore.DB.GetMany].
 func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.GetOption) ([]kvstore.Item, error) {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.GetMany(ctx, slices.Clone(keys), slices.Clone(opts)...)
@@ -27,7 +27,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 	if len(keys) > kvstore.MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), kvstore.MaxBatch)
 	}
-	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
 	b := newBatch(wire.GetMany, len(keys))
 	defer b.free()
 	b.items = make([]kvstore.Item, len(keys))
@@ -42,7 +42,7 @@ func (c *Client) GetMany(ctx context.Context, keys []string, opts ...kvstore.Get
 }
 
 // Apply carries out a batch, with at most one request to each owner of its keys. It
-// is not atomic: see [kvstore.DB.Apply].
+// is not atomic. See [kvstore.DB.Apply].
 func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Apply(ctx, writes, slices.Clone(opts)...)
@@ -57,7 +57,7 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 	if writes.Len() > kvstore.MaxBatch || size > kvstore.MaxBatchBytes {
 		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
 	}
-	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
 	b := newBatch(wire.Apply, writes.Len())
 	level := cmp.Or(call.Level, nonStrongLevel(c.opts.Write))
 	defer b.free()
@@ -74,15 +74,16 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 	return kvstore.NewBatchError(keys, b.failed, false)
 }
 
-// A batch is a call for many keys. A share of it is a list of indexes, in ascending order.
+// A batch is the state of a GetMany or Apply. It is split into one sub-batch per node, each an ascending list of
+// indexes into entries.
 type batch struct {
 	op      wire.Op
 	entries []wire.Entry
 	failed  []error
-	items   []kvstore.Item // of a GetMany
+	items   []kvstore.Item // only for GetMany
 }
 
-// newBatch has room for n entries.
+// newBatch returns an empty batch with capacity for n entries.
 func newBatch(op wire.Op, n int) *batch {
 	return &batch{op: op, entries: wire.NewEntries(n)[:0], failed: make([]error, 0, n)}
 }
@@ -94,7 +95,8 @@ func (b *batch) add(e wire.Entry, err error) {
 	b.failed = append(b.failed, err)
 }
 
-// run fails only with what is no error of single keys.
+// run sends the batch and stores per-key errors in b.failed. It returns an error only for a nil context or a closed
+// client.
 func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.Consistency) error {
 	whole, ended := c.beginTask(ctx, name, "", coord.Level(level))
 	if ctx == nil {
@@ -108,7 +110,8 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 		t.key = b.entries[subBatch[0]].Key
 		t.token = ring.Token(t.key)
 		t.keyed = true
-		var last error // of the last attempt, which has given the keys their errors
+		// last is the error of the last attempt, which has already set the per-key errors.
+		var last error
 		if err == nil {
 			err = t.runWithRetries(func(r *route) error {
 				subBatch, last = b.sendSubBatch(&t, r, subBatch)
@@ -122,8 +125,8 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 	return nil
 }
 
-// splitByNode makes a share for each node. All entries of one key are in the same. If the batch is bundled, a key joins the
-// first share whose node is one of its owners.
+// splitByNode divides the batch into one sub-batch per node, keeping all entries for a key together. If bundled is
+// set, a key joins the first existing sub-batch whose node owns it.
 func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches [][]int) {
 	var bundles []bundledSubBatch
 	byKey := map[string]int{}
@@ -160,7 +163,8 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 	return subBatches
 }
 
-// sendSubBatch sends a share to a node. It gives what of it may be sent again, and one error of that.
+// sendSubBatch sends a sub-batch to one node. It returns the entries that are safe to retry, and one of their
+// errors.
 func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, err error) {
 	for rest, maxEntries := subBatch, len(subBatch); len(rest) > 0; {
 		q := wire.Request{Op: b.op, Entry: wire.Entry{Options: coord.Options{Level: t.level}}}
@@ -182,13 +186,15 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 			}
 		}
 		rest = rest[len(p.Results):]
-		maxEntries = 2 * len(p.Results) // large values fill a reply early
+		// Large values can fill a reply before all keys are answered, so size the next request by this reply.
+		maxEntries = 2 * len(p.Results)
 		p.Free()
 	}
 	if !slices.ContainsFunc(subBatch, func(i int) bool { return b.failed[i] != nil }) {
 		return nil, err
 	}
-	settled := map[string]bool{} // a write must not come after a later one of its key
+	// Retry a write only if all later writes to its key are retried too. Otherwise it could overwrite them.
+	settled := map[string]bool{}
 	for _, i := range slices.Backward(subBatch) {
 		if key := b.entries[i].Key; isSafeToRetry(b.failed[i]) && !settled[key] {
 			retry = append(retry, i)
@@ -201,7 +207,7 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 	return retry, err
 }
 
-// entriesForRequest gives the first entries of a share, as far as their keys fit into one request.
+// entriesForRequest returns as many leading entries of the sub-batch as fit in one request.
 func (b *batch) entriesForRequest(subBatch []int) []wire.Entry {
 	n, size := 0, 0
 	for ; n < len(subBatch); n++ {
@@ -220,7 +226,7 @@ func (b *batch) entriesForRequest(subBatch []int) []wire.Entry {
 	return entries
 }
 
-// fail gives all of a share one error, each under its own key.
+// fail sets err for every entry of the sub-batch. A QuorumError is copied so that each copy names its own key.
 func (b *batch) fail(subBatch []int, err error) {
 	for _, i := range subBatch {
 		b.failed[i] = err
@@ -231,11 +237,12 @@ func (b *batch) fail(subBatch []int, err error) {
 	}
 }
 
-// Scan gives every key that has a value: see [kvstore.DB.Scan]. Any node can give the next page,
-// so a scan outlasts restarts.
+// Scan iterates over all keys that have a value. Any node can serve the next page, so a scan survives node
+// restarts. See [kvstore.DB.Scan].
 func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2[kvstore.Item, error] {
 	call, bad := kvstore.CallOf(opts)
-	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix) // Nodes know a group by its bare prefix.
+	// Send the group's prefix without the name prefix, or the node would not recognize the group.
+	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix)
 	start := wire.Entry{Key: string(call.Cursor), Value: []byte(prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))}}
 	wishes := wire.Wishes{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {

@@ -20,37 +20,41 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// The name of a seed is looked up every lookupInterval, and every lookupRetryInterval while some address does
-// not answer.
+// A seed's DNS name is resolved every lookupInterval, or every lookupRetryInterval while any address is
+// unreachable.
 const lookupInterval, lookupRetryInterval = 30 * time.Second, time.Second
 
-// memberTracker keeps links to the seeds and to all addresses that nodes tell of, and publishes what
-// they find as a table.
+// A memberTracker keeps connections to the seeds and to all discovered members, and publishes their state as a
+// routingTable.
 type memberTracker struct {
 	life   *run.Lifecycle
 	opts   *Options
 	jitter func(time.Duration) time.Duration
-	lanes  []*transport.Mux // one for each slice of the token space
-	table  atomic.Pointer[routingTable]
+	// lanes has one Mux for each of the Options.Connections. Each lane serves an equal range of tokens.
+	lanes []*transport.Mux
+	table atomic.Pointer[routingTable]
 
 	mu struct {
 		sync.Mutex
-		seeds       []seed
-		memberAddrs []string // the members' addresses, by the nodes that answered last
+		seeds []seed
+		// memberAddrs contains the member addresses that nodes have most recently reported.
+		memberAddrs []string
 		links       []*link
-		first       *wire.Layout // of the seed that answered first
-		defaultNode string       // the seed that Dial has settled on
+		// first is the layout reported by the first seed to respond.
+		first *wire.Layout
+		// defaultNode is the ID of the seed that Dial chose for status requests.
+		defaultNode string
 		clusterID   string
 		epoch       uint64
 		ring        *ring.Ring
 	}
 }
 
-// A seed is an address or a name, with what it stands for.
+// A seed is an address or DNS name passed to Dial, with the addresses to which it resolves.
 type seed struct {
 	name  string
 	addrs []string
-	err   error // of the last look-up
+	err   error // from the last DNS lookup
 }
 
 func newMemberTracker(life *run.Lifecycle, o *Options, seeds []string, jitter func(time.Duration) time.Duration) *memberTracker {
@@ -74,14 +78,14 @@ func (m *memberTracker) start() {
 	})
 }
 
-// stop wakes those who wait for a table. The links must have ended.
+// stop wakes all goroutines blocked in awaitTable. The links must already have stopped.
 func (m *memberTracker) stop() {
 	last := *m.table.Load()
 	last.replaced = nil
 	close(m.table.Swap(&last).replaced)
 }
 
-// resolveSeedLoop keeps the addresses of the i-th seed up to date.
+// resolveSeedLoop periodically resolves the DNS name of the i-th seed.
 func (m *memberTracker) resolveSeedLoop(i int, name string) {
 	var last time.Time
 	for pause := time.Duration(0); m.life.Pause(pause); pause = lookupRetryInterval {
@@ -101,7 +105,8 @@ func (m *memberTracker) resolveSeedLoop(i int, name string) {
 	}
 }
 
-// dnsNameOf gives the name behind which the DNS has addr, or "". A certificate may be for either.
+// dnsNameOf returns the seed's host name that resolved to addr, or "". A node's certificate may match either the
+// name or the address.
 func (m *memberTracker) dnsNameOf(addr string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -114,7 +119,7 @@ func (m *memberTracker) dnsNameOf(addr string) string {
 	return ""
 }
 
-// update makes a change under the lock, starts links to new addresses, and publishes the result.
+// update calls change with m.mu held, connects to any new addresses, and publishes a new routing table.
 func (m *memberTracker) update(change func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -146,7 +151,8 @@ func (m *memberTracker) wantedAddrsLocked() (addrs []string) {
 	return append(addrs, m.mu.memberAddrs...)
 }
 
-// applyLayoutLocked takes in what the node at the end of a link has told, unless it is a stranger.
+// applyLayoutLocked records the cluster layout that a node has reported and creates the link's route. It returns an
+// error if the node belongs to another cluster.
 func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout wire.Layout, reading time.Duration) error {
 	switch {
 	case m.opts.Cluster != "" && layout.Cluster != m.opts.Cluster:
@@ -191,8 +197,8 @@ func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout 
 	return nil
 }
 
-// collectAddrsLocked collects the addresses that the nodes tell of: they differ while the news of a new
-// one spreads. Old ones are kept as long as no node that answers is up to date.
+// collectAddrsLocked merges the member addresses reported by all connected nodes, which may differ while a change
+// propagates. It keeps the old addresses until some connected node is ready and up to date.
 func (m *memberTracker) collectAddrsLocked() {
 	var addrs, last []string
 	current := false
@@ -212,8 +218,8 @@ func (m *memberTracker) collectAddrsLocked() {
 	m.mu.memberAddrs = slices.DeleteFunc(slices.Compact(addrs), func(addr string) bool { return addr == "" })
 }
 
-// chooseDefaultNodeLocked picks the seed that is asked about the cluster: one that is ready, else a member,
-// else any. Among equals it is the one that answered first.
+// chooseDefaultNodeLocked picks the seed for status requests. It prefers a ready node, then a member, and then the
+// seed that responded first.
 func (m *memberTracker) chooseDefaultNodeLocked() {
 	rank := func(r *route) (n int) {
 		if r.Ready {
@@ -236,7 +242,7 @@ func (m *memberTracker) chooseDefaultNodeLocked() {
 	}
 }
 
-// awaitTable waits for a table that is good. With an error it gives the last one.
+// awaitTable waits for a routing table that satisfies accept. On error, it returns the latest table too.
 func (m *memberTracker) awaitTable(ctx context.Context, deadline time.Time, accept func(*routingTable) bool) (*routingTable, error) {
 	for {
 		t := m.table.Load()

@@ -17,22 +17,22 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// A Node is a handle for the calls that are about one node. The client must reach that node itself.
-// All but Status and AwaitSafeToStop are for administrators, and take as long as their context
+// A Node is a handle for calls that address one specific node, which the client must be able to reach directly. All
+// calls except Status and AwaitSafeToStop require administrator rights, and may run for as long as their context
 // allows.
 type Node struct {
 	c  *Client
 	id string
 }
 
-// Node gives the node with this id; "" is the seed that answered Dial first, unless another was
-// ready, or a member, and that one was not.
+// Node returns a handle for the node with the given ID. The empty ID selects the default node: the seed that Dial
+// chose by preferring a ready node, then a member, and then the first to respond.
 func (c *Client) Node(id string) Node { return Node{c, cmp.Or(id, c.members.table.Load().defaultNode)} }
 
-// ID is the node's id.
+// ID returns the node's ID.
 func (n Node) ID() string { return n.id }
 
-// Status gives the cluster as this node sees it: see [kvstore.DB.Status].
+// Status returns the state of the cluster as this node sees it. See [kvstore.DB.Status].
 func (n Node) Status(ctx context.Context) (kvstore.Status, error) {
 	var p wire.Reply
 	t, r, err := n.beginTask(ctx)
@@ -42,27 +42,27 @@ func (n Node) Status(ctx context.Context) (kvstore.Status, error) {
 	return decodeJSONReply[kvstore.Status](&p, err)
 }
 
-// Leave has the node hand its data over and go for good: see [kvstore.DB.Leave].
+// Leave makes the node hand its data over and leave the cluster permanently. See [kvstore.DB.Leave].
 func (n Node) Leave(ctx context.Context) error { return n.runToCompletion(ctx, wire.Leave, "") }
 
-// Checkpoint copies the node's data to a directory on its machine: see [kvstore.DB.Checkpoint].
+// Checkpoint copies the node's data to a directory on its machine. See [kvstore.DB.Checkpoint].
 func (n Node) Checkpoint(ctx context.Context, dir string) error {
 	return n.runToCompletion(ctx, wire.Checkpoint, dir)
 }
 
-// Backup is a Checkpoint that shares no file with the node: see [kvstore.DB.Backup].
+// Backup is like Checkpoint, but never shares files with the node. See [kvstore.DB.Backup].
 func (n Node) Backup(ctx context.Context, dir string) error {
 	return n.runToCompletion(ctx, wire.Backup, dir)
 }
 
-// BackupIncremental adds a backup to a directory on the node's machine, and keeps so many: see
-// [kvstore.DB.BackupIncremental].
+// BackupIncremental adds a backup to a directory on the node's machine; keep is the number of backups to retain.
+// See [kvstore.DB.BackupIncremental].
 func (n Node) BackupIncremental(ctx context.Context, dir string, keep int) (kvstore.BackupInfo, error) {
 	return n.requestIncrementalBackup(ctx, dir, strconv.Itoa(keep))
 }
 
-// PruneBackups removes the backups before a given one, but for so many: see [kvstore.DB.PruneBackups].
-// A node of a version that lacks this call answers with ErrInvalid.
+// PruneBackups deletes backups older than the given one; keep is the number to retain. A node too old to support it
+// returns ErrInvalid. See [kvstore.DB.PruneBackups].
 func (n Node) PruneBackups(ctx context.Context, backup string, keep int) (kvstore.BackupInfo, error) {
 	return n.requestIncrementalBackup(ctx, backup, wire.OnlyPrune+strconv.Itoa(keep))
 }
@@ -73,16 +73,16 @@ func (n Node) requestIncrementalBackup(ctx context.Context, dir, keep string) (k
 	return decodeJSONReply[kvstore.BackupInfo](&p, n.runLongOperation(ctx, q, &p, nil))
 }
 
-// Repair compares all that the node owns with the other owners: see [kvstore.DB.Repair].
+// Repair synchronizes the node's data with the other owners. See [kvstore.DB.Repair].
 func (n Node) Repair(ctx context.Context, opts ...kvstore.RepairOption) iter.Seq2[kvstore.Progress, error] {
-	call, _ := kvstore.CallOf(opts) // only a TTL can be wrong
+	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
 	return func(yield func(kvstore.Progress, error) bool) {
 		n.streamProgress(ctx, requestWithNodeIDs(wire.Repair, call.RepairWith), yield)
 	}
 }
 
-// ForceRecoverWithDataLoss makes the members that are left the cluster. ACKNOWLEDGED WRITES MAY BE
-// LOST: see [kvstore.DB.ForceRecoverWithDataLoss].
+// ForceRecoverWithDataLoss lets the surviving members continue as the cluster. ACKNOWLEDGED WRITES MAY BE LOST. See
+// [kvstore.DB.ForceRecoverWithDataLoss].
 func (n Node) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (kvstore.Recovery, error) {
 	var p wire.Reply
 	return decodeJSONReply[kvstore.Recovery](&p, n.runLongOperation(ctx, requestWithNodeIDs(wire.Recover, gone), &p, nil))
@@ -96,7 +96,8 @@ func requestWithNodeIDs(op wire.Op, nodes []string) wire.Request {
 	return q
 }
 
-// beginTask finds the node, and waits for the next attempt to connect if need be.
+// beginTask starts a task and returns a route to the node. If there is no route, it waits for the next connection
+// attempt.
 func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
 	if t, err = n.c.beginTask(ctx, "", "", coord.Default); err != nil {
 		return t, nil, err
@@ -114,19 +115,20 @@ func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
 	return t, nil, last.newUnreachableError(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s", n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
 }
 
-// runToCompletion waits for long work that tells of no steps.
+// runToCompletion runs a long operation that reports no progress.
 func (n Node) runToCompletion(ctx context.Context, op wire.Op, argument string) error {
 	return n.runLongOperation(ctx, wire.Request{Op: op, Entry: wire.Entry{Key: argument}}, &wire.Reply{}, nil)
 }
 
-// streamProgress yields the steps of long work, and then its error if it has one.
+// streamProgress runs a long operation and yields its progress, followed by its error, if any.
 func (n Node) streamProgress(ctx context.Context, q wire.Request, yield func(kvstore.Progress, error) bool) {
 	if err := n.runLongOperation(ctx, q, &wire.Reply{}, yield); err != nil {
 		yield(kvstore.Progress{}, err)
 	}
 }
 
-// runLongOperation asks for step after step, and leaves the last reply in p. yield may be nil.
+// runLongOperation sends q and polls the node until the operation ends, leaving the last reply in p. It passes
+// progress to yield, which may be nil.
 func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Reply, yield func(kvstore.Progress, error) bool) error {
 	t, r, err := n.beginTask(ctx)
 	if err != nil {
@@ -146,10 +148,11 @@ func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Repl
 	}
 }
 
-// AwaitSafeToStop returns nil when the node may be stopped: see [kvstore.DB.AwaitSafeToStop]. While
+// AwaitSafeToStop returns nil when the node may be stopped. See [kvstore.DB.AwaitSafeToStop]. While
 // the node does not answer, another member is asked about it.
 func (n Node) AwaitSafeToStop(ctx context.Context) error {
-	known := false // so that a node which has left is not taken for a wrong id
+	// known is set once the node has been seen, to distinguish a node that has since left from a mistyped ID.
+	known := false
 	return run.Poll(ctx, func() (waiting, failed error) {
 		s, err := n.Status(ctx)
 		if (errors.Is(err, errs.Invalid) && !known) || errs.Is(err, ErrDenied, errs.Closed) {

@@ -9,11 +9,12 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// An updateLimiter limits the Updates that wait for their key at a node, so that they leave room on the connection for
-// the one that has the key. One key gets at most half of the places, so that its backlog does not delay most others.
+// An updateLimiter limits the Updates that are queued for their key on a node. Otherwise they could fill the
+// connection and block the running Update that they are waiting for. One key gets at most half of the slots, so
+// that its backlog does not delay most other keys.
 type updateLimiter struct {
 	total   deadlineSemaphore
-	stripes [32]deadlineSemaphore // by the key's token
+	stripes [32]deadlineSemaphore // indexed by key hash
 }
 
 func newUpdateLimiter() *updateLimiter {
@@ -46,11 +47,12 @@ func (l *updateLimiter) release(key string) {
 	l.stripe(key).release()
 }
 
-// deadlineSemaphore is a semaphore whose waiters let newer ones go first once half of their time is gone. Otherwise every call of
-// an overloaded client would reach its node too late to finish.
+// A deadlineSemaphore is a semaphore whose waiters yield to newer waiters after half of their timeout. In strict
+// FIFO order, every call of an overloaded client would reach its node too late to finish.
 type deadlineSemaphore struct {
 	taken run.Semaphore
-	late  run.Semaphore // held by the one late call that waits among the others
+	// late lets only one of the waiters that have used half of their timeout rejoin the queue at a time.
+	late run.Semaphore
 }
 
 func newDeadlineSemaphore(n int) deadlineSemaphore {

@@ -16,42 +16,41 @@ import (
 
 const maxConnections = 64
 
-// Options are the settings of a client. The zero value of every field is its default, and Dial
-// works with nil.
+// Options configures a client. A zero field selects its default, and a nil *Options selects all defaults.
 type Options struct {
-	// Token is the nodes' ClientToken or AdminToken, or a token of one of their Grants. It is proved, never sent.
+	// Token is the nodes' ClientToken or AdminToken, or a token from one of their Grants. The client proves that it
+	// knows the token without sending it.
 	Token string
-	// TLS is needed if the nodes have it, with their authority as RootCAs. A certificate signed
-	// by one of their ClientCAs does in place of Token.
+	// TLS is required if the nodes use TLS. Set RootCAs to their CA. A client certificate signed by one of their
+	// ClientCAs can be used instead of Token.
 	TLS *tls.Config
-	// Cluster is the name that the cluster must have; default any. A client stays with the
-	// cluster that it met first.
+	// Cluster, if set, is the name that the cluster must have. In any case, a client only ever uses the first
+	// cluster that it connects to.
 	Cluster string
-	// DataCenter is the one whose nodes are preferred, and which LocalOne and LocalQuorum
-	// mean; default that of the seed which answers first.
+	// DataCenter is the client's data centre. Its nodes are preferred, and LocalOne and LocalQuorum refer to it.
+	// The default is the data centre of the first seed to respond.
 	DataCenter string
-	// Zone is the one whose nodes are preferred among a key's owners. Without it the client goes by the round
-	// trips that it measures, which tells zones apart if they are over a millisecond from each other.
+	// Zone makes the client prefer a key's owners in this zone. By default the client uses measured round-trip
+	// times, which distinguish zones that are more than a millisecond apart.
 	Zone string
-	// Read and Write are the levels of calls that name none; default those of the nodes. The
-	// read within an Update, or a change of a counter, set or map, is at the node's level.
+	// Read and Write are the consistency levels of calls that specify none. They default to the nodes' levels. Read
+	// does not affect the read inside an Update or inside a change of a counter, set or map.
 	Read, Write kvstore.Consistency
-	// Timeout caps Dial, every call with its retries, and each page of a scan; default 10 s. A
-	// context's deadline shortens it.
+	// Timeout limits Dial, each call including its retries, and each page of a scan, unless the context has an
+	// earlier deadline. The default is 10 s.
 	Timeout time.Duration
-	// Connections is the number of connections to each node, each for one slice of the token
-	// space; default 1, at most 64. More use more cores, and batch fewer calls into a write.
+	// Connections is the number of connections to each node, among which keys are divided by hash. The default is 1
+	// and the maximum 64. More connections can use more cores, but batch fewer calls into each socket write.
 	Connections int
-	// SeedsOnly keeps the client from dialing any other address, for seeds that are proxies
-	// or load balancers.
+	// SeedsOnly makes the client connect only to its seeds. Use it if the seeds are proxies or load balancers.
 	SeedsOnly bool
 
-	// Parts to plug in, for tests.
+	// Replaceable dependencies, for tests.
 
-	// Transport is that of the nodes, a transport.Stream or one of a transport.Network;
-	// default TCP.
+	// Transport must match the nodes' transport, and come from transport.Stream or a transport.Network. The default
+	// is TCP.
 	Transport transport.Transport
-	// Seed makes the client's random choices repeatable; 0 draws one.
+	// Seed makes the client's random choices repeatable. If it is 0, a random seed is used.
 	Seed uint64
 }
 
@@ -85,5 +84,5 @@ func (o *Options) validate(seeds []string) error {
 	return nil
 }
 
-// isDNSSeed reports whether the DNS has the addresses of a seed.
+// isDNSSeed reports whether seed is a "dns://" or "srv://" name rather than an address.
 func isDNSSeed(seed string) bool { return strings.Contains(seed, "://") }

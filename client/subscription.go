@@ -12,39 +12,42 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// maxSubscribeKeyBytes bounds the keys of one Subscribe, but for one more.
+// maxSubscribeKeyBytes limits the total size of the keys in one Subscribe request. The last key may exceed it.
 const maxSubscribeKeyBytes = 256 << 10
 
-// subscriptions are those of a client, one for each connection that carries watches.
+// subscriptions holds one subscription for each of the client's connections that carries watches.
 type subscriptions struct {
-	sync.Mutex // guards the subscriptions too
+	sync.Mutex // also guards each subscription's watches and steps
 	byPeer     map[*transport.Peer]*subscription
 }
 
-// A subscription has the watches of one connection. Its goroutine keeps a Listen pending, and
-// sends their steps, one Subscribe at a time so that they stay in order.
+// A subscription multiplexes all watches on one connection. Its goroutine keeps a Listen long poll pending for
+// updates. It also sends steps, which start, continue or end a watch, one Subscribe request at a time to keep them
+// in order.
 type subscription struct {
 	client     *Client
 	route      *route
 	number     uint64
 	stepQueued run.Signal
 
-	watches map[uint64]chan<- watchUpdate // capacity 1, which is all that the node may send
+	// watches maps watch IDs to their inboxes. Capacity 1 is enough, because the node sends one update per request.
+	watches map[uint64]chan<- watchUpdate
 	steps   []wire.Step
 
-	// done is closed when it has ended, with err. It had last heard from the node then.
+	// done is closed when the subscription ends. Other goroutines may read err and lastReplyAt only after that.
 	done        chan struct{}
 	err         error
 	lastReplyAt time.Time
 }
 
-// watchUpdate are those of a watch, with when the Listen was sent that brought them.
+// A watchUpdate is a node's message for one watch, with the time at which the Listen request that fetched it was
+// sent.
 type watchUpdate struct {
 	wire.News
 	requestedAt time.Time
 }
 
-// subscribe begins a watch over a route. Its news come to the inbox.
+// subscribe starts a watch on the node at r. Updates are delivered to inbox.
 func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- watchUpdate) (*subscription, error) {
 	if !c.life.Calls.Enter() {
 		return nil, errs.Closed
@@ -67,7 +70,7 @@ func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- watchUpdate) 
 	return s, nil
 }
 
-// queueStep asks for the next news of a watch, or ends it.
+// queueStep queues a request to fetch a watch's next update or to end the watch.
 func (s *subscription) queueStep(step wire.Step) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
@@ -86,16 +89,18 @@ func (s *subscription) run() {
 	}
 	s.client.subscriptions.Unlock()
 	close(s.done)
-	_, _ = sendAsync(s.route.peer, s.newSubscribeRequest(false, nil), run.Now().Add(heartbeatTimeout)) // else the node gives up by itself
+	// Unsubscribe. If this request is lost, the subscription times out on the node.
+	_, _ = sendAsync(s.route.peer, s.newSubscribeRequest(false, nil), run.Now().Add(heartbeatTimeout))
 }
 
 func (s *subscription) newSubscribeRequest(first bool, steps []wire.Step) *wire.Request {
 	return &wire.Request{Op: wire.Subscribe, Number: s.number, Entry: wire.Entry{Value: wire.AppendSteps(nil, first, steps)}}
 }
 
-// pollLoop goes on until a call fails, or no watch is left.
+// pollLoop sends queued steps and receives updates until a request fails or no watches remain.
 func (s *subscription) pollLoop() (err error) {
-	var subscribeReply, listenReply <-chan answer // nil unless that call is pending
+	// Each channel is nil unless its request is in flight.
+	var subscribeReply, listenReply <-chan answer
 	var asked time.Time
 	for begun := false; err == nil; {
 		if subscribeReply == nil {
@@ -130,7 +135,7 @@ func (s *subscription) pollLoop() (err error) {
 	return err
 }
 
-// sendAsync waits for room on the connection, as long as it would for an answer.
+// sendAsync sends q, retrying for up to heartbeatTimeout while the connection is busy.
 func (s *subscription) sendAsync(q *wire.Request) (<-chan answer, error) {
 	for until := run.Now().Add(heartbeatTimeout); ; {
 		answers, err := sendAsync(s.route.peer, q, run.Now().Add(heartbeatTimeout))
@@ -140,7 +145,8 @@ func (s *subscription) sendAsync(q *wire.Request) (<-chan answer, error) {
 	}
 }
 
-// takeSteps gives those of the next Subscribe. Without any watch left the subscription takes no more.
+// takeSteps dequeues the steps for the next Subscribe request. If no watches remain, it unregisters the
+// subscription so that no new watch can join it.
 func (s *subscription) takeSteps() (steps []wire.Step, hasWatches bool) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
@@ -169,7 +175,8 @@ func (s *subscription) deliverUpdates(a *answer, asked time.Time) error {
 		select {
 		case inbox <- watchUpdate{n, asked}:
 		default:
-			if inbox != nil { // it was not asked for
+			if inbox != nil {
+				// The inbox is full, so the node has sent an update that was not requested.
 				return wire.ErrMalformed
 			}
 		}

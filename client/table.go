@@ -18,30 +18,38 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A routingTable says where calls can go. It is immutable.
+// A routingTable is an immutable snapshot of the reachable nodes and of which keys they own.
 type routingTable struct {
-	epoch          uint64
-	ring           *ring.Ring // may be nil
-	zone           string     // the client's, if it was told
-	routes         []*route
-	byMember       [][]*route // by lane and index in the ring; nil where there is none
-	defaultNode    string     // the seed that is asked about the cluster
-	ready          bool       // some route is
-	readyChangedAt time.Time  // when ready last changed
-	allProbed      bool       // every address has answered or refused
-	addrErrors     []error    // why addresses have no route
-	replaced       chan struct{}
+	epoch  uint64
+	ring   *ring.Ring // may be nil
+	zone   string     // Options.Zone
+	routes []*route
+	// byMember is indexed by lane (connection number) and then by the member's index in ring. Unreachable members
+	// are nil.
+	byMember [][]*route
+	// defaultNode is the ID of the seed used for status requests.
+	defaultNode string
+	// ready reports whether any connected node is ready.
+	ready          bool
+	readyChangedAt time.Time
+	// allProbed reports whether every address has either responded or refused the connection.
+	allProbed bool
+	// addrErrors contains an error for each unreachable address.
+	addrErrors []error
+	// replaced is closed when a newer table is published.
+	replaced chan struct{}
 }
 
-// A route is a connection to a node that answers, with what that has told.
+// A route is a working connection to a node, with the cluster layout that the node last reported.
 type route struct {
 	wire.Layout
-	peer   *transport.Peer
-	mux    *transport.Mux // of the peer
-	lane   int
-	near   bool // it is in the client's data centre
+	peer *transport.Peer
+	mux  *transport.Mux // the Mux that owns peer
+	lane int
+	// near reports whether the node is in the client's data centre.
+	near   bool
 	clock  *nodeClock
-	health *nodeHealth // the same for all routes to a node
+	health *nodeHealth // shared by all routes to the node
 }
 
 func (m *memberTracker) buildTableLocked() *routingTable {
@@ -86,17 +94,22 @@ func (m *memberTracker) buildTableLocked() *routingTable {
 	return t
 }
 
-// A routeCriteria says what kind of node a request needs.
+// routeCriteria describes which nodes suit a request.
 type routeCriteria struct {
-	token           uint64
-	keyed           bool     // the token is that of a key
-	local           bool     // only the client's data centre will do
-	measuresLatency bool     // it is a Get, whose time says how quick a node is
-	bundled         bool     // it is one of many writes: see bundle.go
-	avoid           []string // nodes that have failed it, once for each time
+	token uint64
+	// keyed reports whether token is the hash of a key rather than a random number.
+	keyed bool
+	// local restricts the request to the client's data centre.
+	local bool
+	// measuresLatency is set for a Get, which can serve as a trial of a slow node.
+	measuresLatency bool
+	// bundled asks for the same owner that other in-flight writes use. See bundle.go.
+	bundled bool
+	// avoid lists the nodes on which the request has failed, once per failure.
+	avoid []string
 }
 
-// What speaks against a route. Each outweighs all before it.
+// These penalties add up to a route's cost. Each outweighs all smaller penalties combined.
 const (
 	costDistant = 1 << iota
 	costSlow
@@ -109,12 +122,15 @@ const (
 	costUnusable = costNotReady << 1
 )
 
-// chooseRoute gives the best route, or nil: that to the first of the nearest owners, if nothing speaks against it.
+// chooseRoute returns the route with the lowest cost, or nil if none is usable. Normally it leads to the first of
+// the key's nearest owners.
 func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, minCost int) {
 	minCost = costUnusable
 	consider := func(r *route, cost int) {
 		if r.ClusterID == "" && t.ring != nil {
-			return // it may join another cluster before the request arrives
+			// Skip a node that belongs to no cluster, because it could join a different one before the request
+			// arrives.
+			return
 		}
 		cost += r.cost(w, now)
 		if cost < minCost {
@@ -167,7 +183,7 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 	return best, minCost
 }
 
-// inZone reports whether a member is in the zone that the client was told as its own.
+// inZone reports whether a member is in the client's Options.Zone.
 func (t *routingTable) inZone(member int32) bool {
 	return t.zone != "" && t.ring.Nodes()[member].Zone == t.zone
 }
@@ -196,7 +212,7 @@ func (r *route) cost(w *routeCriteria, now instant) (cost int) {
 	return cost
 }
 
-// routeTo gives a route to a node, or nil.
+// routeTo returns a connected route to the named node, or nil.
 func (t *routingTable) routeTo(node string) *route {
 	if i := slices.IndexFunc(t.routes, func(r *route) bool { return r.Node == node && r.peer.Up() }); i >= 0 {
 		return t.routes[i]
@@ -204,7 +220,8 @@ func (t *routingTable) routeTo(node string) *route {
 	return nil
 }
 
-// newUnreachableError is the error of a call that found no route. ended is why it stopped waiting, or nil.
+// newUnreachableError returns the error for a call that found no route. The argument ended is the reason why the
+// call stopped waiting, or nil.
 func (t *routingTable) newUnreachableError(what string, ended error) error {
 	if ended == errs.Closed {
 		return ended
@@ -213,7 +230,8 @@ func (t *routingTable) newUnreachableError(what string, ended error) error {
 		if len(t.routes) == 0 && errs.Is(err, transport.ErrBadToken, transport.ErrNoClients) {
 			return fmt.Errorf("%w: %w", ErrDenied, err)
 		}
-		if len(t.routes) == 0 && errors.Is(err, ErrDenied) { // it was revoked, and is still connected
+		if len(t.routes) == 0 && errors.Is(err, ErrDenied) {
+			// The node is still connected, but has revoked the client's credentials.
 			return err
 		}
 	}
@@ -221,7 +239,7 @@ func (t *routingTable) newUnreachableError(what string, ended error) error {
 	return &unreachableError{"client: " + what + t.formatAddrErrors(), ended, replaced}
 }
 
-// formatAddrErrors tells why the first few addresses have no route.
+// formatAddrErrors describes why the first few unreachable addresses failed.
 func (t *routingTable) formatAddrErrors() string {
 	const maxListed = 5
 	var b strings.Builder
@@ -231,11 +249,12 @@ func (t *routingTable) formatAddrErrors() string {
 	return b.String()
 }
 
-// An unreachableError is an ErrUnavailable that does not speak of owners.
+// An unreachableError reports that the client reached no suitable node. It matches ErrUnavailable, but has its own
+// message.
 type unreachableError struct {
 	text  string
 	ended error
-	// replaced says that no node of the cluster answers, and one of another does, as after a restore.
+	// replaced reports that only nodes of a different cluster respond, as happens after a restore.
 	replaced bool
 }
 

@@ -17,31 +17,33 @@ import (
 )
 
 const (
-	// maxAttempts bounds how often a request is sent.
+	// maxAttempts limits how many times a request is sent.
 	maxAttempts = 6
-	// The pause before a retry begins with firstBackoff, and grows by backoffFactor.
+	// The delay before a retry starts at firstBackoff and is multiplied by backoffFactor each time.
 	firstBackoff, backoffFactor = 4 * time.Millisecond, 3
-	// outageGracePeriod is for how long after the last ready node has gone calls wait for another.
-	// From then on they fail at once.
+	// outageGracePeriod is how long after losing the last ready node calls still wait for one. Later calls fail
+	// immediately.
 	outageGracePeriod = 5 * time.Second
 )
 
 var errSilent = errors.New("it has stopped answering")
 
-// A task is a caller's call with all its attempts.
+// A task is the state of one API call across all its attempts.
 type task struct {
 	client *Client
 	routeCriteria
 	ctx      context.Context
 	deadline time.Time
-	name     string // as in QuorumError.Op; empty for a call about the cluster
-	key      string
-	level    coord.Level
-	// redirect says that the last attempt was no work for any node, or is lost with its node.
+	// name is the value for QuorumError.Op. It is empty for status and administration calls.
+	name  string
+	key   string
+	level coord.Level
+	// redirect reports that the last attempt never reached its node, or was lost with the connection. Retrying it
+	// adds no load, so it does not use the retry budget.
 	redirect bool
 }
 
-// beginTask starts a task. Without a key any node is as good as another.
+// beginTask starts a task. A task without a key gets a random token, which spreads such calls over the nodes.
 func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Level) (t task, err error) {
 	if ctx == nil {
 		return t, errNoContext
@@ -62,7 +64,7 @@ func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Le
 
 func isLocal(l coord.Level) bool { return l == coord.LocalOne || l == coord.LocalQuorum }
 
-// do carries out a call of one request.
+// do performs a call that consists of a single request, with retries.
 func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.Reply) error {
 	t, err := c.beginTask(ctx, name, q.Key, q.Level)
 	if err != nil {
@@ -84,7 +86,8 @@ func (t *task) addSession(q *wire.Request) {
 	}
 }
 
-// runWithRetries makes attempts at one node after the other, as long as they fail without an effect.
+// runWithRetries calls attempt with the best route, and retries, preferring other nodes, while attempts fail
+// without taking effect.
 func (t *task) runWithRetries(attempt func(*route) error) error {
 	t.client.count.calls.Add(1)
 	t.client.retries.creditCall()
@@ -116,18 +119,18 @@ func (t *task) runWithRetries(attempt func(*route) error) error {
 	}
 }
 
-// isTransient reports whether another node, or a later moment, may do better than one that gave err.
+// isTransient reports whether a request that failed with err might succeed later or on another node.
 func isTransient(err error) bool {
 	return err != nil && errs.Is(err, errs.Unavailable, errs.Overloaded, errs.NotReady, errs.ClockSkew, errs.Partial, errs.Timeout)
 }
 
-// isSafeToRetry reports whether a request that failed with err may be sent again.
+// isSafeToRetry reports whether err is transient, is not a timeout, and guarantees that the request had no effect.
 func isSafeToRetry(err error) bool {
 	return isTransient(err) && !errors.Is(err, errs.Timeout) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 }
 
-// awaitRoute chooses a node, and waits for one if all have gone just now. One that is not ready is the
-// last resort: it tells why, and may serve reads at One.
+// awaitRoute chooses a node, waiting for one at the start of an outage. As a last resort it returns a node that is
+// not ready, which can explain why and may still serve reads at One.
 func (t *task) awaitRoute() (*route, error) {
 	for {
 		last := t.client.members.table.Load()
@@ -140,7 +143,9 @@ func (t *task) awaitRoute() (*route, error) {
 		}
 		wait := outageGracePeriod - run.Since(last.readyChangedAt)
 		if last.ready {
-			wait = silentAfter // for the table to learn of a connection that is lost
+			// The table lists a ready node that cannot be used. Wait briefly in case a lost connection has not been
+			// noticed yet.
+			wait = silentAfter
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
 		_, err := t.client.members.awaitTable(t.ctx, until, func(next *routingTable) bool {
@@ -160,8 +165,8 @@ func (t *task) awaitRoute() (*route, error) {
 	}
 }
 
-// noReplyError is the error of a request that got no reply over r, which may be nil. unknown says that
-// it may have had its effect.
+// noReplyError returns the error for a request that got no reply over r, which may be nil. Set unknown if the
+// request may have taken effect.
 func (t *task) noReplyError(r *route, cause error, unknown bool) error {
 	kind := errs.Unavailable
 	switch remote, refused := errors.AsType[*transport.RemoteError](cause); {

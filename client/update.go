@@ -14,9 +14,9 @@ import (
 	"example.com/kvstore/internal/wire"
 )
 
-// Update lets fn make a new value of the key's present one: see [kvstore.DB.Update]. A node carries
-// it out and asks the client for each run of fn, so it takes two round trips. If that node goes
-// before anything was written, another one begins anew.
+// Update reads the key, calls fn to compute a new value, and writes that value. A node coordinates the Update while
+// fn runs in the client, so it takes two round trips. If the node fails before anything is written, the Update
+// restarts on another node. See [kvstore.DB.Update].
 func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
@@ -39,17 +39,20 @@ func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) (
 	return u.item, u.aborted
 }
 
+// An updateTask is the state of one call to Client.Update.
 type updateTask struct {
 	task
-	first   wire.Request
-	fn      func(kvstore.Item) ([]byte, error)
-	item    kvstore.Item // what was written, or else what fn saw last
-	aborted error        // by fn, which is no reason for a retry whatever it says
+	first wire.Request
+	fn    func(kvstore.Item) ([]byte, error)
+	// item is the written item or, until the write succeeds, the item last passed to fn.
+	item kvstore.Item
+	// aborted holds the error from fn. It is kept separately so that it never triggers a retry.
+	aborted error
 	watch   coord.Stopwatch
 }
 
-// blameSlowFunc has a failure point at fn, if that has taken the time. The failure need not be a timeout, since
-// the node gives the call up a little before the deadline.
+// blameSlowFunc rewrites err to say that the Update function was too slow, if that used up the time. The error need
+// not be a timeout, because the node gives up slightly before the deadline.
 func (u *updateTask) blameSlowFunc(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
 	slow := u.watch.Blame(u.deadline)
@@ -57,24 +60,27 @@ func (u *updateTask) blameSlowFunc(err error) error {
 		return err
 	}
 	told := *q
-	if errors.Is(q, errs.Timeout) { // The missing answer would point at the node.
+	if errors.Is(q, errs.Timeout) {
+		// Drop the per-replica details, which would wrongly blame the node.
 		told = kvstore.QuorumError{Op: q.Op, Key: q.Key, Level: q.Level}
 	}
 	return kvstore.NewQuorumError(told, q.Unwrap(), slow, kvstore.OutcomeOf(q))
 }
 
-// attempt has the conversation with one node.
+// attempt runs the whole Update through one node.
 func (u *updateTask) attempt(r *route) error {
 	if err := u.client.updateLimiter.acquire(u.ctx, u.key, u.deadline); err != nil {
 		return u.noReplyError(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
-		u.deadline = end // no other node would wait longer for fn
+		// Shorten the deadline for retries too, because no other node would wait longer for fn.
+		u.deadline = end
 	}
 	u.first.Number = u.client.conversations.Add(1)
 	next := wire.Request{Op: wire.Next, Number: u.first.Number}
 	over := false
-	defer func() { // also when fn panics
+	// Release the key on the node even if fn panics.
+	defer func() {
 		if !over {
 			stopConversation(r, next.Number)
 		}
@@ -82,7 +88,7 @@ func (u *updateTask) attempt(r *route) error {
 	var p wire.Reply
 	err := u.exchange(r, &u.first, &p)
 	u.client.updateLimiter.release(u.key)
-	// Once the node has had a value, only its last reply can say that nothing was stored.
+	// Once a value has been sent, only the node's final reply can prove that nothing was stored.
 	for hadValue := false; err == nil && p.More; {
 		u.item = itemFromWire(u.key, &p.Item)
 		began := run.Now()
@@ -98,7 +104,8 @@ func (u *updateTask) attempt(r *route) error {
 			err = u.reportFuncError(r, declined, hadValue, &p)
 			continue
 		}
-		// 0.2.0 would take a delete for an empty value, but refuses a message with KeepTTL.
+		// Version 0.2.0 would store a delete as an empty value. Setting KeepTTL makes it reject the request
+		// instead.
 		next.Value = value
 		next.Delete = deletes
 		next.KeepTTL = deletes
@@ -112,7 +119,8 @@ func (u *updateTask) attempt(r *route) error {
 	}
 	over = p.Number == next.Number
 	if err == nil && u.aborted == nil {
-		if len(p.Body) == 0 { // else it is that of an earlier run which has taken effect
+		if len(p.Body) == 0 {
+			// An empty body means that the last value sent was stored. Otherwise the reply contains the stored value.
 			p.Item.Value = bytes.Clone(next.Value)
 		}
 		u.item = itemFromWire(u.key, &p.Item)
@@ -120,18 +128,21 @@ func (u *updateTask) attempt(r *route) error {
 	return err
 }
 
-// reportFuncError tells the node that fn has given an error in the place of a value. That error is the call's only once
-// the node has made sure of what fn saw, which may be a write that is yet to fail. Otherwise p asks for another run.
+// reportFuncError tells the node that the Update function returned an error. The function may have seen an
+// uncommitted write, so the node first verifies the value. If the key holds something else, p requests another run.
 func (u *updateTask) reportFuncError(r *route, reason error, hadValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.first.Number}
-	q.IfUnchanged = r.Watches // 0.2.0 would take it for malformed
+	// Ask for verification only from nodes newer than 0.2.0, which would reject the flag as malformed.
+	q.IfUnchanged = r.Watches
 	err := u.exchange(r, &q, p)
 	switch last, isAbort := err.(coord.Abort); {
-	case isAbort && !isTransient(last.Err): // else the node has given the call up for a reason of its own
+	case isAbort && !isTransient(last.Err):
+		// The node confirmed the abort. A transient error would mean that it gave up for its own reasons.
 		u.aborted = coord.Abort{Err: reason, Unknown: hadValue && last.Unknown}
 	case err != nil && hadValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
-	case errors.Is(err, context.Canceled) && p.Number == q.Number: // versions up to 0.3.0 cancel the call at any Stop
+	case errors.Is(err, context.Canceled) && p.Number == q.Number:
+		// Versions up to 0.3.0 cancel the call on any Stop.
 		u.aborted = coord.Abort{Err: reason, Unknown: hadValue}
 	default:
 		return err
@@ -139,7 +150,8 @@ func (u *updateTask) reportFuncError(r *route, reason error, hadValue bool, p *w
 	return nil
 }
 
-// stopConversation ends a conversation without waiting. A node that does not hear of it gives up by itself.
+// stopConversation cancels a multi-step request without waiting for a reply. If the message is lost, the request
+// times out on the node.
 func stopConversation(r *route, conversation uint64) {
 	_, _ = sendAsync(r.peer, &wire.Request{Op: wire.Stop, Number: conversation}, run.Now().Add(heartbeatTimeout))
 }

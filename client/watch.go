@@ -22,8 +22,8 @@ import (
 
 var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, which has no watches; upgrade one of them", errs.Unavailable)
 
-// Watch follows a key, a group or a prefix: see [kvstore.DB.Watch]. One node does that for the
-// client. If it goes, or has no proof, another takes over, and the caller is told only what differs.
+// Watch follows a key, a group or a prefix. One node runs the watch for the client. If that node fails or becomes
+// stale, another node takes over, and only the differences are reported. See [kvstore.DB.Watch].
 func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Seq2[kvstore.Event, error] {
 	call, bad := kvstore.CallOf(opts)
 	return func(yield func(kvstore.Event, error) bool) {
@@ -41,13 +41,13 @@ func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Se
 	}
 }
 
-// errCallerStopped says that the caller has left the loop.
+// errCallerStopped signals that the caller has broken out of the Watch loop.
 var errCallerStopped = errors.New("kvstore: the caller has ended the watch")
 
-// noItem stands for the item of a key that has left no trace.
+// noItem is the empty item used for a key that has neither a value nor a tombstone.
 var noItem wire.Item
 
-// A watcher is one run of a caller's loop, at one node after the other.
+// A watcher is the state of one Watch loop, which may fail over between nodes.
 type watcher struct {
 	client *Client
 	routeCriteria
@@ -56,10 +56,13 @@ type watcher struct {
 	begin  wire.Step
 	teller *watch.Teller[*wire.Item]
 
-	asOf               time.Time
-	current, stale     bool // the last that the caller was told of this is CaughtUp, or Stale
-	staleNeedsOperator bool // that Stale had a cause which does not pass by itself
-	// unconfirmedSince is since when no node has vouched for the watch, or zero. trouble says why.
+	asOf time.Time
+	// current is set if the last status event sent to the caller was CaughtUp, and stale if it was Stale.
+	current, stale bool
+	// staleNeedsOperator is set if the last Stale event had a cause that only an operator can fix.
+	staleNeedsOperator bool
+	// unconfirmedSince is the time since which no node has confirmed that the watch is current, or zero. The reason
+	// is in lastErr.
 	unconfirmedSince time.Time
 	lastErr          error
 }
@@ -74,20 +77,22 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 		return err
 	}
 	if call.Level == kvstore.Default && w.client.opts.Read != kvstore.Default {
-		w.begin.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt) // only a named one is refused
+		// LevelOf cannot fail here, because it rejects only explicit levels.
+		w.begin.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
 	}
 	w.local = isLocal(w.begin.Level)
 	w.keyed = true
 	if _, ofGroup := group.ParsePrefix(call.Prefix); ofGroup {
 		w.token, _ = group.TokenRange(call.Prefix)
 	} else {
-		w.token = ring.Token(w.begin.Key) // so that a node shares its feed among all clients
+		// All clients that watch the same keys pick the same node, which can then share the work.
+		w.token = ring.Token(w.begin.Key)
 	}
 	w.teller, err = watch.NewTeller[*wire.Item](w.begin.Filter, string(call.WatchCursor))
 	return err
 }
 
-// runWithFailover goes from node to node until the watch has ended.
+// runWithFailover runs the watch until it ends, switching nodes after each failure.
 func (w *watcher) runWithFailover() error {
 	for pause := firstBackoff; ; pause = min(backoffFactor*pause, maxRedialBackoff) {
 		if r := w.chooseRoute(); r != nil {
@@ -106,7 +111,8 @@ func (w *watcher) runWithFailover() error {
 	}
 }
 
-// chooseRoute gives the best route that has not been tried since all were, or nil.
+// chooseRoute returns the best route that supports watches, or nil. It prefers untried nodes, and starts over once
+// all have been tried.
 func (w *watcher) chooseRoute() *route {
 	t := w.client.members.table.Load()
 	if !w.hasUntriedNode(t) {
@@ -136,7 +142,7 @@ func (w *watcher) hasUntriedNode(t *routingTable) bool {
 	})
 }
 
-// watchAtNode tells the news of one node. It gives nil when another one is to be tried.
+// watchAtNode runs the watch on one node and yields its events. It returns nil if another node should be tried.
 func (w *watcher) watchAtNode(r *route) error {
 	w.begin.Watch = w.client.conversations.Add(1)
 	began := run.Now()
@@ -148,7 +154,8 @@ func (w *watcher) watchAtNode(r *route) error {
 	defer s.queueStep(wire.Step{Watch: w.begin.Watch, End: true})
 	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
 	var states []*watch.State[*wire.Item]
-	inParts := w.teller.Blank() // then the first state is told as it arrives
+	// If the caller has no earlier state to compare with, the initial snapshot is yielded as it arrives.
+	inParts := w.teller.Blank()
 	for {
 		n, ok, err := w.awaitUpdate(inbox, s.done, nil)
 		switch {
@@ -161,7 +168,8 @@ func (w *watcher) watchAtNode(r *route) error {
 		case n.Err != nil && !n.Stale:
 			return errorFromWire(w.begin.Key, n.Err)
 		}
-		if n.More { // the node prepares the next part while the caller takes this one
+		if n.More {
+			// Request the next part now, so that the node prepares it while the caller processes this one.
 			s.queueStep(wire.Step{Watch: w.begin.Watch})
 		}
 		states = appendStates(states, n.States)
@@ -173,7 +181,9 @@ func (w *watcher) watchAtNode(r *route) error {
 			}
 			states = nil
 		}
-		if w.asOf.IsZero() && !n.Stale { // the first state is on its way, however large it is
+		if w.asOf.IsZero() && !n.Stale {
+			// The initial snapshot is still arriving. Restart the timer so that a large snapshot does not make the
+			// watch Stale.
 			w.unconfirmedSince = run.Now()
 		}
 		if n.Stale && w.hasOtherNode(r) {
@@ -186,7 +196,7 @@ func (w *watcher) watchAtNode(r *route) error {
 	}
 }
 
-// appendStates appends states in the form that a teller takes. They point to the items that were received.
+// appendStates converts received key states to the form that watch.Teller takes. The results point into received.
 func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watch.State[*wire.Item] {
 	all = slices.Grow(all, len(received))
 	made := make([]watch.State[*wire.Item], len(received))
@@ -198,7 +208,7 @@ func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watc
 	return all
 }
 
-// hasOtherNode reports whether there is another node to try.
+// hasOtherNode reports whether a node other than r's could serve the watch.
 func (w *watcher) hasOtherNode(r *route) bool {
 	return slices.ContainsFunc(w.client.members.table.Load().routes, func(other *route) bool {
 		return other.Node != r.Node && other.Watches && other.Ready && (other.near || !w.local)
@@ -211,11 +221,13 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 	}
 }
 
-// applyUpdate makes the caller's news of a node's. The first proof of a node that has taken over is none.
+// applyUpdate records a node's update and returns what to report to the caller. It suppresses a repeated CaughtUp,
+// such as after a failover, unless the caller asked for heartbeats.
 func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.News[*wire.Item] {
 	told := watch.News[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
-		// The node got the Listen after it was sent, and proves nothing before its watch began.
+		// n.AsOf is relative to the arrival of the Listen request, so adding it to the send time gives a safe lower
+		// bound. The start of the watch on this node is another lower bound.
 		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
 		told.CaughtUp = !w.current || w.begin.Heartbeat
 		w.current = true
@@ -233,8 +245,8 @@ func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item],
 	return told
 }
 
-// needsOperator reports whether a watch that has this trouble will stay stale until somebody acts. It keeps trying
-// all the same, since the act may be at the nodes.
+// needsOperator reports whether err keeps a watch stale until an operator acts. The watch still retries, because
+// the fix may be made on the nodes.
 func needsOperator(err error) bool { return errs.Is(err, ErrDenied, errs.Replaced) }
 
 func laterTime(a, b time.Time) time.Time {
@@ -258,8 +270,9 @@ func (w *watcher) yieldEvents(n watch.News[*wire.Item]) error {
 	return nil
 }
 
-// awaitUpdate is ok for news, and not if a subscription or a pause is over. Meanwhile it tells the caller
-// when no node has vouched for the watch for too long, and once more when it finds that waiting will not help.
+// awaitUpdate returns the next update from inbox, or ok = false when the subscription or the pause ends. While
+// waiting, it yields Stale if the watch has been unconfirmed for too long, and again if the cause turns out to need
+// an operator.
 func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, over <-chan struct{}, pause <-chan time.Time) (n watchUpdate, ok bool, err error) {
 	for err == nil {
 		if w.client.life.Stopped() {
