@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A base is renewed when the uploads that a new base would replace cost more to read than the base plus slackBytes.
-// The cost of an upload is its size plus requestBytes.
+// A new base backup is due when the log segments and patches that it would replace cost more to read than the base
+// itself, plus slackBytes. The cost of reading an upload is its size plus requestBytes.
 const (
 	slackBytes   = 8 << 20
 	requestBytes = 64 << 10
@@ -14,24 +14,27 @@ const (
 
 // A BackupStatus describes a partition's newest base backup. An owner uses it to decide what to upload.
 type BackupStatus struct {
-	// HasBase is set if there is a base on which tails can be replayed. Horizon is the base's horizon.
+	// HasBase is set if there is a base backup on which log segments can be replayed.
 	HasBase bool
+	// Horizon is the timestamp up to which the base backup contains every write.
 	Horizon uint64
 	// Uploaded is set if an owner has uploaded the base. It is false if the base is only the cluster's initial
 	// state.
 	Uploaded bool
-	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Their uploads from earlier
-	// epochs do not add coverage.
+	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Data that they uploaded in
+	// earlier epochs does not help to make new times restorable.
 	OwnersSinceEpoch uint64
 	// Recovering is set during a forced recovery. A base made before the recovery ends would be unusable.
 	Recovering bool
-	// Outdated is set if a new base is due, because the current base is smaller than its tails, too old, or
-	// encrypted with a former key.
+	// Outdated is set if a new base backup is due, because the current base is too old, is encrypted with a former
+	// key, or is smaller than the log to replay on top of it.
 	Outdated bool
-	// Stale is set if the base is so old that a new base will be due once the horizon advances.
+	// Stale is set if the base backup is older than the retention period, and should be replaced as soon as the
+	// partition's tombstone GC horizon advances.
 	Stale bool
-	// Suspect is set if the base and its tails may differ from the owners' data, so that a new base is due whatever
-	// the horizon. This happens after a partial restore, or if version 0.4.0 has written tails since the base.
+	// Suspect is set if the archived data may differ from the owners' data, so that a new base backup is due
+	// immediately. This happens after a partial restore, or if version 0.4.0 has uploaded log segments since the
+	// base.
 	Suspect bool
 }
 
@@ -73,7 +76,8 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 		n.Suspect = b.upload.From <= c.history.holesUntil
 	}
 
-	// A tail contains all of a node's partitions, so scale the base's size to that number of partitions.
+	// A log segment contains writes to all of a node's partitions. To compare sizes, scale the base backup to the
+	// same number of partitions.
 	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
 	p := c.planFromBase(b, token, never)
@@ -94,8 +98,8 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Tails cannot be pruned until a base's horizon passes them. Until then they retain deleted values and may
-	// require an old encryption key.
+	// Log segments cannot be pruned until a newer base backup contains all their writes. Until then they retain
+	// deleted values and may require an old encryption key.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
 		return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)
 	})
@@ -104,7 +108,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	return n
 }
 
-// CountingOwners returns the UIDs of the owners of partition p whose data is fully archived, from the newest base
+// CaughtUpOwners returns the UIDs of the owners of partition p whose data is fully archived, from the newest base
 // up to their newest tail. Only these owners count towards the read quorum that covers new times.
 func (h *History) CountingOwners(p int) []uint64 {
 	bases := h.classOf[p].bases

@@ -99,7 +99,7 @@ var (
 )
 
 // requestWithRetries repeats call until it succeeds or t.tries are used up. A timeout caused by a slow link does
-// not use up a try, unless the call borrows its caller's buffer.
+// not use up a try, unless t.borrowsBuffer is set.
 func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	var lastErr error
 	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {
@@ -254,9 +254,9 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 	return all, nil
 }
 
-// probeListingEnd returns a name at which a listing can stop, or "" if it finds none. If last names a tail, it
-// checks that no object sorts after a tail that ends the duration within later. Without this, a listing would never
-// reach an empty page while tails arrive faster than the bucket answers.
+// probeListingEnd returns a name at which a listing can stop, or "" if it finds none. Without such a limit, a
+// listing would never end while log segments arrive faster than the bucket lists them. The candidate is the name of
+// a log segment that ends lookahead after lastName. It is returned if no object sorts after it yet.
 func (r *Remote) probeListingEnd(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != Tail {

@@ -54,7 +54,8 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 	}
 }
 
-// RefreshFor is like Refresh, but if the time at has only just passed, it waits for the tails that cover it.
+// RefreshUntilCovered is like Refresh, but if the given time is very recent, it waits briefly for the uploads that
+// make that time restorable.
 func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
 	const poll = 250 * time.Millisecond
 	for began := run.Now(); ; {
@@ -77,7 +78,7 @@ func (c *Catalog) MaxTailInterval() time.Duration {
 	return 4*time.Duration(every)*time.Millisecond + time.Second
 }
 
-// RefreshWithout is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
+// RefreshExcludingDefect is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
 // that compaction or pruning has merely deleted the upload.
 func (c *Catalog) RefreshWithout(ctx context.Context, f *Defect) (*Catalog, error) {
 	next := *c
@@ -151,7 +152,7 @@ func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error)
 // IsEmpty reports whether the bucket contained no archive objects.
 func (c *Catalog) IsEmpty() bool { return len(c.listed) == 0 }
 
-// Has reports whether the bucket's listing contained the object n.
+// HasObject reports whether the bucket's listing contained the object n.
 func (c *Catalog) Has(n Name) bool { return c.listed[n] }
 
 // HasCluster reports whether the bucket contained an upload of the given cluster.
@@ -159,7 +160,7 @@ func (c *Catalog) HasCluster(cluster string) bool {
 	return c.Newest(func(n Name) bool { return n.Cluster == cluster }).Cluster != ""
 }
 
-// Newest returns the name of the latest upload that matches, or the zero Name.
+// NewestUpload returns the name of the latest upload that matches, or the zero Name.
 func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
 	for _, n := range c.headNames() {
 		if n.Through >= newest.Through && matches(n) {
@@ -263,7 +264,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 		return cmp.Or(a.Origin.Generation-b.Origin.Generation, cmp.Compare(a.Cluster, b.Cluster))
 	})
 	for _, h := range c.Histories {
-		// The sort puts a parent cluster before the clusters restored from it, so its coverage is computed first.
+		// The sort puts a parent cluster before the clusters restored from it, so the parent's restorable times are
+		// already known.
 		parent := c.History(h.Origin.Cluster)
 		continuesParent := parent != nil && h.Origin.Generation > 0
 		if continuesParent && parent.Covered.latestUpTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.contains(h.Origin.Reached) {
@@ -293,8 +295,9 @@ func (c *Catalog) addMissingUploads(absent []*Defect) {
 	}
 }
 
-// IsHarmless reports whether a defect needs no action: the object is gone, and all the times that it would help to
-// restore are covered without it. A tail helps with its own time span, and a base or patch with all later times.
+// IsHarmless reports whether a defect needs no action, because the object is gone and every time that it would help
+// to restore is restorable without it. For a log segment these are the times that it spans. For a base or patch
+// they are all later times.
 func (c *Catalog) IsHarmless(f *Defect) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {

@@ -26,19 +26,22 @@ func (c *tailChain) epochEntryTime(epoch uint64) int64 {
 	return never
 }
 
-// spansUpload reports whether the node read the given base or patch during the chain and in the interval t. If so,
-// the chain contains the writes that came too late for that upload.
+// spansUpload reports whether the node took the given base or incremental backup while this chain of log segments
+// was running, and within the ownership interval t. If so, the chain contains the writes that came too late for
+// that backup.
 func (c *tailChain) spansUpload(upload *Upload, t *ownershipInterval) bool {
 	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
 	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
 }
 
-// reachesGapOf reports whether the chain includes the start of the gap that the patch fills.
+// reachesGapOf reports whether this chain of log segments extends to the time at which the given incremental backup
+// takes over.
 func (c *tailChain) reachesGapOf(patch *Upload) bool {
 	return c.first.Stream == patch.GapStream && c.first.From <= patch.GapFrom && patch.GapFrom <= c.last.Through
 }
 
-// A afterLastTailAssumption says for how long after its last tail a node is assumed to have logged no writes.
+// An afterLastTailAssumption says for how long after its last uploaded log segment a node is assumed to have had no
+// writes.
 type afterLastTailAssumption int
 
 const (
@@ -62,13 +65,15 @@ func (h *History) chainEndTime(ch *tailChain, assumed afterLastTailAssumption) i
 	return last.Through
 }
 
-// chainStartTimes holds the times from which a chain provides everything that its node held, and everything that
-// the node logged in an ownership interval. Either time may be never.
+// chainStartTimes records from when a chain of log segments completes a node's archived data. From the time held,
+// the archive has all data that the node stored. From the time logged, it has at least the writes that the node
+// received in one ownership interval. A time that is not reached has the value never.
 type chainStartTimes struct{ held, logged int64 }
 
-// timesArchivedBy returns two sets of times for one owner. At the times in held, the archive contains everything
-// that the owner held above the base's horizon. At the times in logged, it contains at least everything that the
-// owner had logged in the interval t. logged includes held.
+// timesArchivedBy returns the times at which one owner's data is fully archived, on top of the base backup b:
+//   - held: the archive has every record newer than b's horizon that the owner stored.
+//   - logged: the archive has at least the writes that the owner received during the ownership interval t. This is
+//     a superset of held.
 func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption) (held, logged Spans) {
 	var starts []chainStartTimes // one for each chain visited so far
 	wasInInterval := false
@@ -102,12 +107,13 @@ func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *ba
 	return held, logged
 }
 
-// heldDataArchivedSince returns the time from which a chain, together with the bases and patches made during it,
-// contains everything that its node held above the base's horizon. It returns never if there is no such time.
+// heldDataArchivedSince returns the time from which the archive has all of a node's records that are newer than b's
+// horizon. It considers one chain of log segments, and the backups taken during that chain. If there is no such
+// time, it returns the constant never.
 func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// No record is logged before its timestamp. So a chain that entered the interval before the horizon contains
-	// every record above the horizon.
+	// No record is logged before its timestamp. So if the chain was already recording this interval before the
+	// base's horizon, it contains every record that is newer than that horizon.
 	if ch.epochEntryTime(t.first) < Millis(b.horizon) {
 		since = ch.first.From
 	}
@@ -129,9 +135,9 @@ func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterv
 	return since
 }
 
-// applyBridgingPatches lets ch inherit the start times of an earlier chain, as of the end of a patch that bridges
-// the gap between the two. earlier holds the start times of the node's previous chains. The times within the gap
-// still cannot be restored:
+// applyBridgingPatches treats ch as the continuation of an earlier chain of log segments if a patch (incremental
+// backup) fills the gap between them. The slice earlier holds the start times of the node's previous chains. Times
+// before the end of the patch still cannot be restored from ch:
 //
 //  1. A's tails reach to 20. A logs a write at 25, overwrites it at 28, and crashes.
 //  2. At 40 A uploads a patch of what it holds above the horizons that it had at 20 (rule: archive-hold).

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// verifyPages reads every page of an upload, starting at firstPart. The head counts as the last part. After each
-// page it calls read with the page's part number.
+// verifyPages reads every page of an upload, starting at firstPart. The head object counts as the last part. After
+// each page it calls onPage with the page's part number.
 func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
 	f := r.newFetchGroup(ctx)
 	defer f.Close()

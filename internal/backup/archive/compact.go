@@ -13,18 +13,19 @@ import (
 const (
 	// TailsPerCompaction is the number of tails of one level that are compacted into one tail of the next level.
 	TailsPerCompaction = 16
-	// maxCompactionBytes limits the total input of a tail compaction, and compactionReadAheadBytes limits how much
-	// it prefetches.
-	maxCompactionBytes       = 1 << 30
+	// maxCompactionBytes limits the total size of the log segments that are compacted into one.
+	maxCompactionBytes = 1 << 30
+	// compactionReadAheadBytes limits how much of its input a compaction prefetches.
 	compactionReadAheadBytes = 4 << 20
 )
 
-// GracePeriod returns how much longer than keep the archive retains history. It also limits the time span of a
-// compacted tail, so that the tail can be pruned on schedule.
+// GracePeriod returns how long history is kept beyond the given retention period. It also limits the time span of a
+// compacted log segment, so that the segment can be pruned on schedule.
 func GracePeriod(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
 
-// NextTailsToCompact chooses consecutive tails of one stream to compact, or returns nil. If the stream has ended,
-// no more tails will come, so tails of different levels may be combined.
+// NextTailsToCompact chooses consecutive tails (log segments) of one node to compact, or returns nil. It normally
+// combines only tails of the same compaction level. If ended is true, no more tails will follow, so levels may be
+// mixed.
 func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
 		n := 0

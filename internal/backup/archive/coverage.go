@@ -24,8 +24,8 @@ import (
 //	a read quorum has archived what it had logged by T, and no write of the earlier intervals is missing.
 //
 // A base is complete at T if that is true of the interval in force at T. The base covers T if it had also been read
-// by then. A time is covered for the cluster if each partition has a base that covers it. An owner counts for a
-// base if its next tails will help to extend the base's complete times.
+// by then. A time is covered for the cluster if each partition has a base that covers it. An owner is caught up,
+// and counts for a base, if its next tails will help to extend the base's complete times.
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
@@ -45,14 +45,14 @@ import (
 //     archiver).
 //   - All partitions of a class have the same coverage. So History.partitionSignature must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
-//   - From History.LastChange on, a time is covered once a read quorum of the counting owners has archived it. The
+//   - From History.LastChange on, a time is covered once a read quorum of the caught-up owners has archived it. The
 //     status relies on this, because it reads no objects.
 //
 // invariants.go checks the first invariant and the last two. In the examples in these files, A, B and C are a
 // partition's owners.
 
-// A partitionClass is a set of partitions that have had the same owners, bases and patches, and so have the same
-// coverage.
+// A partitionClass is a set of partitions that have had the same owners and appear in the same backups. They can
+// all be restored to the same times, so these times are computed once per class.
 type partitionClass struct {
 	history *History
 	// partition is the first partition of the class. It represents all the others.
@@ -66,7 +66,7 @@ type partitionClass struct {
 	covered, coveredIfIdle Spans
 }
 
-// A baseBackup is a snapshot of a class's partitions, on top of which tails can be replayed.
+// A baseBackup is a full snapshot of some partitions, on top of which log segments can be replayed.
 type baseBackup struct {
 	// upload is nil for the cluster's initial state, which is either empty or restored from its parent cluster.
 	upload *Upload
@@ -76,15 +76,16 @@ type baseBackup struct {
 	// finished.
 	epoch uint64
 	ended int64
-	// complete holds the times at which the base and the uploads above its horizon contain every acknowledged
-	// write. covered is the subset that can be restored from this base (see dropTimesBeforeSnapshot).
+	// complete holds the times at which this base and the later uploads contain every acknowledged write. covered
+	// holds the times that can actually be restored, which excludes those before the snapshot was taken.
 	complete, covered Spans
-	// caughtUpOwners lists the UIDs of the current owners whose next tails will extend the times in complete.
+	// caughtUpOwners lists the UIDs of the current owners whose data is fully archived, from this base up to their
+	// newest log segment.
 	caughtUpOwners []uint64
 }
 
-// newClass computes the coverage of partition p. placements lists the placement numbers that tails refer to, in
-// ascending order.
+// newClass computes the times to which partition p can be restored. placements lists, in ascending order, the
+// numbers of the archived ownership assignments.
 func (h *History) newClass(p int, placements []uint64) *partitionClass {
 	c := &partitionClass{history: h, partition: p}
 	for _, number := range placements {
@@ -134,8 +135,8 @@ func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 	return times.Since(b.ended)
 }
 
-// computeCompleteTimes returns the times at which b and the uploads above its horizon contain every acknowledged
-// write. It also returns the owners whose next tails will extend these times.
+// computeCompleteTimes returns the times at which the base backup b and the later uploads contain every
+// acknowledged write. It also returns the owners whose next log segments will extend these times.
 func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTailAssumption) (complete Spans, counting []uint64) {
 	if b.upload == nil {
 		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
@@ -168,8 +169,8 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTa
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.timesArchivedByOwners(t, b, assumed)
-		// The earlier intervals are fully archived once a quorum's chains extend past their end, which makes
-		// noneMissing open-ended. Each iteration overwrites counting, so the last interval's owners are returned.
+		// noneMissing extends to infinity once a read quorum has archived the earlier intervals to their end. Each
+		// iteration overwrites the variable counting, so the function returns the owners of the last interval.
 		hasEarlierIntervals := noneMissing.contains(never)
 		counting = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
@@ -209,8 +210,8 @@ func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[i
 	return uids
 }
 
-// timesWithReadQuorum returns the times that ofOwner lists for a read quorum of the owners in r, both overall and
-// in each data centre. Fewer owners may all have missed a write:
+// timesWithReadQuorum returns the times that timesByOwner lists for a read quorum of the owners in r, both overall
+// and in each data centre. Fewer owners may all have missed a write:
 //
 //  1. A and B acknowledge a write, which C misses.
 //  2. C uploads a tail that ends after the write, and does not have it.

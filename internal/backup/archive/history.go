@@ -59,9 +59,9 @@ func appendMarkers(marks, next []EpochMarker) []EpochMarker {
 	return marks
 }
 
-// A missingPlacement records that, up to the time until, a tail refers to a placement that is not in the bucket.
-// This is not a defect if pruning has passed that time, because a compaction or a late upload can bring back the
-// epoch markers of pruned tails.
+// A missingPlacement records that a log segment refers to a placement (ownership assignment) that is not in the
+// bucket. The field until is the last time for which the placement is needed. If that time has been pruned, nothing
+// is wrong, because a late compaction or upload can reintroduce references to pruned placements.
 type missingPlacement struct {
 	*Defect
 	until, keep int64
@@ -97,8 +97,9 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// markersWithPlacement returns a tail's epoch markers that follow the last marker whose placement is missing. It
-// records that placement in h.missingPlacements.
+// markersWithPlacement returns the usable epoch markers of a log segment. If a marker refers to a placement
+// (ownership assignment) that is not in the bucket, that marker and all earlier ones are dropped, and the placement
+// is added to h.missingPlacements.
 func (h *History) markersWithPlacement(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
@@ -117,8 +118,8 @@ func (h *History) markersWithPlacement(u *Upload) []EpochMarker {
 	return u.Marks
 }
 
-// addTail adds a tail to its node's chains. It ignores the tail's epochs up to the last one whose placement is
-// missing.
+// addTail appends a log segment to the gapless chain that it continues, or starts a new chain. It uses only the
+// epochs that markersWithPlacement accepts.
 func (h *History) addTail(u *Upload) {
 	marks := h.markersWithPlacement(u)
 	if len(marks) == 0 || h.Epoch == nil {
@@ -237,7 +238,8 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 	return defects
 }
 
-// LeadsTo reports whether the epoch e can be a descendant of every placement in the history.
+// IsConsistentWithEpoch reports whether e can follow all archived ownership assignments. It is false if the cluster
+// was rolled back to before a change of owners.
 func (h *History) LeadsTo(e *topology.Epoch) bool {
 	owners := func(e *topology.Epoch, p int) (sum uint64) {
 		for _, i := range e.Ring.Owners(p) {
@@ -269,8 +271,9 @@ func (h *History) nodeID(uid uint64) string {
 // endTime returns the latest time that any node has archived.
 func (h *History) endTime() int64 { return h.Tails[len(h.Tails)-1].Through }
 
-// LastChange returns the latest time at which a chain of tails began, a node entered an epoch, or a base or patch
-// ended. A later time is covered once the tails of a read quorum of CountingOwners have reached it.
+// LastChange returns the time of the latest event other than a routine log upload: a node began a new chain of log
+// segments, entered an epoch, or finished a backup. Any later time is restorable once a read quorum of
+// CaughtUpOwners has uploaded its log that far.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {

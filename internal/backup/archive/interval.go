@@ -7,8 +7,9 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// An ownershipInterval is a run of epochs during which a partition's owners stay the same. A move is a separate
-// interval, which belongs to the old owners. coverage.go describes the model.
+// An ownershipInterval is a run of epochs during which a partition's owners stay the same. The epochs in which the
+// partition is being rebalanced form a separate interval, which belongs to the old owners. coverage.go describes
+// the model.
 type ownershipInterval struct {
 	// The interval consists of the epochs in [first, next). next starts the next known interval, or is never.
 	first, next uint64
@@ -16,13 +17,15 @@ type ownershipInterval struct {
 	epoch *topology.Epoch
 	// began is the earliest time at which a tail shows any node in this interval or a later one.
 	began int64
-	// followsPrevious is set if no unknown interval lies directly before this one.
+	// followsPrevious is set if the archive proves that there was no other change of owners between the previous
+	// interval and this one.
 	followsPrevious bool
 	// forced is set if an owner was expelled by force, so that the cluster may discard acknowledged writes.
 	forced bool
 }
 
-// addInterval starts a new ownership interval if the class's owners changed in e, which is the next placement.
+// addInterval starts a new ownership interval if the partitions' owners changed in e. It must be called in epoch
+// order.
 func (c *partitionClass) addInterval(e *topology.Epoch) {
 	t := ownershipInterval{first: e.Ring.Changed(c.partition), next: never, epoch: e, began: never}
 	t.followsPrevious = t.first == 1
@@ -31,8 +34,8 @@ func (c *partitionClass) addInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// If a tail mentions the preceding epoch, that epoch's placement is known and belongs to the previous
-		// interval.
+		// If a log segment mentions the epoch just before this interval, its owners are known, so no unknown
+		// interval can lie in between.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -97,9 +100,9 @@ func (c *partitionClass) timesNewOwnersInInterval(t *ownershipInterval, assumed 
 	return c.timesWithReadQuorum(t.epoch.Target(), in)
 }
 
-// wasMoveAborted reports whether the later intervals show that the move of t ended without changing the owners. An
-// interval that continues the same move proves nothing, because the new owners may finish the move there before any
-// old owner learns of that interval.
+// wasMoveAborted reports whether the partition move in interval t is known to have ended without changing the
+// owners. It skips later intervals in which the same move is still running, because the new owners may have
+// completed the move without the old owners knowing.
 func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipInterval) bool {
 	from := c.ownerUIDs(t.epoch, t.epoch.Ring)
 	to := c.ownerUIDs(t.epoch, t.epoch.Target())

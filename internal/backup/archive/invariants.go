@@ -35,8 +35,8 @@ func (c *partitionClass) checkLastPartition(placements []uint64) {
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }
 
-// checkReadQuorum asserts that the covered time at lies in an ownership interval in which no majority of owners has
-// tails that end earlier. Such a majority could have acknowledged a write that the archive lacks.
+// checkReadQuorum asserts that a read quorum of the owners has uploaded its log up to the given restorable time.
+// Otherwise the remaining owners could have acknowledged a write that the archive lacks.
 func (c *partitionClass) checkReadQuorum(at int64) {
 	hasQuorum := at == c.history.bootstrappedAt
 	for i, t := range c.intervals {
@@ -55,8 +55,8 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCaughtUpOwners asserts that every time that the status could derive from History.CountingOwners is really
-// covered.
+// checkCaughtUpOwners asserts that a time is really restorable if a read quorum of History.CaughtUpOwners has
+// reached it. The archiver's status relies on this.
 func (c *partitionClass) checkCaughtUpOwners() {
 	if len(c.intervals) == 0 {
 		return
@@ -135,8 +135,8 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	return left
 }
 
-// checkRetainedCoverage asserts that the history left after pruning, which may be nil, covers the same times as h
-// from the given time on, with the same records.
+// checkRetainedCoverage asserts that pruning changes neither the restorable times from the given time on, nor the
+// records that they restore. left is the history after pruning, and may be nil.
 func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {

@@ -34,7 +34,7 @@ type bucketRequest struct {
 	sizeIsEstimate bool
 	// borrowsBuffer is set if the call reads its caller's memory, so that it must not be retried after a timeout.
 	borrowsBuffer bool
-	// minStep is the lowest timeout step that the next try may use. It is raised when a try times out.
+	// minStep is a lower bound on the next try's adaptive timeout. It is raised when a try times out.
 	minStep pace.Step
 }
 

@@ -57,9 +57,9 @@ type cursor struct {
 	cutoff int64
 }
 
-// advance moves to the next record whose token is at least from. In a base it stays within the current page,
-// because the caller must handle each page's blocks. In other uploads it stops before decoding a new page, so that
-// only the pages at the current token use memory.
+// advance moves to the next record whose token is at least from. In a base backup it stays within the current page,
+// because the caller must handle each page's table blocks. In other uploads it decodes a new page only on the next
+// call, so that waiting cursors use little memory.
 func (c *cursor) advance(from uint64) error {
 	if c.pageUnopened && c.hi >= from {
 		if err := c.open(); err != nil {

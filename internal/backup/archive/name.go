@@ -18,8 +18,8 @@ const (
 	Tail Kind = "tail"
 	// A Base is a base backup. It contains all of one owner's data for some partitions.
 	Base Kind = "base"
-	// A Patch is an incremental backup that makes up for a gap in an owner's tails. It contains the owner's records
-	// above a horizon for some partitions.
+	// A Patch is an incremental backup that makes up for a gap in an owner's log segments. For some partitions, it
+	// contains all of the owner's records that are newer than a given timestamp.
 	Patch Kind = "patch"
 	// A Placement stores the topology of an epoch in which the owners of some partition changed.
 	Placement Kind = "placement"
@@ -112,7 +112,7 @@ func (f *Defect) attributedTo(head Name) *Defect { return &Defect{head, f.text, 
 func (f *Defect) Error() string { return "kvstore: in the archive, " + f.text }
 func (f *Defect) Unwrap() error { return f.kind }
 
-// Time converts Unix milliseconds to a time.Time. It returns the zero time for 0.
+// TimeFromMillis converts Unix milliseconds to a time.Time. It returns the zero time for 0.
 func Time(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}
@@ -128,7 +128,7 @@ func FormatTime(millis int64) string {
 	return time.UnixMilli(millis).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// MillisOf converts t to Unix milliseconds. It returns 0 for the zero time, and 1 for any other time before 1970.
+// TimeToMillis converts t to Unix milliseconds. It returns 0 for the zero time, and 1 for any other time before 1970.
 func MillisOf(t time.Time) int64 {
 	if t.IsZero() {
 		return 0

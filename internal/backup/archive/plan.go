@@ -33,9 +33,11 @@ func (v *View) planRead(token uint64) readPlan {
 	return c.planFromBase(c.baseFor(v.Reached, basedBy), token, v.At)
 }
 
-// baseFor returns the newest base that covers a time between reached and at, or that was made between them. A base
-// made in between may contain writes that are in no tail, for example if its node dropped them and closed before
-// other owners archived them. The class must cover the time reached.
+// baseFor chooses the base backup for a view that is complete up to the time reached, and includes records up to
+// the time at. The time reached must be restorable.
+//
+// It returns the newest base that can restore a time in that range, or was taken within it. The second kind may
+// hold writes that are in no log segment, for example if its node's upload buffer overflowed just before shutdown.
 func (c *partitionClass) baseFor(reached, at int64) *baseBackup {
 	incomplete := c.incompleteBases(reached, at)
 	i := len(c.bases) - 1
@@ -47,8 +49,8 @@ func (c *partitionClass) baseFor(reached, at int64) *baseBackup {
 	return &c.bases[i]
 }
 
-// incompleteBases returns the bases that may lack writes, made before the time reached, that an older base
-// contains. An owner's base can hold writes that are above a later base's horizon and in no tail or patch
+// incompleteBases returns the newer base backups that a restore must not use, because they may lack writes made
+// before the time reached. Such a write may exist only in another owner's older base
 // (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
 func (c *partitionClass) incompleteBases(reached, at int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
@@ -74,9 +76,9 @@ func (c *partitionClass) planFromBase(b *baseBackup, token uint64, at int64) rea
 	return p
 }
 
-// sourcesAboveBase returns the tails and patches that may contain records of the class above b's horizon, logged by
-// the time at. It includes owners that add no coverage, because they may have writes that were made at less than a
-// quorum.
+// sourcesAboveBase returns the log segments and patches to replay on top of the base backup b, up to the given
+// time. It includes the uploads of all owners, not just a quorum, because any of them may have writes made at a
+// lower consistency level.
 func (c *partitionClass) sourcesAboveBase(b *baseBackup, at int64) (found []recordSource) {
 	holders := map[uint64]bool{}
 	for _, t := range c.intervals {

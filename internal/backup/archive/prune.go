@@ -16,7 +16,7 @@ import (
 //
 // A pruner works from one catalog, while nodes continue to upload and compact. It deletes three kinds of objects:
 //
-//	obsolete uploads  not needed for any time since KeepFrom (retention.go); retained bases and placements replace them
+//	obsolete uploads  not needed for any time since RetentionStart (retention.go); retained bases and placements replace them
 //	compacted tails   the output of their compaction is in the bucket, and replaces them
 //	orphans           parts of uploads that never got their head object (orphans.go)
 //
@@ -24,7 +24,7 @@ import (
 // wait for readers. A reader that misses an object lists the bucket again.
 //
 // Invariants:
-//   - A covered time since KeepFrom stays covered, and so does the latest covered time, however old it is. This
+//   - A covered time since RetentionStart stays covered, and so does the latest covered time, however old it is. This
 //     also holds with concurrent pruners, within the limit stated on Pruner.
 //   - No tail or patch is deleted that may contain a record above the base that a reader uses for such a time.
 //   - Nothing is deleted unless its replacement was read within the last GracePeriod. The time spent reading
@@ -41,7 +41,7 @@ type Pruner struct {
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
 	Pause func() error
 
-	// firstCallMillis is the time passed to the first call of KeepFrom. firstCallAt is the same instant on the
+	// firstCallMillis is the time passed to the first call of RetentionStart. firstCallAt is the same instant on the
 	// monotonic clock.
 	firstCallMillis int64
 	firstCallAt     time.Time
@@ -111,7 +111,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	return nil
 }
 
-// Deleted reports whether the last call of Prune deleted the upload n, which its catalog still lists. That call
+// WasDeleted reports whether the last call of Prune deleted the upload n, which its catalog still lists. That call
 // must have succeeded.
 func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
 
@@ -129,7 +129,7 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 	return isNewest && c.CheckNotForked() == nil && !lacksKey
 }
 
-// KeepFrom returns the earliest time that must stay restorable. It guards against two mistakes that would delete
+// RetentionStart returns the earliest time that must stay restorable. It guards against two mistakes that would delete
 // history:
 //
 //   - A's clock leaps ahead by a month. So time passes here no faster than by the monotonic clock since the first call.
@@ -154,9 +154,9 @@ func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
 	return from
 }
 
-// withoutPlacementCopies removes recent copies of retained placements from the obsolete list. A catalog reads only
-// one copy, and the others are kept in case that copy gets corrupted. A defective copy is still deleted. So is a
-// copy with a different encryption key, which would otherwise be needed forever
+// withoutPlacementCopies removes spare copies of retained placements (ownership assignments) from the obsolete
+// list. Recent spares are kept in case the copy in use gets corrupted. A spare is still deleted if it is defective,
+// or if it uses an old encryption key, which could otherwise never be retired
 // (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
 func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
@@ -222,8 +222,9 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 	return nil
 }
 
-// verifyRemainingParts reads an upload's header, and the parts that earlier calls have not read. It adds to
-// verifyDuration only when a part is finished, so that tries without progress do not keep old verifications valid.
+// verifyRemainingParts reads an upload's header, and the parts that earlier calls have not read. Only finished
+// parts add to verifyDuration. That duration extends the validity of earlier verifications, which endless failed
+// attempts must not do.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {

@@ -43,8 +43,8 @@ type Reader struct {
 	keys []keyVersions
 }
 
-// keyVersions accumulates the merged records of one key. The base's records stay in base until flush merges them
-// into all.
+// keyVersions accumulates the merged records of one key. Records from the base backup are kept separately until
+// flush combines the two fields.
 type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record
@@ -161,9 +161,9 @@ func (r *Reader) seekBasePage(c *cursor, token uint64) error {
 	return err
 }
 
-// mergeRecord merges the cursor's record into the versions of its key. It skips a tail or patch record that was
-// logged after the cutoff. It also skips one at or below the base's horizon, because the base either contains that
-// record or has purged a later tombstone.
+// mergeRecord merges the cursor's record into the versions of its key. A record from a log segment or patch is
+// skipped if it was logged after the restore time. It is also skipped if it is at or below the base's tombstone GC
+// horizon, because the base already reflects it, and replaying it could resurrect a deleted key.
 func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == Base
 	if !inBase && (c.Dot.Stamp <= r.horizon || Millis(c.Dot.Stamp)+c.lag > c.cutoff) {
@@ -246,8 +246,8 @@ func (r *Reader) flush() error {
 	return nil
 }
 
-// removePurgedSiblings removes the siblings that a tail's record still carries although the base has purged them
-// (I5).
+// removePurgedSiblings removes sibling values that a record from the log still carries, although the base backup
+// shows that they were deleted and purged (invariant I5).
 func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 	if lowest, err := store.LowestStamp(&k.all); err != nil {
 		return errors.Join(errs.Corrupt, err)

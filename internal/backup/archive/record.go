@@ -18,7 +18,7 @@ import (
 // timestamp until the node logged it.
 const fixedBytes = 17
 
-// Millis converts a hybrid logical clock timestamp to Unix milliseconds.
+// StampMillis converts a hybrid logical clock timestamp to Unix milliseconds.
 func Millis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
 
 func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
@@ -139,8 +139,8 @@ func (b *Buffer) sorted(yield func(uint64, []byte) bool) {
 	}
 }
 
-// sortSlots sorts slots by token with an in-place radix sort, starting with the byte at shift. Every write pays for
-// this sort. Tokens are hashes, so two passes are enough.
+// sortSlots sorts slots by token with an in-place radix sort, starting with the byte at shift. Speed matters,
+// because every archived write is sorted here. Tokens are uniform hashes, so two passes are usually enough.
 func sortSlots(slots []recordSlot, shift int) {
 	if len(slots) < 48 || shift < 0 {
 		slices.SortFunc(slots, func(a, b recordSlot) int { return cmp.Compare(a.token, b.token) })

@@ -135,9 +135,11 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 
-// basesToKeep chooses bases that preserve the class's coverage from the time since on. Of the bases that only speed
-// up a restore, it keeps the newest, and one per spacing milliseconds. If two pruners' values of since differ by at
-// most spacing, they keep a common base for every time that both retain.
+// basesToKeep chooses the base backups needed to keep all restorable times from the given time on. Other bases only
+// speed up a restore. Of these it keeps the newest, and one per spacing milliseconds.
+//
+// Two concurrent pruners are safe if their start times differ by at most spacing. For every time that both retain,
+// they then keep a common base.
 func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil
@@ -174,8 +176,8 @@ func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
 	return kept
 }
 
-// oldestNeededBase returns the highest index i such that c.bases[i:] provides all of the class's coverage from the
-// time since on.
+// oldestNeededBase returns the index of the oldest base backup that is needed to keep all restorable times from the
+// given time on.
 func (c *partitionClass) oldestNeededBase(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1

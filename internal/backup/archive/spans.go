@@ -64,7 +64,7 @@ func (s Spans) latestUpTo(t int64) (latest int64) {
 	return latest
 }
 
-// Through returns the times in s that are not after t.
+// UpTo returns the times in s that are not after t.
 func (s Spans) Through(t int64) Spans { return intersection(s, spanBetween(0, t)) }
 
 // Since returns the times in s that are not before t.

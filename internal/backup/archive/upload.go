@@ -34,12 +34,13 @@ type Upload struct {
 
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
 type Header struct {
-	// Began is the start time of a tail's stream. Marks lists the epochs that the node was in during the tail.
-	Began int64         `json:"began,omitempty"`
+	// Began is the time at which the gapless stream that this log segment belongs to started.
+	Began int64 `json:"began,omitempty"`
+	// Marks lists the epochs that the node was in during the log segment.
 	Marks []EpochMarker `json:"marks,omitempty"`
-	// Idle is set if the node uploads its next tail only after a write or after Heartbeat. Closed is set in the
-	// last tail before the node shuts down.
-	Idle   bool `json:"idle,omitempty"`
+	// Idle is set if the node uploads its next log segment only after a write or after Heartbeat.
+	Idle bool `json:"idle,omitempty"`
+	// Closed is set in the last log segment before the node shuts down.
 	Closed bool `json:"closed,omitempty"`
 	// Every is the node's interval between tails, in milliseconds.
 	Every int64 `json:"every,omitempty"`
@@ -47,10 +48,10 @@ type Header struct {
 	Keep int64 `json:"keep,omitempty"`
 	// Scanned is the end time of the node's latest base or patch, so that the loss of that upload can be detected.
 	Scanned int64 `json:"scanned,omitempty"`
-	// Start is a random number that changes whenever the node starts. It is 0 in the tails of version 0.4.0.
-	// Reached is a timestamp that the clock upper bound of every later start reaches. Both fields serve to detect a
-	// stale data directory.
-	Start   uint64 `json:"start,omitempty"`
+	// Start is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
+	Start uint64 `json:"start,omitempty"`
+	// Reached is a clock timestamp that the node had made durable. If the node later starts with a lower stored
+	// clock, its data directory is a stale copy.
 	Reached uint64 `json:"reached,omitempty"`
 	// Level counts how often the tail's records have been compacted.
 	Level int `json:"level,omitempty"`
@@ -58,8 +59,8 @@ type Header struct {
 	// Epoch is the epoch in which a base or patch was read. Extents lists its partitions.
 	Epoch   uint64   `json:"epoch,omitempty"`
 	Extents []Extent `json:"extents,omitempty"`
-	// GapStream and GapFrom identify the start of the gap that a patch fills: an earlier stream of tails, and a
-	// time that the stream has reached.
+	// GapStream and GapFrom identify where a patch (incremental backup) takes over from the log: the ID of the
+	// interrupted stream of log segments, and a time up to which that stream was uploaded.
 	GapStream uint64 `json:"gap_stream,omitempty"`
 	GapFrom   int64  `json:"gap_from,omitempty"`
 
@@ -90,8 +91,8 @@ type EpochMarker struct {
 type Extent struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
-	// Horizon is, for a base, the partitions' horizon when they were read. A patch contains all of its node's
-	// records above Horizon.
+	// Horizon is a timestamp. In a base backup it is the partitions' tombstone GC horizon when they were read. In a
+	// patch it is the timestamp above which all of the node's records are included.
 	Horizon uint64 `json:"floor"`
 	// Bridges is set if a patch accounts for everything that its node has logged since Header.GapFrom.
 	Bridges bool `json:"bridges,omitempty"`
@@ -110,10 +111,10 @@ type Part struct {
 // overflow.
 func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
 
-// ClusterOf returns the ID of the epoch's cluster, formatted as in object names.
+// ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// PlacementOf returns e's placement number, which is the last epoch up to e in which the owners of any partition
+// PlacementNumberOf returns e's placement number, which is the last epoch up to e in which the owners of any partition
 // changed.
 func PlacementOf(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {

@@ -28,8 +28,8 @@ type View struct {
 	exact bool
 	// partial is set if defects after the time Reached are tolerated.
 	partial bool
-	// usesEarliestBase makes the view read the base for Reached and not for At, so that it includes tombstones that
-	// later bases have purged. See ViewsSince.
+	// usesEarliestBase makes the view start from the base backup for the time Reached, even if there are newer
+	// bases. The view then includes tombstones that the newer bases have purged. See ViewsSince.
 	usesEarliestBase bool
 }
 
@@ -76,8 +76,8 @@ func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// maxCoverageLag, plus Catalog.MaxTailInterval, is how far a node's archived writes may be ahead of the latest
-// covered time.
+// maxCoverageLag, plus Catalog.MaxTailInterval, is how far the newest archived write may be ahead of the latest
+// restorable time. Beyond that, restoring the latest state fails.
 const maxCoverageLag = 10 * time.Second
 
 // missingWritesError returns the error for a state that may lack writes after the time nearest.
@@ -149,7 +149,7 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	return named, nil
 }
 
-// Covered returns the times to which the named cluster can be restored. An empty name stands for all clusters.
+// RestorableTimes returns the times to which the named cluster can be restored. An empty name stands for all clusters.
 func (c *Catalog) Covered(cluster string) Spans {
 	histories, _ := c.matchingHistories(cluster)
 	return coveredBy(histories)
@@ -203,8 +203,7 @@ func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	return classifiedErrorf(kind, "the archive cannot give %s: %s; %s", what, cause, nearest)
 }
 
-// Origin returns the Origin for a new cluster that is restored from v. continues is true if that cluster will write
-// to the same archive.
+// Origin returns the Origin for a new cluster that is restored from v.
 func (v *View) Origin(writesToSameArchive bool) Origin {
 	o := Origin{At: v.At, Reached: v.Reached, Partial: v.partial}
 	newest := 0
@@ -229,7 +228,7 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 	return o
 }
 
-// ViewOf returns the view that o describes. It fails if the archive has lost objects that the view needs.
+// ViewOfOrigin returns the view that o describes. It fails if the archive has lost objects that the view needs.
 func (c *Catalog) ViewOf(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.coveredViewOf(o)

@@ -142,8 +142,8 @@ var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the 
 // StopRetrying makes Close return at its next error.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 
-// releasePinOnLowDisk releases the retention pin if archiving is stuck and disk space is low. Compactions may then
-// purge tombstones that are not archived, so the archive will need new bases.
+// releasePinOnLowDisk stops retaining tombstones for the archive if archiving is stuck and disk space is low.
+// Compactions may then purge deletes that were never uploaded, so the archive will need new base backups.
 func (a *Archiver) releasePinOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.PinPoint

@@ -18,11 +18,12 @@ import (
 )
 
 const (
-	// waitForOtherOwners, plus one upload interval, is how long a node waits before it backfills. The other owners'
-	// next tails may make the backfill unnecessary.
+	// waitForOtherOwners, plus one upload interval, is how long a node waits before it uploads data that the
+	// archive seems to lack. The other owners' next log segments may make that upload unnecessary.
 	waitForOtherOwners = 2 * time.Second
-	// A store larger than smallStoreBytes waits up to maxHorizonWait for the horizon to advance before it uploads
-	// its first base. Data below the horizon needs to be uploaded by only one owner.
+	// A store larger than smallStoreBytes waits up to maxHorizonWait for the tombstone GC horizon to advance before
+	// its first base backup. Data older than the horizon is equal at all owners, so only one of them has to upload
+	// it.
 	smallStoreBytes = 4 << 20
 	maxHorizonWait  = time.Minute
 )
@@ -34,7 +35,8 @@ type auditSnapshot struct {
 	history *archive.History
 	// healthyUploaders lists the sorted UIDs of the members that could upload a base.
 	healthyUploaders []uint64
-	// gap is the point at which this node's tails broke off, or nil if there is no gap that a patch can bridge.
+	// gap is the point at which this node's archived log broke off. It is nil if there is no gap that an
+	// incremental backup can fill.
 	gap *store.PinPoint
 	// bucketIsShared is set if all archiving members write to this bucket.
 	bucketIsShared bool
@@ -45,10 +47,11 @@ type auditSnapshot struct {
 // An auditResult holds the findings of an audit that Status needs.
 type auditResult struct {
 	auditScope
-	// caughtUpStreams lists the stream IDs of the members whose data is fully archived from the time since on. Both
-	// fields are zero unless this node is one of these members.
+	// caughtUpStreams lists the log stream IDs of the members whose data is fully archived. It is nil unless this
+	// node is one of them.
 	caughtUpStreams []uint64
-	since           int64
+	// since is the time from which caughtUpStreams is valid, or 0 if this node's data is not fully archived.
+	since int64
 
 	at      int64
 	covered archive.Spans
@@ -131,8 +134,8 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 	return err
 }
 
-// expectsLegacyTails reports whether a member may still upload tails with version 0.4.0. Each such tail would make
-// new bases necessary again.
+// expectsLegacyTails reports whether a member may still upload log segments with version 0.4.0. That version could
+// omit writes, so each of its uploads would call for new base backups again.
 func (s *auditSnapshot) expectsLegacyTails(reports []memberReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
@@ -211,9 +214,9 @@ func (s *auditSnapshot) caughtUpStreams() (streams, uncounted []uint64) {
 
 func (s *auditSnapshot) isPruner() bool { return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0 }
 
-// isBaseUploader reports whether this node should upload the base of partition p. The choice is among the able
-// owners that are not in excused. Each owner gets a contiguous range of partitions, so that a restore reads long
-// runs of one node's blocks.
+// isBaseUploader reports whether this node should upload the base backup of partition p. The work is divided among
+// the healthy owners that are not in excludedUIDs. Each gets a contiguous range of partitions, so that a restore
+// reads long runs of one node's blocks.
 func (s *auditSnapshot) isBaseUploader(p int, excludedUIDs []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.healthyUploaders, uid) || slices.Contains(excludedUIDs, uid))
@@ -226,7 +229,8 @@ func (s *auditSnapshot) isBaseUploader(p int, excludedUIDs []uint64) bool {
 type uploadTask struct {
 	kind archive.Kind
 	job  pace.Job
-	// gap is the start of the gap that a patch must bridge. held is the retention pin, which is at or before gap.
+	// gap is the point in the log from which an incremental backup must start. pin is the point since which the
+	// store retains tombstones, which is at or before gap.
 	gap, pin   *store.PinPoint
 	partitions ring.Set
 }
@@ -256,7 +260,7 @@ type backfillAction uint8
 
 const (
 	leaveAlone backfillAction = iota
-	// raiseHorizon requests a horizon round, because an upload is useless until the horizon has advanced.
+	// raiseHorizon makes the tombstone GC horizon advance, because an upload would be useless until then.
 	raiseHorizon
 	bridgeGap
 	makePatch
@@ -267,13 +271,13 @@ const (
 // backfillConditions holds the inputs to the choice of a backfillAction that are the same for all partitions.
 type backfillConditions struct {
 	closing bool
-	// lastChance is set if the node is closing and has dropped writes that the other owners may not have archived
-	// either.
+	// lastChance is set if the node is closing after its upload buffer overflowed. The other owners may not have
+	// archived the dropped writes either.
 	lastChance bool
 	// leavesToOthers is set if this node should not upload, because another owner may still do so.
 	leavesToOthers bool
-	// awaitsRound is set if the node has so much data that it should wait for the horizon to advance instead of
-	// uploading everything.
+	// awaitsRound is set if the node has so much data that it should wait for the tombstone GC horizon to advance.
+	// Only one owner then has to upload that data.
 	awaitsRound bool
 	// tailsBegan is the start of this node's current stream of tails, in Unix milliseconds.
 	tailsBegan int64
@@ -286,8 +290,8 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.tailsBegan = m.archiver.lastTail().Began
-	// A closing node leaves bases to the other owners, unless it has dropped writes that they may lack too. In that
-	// case it uploads a patch first, because the patch also applies to a base that another owner uploads later.
+	// A closing node leaves base backups to the other owners, unless its upload buffer overflowed. In that case it
+	// uploads an incremental backup first, which is also usable with a base that another owner uploads later.
 	c.lastChance = c.closing && m.archiver.tails.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.lastChance {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -303,12 +307,13 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 type partitionState struct {
 	archive.BackupStatus
 	partition int
-	// ownHorizon is this node's horizon. The embedded Horizon is the base's horizon.
+	// ownHorizon is this node's current tombstone GC horizon. BackupStatus.Horizon is the horizon of the archived
+	// base backup.
 	ownHorizon uint64
 	// caughtUpOwners lists the UIDs of the owners whose data is fully archived.
 	caughtUpOwners []uint64
-	// missedOwnerChange is set if this node has missed a change of owners. Its uploads add no coverage until it learns of
-	// the change.
+	// missedOwnerChange is set if the archive shows a change of owners that this node has not learned of. Until it
+	// does, its uploads make no new time restorable.
 	missedOwnerChange bool
 }
 
@@ -331,8 +336,8 @@ func (c *backfillConditions) chooseRenewalAction(s *auditSnapshot, state *partit
 // the node has already uploaded a patch for it.
 func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, patched bool) backfillAction {
 	p := state.partition
-	// The archive may contain writes that a stale data directory has lost. A restore would revive them unless the
-	// base's horizon is past them.
+	// If the data directory was rolled back, the archive may contain writes that the cluster no longer has. A
+	// restore would revive them, unless it starts from a base backup whose horizon is later than the rollback.
 	mayRevive := c.rolledBackAt != 0 && archive.Millis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
 	roundIsDue := c.awaitsRound && archive.Millis(state.ownHorizon) <= c.tailsBegan
@@ -341,7 +346,7 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	case mayRevive && archive.Millis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
 	case mayRevive:
-		// A patch cannot exclude the lost writes, so a base is needed.
+		// An incremental backup cannot undo the rolled-back writes, so a new base backup is needed.
 	case gapIsBridgeable && !patched:
 		return bridgeGap
 	case c.lastChance && !patched:
@@ -386,8 +391,8 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 		counts := need.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !counts {
 			isCaughtUp = false
-			// A node that has missed a change of owners can only upload one patch, which contains its dropped
-			// writes.
+			// A node that has missed a change of owners cannot catch up fully. One incremental backup is all that
+			// it can do, and contains the writes that it dropped.
 			hasMadeUp = hasMadeUp && state.missedOwnerChange && m.patched.Has(p)
 		}
 		if need.Suspect {
@@ -429,8 +434,8 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 	return []uploadTask{bridge, patch, base, renewal}, isCaughtUp
 }
 
-// triggerHorizonRounds issues a timestamp, so that the horizons advance even without writes. It also schedules an
-// early audit.
+// triggerHorizonRounds makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a
+// write would. It also schedules an early audit of the bucket.
 func (m *maintenance) triggerHorizonRounds() {
 	// If this fails, the next audit tries again.
 	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
@@ -463,11 +468,10 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	}
 }
 
-// backfillAtClose makes the uploads that need no other member. It bridges a gap in the tails, or uploads bases if
-// the node is alone or has dropped writes.
+// backfillAtClose uploads missing data during shutdown, without help from other members. It fills a gap in the
+// archived log, or uploads base backups if the node is alone or its upload buffer overflowed.
 func (m *maintenance) backfillAtClose(ctx context.Context) error {
-	// If the last tail's buffer overflowed, an audit sees the gap only after the next tail, so ask the collector
-	// too.
+	// IsCaughtUp reflects a buffer overflow only after the next log segment is uploaded, so ask the collector too.
 	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.TrustedInCentre() {
 		return nil
 	}

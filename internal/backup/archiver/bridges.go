@@ -7,33 +7,38 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A patch bridges a gap in a node's tails by uploading the records written since the gap began. The retention pin
-// advances only when all partitions are bridged within one stream of tails. If write bursts end each stream before
-// that, patches that start at the pin would never catch up. So a partition that was bridged during one stream is
-// next bridged from the end of that stream, and the partitions with the oldest gap go first. The pin stays in
-// place, and so retains every tombstone that these patches need (rule: archive-hold).
+// When the upload buffer overflows, the node's stream of log segments ends, and a new stream starts after a gap. A
+// patch (incremental backup) bridges the gap by uploading the records written since. Meanwhile the retention pin
+// keeps the store from purging the tombstones that patches need (rule: archive-hold).
+//
+// The pin advances only when all partitions are bridged within one stream. If write bursts end each stream before
+// that, patches that always started at the pin would never catch up. So this file tracks progress per partition. A
+// partition that was bridged during one stream gets its next patch from the end of that stream, and the partitions
+// that are furthest behind go first.
 
-// A streamEnd is the last point in a stream of tails to which the retention pin could have advanced if there had
-// been no gap.
+// A streamEnd records how far one stream of log segments has been uploaded. If the stream breaks off, an
+// incremental backup can start from that point.
 type streamEnd struct {
 	stream uint64
 	point  atomic.Pointer[store.PinPoint] // nil until a point is recorded
 }
 
-// A gapBridge describes the latest patch that bridged a gap in the tails for one partition.
+// A gapBridge describes a partition's latest incremental backup that filled a gap in the archived log.
 type gapBridge struct {
 	from    *store.PinPoint
 	into    *streamEnd
 	through int64 // when the patch ended
 }
 
-// gapBridges tracks the bridging patches that this process has uploaded while the retention pin was at held.
+// gapBridges tracks the incremental backups with which this process has filled gaps in the archived log. The
+// entries are valid only while the tombstone retention pin stays at the same point.
 type gapBridges struct {
 	pin         *store.PinPoint
 	byPartition map[int]gapBridge
 }
 
-// recordPatch records a bridging patch of the given partitions, made while the retention pin was at held.
+// recordPatch records an incremental backup of the given partitions. It discards the earlier entries if the
+// retention pin has moved.
 func (bs *gapBridges) recordPatch(pin *store.PinPoint, partitions ring.Set, b gapBridge) {
 	if bs.pin != pin {
 		bs.pin = pin
@@ -55,7 +60,8 @@ func (bs *gapBridges) nextPatchStart(s *auditSnapshot, p int) *store.PinPoint {
 		return b.from
 	}
 	if !s.streamReaches(end.Stream, max(end.Through, b.through)) {
-		// A patch adds coverage only if its stream's tails extend past the end of the patch.
+		// The previous patch is unusable, because the archived log does not reach the time at which it ended.
+		// Repeat it.
 		return b.from
 	}
 	return end

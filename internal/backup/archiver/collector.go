@@ -19,8 +19,7 @@ const maxEpochMarkers = 256
 // record.
 const clockReadInterval = 250 * time.Microsecond
 
-// A tailBatch buffers the records of one tail: everything that the node logged from the first epoch marker until
-// the time through.
+// A tailBatch buffers the records of one tail (log segment) until they are uploaded.
 type tailBatch struct {
 	archive.Buffer
 	markers []archive.EpochMarker
@@ -32,7 +31,7 @@ type tailBatch struct {
 	follows bool
 	// full is set if the batch filled up before it was swapped out, so that later records were dropped.
 	full bool
-	// pinPoint is where the retention pin may advance once the batch is uploaded, or nil.
+	// pinPoint is the point up to which the store may purge tombstones once the batch is uploaded, or nil.
 	pinPoint *store.PinPoint
 }
 
@@ -110,7 +109,7 @@ func (c *recordCollector) now() int64 {
 	return c.nowLocked()
 }
 
-// Entered records in the current batch that the node has entered a new epoch.
+// NoteEpochEntered records in the current batch that the node has entered a new epoch.
 func (a *Archiver) Entered() {
 	a.collector.mu.Lock()
 	defer a.collector.mu.Unlock()

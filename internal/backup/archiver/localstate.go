@@ -31,13 +31,13 @@ type LocalState struct {
 }
 
 type savedState struct {
-	// Start identifies the last run of the node that archived. The tails of all other runs end before the time
-	// Since.
+	// Start is the random ID of the last process that archived from this data directory.
 	Start uint64
+	// Since is when that process began to archive. The log segments of all earlier processes end before this time.
 	Since int64
-	// Ceiling is the clock upper bound at the end of the run Start, or 0 while that run lasts.
+	// Ceiling is the clock's stored upper bound when the last archiving process exited, or 0 while it is running.
 	Ceiling uint64
-	// Closing is set once the run Start has begun to upload its final tail.
+	// Closing is set once the last archiving process has begun its final upload at shutdown.
 	Closing bool
 	// Stored is set once a tail has been uploaded. Directory is the archive's path if the bucket is a directory.
 	Stored    bool
@@ -46,8 +46,8 @@ type savedState struct {
 	Missed bool `json:",omitempty"`
 	// IsBackup is set if the data directory came from a backup and has not yet been compared with the archive.
 	IsBackup bool
-	// PutBack is nonzero if the data directory is a stale copy. It is a time after all writes that the copy may
-	// have lost, and is cleared once new bases have passed it.
+	// PutBack is nonzero if the data directory was rolled back to an older copy. It is the time at which that was
+	// detected, and is cleared once new base backups supersede the rolled-back writes.
 	PutBack int64
 }
 
@@ -136,8 +136,9 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		}
 	}
 	if isOlder {
+		// Release the tombstone retention pin, so that no incremental backup continues a log whose writes were
+		// rolled back.
 		if err := t.archiver.store.Hold.Release(); err != nil {
-			// Release the retention pin, so that no patch builds on tails whose writes were rolled back.
 			return err
 		}
 		t.previousRun = store.HoldTail{}

@@ -33,7 +33,8 @@ const (
 // errInterrupted ends routine work when an audit is more urgent.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// An auditScope is the stream of tails and the placement for which an audit's result is valid.
+// An auditScope identifies this node's current log stream and the current ownership assignment. When either
+// changes, the bucket must be audited again.
 type auditScope struct{ stream, placement uint64 }
 
 // maintenance audits the bucket, uploads bases and patches, compacts tails and prunes. Its fields are owned by
@@ -110,9 +111,9 @@ func (m *maintenance) loop() {
 	}
 }
 
-// pollForBucketChanges lists the bucket after the heartbeat of an idle node, whose audits are hours apart. It
-// reports whether another cluster has written to the bucket, or an upload has disappeared that no other node can
-// have compacted.
+// pollForBucketChanges is a cheap check of the bucket for an idle node, whose full audits are hours apart. It
+// reports whether another cluster has written to the bucket, or an upload has disappeared. Other nodes' log
+// segments are ignored, because they disappear whenever they are compacted.
 func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 	last := m.archiver.lastTail()
 	if !last.Idle || min(run.Since(m.auditedAt), run.Since(m.polledAt)) < archive.Heartbeat/2 {
@@ -179,9 +180,9 @@ func (m *maintenance) auditAndRepair(ctx context.Context) {
 	}
 }
 
-// requestUploadsFromMembers asks idle members to upload a tail that reaches the last audit's findings, and asks the members in
-// toNotify to audit. Neither would happen soon otherwise, so an unreachable member is asked again later. waited is
-// how long this node has been asking.
+// requestUploadsFromMembers asks the members to upload their logs up to the latest change that the last audit
+// found, and asks those in toNotify to audit the bucket. An idle member would do neither for a long time, so a
+// member that is still behind is asked again later. waited is how long this node has been asking.
 func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.auditResult().since
 	isOwed := false

@@ -220,9 +220,9 @@ func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err
 	return o, err
 }
 
-// checkSourceIsCurrent returns an error if the target archive has later tails than the source, which means that the
-// old cluster had switched away from the source. The source is listed last, so that one growing bucket is never
-// mistaken for two buckets.
+// checkSourceIsCurrent returns an error if the archive that the new cluster will write to has newer data than the
+// archive that it restores from. The old cluster must then have switched archives. Both may be the same growing
+// bucket, so the source is listed again before an error is reported.
 func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Catalog) error {
 	end := func(c *archive.Catalog) int64 {
 		return c.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through

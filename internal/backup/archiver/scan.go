@@ -21,9 +21,10 @@ const (
 	// uploadTime.
 	uploadBytes = 256 << 20
 	uploadTime  = 10 * time.Second
-	// basePageBytes is the size of a base's pages. The table blocks at both ends of a page are stored twice, so
-	// partitions smaller than minBytesForBlocks are uploaded as individual records.
-	basePageBytes     = 512 << 10
+	// basePageBytes is the size of a base backup's pages.
+	basePageBytes = 512 << 10
+	// minBytesForBlocks is the average partition size from which table blocks are uploaded instead of individual
+	// records. The blocks at both ends of a page are stored twice, which is wasteful for small partitions.
 	minBytesForBlocks = 48 << 10
 	// maxRecordsScannedPerPage limits the number of records that one engine scan examines.
 	maxRecordsScannedPerPage = 4096

@@ -37,10 +37,12 @@ type memberReport struct {
 	Through, Current int64
 	// Stream is the stream ID of the member's last tail. Version 0.4.0 sends neither Stream nor Counting.
 	Stream uint64
-	// Since and Counting are copied from the member's auditResult if that is still valid. Placement is the
-	// placement number that was audited.
-	Since     int64
-	Counting  []uint64 `json:"Witnesses"`
+	// Since is the time from which Counting is valid. It is 0 unless the member's last audit of the bucket is
+	// current and found the member fully archived.
+	Since int64
+	// Counting lists the log stream IDs of the members that the audit found fully archived.
+	Counting []uint64 `json:"Witnesses"`
+	// Placement is the number of the ownership assignment that was audited.
 	Placement uint64
 	// Able is set if the member could upload a base.
 	Able bool
@@ -162,8 +164,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 		a.mu.uploadedUntil = 0
 	}
 	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
-	// A node's idle time since its last tail is no longer restorable if a crash or a bucket failure ends its
-	// stream.
+	// The time since an idle node's last upload was reported as restorable on the node's word. Withdraw that time
+	// if the node has crashed or the bucket has failed.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.reportedUntil = a.mu.uploadedUntil
@@ -188,9 +190,9 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	return s
 }
 
-// restorableUntil returns the latest time reached by a read quorum of the owners that one member's audit found
-// fully archived. Owners from different audits cannot be combined, because they may depend on different bases.
-// reach returns the time that one owner has reached.
+// restorableUntil returns the latest time up to which a read quorum of caught-up owners has archived its writes.
+// Each member's audit says which owners are caught up. The audits are evaluated separately, because they may rely
+// on different base backups.
 func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
 	// A member of version 0.4.0 reports no stream ID to match against an audit, so its own audit is trusted.
 	var sinceOfOlder int64

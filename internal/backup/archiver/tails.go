@@ -42,12 +42,13 @@ type tailUploader struct {
 	requestedThrough atomic.Int64
 	// lastScanEnd is the end time of this node's latest base or patch.
 	lastScanEnd atomic.Int64
-	// bridgedStream is the ID of the stream before which patches have bridged all gaps.
+	// bridgedStream is the ID of the latest log stream whose preceding gaps have all been filled by incremental
+	// backups.
 	bridgedStream atomic.Uint64
 	// overflowStream is the ID of the stream that began after records were dropped. It is reset to 0 once these
 	// records are archived.
 	overflowStream atomic.Uint64
-	// end tracks how far the retention pin could advance in the current stream.
+	// end records how far the current log stream has been uploaded while an earlier gap remains unfilled.
 	end atomic.Pointer[streamEnd]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
 	// upload its placement again.
@@ -122,8 +123,8 @@ func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	t.sending = t.archiver.collector.swapBatch(t.free)
 	if !t.sending.full {
-		// After an overflow the pin must stay in place. The horizons may have passed dropped records, which a patch
-		// from the new position would miss.
+		// Advance the tombstone retention pin only if the buffer did not overflow. The incremental backup that
+		// makes up for dropped records starts at the pin, and would miss them if the pin had moved on.
 		t.sending.pinPoint = hold
 	}
 	t.wake.Clear()

@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Copies is a set of open node backups whose merged records can be read by token range.
+// A BackupSet is a set of open node backups whose merged records can be read by token range.
 type Copies struct {
 	// Epoch is the newest epoch in any of the backups. AsOf is the time up to which they contain every quorum
 	// write.
@@ -27,8 +27,8 @@ type Copies struct {
 	cleanUp func()
 }
 
-// OpenCompleteSet opens backups for a running node, using work as a scratch directory. It fails if the backups
-// together may lack acknowledged writes.
+// OpenCompleteSet opens a set of node backups for a running node to load. It fails if the backups together may lack
+// acknowledged writes.
 func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*Copies, error) {
 	from, err := series.Choose(fsys, from, before)
 	if err != nil {
@@ -61,9 +61,9 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 	return c, nil
 }
 
-// open opens the sources, with working directories under work, and fails if checkSources rejects them. Hints are
-// not stored in key order, so open sorts them by copying them into the empty store hints. That store becomes one
-// more source, so that horizons apply to hints too.
+// open opens the backups, and fails if checkSources rejects them. Their hints are not stored in key order, so open
+// sorts them by copying them into hintStore, which must be empty. That store is then merged like any other source,
+// so that an old hint cannot resurrect a deleted key.
 func (c *Copies) open(
 	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string, checkSources func([]*store.Contents) error,
 ) error {

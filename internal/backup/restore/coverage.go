@@ -44,7 +44,8 @@ func CheckCoverage(copies []*store.Contents) (Coverage, error) {
 		}
 	}
 	if v.newest.Place.Alone() && len(copies) > 1 {
-		// A single node stores no horizons, so a restore could not tell which keys were deleted.
+		// A single node does not record up to when it has purged tombstones, so a restore could not tell which keys
+		// of an older backup were deleted.
 		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
@@ -81,8 +82,8 @@ func (v *Coverage) countIncompletePartitions(copies []*store.Contents, byMember 
 			var taken []time.Time
 			for _, i := range owners {
 				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.Contents) bool {
-					// Skip backups from when the partition had more owners, because a majority may not have
-					// included the remaining owners.
+					// Skip backups from when the partition had more owners. A write of that time may have reached
+					// its quorum without the owners that remain.
 					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
 				})
 				if len(usable) > 0 {
@@ -108,7 +109,7 @@ func (v *Coverage) countIncompletePartitions(copies []*store.Contents, byMember 
 	}
 }
 
-// Quorums returns the groups of a partition's owners in which a majority can acknowledge a write: all owners, and
+// QuorumGroups returns the groups of a partition's owners in which a majority can acknowledge a write: all owners, and
 // for LocalQuorum the owners in each data centre.
 func Quorums(r *ring.Ring, p int) [][]int32 {
 	owners := r.Owners(p)

@@ -1,7 +1,7 @@
 // Package restore builds a new data directory from backups of nodes, and checks whether the backups are sufficient.
 //
 //	Run            merges the sources, key by key       restore.go
-//	Copies         does the same for a running node     copies.go
+//	BackupSet      does the same for a running node     copies.go
 //	CheckCoverage  reports what the sources contain     coverage.go
 //	               read-only access to a source         source.go, overlay.go
 //

@@ -19,7 +19,7 @@ type tableOverlayFS struct {
 	tables map[string]string
 }
 
-// add makes the file from available under the name to. Tables are redirected, the engine's other files are copied,
+// add makes the file at srcPath available as dstPath. Tables are redirected, the engine's other files are copied,
 // and unrelated files are ignored.
 func (b tableOverlayFS) add(srcPath, dstPath string) error {
 	table := path.Ext(srcPath) == ".table"

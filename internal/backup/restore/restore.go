@@ -90,7 +90,7 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 	return nil
 }
 
-// populateStore merges the sources into the empty store s. The sources get working directories under copies.
+// populateStore merges the sources into the empty store s. The sources get working directories under scratchDir.
 func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from []string, scratchDir string, o Options) error {
 	var c Copies
 	defer c.Close()
@@ -163,8 +163,8 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 	}
 }
 
-// mergeKey merges the sources' records of a key in partition p. A value that a complete owner lacks below its
-// horizon was deleted and purged there, so mergeKey deletes it too (I5).
+// mergeKey merges the sources' records of a key in partition p. If an intact owner lacks a value that is older than
+// its tombstone GC horizon, the value was deleted and purged there, so mergeKey deletes it too (invariant I5).
 func mergeKey(sources []*cursor, key []byte, p int) (_ lsm.Record, err error) {
 	var all replica.Record
 	for _, src := range sources {

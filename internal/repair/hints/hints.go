@@ -389,7 +389,7 @@ func (h *Hints) forwardToFallback(w *missedWrite) bool {
 	return false
 }
 
-// publishBacklogs updates the map that Pending returns.
+// publishBacklogs updates the map that Backlogs returns.
 func (h *Hints) publishBacklogs() {
 	all := map[uint64]Backlog{}
 	v := h.cluster.View()

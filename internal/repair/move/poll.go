@@ -42,7 +42,7 @@ type memberPoll struct {
 	replaced []string
 	// archives is set if this node writes to an archive, in which case all members should.
 	archives bool
-	// archiveMayLag is set if the archive may lack much of the members' data. Only Advice sets it.
+	// archiveMayLag is set if the archive may lack much of the members' data. Only OperatorAdvice sets it.
 	archiveMayLag bool
 }
 
