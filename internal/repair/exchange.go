@@ -95,8 +95,8 @@ func (r *Result) FinishedPartitions(v *cluster.View, partitions ring.Set) ring.S
 	})
 }
 
-// An exchange is the initiator's state of an anti-entropy session.
-type exchange struct {
+// An outgoingExchange is the initiator's state of an anti-entropy session.
+type outgoingExchange struct {
 	comparison
 	ctx     context.Context
 	peer    *cluster.Node
@@ -124,7 +124,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result,
 	defer r.outgoingSlots.Unlock()
 	v := r.cluster.View()
 	requested := chunk.Partitions
-	x := &exchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
+	x := &outgoingExchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
 		credit: replica.BatchBytes, comparison: comparison{
 			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.currentCutoff(),
 			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromComplete}}
@@ -207,7 +207,7 @@ func (r *Repair) currentCutoff() uint64 {
 
 // run performs the exchange, and lowers x.Hi to the last token that it finished. It does not report a failure after
 // some progress, because the next chunk will hit the error again if it persists.
-func (x *exchange) run(requested ring.Set) error {
+func (x *outgoingExchange) run(requested ring.Set) error {
 	defer x.endSession()
 	own, opened, err := x.openSession(requested)
 	if err != nil {
@@ -246,7 +246,7 @@ func (x *exchange) run(requested ring.Set) error {
 }
 
 // callPeer sends one message to the peer and waits for the reply.
-func (x *exchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
+func (x *outgoingExchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 	a, err := run.Wait(x.ctx, run.Forever, x.repair.cluster.Ask(x.peer, op, msg, nil, x.repair.requestDeadline()))
 	x.result.Bytes += len(msg) + len(a.Body)
 	a.Err = cmp.Or(err, a.Err)
@@ -255,7 +255,7 @@ func (x *exchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 
 // callPeerWithRecords is like callPeer, for requests or replies that carry records. It uses an adaptive timeout,
 // because a single record may be too large for the normal timeout.
-func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
+func (x *outgoingExchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
 	a := x.repair.cluster.AskStep(x.ctx, x.timeoutStep, x.peer.UID, x.view.Number, op, msg)
 	x.repair.cluster.NoteStep(x.allowance, x.timeoutStep, a)
 	x.result.Bytes += len(msg) + len(a.Body)
@@ -264,7 +264,7 @@ func (x *exchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer
 
 // openSession hashes the local records and asks the peer to build its Merkle tree. The two nodes settle on the
 // shorter of their token ranges and the lower of their tombstone GC horizons.
-func (x *exchange) openSession(requested ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
+func (x *outgoingExchange) openSession(requested ring.Set) (own digestSnapshot, opened replica.ExchangeOpened, err error) {
 	asked := x.Range
 	read := 0
 	for range maxOpenAttempts {
@@ -308,7 +308,7 @@ func (x *exchange) openSession(requested ring.Set) (own digestSnapshot, opened r
 }
 
 // endSession tells the peer to close the session, if one is open. It does not wait for the reply.
-func (x *exchange) endSession() {
+func (x *outgoingExchange) endSession() {
 	if x.session != 0 {
 		msg := replica.AppendAsk(nil, replica.ExchangeEnd, x.session)
 		x.repair.cluster.Ask(x.peer, replica.OpExchange, msg, nil, x.repair.requestDeadline())
@@ -317,7 +317,7 @@ func (x *exchange) endSession() {
 }
 
 // findDifferingTokens compares the two Merkle trees, and returns the sorted tokens at which they differ.
-func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
+func (x *outgoingExchange) findDifferingTokens(own digestSnapshot, opened *replica.ExchangeOpened) (tokens []uint64, err error) {
 	tree, err := own.buildTree(opened.Shape)
 	if err != nil {
 		return nil, err
@@ -355,7 +355,7 @@ func (x *exchange) findDifferingTokens(own digestSnapshot, opened *replica.Excha
 
 // arrivedSinceSnapshot reports whether a record that only the peer had is now in this node's memory. While clients
 // are writing, most differences are just writes in flight.
-func (x *exchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle.Salt) (held bool) {
+func (x *outgoingExchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle.Salt) (held bool) {
 	x.repair.store.Engine().Latest(d.Token, func(r lsm.Record) {
 		if r.Kind == lsm.Causal && len(r.Value) > maxVersionBytes {
 			// Hashing such a large record would block writers, so treat it as a difference.

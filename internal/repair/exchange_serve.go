@@ -62,7 +62,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 			r.sessions.slots.Unlock()
 		}
 	}()
-	s := &session{
+	s := &incomingSession{
 		comparison: comparison{
 			repair:       r,
 			view:         v,
@@ -142,7 +142,7 @@ func (c *comparison) hasLostOwnership() bool {
 
 // answerVersions compares the initiator's versions with the local records. The reply contains the records that the
 // initiator lacks, and the keys that this node wants.
-func (s *session) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
+func (s *incomingSession) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.Head(replica.OK)}
 	since := run.Now()
 	until := s.workDeadline()
@@ -193,8 +193,8 @@ const (
 	sessionGrace = 5 * time.Second
 )
 
-// A session is the responder's state of an anti-entropy exchange.
-type session struct {
+// An incomingSession is the responder's state of an anti-entropy exchange.
+type incomingSession struct {
 	comparison
 	leaves digestSnapshot
 	tree   *merkle.Tree
@@ -211,14 +211,14 @@ type sessionTable struct {
 	mu      struct {
 		sync.Mutex
 		lastID uint64
-		open   map[uint64]*session
+		open   map[uint64]*incomingSession
 	}
 }
 
 func (ss *sessionTable) init(life *run.Lifecycle) {
 	ss.life = life
 	ss.slots = run.NewSemaphore(maxSessions)
-	ss.mu.open = map[uint64]*session{}
+	ss.mu.open = map[uint64]*incomingSession{}
 }
 
 // reserveSlot waits for a session slot, and reports whether it got one.
@@ -232,7 +232,7 @@ func (ss *sessionTable) reserveSlot(deadline time.Time) bool {
 }
 
 // add registers a session, for which a slot must be reserved, and returns its ID.
-func (ss *sessionTable) add(s *session) uint64 {
+func (ss *sessionTable) add(s *incomingSession) uint64 {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	ss.mu.lastID++
@@ -245,7 +245,7 @@ func (ss *sessionTable) add(s *session) uint64 {
 // findAndExtend returns the session with the given ID, or nil. It postpones the session's expiry by the given pause
 // plus the time for one more request. That time is MaxRequest, or the time until deadline if that is longer, as on
 // a slow link.
-func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *session {
+func (ss *sessionTable) findAndExtend(id uint64, pause time.Duration, deadline time.Time) *incomingSession {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	s := ss.mu.open[id]

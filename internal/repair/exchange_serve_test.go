@@ -16,7 +16,7 @@ func TestSessionOutlastsASlowRequest(t *testing.T) {
 		var ss sessionTable
 		ss.init(run.NewLifecycle(run.Settings{MaxRequest: 10 * time.Second}))
 		require.True(t, ss.reserveSlot(run.Forever))
-		id := ss.add(new(session))
+		id := ss.add(new(incomingSession))
 		require.NotNil(t, ss.findAndExtend(id, 0, time.Now().Add(time.Minute)))
 
 		time.Sleep(time.Minute)

@@ -30,7 +30,7 @@ const (
 
 // transferRecords sends and receives the records at the tokens where the two nodes differ. It stops after about
 // MaxRequest, and returns the number of tokens that it finished.
-func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
+func (x *outgoingExchange) transferRecords(tokens []uint64) (done int, err error) {
 	for deadline := x.repair.requestDeadline(); done < len(tokens) && (done == 0 || run.Now().Before(deadline)); {
 		n, err := x.transferBatch(tokens[done:], deadline)
 		if err != nil {
@@ -44,7 +44,7 @@ func (x *exchange) transferRecords(tokens []uint64) (done int, err error) {
 // transferBatch reconciles as many of the tokens as fit into one request, and returns their number. It sends the
 // local record versions to learn what each node lacks. The throttling pause for received records comes last,
 // because the session may expire during a long pause.
-func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
+func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
 		return 0, err
@@ -81,7 +81,7 @@ func (x *exchange) transferBatch(tokens []uint64, deadline time.Time) (done int,
 
 // maxTokensPerRequest estimates how many tokens to request at once. The records of one reply are written to the WAL
 // together, so a large reply would delay client writes.
-func (x *exchange) maxTokensPerRequest() int {
+func (x *outgoingExchange) maxTokensPerRequest() int {
 	step := x.repair.store.Throttle.LogBatchSize(x.pacingJob(), replica.BatchBytes)
 	if step == replica.BatchBytes || x.pacingJob() == pace.Heal {
 		// No limit is needed, because the peer ends its reply at BatchBytes.
@@ -92,7 +92,7 @@ func (x *exchange) maxTokensPerRequest() int {
 
 // encodeLocalVersions builds a message with the versions that this node holds at the first n tokens. Size and time
 // limits determine n.
-func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
+func (x *outgoingExchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err error) {
 	msg = replica.AppendAsk(nil, replica.ExchangeVersions, x.session)
 	since := run.Now()
 	until := x.workDeadline()
@@ -119,7 +119,7 @@ func (x *exchange) encodeLocalVersions(tokens []uint64) (msg []byte, n int, err 
 
 // receiveRecords stores the records that the peer sent for the given number of tokens. It returns how long to pause
 // before requesting more.
-func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (pause time.Duration, err error) {
+func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens int) (pause time.Duration, err error) {
 	size := 0
 	for i := range records {
 		size += records[i].Size()
@@ -143,7 +143,7 @@ func (x *exchange) receiveRecords(records []replica.KeyRecord, tokens int) (paus
 }
 
 // storeRecords merges records into the local replica, and returns how many were stored.
-func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
+func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error) {
 	if len(records) == 0 {
 		return 0, nil
 	}
@@ -160,7 +160,7 @@ func (x *exchange) storeRecords(records []replica.KeyRecord) (int, error) {
 
 // sendRecords sends the current records of the keys, as fast as the peer's flow control allows, and returns the
 // unsent keys. It stops at the deadline, but always sends the keys at firstToken to guarantee progress.
-func (x *exchange) sendRecords(keys [][]byte, firstToken uint64, deadline time.Time) (unsent [][]byte, err error) {
+func (x *outgoingExchange) sendRecords(keys [][]byte, firstToken uint64, deadline time.Time) (unsent [][]byte, err error) {
 	for len(keys) > 0 && (lsm.Token(keys[0]) == firstToken || !run.Now().After(deadline)) {
 		b := replica.Batch{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), Exchanged: true, Session: x.session}
 		b.Records, keys, err = x.readBatch(keys)
@@ -189,7 +189,7 @@ func (x *exchange) sendRecords(keys [][]byte, firstToken uint64, deadline time.T
 
 // readBatch reads the records of as many keys as one batch and the peer's credit allow, and returns the remaining
 // keys. A single record may exceed the credit, because it could otherwise never be sent.
-func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
+func (x *outgoingExchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [][]byte, err error) {
 	size := 0
 	until := x.workDeadline()
 	for ; len(keys) > 0 && len(records) < replica.BatchRecords; keys = keys[1:] {
@@ -216,7 +216,7 @@ func (x *exchange) readBatch(keys [][]byte) (records []replica.KeyRecord, left [
 // deleteValuesPurgedByPeer keeps a recovery from resurrecting deleted keys. It is called with the keys for which
 // this node has a value that the intact peer lacks. If such a value is older than the peer's tombstone GC horizon,
 // the peer has deleted it and purged the tombstone, so it is deleted here too.
-func (x *exchange) deleteValuesPurgedByPeer(keys [][]byte) error {
+func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 	var deletes []replica.KeyRecord
 	for _, key := range keys {
 		own, err := x.readRecordsAtToken(lsm.Token(key))
@@ -265,7 +265,7 @@ var errHorizonReset = errors.New("a horizon from before the crash was reset")
 // checkRetainedHorizons verifies, during crash recovery, that this node's tombstone GC horizons equal the peer's.
 // If they differ, the data directory may be an old disk snapshot that contains deleted values. The differing
 // horizons are then reset, which forces a full comparison (rule: kept-horizon).
-func (x *exchange) checkRetainedHorizons() error {
+func (x *outgoingExchange) checkRetainedHorizons() error {
 	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil
 	}
@@ -280,7 +280,7 @@ func (x *exchange) checkRetainedHorizons() error {
 
 // resetHorizons discards the horizons of the partitions. It always returns an error, which is errHorizonReset on
 // success.
-func (x *exchange) resetHorizons(partitions ring.Set) error {
+func (x *outgoingExchange) resetHorizons(partitions ring.Set) error {
 	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; "+
 		"all of its records are compared", "partitions", partitions.Len())
 	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errHorizonReset)

@@ -55,7 +55,7 @@ func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 
 // filterStoredTokens returns the tokens at which this node has a record, because only there can a delete free
 // space. If time runs out, it lowers x.Hi to the last token that it checked.
-func (x *exchange) filterStoredTokens(tokens []uint64) (held []uint64, err error) {
+func (x *outgoingExchange) filterStoredTokens(tokens []uint64) (held []uint64, err error) {
 	since := run.Now()
 	until := x.workDeadline()
 	for i, token := range tokens {

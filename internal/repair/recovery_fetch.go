@@ -28,9 +28,9 @@ type recoveryFetch struct {
 	horizons []vclock.Dot
 }
 
-// resumeFetch returns an earlier, failed fetch with the same task as f if there is one, and f otherwise. It
+// resumeFailedFetch returns an earlier, failed fetch with the same task as f if there is one, and f otherwise. It
 // discards the failed fetches that f supersedes.
-func (r *Repair) resumeFetch(f *recoveryFetch) *recoveryFetch {
+func (r *Repair) resumeFailedFetch(f *recoveryFetch) *recoveryFetch {
 	if i := slices.IndexFunc(r.failedFetches, f.isSameTaskAs); i >= 0 {
 		f = r.failedFetches[i]
 	}

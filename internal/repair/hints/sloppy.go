@@ -110,15 +110,15 @@ func (h *Hints) readdressHints() {
 	if !isMember || !v.Movable() || run.Now().Before(h.readdressAfter) {
 		return
 	}
-	gone := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
+	isFormerMember := func(uid uint64) bool { return v.Node(v.Successor(uid)) == nil }
 	hasCounted := h.minSloppyStamp != math.MaxUint64
 	mayBeOutdated := hasCounted && h.addressedFor != v.Number
-	if !mayBeOutdated && !slices.ContainsFunc(h.handoff.Targets(), gone) {
+	if !mayBeOutdated && !slices.ContainsFunc(h.handoff.Targets(), isFormerMember) {
 		return
 	}
 	h.addressedFor = v.Number
-	hintsErr := h.readdressAll(v, gone)
-	marksErr := h.dropDirtyMarks(gone)
+	hintsErr := h.readdressOutbox(v, isFormerMember)
+	marksErr := h.dropDirtyMarks(isFormerMember)
 	if hintsErr != nil || marksErr != nil {
 		h.addressedFor = 0
 		h.readdressAfter = run.Now().Add(readdressRetryDelay)
@@ -128,16 +128,16 @@ func (h *Hints) readdressHints() {
 	}
 }
 
-// readdressAll scans the outbox and passes to readdressBatch the hints that need readdressing or whose owner is
+// readdressOutbox scans the outbox and passes to readdressBatch the hints that need readdressing or whose owner is
 // gone. It continues after a batch has failed.
-func (h *Hints) readdressAll(v *cluster.View, gone func(uint64) bool) (failed error) {
+func (h *Hints) readdressOutbox(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
 	for e, err := range h.store.ScanOutbox {
 		if err != nil || h.life.Stopped() {
 			return cmp.Or(err, errs.Closed)
 		}
-		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (gone(hint.Target) || needsReaddressing(v.Place, &hint)) {
+		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && (isFormerMember(hint.Target) || needsReaddressing(v.Place, &hint)) {
 			keys = append(keys, bytes.Clone(e.Key))
 			size += e.Size()
 		}
@@ -205,8 +205,8 @@ func (h *Hints) applyLocally(w *store.Write) error {
 	return err
 }
 
-func (h *Hints) dropDirtyMarks(gone func(uint64) bool) error {
-	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !gone(m.Target) })
+func (h *Hints) dropDirtyMarks(isFormerMember func(uint64) bool) error {
+	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !isFormerMember(m.Target) })
 	var deletes []store.OutboxEntry
 	for _, m := range marks {
 		deletes = append(deletes, h.dirtyMarkEntry(m, false))

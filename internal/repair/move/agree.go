@@ -27,9 +27,9 @@ const (
 	versionWaitTimeout = 3 * time.Second
 )
 
-// memberView returns the current view. It fails unless this node is a member whose data directory is known to be
+// viewIfMember returns the current view. It fails unless this node is a member whose data directory is known to be
 // current.
-func (m *Mover) memberView() (*cluster.View, error) {
+func (m *Mover) viewIfMember() (*cluster.View, error) {
 	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.Trusted() {
 		return v, nil
 	}
@@ -41,7 +41,7 @@ func (m *Mover) memberView() (*cluster.View, error) {
 func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPoll, away []string, err error) {
 	away = ids
 	for n := 1; ; n++ {
-		v, err := m.memberView()
+		v, err := m.viewIfMember()
 		err = cmp.Or(run.ContextErr(ctx), err)
 		if err != nil {
 			return nil, nil, err
@@ -71,7 +71,7 @@ func (m *Mover) proposeUntilAgreed(
 	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string,
 ) error {
 	for began := run.Now(); ; {
-		v, err := m.memberView()
+		v, err := m.viewIfMember()
 		if err != nil {
 			return err
 		}
@@ -174,7 +174,7 @@ func (m *Mover) Abort(ctx context.Context) error {
 // Intent returns a copy of the intent, an opaque value stored with the cluster's configuration. It also returns the
 // number of the newest known epoch.
 func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
-	v, err := m.memberView()
+	v, err := m.viewIfMember()
 	if err != nil {
 		return nil, 0, err
 	}

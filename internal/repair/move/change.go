@@ -143,7 +143,7 @@ func (c *Change) Close() {
 func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 	c.began = run.Now()
 	c.lastCaughtUpAt = run.Now()
-	v, err := c.mover.memberView()
+	v, err := c.mover.viewIfMember()
 	if err == nil {
 		trial := c.request
 		trial.Add = slices.Clone(trial.Add)

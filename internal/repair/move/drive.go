@@ -40,7 +40,7 @@ func (m *Mover) driveLoop() {
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		if v != nil && v.Self >= 0 && (!v.Settled() || m.managesRoles(v)) {
+		if v != nil && v.Self >= 0 && (!v.Settled() || m.hasAutomaticRoles(v)) {
 			if v.Number != epoch {
 				epoch = v.Number
 				learned = run.Now()

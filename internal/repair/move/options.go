@@ -82,7 +82,7 @@ func (m *Mover) haveOptionsChanged(v *cluster.View) bool {
 	return o.Zone != last.Zone || o.Weight != last.Weight || m.changeForOptions(v, last).Goals != nil
 }
 
-// AwaitOptions waits briefly for the cluster to agree on this node's changed options.
+// AwaitOptionsAgreed waits briefly for the cluster to agree on this node's changed options.
 func (m *Mover) AwaitOptions(ctx context.Context) {
 	if m.optionsAgreed != nil {
 		_, _ = run.Wait(ctx, run.Now().Add(optionsRetryDelay), m.optionsAgreed)

@@ -84,7 +84,7 @@ func (m *Mover) currentAbsences() fleet.Absences {
 // encodeFleetInstance returns this node's fleet.Instance as JSON, for its report. It returns "" if package fleet
 // has nothing to decide.
 func (m *Mover) encodeFleetInstance(v *cluster.View) string {
-	if !m.managesRoles(v) && !m.Stopping() {
+	if !m.hasAutomaticRoles(v) && !m.Stopping() {
 		return ""
 	}
 	engine := m.store.Engine().Metrics()
@@ -98,8 +98,8 @@ func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 	return string(b)
 }
 
-// managesRoles reports whether the members' roles may change automatically, without a caller's request.
-func (m *Mover) managesRoles(v *cluster.View) bool {
+// hasAutomaticRoles reports whether the members' roles may change automatically, without a caller's request.
+func (m *Mover) hasAutomaticRoles(v *cluster.View) bool {
 	return v.Policy.Owners > 0 || m.cfg.Policy.Owners > 0 || anyMemberStopping(v)
 }
 
