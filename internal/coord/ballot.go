@@ -28,7 +28,7 @@ const hedgePrepareAfter = 10 * time.Millisecond
 // short a lease lets rivals preempt the ballot, which risks unknown outcomes.
 const leaseRoundTrips = 3
 
-// A ballot is one attempt to have a record chosen, at the owners of one epoch.
+// A ballot is one Paxos attempt, a prepare and an accept, at the owners of one epoch.
 type ballot struct {
 	paxos.Prepare
 	// asksAll sends the prepare to all owners at once, because competing ballots are likely. Waiting for a silent
@@ -182,8 +182,8 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	}
 }
 
-// accept sends the record of a ballot that was promised, and succeeds if it is chosen. Otherwise it returns
-// errPreempted or a cause for f, and f.Unknown says whether an owner may have the record.
+// accept sends the record of a promised ballot, and returns nil if a majority votes for it. Otherwise it returns
+// errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
 func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
@@ -208,8 +208,8 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	return cmp.Or(c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
 }
 
-// replicateBeyondMajority brings a record that is chosen to as many owners as the level of the call f asks for, if that
-// is more than a majority.
+// replicateBeyondMajority copies a chosen record to more owners, if f's level needs more than the ballot's
+// majority.
 func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {
 		return nil
@@ -217,7 +217,7 @@ func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, s
 	return c.replicateChosen(ctx, f, set, deadline)
 }
 
-// replicateChosen brings a record that is chosen to as many owners as the level of the call f asks for.
+// replicateChosen copies a chosen record to the owners and waits until f's level is met.
 func (c *Coordinator) replicateChosen(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {

@@ -38,7 +38,8 @@ type batch struct {
 	began        time.Time   // when the ballot was promised, by run.Now
 	now          time.Time   // the time against which the calls check expiry
 
-	// The calls were all waiting before the prepare was sent: see appendBatchCalls. calls[:next] have had their turn.
+	// calls were all queued before the prepare was sent (see appendBatchCalls). calls[:next] have had their turn to
+	// decide.
 	calls   []*strongCall
 	next    int
 	oneCall [1]*strongCall // inline storage for calls
@@ -132,7 +133,8 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	b.uncancellable = q.hadCancelledBatch
 	b.began = run.Now()
 	b.now = p.coord.cluster.AgreedTime()
-	if err := p.coord.cluster.CheckTime(); err != nil { // The clocks may have lost their majority during the prepare.
+	if err := p.coord.cluster.CheckTime(); err != nil {
+		// A majority of the clocks may have stopped agreeing during the prepare.
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
@@ -196,7 +198,7 @@ func (b *batch) nextCallLocked() *strongCall {
 	return nil
 }
 
-// decideInBatch makes the call's decision a part of the batch.
+// decideInBatch obtains the call's decision and applies it to the batch's pending record.
 func (c *strongCall) decideInBatch(b *batch) error {
 	b.next++
 	b.pending.Next(len(b.calls) - b.next)

@@ -11,9 +11,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A call is what readCall and writeCall have in common: a pooled request to several owners.
-// The coordinator and each outstanding answer hold a reference. The last one returns the call
-// to its pool, which is after the coordinator has left if an owner is slow.
+// A call is a pooled request to several owners, embedded in readCall and writeCall. The coordinator and each
+// outstanding answer hold a reference. Dropping the last reference returns the call to its pool, possibly long
+// after the coordinator has left.
 type call struct {
 	coord   *Coordinator
 	refs    atomic.Int32
@@ -80,7 +80,7 @@ type watchdog struct {
 	alarm  run.Signal
 }
 
-// wake must be called when a call is taken into use.
+// wake restarts an idle watchdog. It must be called at the start of every call.
 func (s *watchdog) wake() {
 	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
 		s.alarm.Set()

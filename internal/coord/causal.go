@@ -43,9 +43,9 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 	return out.version, err
 }
 
-// routeCausal finds an owner to coordinate w: this node if it is one, else another. Updates and
-// mutations go to the first healthy owner from everywhere, so that they have an order as long
-// as nothing fails. At a local level only the owners in this data centre are asked.
+// routeCausal finds an owner to coordinate w, preferring this node. All nodes send updates and mutations to the
+// key's first healthy owner, which serializes them unless something fails. At a local level only owners in this
+// data centre are asked.
 func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, error) {
 	f := w.failure()
 	v, deadline, err := c.beginCall(ctx)
@@ -89,9 +89,10 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
 		return callResult{}, refusal{errs.NotOwner}
 	}
-	if w.Mutation != nil && c.writePathOf(w) == ballotPath { // version 0.3.0 forwards these
+	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
+		// Nodes of version 0.3.0 forward mutations that now need a ballot.
 		made, err := c.mutateStrong(ctx, w, deadline)
-		set, _ := made.Set() // it was encoded just now
+		set, _ := made.Set() // A record that was just encoded always decodes.
 		return callResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
 	}
 	if !w.failOnUnseen && w.Mutation == nil {
@@ -114,7 +115,7 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	return out, err
 }
 
-// storeCausal syncs a causal write in the local log, and then sends it to the other owners.
+// storeCausal syncs a causal write to the local WAL, and then sends it to the other owners.
 func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (callResult, error) {
 	f := w.failure()
 	p := v.Partition(bytesOf(w.Key))
@@ -198,8 +199,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			// it is therefore concurrent, and may be ordered after it.
 			return callResult{step.version, Found{Record: step.record}}, nil
 		}
-		// A plain write that this node had not heard of hides this one. The next attempt goes
-		// above it and supersedes the first (rule: not-shadowed).
+		// A plain write that this node had missed supersedes the causal write. Retry above the plain write,
+		// replacing the first attempt (rule: not-shadowed).
 		c.Counts.Restamps.Add(1)
 		w.Seen = step.version
 		w.priorRead = held
@@ -298,7 +299,7 @@ func (c *Coordinator) applyCausal(
 	verdict := c.store.Take(local)
 	if verdict != store.Handled {
 		unlock()
-		_ = c.store.AwaitOpen(ctx, deadline) // so that the next attempt is in the new epoch
+		_ = c.store.AwaitOpen(ctx, deadline) // Wait, so that the next attempt uses the new epoch.
 		return step, refusal{errs.Stale}
 	}
 	failed, err := run.Wait(ctx, deadline, synced)
@@ -429,7 +430,7 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 	if !ownersHold.Found() {
 		return false
 	}
-	theirs, _ := ownersHold.Set() // both have been decoded before
+	theirs, _ := ownersHold.Set() // Both records were decoded successfully before.
 	own, _ := step.record.Set()
 	if paxos.HasMissedBallot(own, theirs) {
 		return true

@@ -39,7 +39,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	failure.Unknown = p.failure.Unknown // What may have been stored need not be this call's write.
+	// The record that may have been stored need not contain this call's write.
+	failure.Unknown = p.failure.Unknown
 	return failure.Because(err)
 }
 
@@ -164,8 +165,8 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	}
 }
 
-// noteNotChosenLocked tells the calls whose writes were in a record that was not chosen what may have become of them.
-// mayBeStored means that an owner may have the record, so that a later ballot may yet find it.
+// noteNotChosenLocked updates the writers of a batch whose accept has failed. mayBeStored means that an owner may
+// have the record, so that a later ballot may still find it.
 //
 // Such a call looks for its receipt under the next ballot. But a plain write leaves no receipts, so then only the owners'
 // rejections can tell its outcome. TestSimOvertakenUpdateRunsAgain tests this:

@@ -149,7 +149,8 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	switch {
 	case len(alive) == 0 && !newest.Tombstone:
 		return false
-	case len(alive) == 0 && siblings.AllExpired(set, endOfTime): // A value has expired beside a delete that had not seen it.
+	case len(alive) == 0 && siblings.AllExpired(set, endOfTime):
+		// The key has an expired value as the sibling of a concurrent delete.
 		return false
 	case set.IsPlain() && !mayNameSeal:
 		return v.Max() == newest.Dot
@@ -181,8 +182,8 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	return callDecision{write: &value}
 }
 
-// decideWithoutWrite returns the decision of a call that ends with an answer and writes nothing of its own. If the
-// value has expired it is deleted first, or a node with a slower clock would find it again.
+// decideWithoutWrite returns a decision that ends a call with answer and no write. An expired value is deleted
+// first, or a node with a slower clock would find it again.
 func decideWithoutWrite(set vclock.Set, now time.Time, answer error) callDecision {
 	return callDecision{answer: answer, expire: siblings.AllExpired(set, now)}
 }

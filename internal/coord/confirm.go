@@ -28,7 +28,8 @@ func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
 	if answered {
 		k.answered |= 1 << i
 	}
-	// A new owner only has to raise its watermark, since no write succeeds without a majority of the old ones.
+	// An incoming owner only has to raise its expiry watermark, since every write also needs a majority of the old
+	// owners.
 	if status == replica.OK || (answered && k.targets[i].Incoming) {
 		k.confirmed |= 1 << i
 	} else {

@@ -61,8 +61,8 @@ type Coordinator struct {
 	watchdog   watchdog
 	backlog    replicationBacklog
 	noOpBudget noOpBudget
-	// forwarded has workers of its own, so that calls which wait for other nodes do not use
-	// up those that reads need.
+	// forwarded runs the calls that other nodes have forwarded. They wait for the network, so they must not occupy
+	// the workers that reads need.
 	forwarded *run.Workers
 	// updating is held by a causal Update from its read to its write, and applying by a causal write
 	// from its local read to its sync. updating is taken first.

@@ -33,16 +33,17 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		// A single node has only one clock and knows all ballots, so the value cannot reappear.
 		return false
 	}
-	// The delete of a plain value supersedes what it has not seen, so it could discard other writes below a majority.
+	// Skip plain values written below a majority. Deleting one with a ballot could discard other such writes
+	// unseen.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.FinalityOf(rec.Dot) == paxos.Low {
 		return false
 	}
-	set, _ := rec.Set() // The read has decoded it.
+	set, _ := rec.Set() // The read has already validated the encoding.
 	return len(siblings.Alive(set, c.oldestCallStart())) > 0
 }
 
 // HasSiblingJustExpired reports whether a read at the level, which has found a value in rec, must call ReadAgain (rule:
-// sibling-expiry). TestSimSiblingExpiresDuringACall stages why:
+// sibling-expiry). TestSimSiblingExpiresDuringACall shows why:
 //
 //  1. The owners answer with the siblings a and b, of which b is the key's value.
 //  2. While their answers are on their way, a put of c is acknowledged.
@@ -51,8 +52,9 @@ func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Re
 	if !rec.Causal {
 		return false
 	}
-	oldest, newest, _ := vclock.EncodedDots(rec.Value) // The read has decoded it.
-	if oldest == newest {                              // A lone value, as most counters are, needs no second decoding.
+	oldest, newest, _ := vclock.EncodedDots(rec.Value) // The read has already validated the encoding.
+	if oldest == newest {
+		// The record has a single value, as most counters do, so skip decoding it.
 		return false
 	}
 	set, _ := rec.Set()

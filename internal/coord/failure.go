@@ -48,7 +48,7 @@ type ReplicaError struct {
 	Took time.Duration
 }
 
-// Error is one line that ends with the outcome.
+// Error returns a one-line message that ends with the call's outcome.
 func (e *Failure) Error() string {
 	var b strings.Builder
 	level := e.Level.String()
@@ -125,8 +125,8 @@ func (e Failure) Because(cause error) error {
 	return &e
 }
 
-// commonReplicaError returns the kind of error that every failed replica gave, if there is one. Damaged
-// copies are a loss only if there are no others, as there may be in another data centre.
+// commonReplicaError returns the kind of error that all failed replicas share, or nil. If all copies are corrupt it
+// returns errs.DataLoss, except at a local level, where another data centre may have a good copy.
 func (e *Failure) commonReplicaError() error {
 	undamaged := func(r ReplicaError) bool { return !errors.Is(r.Err, errs.Damaged) }
 	allDamaged := len(e.Replicas) > 0 && !slices.ContainsFunc(e.Replicas, undamaged)
@@ -161,8 +161,8 @@ func downReplicas(targets []cluster.Target) []ReplicaError {
 	return out
 }
 
-// WaitError says why a wait ended without the level: the level became
-// impossible, the context was cancelled, or time ran out.
+// WaitError returns why a call did not meet its level: too many owners failed, the context was cancelled, or time
+// ran out.
 func WaitError(ctx context.Context, v replica.Verdict) error {
 	switch {
 	case v == replica.Impossible:

@@ -19,8 +19,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A call is forwarded in one hop: a causal write to an owner, and any call to a member with a
-// good clock while this node's is wrong (rule: handed-over).
+// A call is forwarded at most once. Causal writes are forwarded to an owner. While this node's clock is wrong,
+// reads and plain writes are forwarded to a member with a good clock (rule: handed-over).
 
 // maxSkewForwardTargets limits how many members a node with a wrong clock asks to coordinate a call.
 const maxSkewForwardTargets = 16
@@ -126,7 +126,7 @@ func (w *Write) forwardRequest() *replica.ForwardRequest {
 	return q
 }
 
-// forward has another member coordinate w, and raises *epoch to that of its answer.
+// forward asks another member to coordinate w, and raises *epoch to the epoch in the reply.
 func (c *Coordinator) forward(
 	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
 ) (callResult, error) {
@@ -135,7 +135,8 @@ func (c *Coordinator) forward(
 	q.To = to.UID
 	q.Epoch = v.Number
 	q.Stamp = c.store.Clock.SendStamp()
-	if w.Expires != 0 { // the message has only a duration
+	if w.Expires != 0 {
+		// The message carries only a TTL, so convert the absolute expiry.
 		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedTime()), 1)
 	}
 	head, err := q.AppendHead(nil)
@@ -268,7 +269,7 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	}
 	r.Deadline = c.sendersDeadline(q.Stamp, r.Deadline)
 	switch {
-	case v == nil: // The request was not admitted, and has its answer.
+	case v == nil: // The request was refused and has already been answered.
 	case !c.cluster.Ready():
 		r.Answer(replica.NotReady)
 	case c.cluster.CheckStamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:

@@ -92,7 +92,7 @@ const (
 	minNoOpBudget      = 128 << 10
 	noOpBudgetDivisor  = 256
 	maxExtraNoOpBudget = 32 << 20
-	// noOpOverheadBytes is about what a no-op takes beside its key and value.
+	// noOpOverheadBytes estimates the stored size of a Paxos no-op, excluding its key and value.
 	noOpOverheadBytes = 100
 )
 

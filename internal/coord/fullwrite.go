@@ -9,7 +9,7 @@ import (
 // checkFreeSpace fails if too many owners are full for a value to reach its level. Sending it anyway would leave
 // its outcome unknown, and create a record that reads cannot repair.
 func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need, f *Failure) error {
-	// A write that was sent goes on, since the owners that have it may still make its level.
+	// A write that was already sent continues, since the owners that stored it may still meet its level.
 	if f.Unknown {
 		return nil
 	}

@@ -24,8 +24,8 @@ import (
 // Found is the result of a read: the merged record, if any. The caller owns the value's memory.
 type Found struct {
 	replica.Record
-	// horizon is a timestamp up to which all that was written of the key is in the record, or has been deleted and
-	// purged. Beside a record it may be too low.
+	// horizon is the tombstone GC horizon: every write up to it is in the record, or was deleted and purged. It may
+	// be too low if a record was found.
 	horizon uint64
 	// deadline is the read's deadline, which also applies to follow-up work. It is zero for in-memory and multi-key
 	// reads.
@@ -68,7 +68,7 @@ func (c *Coordinator) Get(ctx context.Context, key string, level Level) (Found, 
 	return got, err
 }
 
-// Read is a Get that is part of another call, and is not counted.
+// Read is like Get, but is not counted in the metrics. It is for reads within other calls.
 func (c *Coordinator) Read(ctx context.Context, key string, level Level) (Found, error) {
 	return c.getInSession(ctx, key, level)
 }
@@ -130,7 +130,7 @@ func (c *Coordinator) coordinateRead(ctx context.Context, key string, level Leve
 	return got, err
 }
 
-// getFromOwners makes the attempts of a read.
+// getFromOwners reads from the owners, retrying until it has a result or fails.
 func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found, error) {
 	key := r.failure.Key
 	level := r.failure.Level
@@ -209,7 +209,8 @@ func (r *readProgress) askOwners(
 	if r.bypass.full != nil {
 		call.excluded = append(call.excluded, r.bypass.full.excludeIfPossible(targets, need)...)
 	}
-	if r.search == askedOthers || r.bypass.full != nil { // The others may hang, and the read can do without them.
+	if r.search == askedOthers || r.bypass.full != nil {
+		// The remaining owners may hang, and the read has a fallback, so limit the wait.
 		call.optional = true
 		until = run.Earlier(until, run.Now().Add(optionalReadTimeout(targets, need, r.deadline)))
 	}
@@ -415,7 +416,8 @@ func (c *Coordinator) Readable(ctx context.Context, level Level, deadline time.T
 	return c.cluster.ServingView()
 }
 
-// Stranded reports whether a read at the level is served although this node is not ready.
+// ServesStrandedRead reports whether this node serves a read at the level although it has reached no majority since
+// it started. Only single-copy reads qualify.
 func (c *Coordinator) Stranded(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }

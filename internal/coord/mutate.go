@@ -30,7 +30,8 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record,
 	} else {
 		err = w.failure().Because(err)
 	}
-	// A change that does not suit the value is an answer, like an absent key, and no failure of the store.
+	// A mutation that does not fit the value is a normal result, like an absent key, and is not counted as a
+	// failure.
 	if err != nil && !errs.Is(err, errs.WrongType, errs.Overflow, errs.ValueTooLarge) {
 		c.Counts.FailedWrites.Add(1)
 	}
@@ -138,8 +139,8 @@ func isEmptyPut(set vclock.Set, now time.Time) bool {
 func (c *Coordinator) buildMutationRecord(
 	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
 ) (causalAttempt, error) {
-	// What this node lacks behind its horizon was deleted and purged. An owner that was read
-	// below a majority may not have known that.
+	// A value that this node lacks behind its GC horizon was deleted and purged. The prior read may have returned
+	// such a value from a stale owner.
 	read := w.priorRead
 	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
 	if err == nil && purged && defences.ForgottenBase {

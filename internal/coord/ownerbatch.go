@@ -26,7 +26,7 @@ type ownerBatch struct {
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
 	memory *owner.Memory
 
-	// The owner's answer: a reply, or why there is none.
+	// reply is the owner's answer. It is valid only if failed.err is nil.
 	reply  replica.ManyReply
 	failed writeReply
 }

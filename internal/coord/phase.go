@@ -24,8 +24,8 @@ type ballotPhase struct {
 	failure  *Failure
 }
 
-// runPhase performs the next phase of a batch. A call that is alone in its queue does that itself. Otherwise a
-// goroutine takes the turn, and goes on for as long as any call of the queue waits.
+// runPhase runs the prepare or accept of a batch. A call that is alone in its queue runs it inline. Otherwise a
+// separate goroutine runs it for as long as any queued call waits.
 func (c *strongCall) runPhase(b *batch) error {
 	q := c.queue
 	c.coord.queues.Lock()

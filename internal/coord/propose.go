@@ -83,7 +83,7 @@ type strongCall struct {
 
 	failure   Failure
 	queue     *keyQueue // nil while the call is not queued
-	batched   bool      // the call merged a batch while others were queued
+	batched   bool      // the call joined a batch while others were queued
 	phaseErr  error     // a shared prepare or accept failed
 	decideErr error     // decideWithoutWaking failed
 	decidedIn *batch    // the last batch in which the call decided
@@ -91,7 +91,7 @@ type strongCall struct {
 	// writeMayResurface means that an earlier write of the call is not in what the batch has found, but that a higher
 	// ballot may still find it and have it chosen.
 	writeMayResurface bool
-	ended             bool // out is chosen
+	ended             bool // out is final
 	proposal          paxos.Proposal
 	written           []sentWrite
 	oneWrite          [1]sentWrite // inline storage for written
@@ -105,8 +105,8 @@ type sentWrite struct {
 
 // A callOutcome is how a call ends if the batch in which it has decided is chosen.
 type callOutcome struct {
-	// held is what the call has seen, and chosen what the key holds after the batch. The calls of a batch
-	// share their memory. horizon is as in paxos.Found.
+	// held is the record that the call saw, and chosen is the key's record after the batch. The calls of a batch
+	// share their memory. horizon is the tombstone GC horizon that the prepare found.
 	held, chosen vclock.Set
 	horizon      uint64
 	// at is the time by which the call has checked expiry.

@@ -34,7 +34,8 @@ type readCall struct {
 	// prepare, if not nil, turns the read into a Paxos prepare.
 	prepare  *paxos.Prepare
 	prepared paxos.Prepare // inline storage for prepare
-	// self is the index of this node among the targets of a prepare, and notePromise is noteLocalPromise, bound once.
+	// self is this node's index among the targets of a prepare. notePromise caches the method value
+	// noteLocalPromise, to avoid an allocation.
 	self        int
 	notePromise owner.Answer
 	// asksAll has the next read ask all targets at once.
@@ -54,7 +55,7 @@ type readCall struct {
 	contested      uint64 // a bit for each target whose answer is contested
 	promised       uint64 // the highest promise that refused the prepare
 	answers        []Answer
-	records        []replica.Record // by target; the memory of their values is used again
+	records        []replica.Record // indexed by target; the value buffers are reused
 }
 
 // A readResult is the state of a readCall when the coordinator stopped waiting.
@@ -184,7 +185,8 @@ func (c *readCall) read(
 		horizon = max(horizon, c.horizon)
 	}
 	c.mu.Unlock()
-	if len(joined.Value) > maxRetainedValueBytes { // dropLargeValues gives this memory up, so the caller can have it.
+	if len(joined.Value) > maxRetainedValueBytes {
+		// dropLargeValues removes this buffer from the pooled call, so the caller can keep it without a copy.
 		out.Found = Found{Record: joined, horizon: horizon}
 	} else {
 		out.Found = cloneFound(joined, horizon)

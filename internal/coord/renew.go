@@ -100,8 +100,8 @@ func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.
 		// A value of another type has replaced the mutated value.
 		return callDecision{}, nil
 	}
-	// A single value keeps its version, since callers see no change, and their conditions must still hold. A merge with
-	// a change below a majority may now show more, and so gets a new one.
+	// A single value keeps its version, since callers see no change and their conditions must still hold. A merge
+	// of several siblings may look different, so it gets a new version.
 	renewed := vclock.Sibling{Value: state.Append(nil), Deadline: siblings.LastDeadline(alive)}
 	if len(alive) == 1 {
 		renewed.Dot = alive[0].Dot
@@ -109,7 +109,7 @@ func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.
 	return callDecision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 
-// leavesItem reports whether the change leaves anything under its dot.
+// leavesItem reports whether the mutation adds a count, element or value that is tagged with its dot.
 func (c *strongMutation) leavesItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
 
 // addsItem reports whether a mutation adds a count, an element or a value. A removal does not.

@@ -25,7 +25,7 @@ const (
 	// maxLowBallots is how many ballots just above the record a queue tries before it uses the current time. Each
 	// refusal reveals a higher lower bound: the closed timestamp or an owner's promise.
 	maxLowBallots = 6
-	// slowAccept is the time from which an accept may outlast even the longest lease of a rival's ballot.
+	// slowAccept is the duration above which an accept may outlast even the longest lease.
 	slowAccept = paxos.MaxLease / 2
 )
 
@@ -124,7 +124,7 @@ func (c *Coordinator) randomUint64() uint64 {
 	return run.Mix(c.store.Self.Actor + c.randomCounter.Add(1))
 }
 
-// getPromises prepares the batch's ballot, and notes in the queue what its next ballot must know.
+// getPromises runs the Paxos prepare for b, and updates the queue's retry state with the result.
 func (p *ballotPhase) getPromises(b *batch) (err error) {
 	q := p.queue
 	p.coord.Counts.Ballots.Add(1)
@@ -173,7 +173,7 @@ func (r *retryState) noteRefusal(by uint64) {
 	if by != r.released {
 		r.lowAbove = max(r.lowAbove, by)
 	}
-	// The key has changed since the calls decided to write nothing, and new calls may have merged. Let them decide
+	// The key has changed since the calls decided to write nothing, and new calls may have joined. Let them decide
 	// again under a high ballot, or a distant proposer would lose all its low ballots to nearby proposers.
 	if r.onlyNoOp && by > r.released && !r.returnedToHigh {
 		r.onlyNoOp = false
@@ -198,7 +198,7 @@ func (r *retryState) noteStep(b *batch, step paxos.BatchStep) {
 	}
 }
 
-// lengthenLease returns the next ballot ask for twice the lease of b.
+// lengthenLease makes the next ballot request twice the lease of b.
 func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
 // noteLostAccept records the duration of a preempted accept. If syncs outlast leases, two proposers can preempt

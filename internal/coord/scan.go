@@ -287,8 +287,8 @@ func scanRank(t *cluster.Target) int {
 	return 2 * t.Rank()
 }
 
-// rangeAt returns the run of partitions for which the same owners are chosen, from the token lo and before
-// the partition end.
+// rangeAt returns the longest token range from lo that the chosen owners can serve. It stops before the partition
+// numbered end.
 func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	first := v.Ring.Partition(lo)
 	hasSameChoice := func(p int) bool {

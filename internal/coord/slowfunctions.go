@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// reorderAbove is the run time of functions from which a queue no longer serves its calls in the order of their arrival.
+// reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
 // maxSharedLease limits the lease that a function gets because earlier ones were slow.

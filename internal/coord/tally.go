@@ -258,8 +258,8 @@ func (t *tally) isOrderedByMajority(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, t.votes())
 }
 
-// mayHaveBeenRead reports whether a write that is to be retried with a new timestamp has too few rejections to be sure that no
-// read has shown it (rule: plain-once).
+// mayHaveBeenRead reports whether too few owners have rejected a superseded write to rule out that a read returned
+// it (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.parentStatusMasks(targets)
 	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
@@ -418,7 +418,8 @@ func (t *tally) mayYetLearnParentStatus(targets []cluster.Target) bool {
 	return false
 }
 
-// isMajority reports whether the owners in set are a majority on both sides of a move.
+// isMajority reports whether the bit mask set has a majority of the owners. During a move it needs a majority of
+// both the old and the new owners.
 func isMajority(targets []cluster.Target, set uint64) bool {
 	most := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(set&of) > bits.OnesCount64(of) }
 	before, after := oldAndNewOwners(targets)

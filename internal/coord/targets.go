@@ -162,8 +162,8 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// targetsToAvoid returns a mask with a bit for each target that a read should not wait for, if a ballot can end it instead. These are
-// the owners that are down or are frozen, and those that stall while enough others do not.
+// targetsToAvoid returns a bit mask of the targets that a read should not wait for if it can take a ballot instead.
+// These are the owners that are down or silent, and also stalling owners if enough others remain.
 func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
@@ -241,7 +241,8 @@ func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target,
 	return targets, need, err
 }
 
-// JointRank orders the owners of a moving partition: those that count for both sides come first.
+// JointRank returns the sort key for an owner of a moving partition. Owners in both the old and the new quorum come
+// first.
 func JointRank(t *cluster.Target) int {
 	switch {
 	case t.Down || t.Slow:

@@ -138,7 +138,8 @@ var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, error) {
 	alive := siblings.Alive(f.Set, now)
-	same := func(a, b vclock.Sibling) bool { // A Touch keeps the dot, and so does a renewed change.
+	// Equal dots are not enough, because a Touch or a renewed mutation changes a sibling and keeps its dot.
+	same := func(a, b vclock.Sibling) bool {
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}
 	if u.runs == 0 || !slices.EqualFunc(alive, u.shown, same) {

@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// initialLockLease is how long the first run of a causal Update's function keeps the others of its key waiting.
+// initialLockLease is how long the first run of a causal Update's function may block other Updates of the key.
 const initialLockLease = 500 * time.Millisecond
 
 // An Abort is the error of an Update that its function has ended.
@@ -192,8 +192,8 @@ func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings returns what the function is to see. Some of the values that an earlier attempt
-// replaced may have been superseded by others too, which cannot be told any more.
+// visibleSiblings returns the function's input: the key's siblings, with the Update's own conflicting attempt
+// undone. This may restore values that other writers have also replaced, which can no longer be detected.
 func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {
@@ -219,7 +219,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	w.Level = u.coord.levelForSession(session.Of(ctx), u.key, w.Level)
 	out, err := u.coord.routeCausal(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
-		u.held, err = replica.Join(u.held, conflict.Held) // as good as another read
+		u.held, err = replica.Join(u.held, conflict.Held) // The conflict carries the owner's record, which saves a read.
 		return nil, err
 	}
 	set, decodeErr := out.Set()

@@ -167,7 +167,7 @@ type Options struct {
 	TTL     time.Duration // 0 means no expiry
 	Expires int64         // in Unix milliseconds; if not 0 it takes the place of TTL
 	Sloppy  bool
-	// Replaces means that the caller gave Seen: what a causal write supersedes.
+	// Replaces means that the caller has set Seen, the version that a causal write supersedes.
 	Replaces bool
 	Seen     vclock.Version
 

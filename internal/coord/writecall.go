@@ -61,7 +61,7 @@ func (c *Coordinator) newWriteCall() *writeCall {
 	return w
 }
 
-// recordOf is replica.FromSet for the record that the call is to send. It is valid until send returns.
+// recordOf is like replica.FromSet, but encodes into the call's buffer. The result is valid until send returns.
 func (c *writeCall) recordOf(set vclock.Set) replica.Record {
 	if set.IsPlain() {
 		return replica.FromSet(set)
@@ -277,8 +277,8 @@ func (c *writeCall) noteAnswer(i int, a writeReply) {
 	c.release()
 }
 
-// shortenWaitLocked wakes the coordinator if the answers so far are all that it needs. If further ones
-// would merely be of use it waits for them only briefly, since their owners may hang.
+// shortenWaitLocked wakes the coordinator if it has all the answers that it needs. If further answers are useful
+// but not required, it shortens the deadline, since their owners may hang.
 func (c *writeCall) shortenWaitLocked() {
 	t := &c.tally
 	decided := t.isDecided(c.targets)
@@ -294,7 +294,7 @@ func (c *writeCall) shortenWaitLocked() {
 	c.deadline = run.Earlier(c.deadline, run.Now().Add(hedgeDelay(c.targets)))
 }
 
-// release drops one reference. With the last one it is known which owners need a hint.
+// release drops one reference. The last release stores hints for the owners that missed the write.
 func (c *writeCall) release() {
 	if c.refs.Add(-1) != 0 {
 		return
@@ -325,7 +325,8 @@ type replicationBacklog struct {
 	stuck atomic.Bool
 }
 
-// awaitsLocalMajorityLocked reports whether too few near owners have the write, and more may get it.
+// awaitsLocalMajorityLocked reports whether the write lacks a majority in this data centre while answers are still
+// pending.
 func (c *writeCall) awaitsLocalMajorityLocked() bool {
 	var near, acked, pending int
 	for i, a := range c.tally.answers {

@@ -316,7 +316,7 @@ func (a *Acceptor) Release(now time.Time, p *Prepare) {
 // RangePromise returns the ballot that counts as promised for every key in the token's range.
 func (a *Acceptor) Blanket(token uint64) uint64 { return a.ranges[rangeIndex(token)].promise.Load() }
 
-// RaiseRangePromise promises timestamp for all tokens from lo to hi, rounded outwards to whole ranges.
+// RaiseRangePromise promises stamp for all tokens from lo to hi, rounded outwards to whole ranges.
 func (a *Acceptor) RaiseBlanket(lo, hi, stamp uint64) {
 	storeMax(&a.maxRangePromise, stamp)
 	for i := rangeIndex(lo); i <= rangeIndex(hi); i++ {
@@ -461,7 +461,7 @@ func (a *Acceptor) Doubts(forgetCount, token uint64, key []byte, r *replica.Reco
 	return d
 }
 
-// Contests reports whether a ballot above d is promised for a key with the token. Range promises do not count.
+// HasPromiseAbove reports whether a ballot above d is promised for a key with the token. Range promises do not count.
 func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -488,7 +488,7 @@ func (a *Acceptor) Held(token uint64, key string) bool {
 // Size returns the number of keys with a promise, and of prepares that wait.
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
-// Waiting reports whether anybody waits for the end of a lease. EndLeases must then be called soon.
+// HasWaiters reports whether anybody waits for the end of a lease. EndLeases must then be called soon.
 func (a *Acceptor) Waiting() bool { return a.waiters.Load() > 0 }
 
 // forEachEntry calls visit for every entry, with the lock of its shard.
@@ -597,7 +597,7 @@ func (a *Acceptor) removeLocked(first *promiseEntry, token uint64, e *promiseEnt
 	a.size.Add(-1)
 }
 
-// Highest returns the highest promise that is known, open or not.
+// HighestPromise returns the highest promise that is known, open or not.
 func (a *Acceptor) Highest() (stamp uint64) {
 	a.forEachEntry(func(_ uint64, e *promiseEntry) { stamp = max(stamp, e.ballot) })
 	return max(stamp, a.maxRangePromise.Load())

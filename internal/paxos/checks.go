@@ -31,7 +31,7 @@ func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, told Use) {
 	}
 }
 
-// checkRemembered checks that a vote which an owner remembers was given. It may forget one.
+// checkRemembered asserts that the owner really cast a vote that it remembers.
 func (v *recentVotes) checkRemembered(token uint64, d vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		invariants.Check(ghost.Has(ghostWriteKey{v, token, d}), "plain-once", "remembers a vote for %v that it has not given", d)

@@ -121,7 +121,7 @@ func decodeHeaderInto(buf []Receipt, s *vclock.Sibling) Header {
 	return h
 }
 
-// decodeHeaderWithoutReceipts returns the part of decodeHeader that allocates nothing.
+// decodeHeaderWithoutReceipts is like decodeHeader, but skips the receipts and so does not allocate.
 func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 	if headerLen(s) == 0 {
 		return Header{Version: s.Dot, Since: s.Dot}

@@ -32,7 +32,7 @@ func lateWriteIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
 }
 
-// WithoutLate returns a set without the plain write that has come too late for a ballot. The history still contains
+// WithoutLateWrite returns a set without the plain write that has come too late for a ballot. The history still contains
 // that write, so a merge with the result takes it away at other owners too.
 func WithoutLate(set vclock.Set) vclock.Set {
 	if i := lateWriteIndex(set); i >= 0 {

@@ -34,8 +34,8 @@ import (
 // Any change must preserve these invariants:
 //
 //   - The receipts name each node's last write above Since from which the value descends. Code that cannot
-//     guarantee this must raise Since. Too high a Since only causes unknown outcomes, but too low a Since applies a
-//     write twice.
+//     guarantee this must raise Since and clear SincePlain. Too high a Since causes unknown outcomes, but too low a
+//     Since applies a write twice.
 //   - A no-op changes no value or version that callers see, and adds no receipt for its own ballot.
 //   - Any record may be stored at some owners and then lose. Merging it with the winner must not destroy a causal
 //     write.

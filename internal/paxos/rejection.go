@@ -151,7 +151,7 @@ func BaseOf(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// CarriedBy returns the dot of the ballot whose value a causal write carries as a sibling, or zero.
+// CarriedBallot returns the dot of the ballot whose value a causal write carries as a sibling, or zero.
 func CarriedBy(r *replica.Record) vclock.Dot {
 	if s, found := strongSiblingOf(r); found {
 		return s.Dot
@@ -190,7 +190,8 @@ func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 // the ballot may have seen d.
 func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var told map[ghostPromise]uint64
-	if invariants.Enabled { // This precedes Vote, which may promise the next ballot and show it the write.
+	if invariants.Enabled {
+		// Take the snapshot before Vote, which may promise the next ballot and show it the write.
 		told = a.ghostPromises(token)
 	}
 	promise := a.Vote(token, d, now)

@@ -61,7 +61,7 @@ func isNoOpOfValue(s vclock.Sibling) bool {
 //  4. The no-op reaches C. A merge keeps both siblings, so the value that was replaced would be back.
 //
 // C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
-// But a ballot that has lost may have removed the value as well, and then the no-op is its only copy. So this says no
+// But a ballot that has lost may have removed the value as well, and then the no-op is its only copy. The result is false
 // wherever that may be so. TestWithoutReplaced has a row for each such case.
 func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
 	if !isNoOpOfValue(noOp) || own.Contains(noOp.Dot) {

@@ -133,7 +133,7 @@ func (f WriteFacts) stepAfterTracing() WriteStep {
 	return f.retryOrPropose()
 }
 
-// retryOrPropose returns the step of a write that is known not to have taken effect.
+// retryOrPropose returns the next step for a write that certainly did not take effect.
 func (f WriteFacts) retryOrPropose() WriteStep {
 	if f.Remakes < MaxRemakes {
 		return WriteRemake
