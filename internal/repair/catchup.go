@@ -332,8 +332,8 @@ func (r *Repair) PendingLocalRepairs() ring.Set {
 	return r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
-// hasRepairWithRemotePeer reports whether uid is in another data centre and this node has a pending repair with it.
-// A routine exchange started by that member would then send the same records over the link twice.
+// hasRepairWithRemotePeer reports whether the member uid is in another data centre and this node has yet to fetch
+// missed writes from it. If that member started anti-entropy too, the same records would cross the WAN twice.
 func (r *Repair) hasRepairWithRemotePeer(v *cluster.View, uid uint64) bool {
 	n := v.Reach(uid)
 	due := func(p int, n repairRequest) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }

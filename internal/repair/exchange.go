@@ -101,7 +101,7 @@ type outgoingExchange struct {
 	ctx     context.Context
 	peer    *cluster.Node
 	purpose Purpose
-	// forRepairRequests is copied from Chunk.forRepairRequests.
+	// forRepairRequests is set if the only goal is to fetch writes that this node has missed.
 	forRepairRequests bool
 	session           uint64
 	// credit is the number of bytes that the peer accepts in one batch.

@@ -74,7 +74,9 @@ type chainStartTimes struct{ held, logged int64 }
 //   - held: the archive has every record newer than b's horizon that the owner stored.
 //   - logged: the archive has at least the writes that the owner received during the ownership interval t. This is
 //     a superset of held.
-func (c *partitionClass) timesArchivedBy(uid uint64, t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption) (held, logged Spans) {
+func (c *partitionClass) timesArchivedBy(
+	uid uint64, t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption,
+) (held, logged Spans) {
 	var starts []chainStartTimes // one for each chain visited so far
 	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {

@@ -186,7 +186,9 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTa
 
 // timesArchivedByOwners calls timesArchivedBy for each owner of the interval t. The results are keyed by member
 // index.
-func (c *partitionClass) timesArchivedByOwners(t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption) (held, logged map[int32]Spans) {
+func (c *partitionClass) timesArchivedByOwners(
+	t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption,
+) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {

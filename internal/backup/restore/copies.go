@@ -65,7 +65,8 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 // sorts them by copying them into hintStore, which must be empty. That store is then merged like any other source,
 // so that an old hint cannot resurrect a deleted key.
 func (c *Copies) open(
-	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string, checkSources func([]*store.Contents) error,
+	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string,
+	checkSources func([]*store.Contents) error,
 ) error {
 	var contents []*store.Contents
 	for i, dir := range DistinctDirs(from) {

@@ -23,8 +23,8 @@ func (h *Hints) CloseUpTo(target uint64, deadline time.Time) (uint64, error) {
 	return h.runInLoop(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
-// isTimestampClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the closed timestamp
-// was lost, every hint is rejected until recovery sets a new one.
+// isTimestampClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the stored
+// threshold was lost, every such hint is rejected until recovery sets a new threshold.
 func (h *Hints) isTimestampClosed(stamp uint64) bool {
 	return stamp <= h.closedStamp || h.store.Damage.KeysLost()
 }

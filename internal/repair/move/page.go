@@ -129,7 +129,12 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	if x.damaged.Has(p) {
 		q.Promise = x.loss.UpTo
 	}
-	pg := &page{partition: p, step: r.step, after: partitionCursor{firstSourceUID: r.firstSourceUID}, bulk: replyBufferPool.Get().(*replyBuffer)}
+	pg := &page{
+		partition: p,
+		step:      r.step,
+		after:     partitionCursor{firstSourceUID: r.firstSourceUID},
+		bulk:      replyBufferPool.Get().(*replyBuffer),
+	}
 	from := streamSources(x.view, p)
 	if x.rebuild != nil {
 		from = x.rebuildSources(p, r.firstSourceUID)

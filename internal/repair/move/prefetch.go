@@ -283,8 +283,9 @@ const (
 	smallPageBytes = 64 << 10
 	// A source scans at most one record for every bytesPerScannedRecord bytes of the page size.
 	bytesPerScannedRecord = 16
-	// minBytesPerSecond is the rate below which pacing does not slow full pages. On a busy machine a page spends
-	// most of its time waiting for a core, and proportional pauses would multiply that wait.
+	// minBytesPerSecond caps the pause after a page, so that throttling alone never slows streaming below this
+	// rate. Pauses grow with the time that a page took, and on a busy machine that time is mostly spent waiting for
+	// a CPU.
 	minBytesPerSecond = 4 << 20
 	// assumedBytesPerSecond is the streaming rate that EstimateDuration assumes for one node under load.
 	assumedBytesPerSecond = 32 << 20
