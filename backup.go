@@ -72,7 +72,8 @@ func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Cont
 			return err
 		}
 		if !note.Ready || note.Lacking > 0 {
-			db.life.Logger.Warn("kvstore: this copy may lack data, as the node does; make another when it has caught up", "directory", dir, "ready", note.Ready, "lacking", note.Lacking)
+			db.life.Logger.Warn("kvstore: this copy may lack data, as the node does; make another when it has caught up",
+				"directory", dir, "ready", note.Ready, "lacking", note.Lacking)
 		}
 		return nil
 	})
@@ -107,7 +108,8 @@ type BackupInfo struct {
 
 // String returns a one-line summary.
 func (b BackupInfo) String() string {
-	return fmt.Sprintf("%s: %.1f MB copied, %.1f MB shared, %d old removed", b.Dir, float64(b.CopiedBytes)/1e6, float64(b.SharedBytes)/1e6, len(b.Removed))
+	return fmt.Sprintf("%s: %.1f MB copied, %.1f MB shared, %d old removed",
+		b.Dir, float64(b.CopiedBytes)/1e6, float64(b.SharedBytes)/1e6, len(b.Removed))
 }
 
 // BackupIncremental writes a backup to a new subdirectory of dir, named with a sequence number and the time. It
@@ -236,7 +238,8 @@ func Restore(dir string, from []string, o *RestoreOptions) error {
 	opts.Logger = outlet.RecoverPanics(opts.Logger)
 	life := run.NewLifecycle(run.Settings{Clock: opts.Clock, Logger: opts.Logger})
 	defer life.Stop()
-	err := restore.Run(life, opts.storeConfig(dir, nil), from, restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: cold, Before: o.Before})
+	err := restore.Run(life, opts.storeConfig(dir, nil), from,
+		restore.Options{Strict: o.Strict, AllowPartial: o.AllowPartial, ColdDir: cold, Before: o.Before})
 	return errs.ToPublic(err)
 }
 
@@ -341,12 +344,14 @@ func (s ArchiveStatus) String() (lines string) {
 		lines += fmt.Sprintf("the cluster began with a restore that reached %s\n", format(s.Restored))
 	}
 	if !s.RestorableUntil.IsZero() {
-		lines += fmt.Sprintf("the archive is restorable until %s (%v ago), from %s\n", format(s.RestorableUntil), s.Behind.Round(time.Second), format(s.RestorableFrom))
+		lines += fmt.Sprintf("the archive is restorable until %s (%v ago), from %s\n",
+			format(s.RestorableUntil), s.Behind.Round(time.Second), format(s.RestorableFrom))
 	} else if s.Enabled {
 		lines += "the archive is not known to be restorable yet\n"
 	}
 	if n := len(s.Gaps); n > 0 {
-		lines += fmt.Sprintf("gaps in the archive: %d, the last between %s and %s\n", n, format(s.Gaps[n-1].After), format(s.Gaps[n-1].Before))
+		lines += fmt.Sprintf("gaps in the archive: %d, the last between %s and %s\n",
+			n, format(s.Gaps[n-1].After), format(s.Gaps[n-1].Before))
 	}
 	if s.Fault != "" {
 		lines += "warning: archive: " + s.Fault + "\n"
@@ -360,7 +365,10 @@ func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus 
 	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterOf(v.Epoch), Restored: archive.Time(origin.Reached)}
 	if s.Enabled {
 		found := db.archiver.Status(ctx, v)
-		s.RestorableFrom, s.RestorableUntil, s.Behind, s.Fault = archive.Time(found.From), archive.Time(found.Until), found.Behind, found.Fault
+		s.RestorableFrom = archive.Time(found.From)
+		s.RestorableUntil = archive.Time(found.Until)
+		s.Behind = found.Behind
+		s.Fault = found.Fault
 		for _, g := range found.Gaps {
 			s.Gaps = append(s.Gaps, Gap{archive.Time(g.From), archive.Time(g.Through)})
 		}
@@ -423,9 +431,20 @@ func (db *DB) openArchive() {
 		keys, _ := archive.NewKeys(secrets)
 		return archive.NewRemote(b, keys)
 	}
-	config := archiver.Config{LocalState: archiver.OpenLocalState(db.store), DiskIsShort: db.isLowOnDiskSpace, BufferBytes: int(max(o.archiveMemoryBytes()*3/16, 1<<20))}
+	config := archiver.Config{
+		LocalState:  archiver.OpenLocalState(db.store),
+		DiskIsShort: db.isLowOnDiskSpace,
+		BufferBytes: int(max(o.archiveMemoryBytes()*3/16, 1<<20)),
+	}
 	if r := o.RestoreFrom; r != nil {
-		source := &archiver.Source{Backups: slices.Clone(r.Backups), FS: o.FS, At: archive.MillisOf(r.At), ClusterID: r.ClusterID, IfArchived: r.IfArchived, AllowPartial: r.AllowPartial}
+		source := &archiver.Source{
+			Backups:      slices.Clone(r.Backups),
+			FS:           o.FS,
+			At:           archive.MillisOf(r.At),
+			ClusterID:    r.ClusterID,
+			IfArchived:   r.IfArchived,
+			AllowPartial: r.AllowPartial,
+		}
 		if r.Bucket != nil {
 			source.Remote = remote(r.Bucket, r.Keys)
 		}
@@ -435,7 +454,9 @@ func (db *DB) openArchive() {
 		db.restorer.Source = source
 	}
 	if a := o.Archive; a != nil {
-		config.Remote, config.Keep, config.Every = remote(a.Bucket, a.Keys), cmp.Or(a.Keep, 7*24*time.Hour), cmp.Or(a.Every, time.Second)
+		config.Remote = remote(a.Bucket, a.Keys)
+		config.Keep = cmp.Or(a.Keep, 7*24*time.Hour)
+		config.Every = cmp.Or(a.Every, time.Second)
 		db.archiver = archiver.New(db.life, db.store, db.cluster, config)
 	}
 	db.restorer.Cluster = db.cluster
@@ -459,7 +480,8 @@ func (db *DB) checkArchiveSetup(local *archiver.LocalState) error {
 	dir := db.archiver.Remote.Directory()
 	below, err := filepath.Rel(db.store.Dir(), dir)
 	if dir != "" && db.opts.FS == vfs.OS && err == nil && filepath.IsLocal(below) {
-		return wording.Errorf("the archive %s is inside this node's directory, and would be lost or emptied with it; give {Options.Archive|--archive} a place outside", dir)
+		return wording.Errorf("the archive %s is inside this node's directory, and would be lost or emptied with it; give {Options.Archive|--archive} a place outside",
+			dir)
 	}
 	return nil
 }

@@ -204,7 +204,8 @@ func applyOptions[Option any](w *coord.Write, opts []Option) error {
 		case keepTTLOption:
 			w.KeepTTL = true
 		case clientOptions:
-			w.Options, w.Causal = *o.Options, o.Replaces
+			w.Options = *o.Options
+			w.Causal = o.Replaces
 			if w.Op == coord.OpDelete {
 				w.TTL = 0
 				w.KeepTTL = false

@@ -88,7 +88,15 @@ func (db *DB) Change(ctx context.Context, c Change) iter.Seq2[Progress, error] {
 }
 
 func toPublicProgress(p move.Progress) Progress {
-	return Progress{Partitions: p.Partitions, Total: p.Total, Received: p.Received, Bytes: p.Bytes, Rate: p.Rate, Left: p.Left, Waiting: p.Waiting}
+	return Progress{
+		Partitions: p.Partitions,
+		Total:      p.Total,
+		Received:   p.Received,
+		Bytes:      p.Bytes,
+		Rate:       p.Rate,
+		Left:       p.Left,
+		Waiting:    p.Waiting,
+	}
 }
 
 // AbortChange cancels all membership changes that are still moving data, whoever started them. The data stays with
@@ -223,16 +231,24 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		return Plan{}, err
 	}
 	after := next.Target()
-	p := Plan{Epoch: v.Number, Moves: report.Moves, Members: plannedMembers(v, after), AtRisk: append(report.Unmet, inspect.Risks(wording.For(ctx), v, after, change.Remove)...)}
+	p := Plan{
+		Epoch:   v.Number,
+		Moves:   report.Moves,
+		Members: plannedMembers(v, after),
+		AtRisk:  append(report.Unmet, inspect.Risks(wording.For(ctx), v, after, change.Remove)...),
+	}
 	for _, n := range change.Add {
 		if after.Nodes()[after.Index(n.ID)].Weight == 0 {
-			p.AtRisk = append(p.AtRisk, fmt.Sprintf(wording.For(ctx).Of("%s has no {Weight|weight} here and is planned as a proxy; {Change|the change} goes by its own {options|settings} then"), n.ID))
+			p.AtRisk = append(p.AtRisk, fmt.Sprintf(wording.For(ctx).Of("%s has no {Weight|weight} here and is planned as a proxy; {Change|the change} goes by its own {options|settings} then"),
+				n.ID))
 		}
 	}
 	p.Replicas, p.WantedReplicas = move.CountReplicas(after)
 	p.Bytes, p.Duration = db.estimateMoves(ctx, v, p.Moves)
 	if compared, bytes := move.EstimateComparisons(next); compared > 0 {
-		p.Compared, p.Bytes, p.Duration = compared, p.Bytes+bytes, max(p.Duration, db.move.EstimateDuration(bytes))
+		p.Compared = compared
+		p.Bytes = p.Bytes + bytes
+		p.Duration = max(p.Duration, db.move.EstimateDuration(bytes))
 	}
 	if err := run.ContextErr(ctx); err != nil {
 		return Plan{}, err
@@ -354,7 +370,8 @@ func (p Progress) String() string {
 		}
 		return s
 	}
-	return fmt.Sprintf("%s: %d of %d partitions, %d keys differed, %d records sent, %d received, %d bytes", p.Node, p.Partitions, p.Total, p.Differed, p.Sent, p.Received, p.Bytes)
+	return fmt.Sprintf("%s: %d of %d partitions, %d keys differed, %d records sent, %d received, %d bytes",
+		p.Node, p.Partitions, p.Total, p.Differed, p.Sent, p.Received, p.Bytes)
 }
 
 // Repair runs anti-entropy repair now and yields the progress of each step. It compares this node's data with every

@@ -67,10 +67,12 @@ func (o *Options) validate() error {
 		return errs.Invalidf("{Options.ColdBottom|--cold-bottom} needs {ColdDir|--cold-dir}: the directory for the bulk of the data")
 	case o.MaxClockOffset < 0 || o.MaxRequest < 0 || o.GossipInterval < 0 || o.SuspectAfter < 0:
 		return errs.Invalidf("{Options.MaxClockOffset|--max-clock-offset}, {MaxRequest|--max-request}, {GossipInterval|--gossip-interval} and {SuspectAfter|--suspect-after} must not be negative")
-	case len(o.NodeID) > maxNameBytes || len(o.Cluster) > maxNameBytes || len(o.Zone) > maxNameBytes || len(o.DataCenter) > maxNameBytes || len(o.Advertise) > maxNameBytes:
-		return errs.Invalidf("{Options.NodeID|--node-id}, {Cluster|--cluster}, {Zone|--zone}, {DataCenter|--data-center} and {Advertise|--advertise} are at most %d bytes", maxNameBytes)
+	case max(len(o.NodeID), len(o.Cluster), len(o.Zone), len(o.DataCenter), len(o.Advertise)) > maxNameBytes:
+		return errs.Invalidf("{Options.NodeID|--node-id}, {Cluster|--cluster}, {Zone|--zone}, {DataCenter|--data-center} and {Advertise|--advertise} are at most %d bytes",
+			maxNameBytes)
 	case o.MaxRequest < time.Millisecond || o.GossipInterval < time.Millisecond || o.SuspectAfter < time.Millisecond:
-		return errs.Invalidf("{Options.MaxRequest|--max-request} is %v, {GossipInterval|--gossip-interval} %v and {SuspectAfter|--suspect-after} %v; use at least 1ms", o.MaxRequest, o.GossipInterval, o.SuspectAfter)
+		return errs.Invalidf("{Options.MaxRequest|--max-request} is %v, {GossipInterval|--gossip-interval} %v and {SuspectAfter|--suspect-after} %v; use at least 1ms",
+			o.MaxRequest, o.GossipInterval, o.SuspectAfter)
 	}
 	for _, n := range []struct{ option, name string }{{"{Options.NodeID|--node-id}", o.NodeID}, {"{Options.Cluster|--cluster}", o.Cluster},
 		{"{Options.Zone|--zone}", o.Zone}, {"{Options.DataCenter|--data-center}", o.DataCenter}} {
@@ -99,10 +101,12 @@ func (o *Options) validate() error {
 func (o *Options) validateOwners() error {
 	switch _, volatile := o.FS.(privateMemFS); {
 	case o.ReplaceAfter < time.Millisecond || o.StopWithin < time.Millisecond:
-		return errs.Invalidf("{Options.ReplaceAfter|--replace-after} is %v and {StopWithin|--stop-within} %v; use durations such as 5m and 30s", o.ReplaceAfter, o.StopWithin)
+		return errs.Invalidf("{Options.ReplaceAfter|--replace-after} is %v and {StopWithin|--stop-within} %v; use durations such as 5m and 30s",
+			o.ReplaceAfter, o.StopWithin)
 	case o.Owners == 0:
 	case o.N < 3:
-		return errs.Invalidf("{Options.Owners|--owners} needs 3 replicas or more, so that most outlive a dead owner; {N|--replicas} is %d", o.N)
+		return errs.Invalidf("{Options.Owners|--owners} needs 3 replicas or more, so that most outlive a dead owner; {N|--replicas} is %d",
+			o.N)
 	case o.Owners < o.N:
 		return errs.Invalidf("{Options.Owners|--owners} is %d; use at least %d, the number of replicas", o.Owners, o.N)
 	case o.Bootstrap:
@@ -149,7 +153,8 @@ func (db *DB) checkOptionsMatchCluster(v *cluster.View, given *Options) error {
 	case o.Owners > 0 && v.Sloppy:
 		return errs.Invalidf("{Options.Owners|--owners} is set, but the cluster was formed with {SloppyQuorum|--sloppy-quorum}, which excludes it; leave {Owners|--owners} out")
 	case given.Partitions != 0 && o.Partitions != v.Ring.Partitions():
-		return errs.Invalidf("{Options.Partitions|--partitions} is %d, but the cluster was formed with %d, which cannot change; leave {Partitions|--partitions} out", o.Partitions, v.Ring.Partitions())
+		return errs.Invalidf("{Options.Partitions|--partitions} is %d, but the cluster was formed with %d, which cannot change; leave {Partitions|--partitions} out",
+			o.Partitions, v.Ring.Partitions())
 	}
 	return db.move.CheckOptions(v)
 }
@@ -157,7 +162,8 @@ func (db *DB) checkOptionsMatchCluster(v *cluster.View, given *Options) error {
 func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 	_, volatile := o.FS.(privateMemFS)
 	return store.Config{
-		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveMemoryBytes(), ColdDir: o.ColdDir, ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
+		Dir: dir, FS: o.FS, Sync: o.Sync, MemoryBytes: o.MemoryBytes - o.archiveMemoryBytes(), ColdDir: o.ColdDir,
+		ColdAfter: o.ColdAfter, ColdBottom: o.ColdBottom, Zstd: o.Zstd,
 		NodeID: o.NodeID, Cluster: o.Cluster, Listen: o.Listen, N: o.N, Seed: o.Seed,
 		Rejoin: o.Rejoin, Abandoned: o.abandoned, HasSeeds: len(o.Seeds) > 0, Volatile: volatile, GroupDone: groupDone,
 	}
@@ -166,10 +172,12 @@ func (o *Options) storeConfig(dir string, groupDone func()) store.Config {
 func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config {
 	return cluster.Config{
 		LocalLevels: o.usesLocalLevels(),
-		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap, Expect: o.Expect, Rejoin: o.Rejoin,
+		Cluster:     o.Cluster, Listen: o.Listen, Advertise: o.Advertise, Seeds: o.Seeds, Bootstrap: o.Bootstrap,
+		Expect: o.Expect, Rejoin: o.Rejoin,
 		Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight,
-		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.ownerPolicy(), RestoresAutomatically: o.restoresAutomatically(),
-		MemoryBytes: o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
+		N: o.N, Partitions: o.Partitions, SloppyQuorum: o.SloppyQuorum, Policy: o.ownerPolicy(),
+		RestoresAutomatically: o.restoresAutomatically(),
+		MemoryBytes:           o.MemoryBytes, GossipInterval: o.GossipInterval, SuspectAfter: o.SuspectAfter,
 		ClusterKey: o.ClusterKey, TLS: o.TLS, Transport: o.Transport,
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,
 		SecondClientToken: o.SecondClientToken, SecondAdminToken: o.SecondAdminToken,
@@ -212,10 +220,12 @@ var sharedOptions = []struct {
 	values func(*Options) []string
 }{
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},
-	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}", func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
+	{"MaxClockOffset", "{Options.MaxClockOffset|--max-clock-offset}",
+		func(o *Options) []string { return []string{o.MaxClockOffset.String()} }},
 	// MergeFunc and KeepSiblings count as equal here: a merge function affects only local reads, and kvctl cannot
 	// have one.
-	{"Conflicts", "{Options.Conflicts|--conflicts}", func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
+	{"Conflicts", "{Options.Conflicts|--conflicts}",
+		func(o *Options) []string { return []string{fmt.Sprint(o.Conflicts.keepsSiblings())} }},
 	{"AdminToken", "{Options.AdminToken|the admin token}", (*Options).adminTokenDigests},
 	{"ArchiveKeys", "{Archive.Keys|the archive's key}", (*Options).archiveKeyDigests},
 }
@@ -281,7 +291,8 @@ func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.unknownVariables = slices.Concat(settings.Unknown(), settings.ServeOnly(), settings.DuplicateSecretWarnings(), o.overriddenVariables())
+	o.unknownVariables = slices.Concat(settings.Unknown(), settings.ServeOnly(), settings.DuplicateSecretWarnings(),
+		o.overriddenVariables())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
@@ -346,7 +357,8 @@ func (o *Options) secretsFromEnv() error {
 
 func (o *Options) archiveFromEnv() error {
 	var key, second string
-	a, r := *cmp.Or(o.Archive, &Archive{}), *cmp.Or(o.RestoreFrom, &RestoreFrom{})
+	a := *cmp.Or(o.Archive, &Archive{})
+	r := *cmp.Or(o.RestoreFrom, &RestoreFrom{})
 	source := func(url string) (Bucket, error) {
 		if a.Bucket != nil && url == settings.Variable("ARCHIVE") {
 			return a.Bucket, nil
@@ -400,7 +412,8 @@ func (o *Options) ignoredVariables() []string {
 // openBucketURL returns the DirBucket for a URL. The option's name is used only in error messages.
 func openBucketURL(url, option string) (Bucket, error) {
 	if strings.HasPrefix(url, "s3://") {
-		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3", option)
+		return nil, fmt.Errorf("FromEnv needs the program to open this bucket itself: first set the Bucket of Options.%s by s3.Open of contrib/s3",
+			option)
 	}
 	dir, err := settings.Directory(url)
 	if err != nil {
@@ -444,7 +457,8 @@ func (o *Options) tlsFromEnv() (err error) {
 func withAbsolutePaths(dir string, o *Options) (string, *Options) {
 	full := *cmp.Or(o, &Options{})
 	defaults := full.withDefaults(dir)
-	fsys, log := defaults.FS, outlet.RecoverPanics(defaults.Logger)
+	fsys := defaults.FS
+	log := outlet.RecoverPanics(defaults.Logger)
 	full.ColdDir = settings.ResolveDir(log, fsys, full.ColdDir)
 	if full.RestoreFrom != nil {
 		from := *full.RestoreFrom

@@ -135,7 +135,10 @@ func Retryable(err error) bool {
 	if e, ok := errors.AsType[*ConflictError](err); ok && e.Refused {
 		return false
 	}
-	return !errs.Is(err, ErrJoinRefused, errs.Replaced) && errs.Is(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
+	if errs.Is(err, ErrJoinRefused, errs.Replaced) {
+		return false
+	}
+	return errs.Is(err, ErrConflict, ErrUnavailable, ErrOverloaded, ErrNotReady, ErrClockSkew, context.DeadlineExceeded, ErrPartial, ErrNoSpace)
 }
 
 // A QuorumError explains, replica by replica, why a request did not meet its consistency level. It wraps

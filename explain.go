@@ -97,12 +97,14 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 		for n, i := range owners {
 			e.Replicas[n].addHints(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
 			if t.Owner && int(i) == from {
-				e.Replicas[n].Promised, e.Replicas[n].Horizon = stampTime(t.Promised), stampTime(t.Recorded)
+				e.Replicas[n].Promised = stampTime(t.Promised)
+				e.Replicas[n].Horizon = stampTime(t.Recorded)
 				highest = replica.Horizon{Promised: max(highest.Promised, t.Promised), Recorded: max(highest.Recorded, t.Recorded)}
 			}
 		}
 	}
-	e.Promised, e.Horizon = stampTime(highest.Promised), stampTime(highest.Recorded)
+	e.Promised = stampTime(highest.Promised)
+	e.Horizon = stampTime(highest.Recorded)
 	return e, nil
 }
 

@@ -127,7 +127,8 @@ func (db *DB) checkServingState() error {
 		lacking = db.repair.PendingLocalRepairs().Union(lacking)
 	}
 	if n := v.Held.Intersect(lacking).Len(); n > 0 && !standby {
-		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice", n)
+		return notReadyf("this node lacks data of %d partitions, which it has to get from their other owners; if the number does not fall, the status has advice",
+			n)
 	}
 	return cmp.Or(checkOwnersReachable(v, db.opts.Read), checkOwnersReachable(v, db.opts.Write))
 }
@@ -241,7 +242,8 @@ func (db *DB) currentHealthProbe() *healthProbe {
 		} else {
 			p.err = db.checkSyncLatency(p, p.took, 1)
 		}
-		p.err, p.ended = cmp.Or(p.err, p.checkMissedWrites()), run.Now()
+		p.err = cmp.Or(p.err, p.checkMissedWrites())
+		p.ended = run.Now()
 	})
 	return p
 }
@@ -290,7 +292,8 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 // Slowness is also tolerated if most members are slow, because otherwise no node would be healthy.
 func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint64) error {
 	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousTook <= 2*probeSyncTimeout
-	if took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout) || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
+	fastEnough := took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout)
+	if fastEnough || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
 		return nil
 	}
 	return notReadyf("the log takes %v or more to sync; check the disk", took.Round(time.Millisecond))
@@ -357,7 +360,9 @@ const adviceSeparator = ". Also, "
 // be set.
 func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) string {
 	var all []string
-	for _, fault := range slices.Concat(problems, []error{db.checkCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems()) {
+	setup := []error{db.checkCentreHasOwners(db.cluster.View()), db.restorer.CheckLeftoverSettings(), db.archiveWarning}
+	problems = slices.Concat(problems, setup, db.cluster.SetupProblems(), db.move.OptionErrors(), db.limits.SetupProblems())
+	for _, fault := range problems {
 		if fault != nil {
 			all = append(all, formatAdvice(ctx, fault))
 		}
@@ -412,7 +417,8 @@ func (s Status) warnings() (all []string) {
 		all = append(all, fmt.Sprintf("%s keeps its earlier grants, and has revoked nothing: %s", s.NodeID, s.GrantsFault))
 	}
 	if len(s.OtherGrants) > 0 {
-		all = append(all, fmt.Sprintf("the grants of %s differ from those of %s; give all members the same", strings.Join(s.OtherGrants, ", "), s.NodeID))
+		all = append(all, fmt.Sprintf("the grants of %s differ from those of %s; give all members the same",
+			strings.Join(s.OtherGrants, ", "), s.NodeID))
 	}
 	if trouble := s.formatBrokenLinks(); trouble != "" {
 		all = append(all, trouble+"; if that lasts, check the routes and firewalls between them")

@@ -87,7 +87,8 @@ func CallOf[Option any](opts []Option) (Call, error) {
 		err = cmp.Or(err, bad)
 	}
 	if ofGroup != "" {
-		c.Prefix, c.NamePrefix = ofGroup+c.Prefix, c.Prefix
+		c.NamePrefix = c.Prefix
+		c.Prefix = ofGroup + c.Prefix
 	}
 	switch _, ofWatch := any(opts).([]WatchOption); {
 	case ofWatch && c.KeysOnly:

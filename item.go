@@ -155,7 +155,12 @@ func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time
 		set, err := rec.Set()
 		return r.resolveSiblings(key, set, now(), true), err
 	}
-	it := Item{Key: key, Version: Version{coord.PlainVersion(rec.Dot)}, Modified: vclock.StampTime(rec.Dot.Stamp), Expires: deadlineTime(rec.Deadline)}
+	it := Item{
+		Key:      key,
+		Version:  Version{coord.PlainVersion(rec.Dot)},
+		Modified: vclock.StampTime(rec.Dot.Stamp),
+		Expires:  deadlineTime(rec.Deadline),
+	}
 	if expired := rec.Deadline != 0 && rec.Expired(now().UnixMilli()) && defences.TTL; !expired && !rec.Tombstone {
 		it.found = true
 		it.Value = rec.Value
@@ -180,7 +185,12 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 			// The key was never written. Its record is only a Paxos no-op.
 			return Item{Key: key, Version: Version{version}}
 		}
-		return Item{Key: key, Version: Version{version}, Modified: vclock.StampTime(newest.Dot.Stamp), Expires: deadlineTime(newest.Deadline)}
+		return Item{
+			Key:      key,
+			Version:  Version{version},
+			Modified: vclock.StampTime(newest.Dot.Stamp),
+			Expires:  deadlineTime(newest.Deadline),
+		}
 	case mayAlias && len(set.Siblings) == 1 && len(alive[0].Value) > 0:
 		return siblingItemNoCopy(key, alive[0], version)
 	case len(alive) == 1:
@@ -194,15 +204,20 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 	state, err := siblings.MergeStates(alive)
 	isState := err == nil && state.Kind() != 0
 	if isState {
-		merged.Value, merged.Deadline = state.Append(nil), siblings.LastDeadline(alive)
-	} else if merged.Value = items[0].Value; r.merge != nil {
+		merged.Value = state.Append(nil)
+		merged.Deadline = siblings.LastDeadline(alive)
+	} else if r.merge == nil {
+		merged.Value = items[0].Value
+	} else {
+		merged.Value = items[0].Value
 		for _, s := range items[1:] {
 			merged.Value = r.merge(merged.Value, s.Value)
 		}
 		merged.Deadline = siblings.LastDeadline(alive)
 	}
 	it := siblingItem(key, merged, version)
-	it.siblings, it.conflicted = items, !isState && r.keepsSiblings() && r.merge == nil
+	it.siblings = items
+	it.conflicted = !isState && r.keepsSiblings() && r.merge == nil
 	return it
 }
 

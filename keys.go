@@ -124,7 +124,8 @@ func (db *DB) prepareWrite(w *coord.Write, level Consistency) error {
 	if level == Strong && (w.Sloppy || w.Replaces) {
 		level = Quorum
 	}
-	w.Level, w.Causal = cmp.Or(w.Level, coord.Level(level)), w.Causal || db.opts.Conflicts.keepsSiblings()
+	w.Level = cmp.Or(w.Level, coord.Level(level))
+	w.Causal = w.Causal || db.opts.Conflicts.keepsSiblings()
 	if n := len(w.Value); n > db.opts.MaxValueBytes {
 		return wording.Errorf("%w: %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
@@ -234,7 +235,8 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 // runUpdateFunc calls the user's Update function and returns the resulting put or delete.
 func (db *DB) runUpdateFunc(w coord.Write, it Item, fn func(Item) ([]byte, error)) (coord.Write, error) {
 	if w.KeepTTL && it.found {
-		w.TTL, w.Expires = 0, unixMillisOrZero(it.Expires)
+		w.TTL = 0
+		w.Expires = unixMillisOrZero(it.Expires)
 	}
 	value, err := fn(it)
 	switch {

@@ -326,7 +326,8 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	grace := ctx
 	if db.archiver != nil {
 		deadline, _ := grace.Deadline()
-		db.opts.Logger.Info("kvstore: waiting until the cluster can do without this node; the last upload follows in any case", "deadline", deadline.Round(time.Second))
+		db.opts.Logger.Info("kvstore: waiting until the cluster can do without this node; the last upload follows in any case",
+			"deadline", deadline.Round(time.Second))
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-min(lastUploadTimeout, deadline.Sub(run.Now())/2)))
 		defer cancel()

@@ -35,7 +35,9 @@ var (
 )
 
 // getMany implements GetMany, using alloc to allocate the result.
-func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, packing coord.Packing, alloc func(n int) []Item) ([]Item, error) {
+func (db *DB) getMany(
+	ctx context.Context, keys []string, level Consistency, packing coord.Packing, alloc func(n int) []Item,
+) ([]Item, error) {
 	if len(keys) > MaxBatch {
 		return nil, errs.Invalidf("%d keys; read at most %d at a time", len(keys), MaxBatch)
 	}
@@ -53,7 +55,8 @@ func (db *DB) getMany(ctx context.Context, keys []string, level Consistency, pac
 	items := alloc(len(keys))
 	failed := make([]error, len(keys))
 	for i, key := range keys {
-		items[i].Key, failed[i] = key, db.checkKey(key)
+		items[i].Key = key
+		failed[i] = db.checkKey(key)
 	}
 	began := run.Now()
 	got := foundSlices.Get(len(keys))
@@ -135,7 +138,8 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 		return errs.Invalidf("nil batch")
 	}
 	if len(b.ops) > MaxBatch || b.bytes > MaxBatchBytes {
-		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", len(b.ops), b.bytes, MaxBatch, MaxBatchBytes)
+		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes",
+			len(b.ops), b.bytes, MaxBatch, MaxBatchBytes)
 	}
 	if err := db.beginCall(ctx); err != nil {
 		return err
@@ -153,7 +157,10 @@ func (db *DB) Apply(ctx context.Context, b *Batch, opts ...BatchOption) error {
 	for i := range b.ops {
 		o := &b.ops[i]
 		w := &writes[i]
-		keys[i], w.Op, w.Key, w.Value = o.key, o.op, o.key, o.value
+		keys[i] = o.key
+		w.Op = o.op
+		w.Key = o.key
+		w.Value = o.value
 		failed[i] = cmp.Or(db.checkKey(o.key), applyOptions(w, o.put), applyOptions(w, o.delete), db.prepareWrite(w, level))
 		if failed[i] == nil && (w.Level == coord.Strong || w.KeepTTL) {
 			failed[i] = errs.Invalidf("a batch takes no conditions, no KeepTTL and no level strong; make such a write by itself")

@@ -111,7 +111,8 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 	}
 	var buf [128]byte
 	if n := len(m.Append(buf[:0])); n > db.opts.MaxValueBytes {
-		return made, wording.Errorf("%w: a change of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d", ErrValueTooLarge, n, db.opts.MaxValueBytes)
+		return made, wording.Errorf("%w: a change of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
+			ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
 	if level, err = nonStrongLevel("counters, sets and maps", level, db.opts.Write); err != nil {
 		return made, err
@@ -176,7 +177,8 @@ func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) er
 func (c Counter) AddAndGet(ctx context.Context, delta int64, opts ...CounterOption) (int64, error) {
 	by, ok := c.at.mutator.(MutateGetter)
 	if !ok {
-		return 0, errs.Invalidf("%T cannot tell the count after a change{: it has no method MutateAndGet; use Add and Value|}", c.at.mutator)
+		return 0, errs.Invalidf("%T cannot tell the count after a change{: it has no method MutateAndGet; use Add and Value|}",
+			c.at.mutator)
 	}
 	m, level, err := buildMutation(c.at, crdt.Mutation{Delta: delta}, opts)
 	if err != nil {
@@ -438,7 +440,9 @@ func (m Map) RemoveRegister(ctx context.Context, name string, opts ...ChangeOpti
 	return m.Remove(ctx, crdt.Field{Name: name, Kind: crdt.RegisterKind}, opts...)
 }
 
-func readFieldsOfKind[T any](ctx context.Context, m Map, kind crdt.Kind, opts []GetOption, content func(crdt.State) (T, error)) (map[string]T, error) {
+func readFieldsOfKind[T any](
+	ctx context.Context, m Map, kind crdt.Kind, opts []GetOption, content func(crdt.State) (T, error),
+) (map[string]T, error) {
 	state, err := m.State(ctx, opts...)
 	if err != nil {
 		return nil, err

@@ -112,7 +112,10 @@ type Metrics struct {
 
 // Metrics returns a snapshot of the node's metrics. After Close, it returns the final values.
 func (db *DB) Metrics() Metrics {
-	c, o, h, r := &db.coord.Counts, &db.coord.Owner().Counts, &db.hints.Counts, &db.repair.Counts
+	c := &db.coord.Counts
+	o := &db.coord.Owner().Counts
+	h := &db.hints.Counts
+	r := &db.repair.Counts
 	m := Metrics{
 		Gets: c.Gets.Load(), Puts: c.Puts.Load(), Deletes: c.Deletes.Load(), Updates: c.Updates.Load(),
 		FailedGets: c.FailedGets.Load(), FailedWrites: c.FailedWrites.Load(), Restamps: c.Restamps.Load(),
@@ -137,16 +140,21 @@ func (db *DB) Metrics() Metrics {
 	}
 	m.Denied, _ = db.access.Refusals()
 	m.DroppedAuditLines = db.droppedAuditLines()
-	m.HorizonAge, m.HintAge, m.CatchUpAge = db.store.Horizons.Age(), db.hints.BacklogAge(), db.repair.CatchUpAge()
+	m.HorizonAge = db.store.Horizons.Age()
+	m.HintAge = db.hints.BacklogAge()
+	m.CatchUpAge = db.repair.CatchUpAge()
 	m.MoveAge = db.move.StreamingAge()
 	m.Limits = db.readLimits(wording.Own(), true)
-	m.Ballots, m.Outbid, m.Seals = c.Ballots.Load(), c.Outbid.Load(), c.Seals.Load()
+	m.Ballots = c.Ballots.Load()
+	m.Outbid = c.Outbid.Load()
+	m.Seals = c.Seals.Load()
 	w := db.watches.Metrics()
 	m.Watches = w.Watches
 	m.StaleWatches = w.Stale
 	m.WatchLinks = w.Links
 	m.WatchBytes = w.Bytes
-	m.WatchReports, m.WatchListings = db.watches.Counts.Reports.Load(), db.watches.Counts.Listings.Load()
+	m.WatchReports = db.watches.Counts.Reports.Load()
+	m.WatchListings = db.watches.Counts.Listings.Load()
 	for _, kept := range db.hints.Pending() {
 		m.PendingHints += kept.Hints
 		m.PendingHintBytes += kept.Bytes
@@ -172,7 +180,8 @@ func (m Metrics) String() string {
 	fmt.Fprintf(&b, "  behind   horizon %v, hints %v, catching up %v, move %v, compaction %v\n",
 		m.HorizonAge.Round(time.Second), m.HintAge.Round(time.Second), m.CatchUpAge.Round(time.Second),
 		m.MoveAge.Round(time.Second), m.Engine.DebtAge.Round(time.Second))
-	fmt.Fprintf(&b, "  damages  %d, %d partitions healed, %d incomplete, %d records missing\n", m.Damages, m.Healed, m.Incomplete, m.Missing)
+	fmt.Fprintf(&b, "  damages  %d, %d partitions healed, %d incomplete, %d records missing\n",
+		m.Damages, m.Healed, m.Incomplete, m.Missing)
 	fmt.Fprintf(&b, "  moved    %d bytes in, %d out\n", m.MovedInBytes, m.MovedOutBytes)
 	fmt.Fprintf(&b, "  watches  %d (%d stale) with %d bytes, %d reports, %d listings, %d links served\n",
 		m.Watches, m.StaleWatches, m.WatchBytes, m.WatchReports, m.WatchListings, m.WatchLinks)
@@ -310,7 +319,12 @@ func (db *DB) histograms() (all []Latency) {
 }
 
 func (l *latencyRecorder) histogram(call callKind, level int) Latency {
-	h := Latency{Call: callLabels[call], Level: levelLabels[level], Bounds: slices.Clone(latencyBounds[:]), Within: make([]uint64, len(latencyBounds))}
+	h := Latency{
+		Call:   callLabels[call],
+		Level:  levelLabels[level],
+		Bounds: slices.Clone(latencyBounds[:]),
+		Within: make([]uint64, len(latencyBounds)),
+	}
 	for i := range len(latencyBounds) + 1 {
 		for s := range l.stripes {
 			bucket := &l.stripes[s][call][level][i]

@@ -453,7 +453,13 @@ type Settings struct {
 
 // Settings returns this node's effective settings.
 func (db *DB) Settings() Settings {
-	return Settings{Read: db.opts.Read, Write: db.opts.Write, MaxRequest: db.opts.MaxRequest, Owners: db.opts.Owners, StopWithin: db.opts.StopWithin}
+	return Settings{
+		Read:       db.opts.Read,
+		Write:      db.opts.Write,
+		MaxRequest: db.opts.MaxRequest,
+		Owners:     db.opts.Owners,
+		StopWithin: db.opts.StopWithin,
+	}
 }
 
 // Time returns the time that this node uses to decide whether values have expired. It is the local time, or the

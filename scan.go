@@ -83,7 +83,9 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 
 // nextPage fetches a scan's next page, and uses set to store each item in a slice from alloc. Close waits for a
 // running nextPage, but not for the user's loop.
-func nextPage[T any](ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item)) (page []T, more bool, err error) {
+func nextPage[T any](
+	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item),
+) (page []T, more bool, err error) {
 	if err := db.beginCall(ctx); err != nil {
 		return nil, false, err
 	}

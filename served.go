@@ -168,7 +168,8 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if after != q.Key && !q.Caller.Sees(after) {
 		// The scan stopped at a key that the client may not see. Return a slightly earlier position that does not
 		// reveal the key.
-		after, token = q.Key, q.Caller.Blur(from, token)
+		after = q.Key
+		token = q.Caller.Blur(from, token)
 		if len(results) > 0 {
 			after = results[len(results)-1].Item.Key
 		}
@@ -183,7 +184,9 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 // visiblePage returns the items of the next page that the caller may see, and the token at which the page began. It
 // skips a first page with only hidden keys. Otherwise a client whose position was rounded down to hide a key could
 // get the same page forever.
-func (s clientHandler) visiblePage(ctx context.Context, scan *coord.Scan, caller *access.Caller) (results []wire.Result, from uint64, more bool, err error) {
+func (s clientHandler) visiblePage(
+	ctx context.Context, scan *coord.Scan, caller *access.Caller,
+) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
 		results, more, err = nextPage(ctx, s.db, scan, wire.NewResults, setScanResult)
@@ -232,7 +235,9 @@ func (it *Item) fillWireItem(w *wire.Item) {
 	w.Value = it.Value
 	w.Found = it.found
 	w.Conflicted = it.conflicted
-	w.Version, w.Modified, w.Expires = it.Version.seen, unixMillisOrZero(it.Modified), unixMillisOrZero(it.Expires)
+	w.Version = it.Version.seen
+	w.Modified = unixMillisOrZero(it.Modified)
+	w.Expires = unixMillisOrZero(it.Expires)
 	for i := range it.siblings {
 		w.Siblings = append(w.Siblings, it.siblings[i].toWire())
 	}

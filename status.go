@@ -164,10 +164,15 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		return s, nil
 	}
 	held, wanted := move.CountReplicas(v.Ring)
-	s.Epoch, s.N, s.MissingReplicas = v.Number, v.Ring.N(), wanted-held
+	s.Epoch = v.Number
+	s.N = v.Ring.N()
+	s.MissingReplicas = wanted - held
 	s.Format = v.Format()
-	s.HorizonAge, s.HintAge, s.CatchUpAge = db.store.Horizons.Age(), db.hints.BacklogAge(), db.repair.CatchUpAge()
-	s.MoveAge, s.CompactionAge = db.move.StreamingAge(), db.store.Engine().Metrics().DebtAge
+	s.HorizonAge = db.store.Horizons.Age()
+	s.HintAge = db.hints.BacklogAge()
+	s.CatchUpAge = db.repair.CatchUpAge()
+	s.MoveAge = db.move.StreamingAge()
+	s.CompactionAge = db.store.Engine().Metrics().DebtAge
 	states := db.cluster.Gossip()
 	kept := db.hints.Pending()
 	now := run.Now()
@@ -180,13 +185,16 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	asking.Go(func() { otherSettings = db.compareSettings(ctx, v) })
 	conditions, atRisk, noQuorum := db.inspect.Conditions(ctx, v)
 	asking.Wait()
-	s.AtRisk, s.NoQuorum, s.EstimatedKeys = atRisk, noQuorum, db.inspect.Keys(v, conditions)
+	s.AtRisk = atRisk
+	s.NoQuorum = noQuorum
+	s.EstimatedKeys = db.inspect.Keys(v, conditions)
 	seen := make([]move.MemberHealth, len(conditions))
 	for i, n := range v.Members {
 		c := &conditions[i]
 		seen[i] = move.MemberHealth{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: stateUnknown,
-			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop, Silent: c.Silent(), RefusesWrites: c.RefusesWrites(),
+			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop,
+			Silent: c.Silent(), RefusesWrites: c.RefusesWrites(),
 			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
@@ -291,7 +299,8 @@ func (s Status) String() string {
 			"'kvctl upgrade', or the first condition, lock or strong call, ends that for good\n", s.Format)
 	}
 	b.WriteString(advice)
-	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n", "node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
+	fmt.Fprintf(&b, "%-20s %-22s %-8s %10s %10s %8s %8s %s\n",
+		"node", "address", "state", "heartbeat", "partitions", "lacking", "hints", "safe to stop")
 	for _, m := range s.Members {
 		age := m.HeartbeatAge.Round(time.Millisecond).String()
 		if m.State == stateUnknown {
@@ -328,7 +337,8 @@ func (s Status) String() string {
 // formatBacklog returns a line for each kind of background work that is more than minReportedBacklogAge behind.
 func (s Status) formatBacklog() (lines string) {
 	if s.HorizonAge > minReportedBacklogAge {
-		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n", s.HorizonAge.Round(time.Minute))
+		lines += fmt.Sprintf("the horizon is %v old: keys that were deleted or have expired since then still take space\n",
+			s.HorizonAge.Round(time.Minute))
 	}
 	if s.HintAge > minReportedBacklogAge {
 		lines += fmt.Sprintf("%s has kept hints for %v\n", s.NodeID, s.HintAge.Round(time.Minute))
@@ -484,7 +494,8 @@ func (s Status) formatDataCentres() (lines string) {
 		}
 		lines += fmt.Sprintf("data centre %q: %s", name, strings.Join(members[name], ", "))
 		if trip > 0 {
-			lines += fmt.Sprintf("; round trip %v, %.1f MB for the requests of %s", trip.Round(10*time.Microsecond), float64(bytes)/1e6, s.NodeID)
+			lines += fmt.Sprintf("; round trip %v, %.1f MB for the requests of %s",
+				trip.Round(10*time.Microsecond), float64(bytes)/1e6, s.NodeID)
 		}
 		lines += "\n"
 	}
@@ -532,7 +543,8 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 }
 
 func (db *DB) loadGauges() inspect.Gauges {
-	c, o := &db.coord.Counts, &db.coord.Owner().Counts
+	c := &db.coord.Counts
+	o := &db.coord.Owner().Counts
 	return inspect.Gauges{
 		Calls: func() uint64 {
 			return db.coord.Reads() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load() + c.ServedForwards.Load() + o.Writes.Load()

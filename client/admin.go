@@ -118,7 +118,8 @@ func (c *Client) Upgrade(ctx context.Context) error {
 	}
 	if s.Epoch > 0 && s.Format == 0 {
 		// A member that reports no format is too old to understand the Upgrade request.
-		return fmt.Errorf("%w: format 3 can begin only when all members run a version later than 0.2.0; upgrade %s, and any other that is older", errs.NotReady, s.NodeID)
+		return fmt.Errorf("%w: format 3 can begin only when all members run a version later than 0.2.0; upgrade %s, and any other that is older",
+			errs.NotReady, s.NodeID)
 	}
 	return n.runToCompletion(ctx, wire.Upgrade, "")
 }
@@ -130,7 +131,8 @@ func (c *Client) Remove(ctx context.Context, nodeID string) error {
 
 // anyNodeExcept picks a node to coordinate a membership change, preferring one that is ready and not leaving.
 func (c *Client) anyNodeExcept(leaving ...string) Node {
-	if r, _ := c.members.table.Load().chooseRoute(&routeCriteria{avoid: slices.Compact(slices.Sorted(slices.Values(leaving)))}, monotonicNow()); r != nil {
+	criteria := routeCriteria{avoid: slices.Compact(slices.Sorted(slices.Values(leaving)))}
+	if r, _ := c.members.table.Load().chooseRoute(&criteria, monotonicNow()); r != nil {
 		return c.Node(r.Node)
 	}
 	return c.Node("")

@@ -92,7 +92,8 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 // send sends the original request (i = 0) or its hedged copy (i = 1). If it returns an error, nothing was sent and
 // the transport will not call Complete.
 func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
-	k.to[i], k.sent[i] = r, monotonicNow()
+	k.to[i] = r
+	k.sent[i] = monotonicNow()
 	r.health.lastSentAt.Store(int64(k.sent[i]))
 	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|i)
 }
@@ -136,7 +137,8 @@ func (c *Client) recycleCall(k *call) {
 func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) {
 		// A node without watches runs version 0.2.0, and would reject this request as malformed.
-		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older", errs.NotReady, r.Node)
+		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
+			errs.NotReady, r.Node)
 	}
 	t.client.bundling.noteRequest(q)
 	if !q.Op.Writes() {
@@ -178,7 +180,9 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 		return t.noReplyError(r, err, mutates)
 	}
 	// No lock is needed, because these fields do not change once the call is done.
-	a, by, now := &k.mu.answer, k.mu.answeredBy, monotonicNow()
+	a := &k.mu.answer
+	by := k.mu.answeredBy
+	now := monotonicNow()
 	if a.transportErr != nil {
 		return t.noReplyError(k.to[by], a.transportErr, mutates && errs.MayHaveActed(a.transportErr))
 	}
@@ -213,7 +217,8 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 	r := k.to[0]
 	slow := k.sent[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
 	k.wakeAt.Store(int64(slow))
-	for t.client.sweeper.wake(); ; {
+	t.client.sweeper.wake()
+	for {
 		if ended := t.ctx.Done(); ended == nil {
 			<-k.wake
 		} else {
@@ -238,7 +243,8 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 		if mutates || k.to[1] != nil {
 			continue
 		}
-		if table := t.client.members.table.Load(); table.ready && now-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
+		table := t.client.members.table.Load()
+		if table.ready && now-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
 			return errSilent
 		} else if op == wire.Get || (op == wire.GetMany && r.health.silent.Load()) {
 			t.hedge(k, op, table, now)

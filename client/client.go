@@ -74,8 +74,10 @@ func Dial(ctx context.Context, seeds []string, o *Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{opts: o.withDefaults(), calls: run.NewPool(maxCalls, newCall), updateLimiter: newUpdateLimiter()}
-	c.life, c.close = run.NewLifecycle(run.Settings{MaxRequest: c.opts.Timeout}), sync.OnceValue(c.shutDown)
-	c.members, c.sweeper.alarm = newMemberTracker(c.life, &c.opts, seeds, c.jitter), run.NewSignal()
+	c.life = run.NewLifecycle(run.Settings{MaxRequest: c.opts.Timeout})
+	c.close = sync.OnceValue(c.shutDown)
+	c.members = newMemberTracker(c.life, &c.opts, seeds, c.jitter)
+	c.sweeper.alarm = run.NewSignal()
 	c.recording, _ = c.opts.Transport.(recordingTransport)
 	c.random.Store(run.Rand(o.Seed, "client", 0).Uint64())
 	c.retries.init(callsPerRetry, initialRetries)
@@ -113,7 +115,11 @@ func (c *Client) connect(ctx context.Context) error {
 		mux, err := transport.NewMux(c.opts.Transport, transport.MuxConfig{
 			Identity: func() transport.Identity { return transport.Identity{Features: wire.Features()} },
 			AsClient: true, Pings: true, Token: c.opts.Token, TLS: c.opts.TLS, NameOf: m.dnsNameOf, Seed: c.nextRandom(),
-			Limits: transport.Limits{FrameBytes: cluster.FrameBytes, Calls: wire.MaxCalls, StallTimeout: max(c.opts.Timeout, heartbeatTimeout)},
+			Limits: transport.Limits{
+				FrameBytes:   cluster.FrameBytes,
+				Calls:        wire.MaxCalls,
+				StallTimeout: max(c.opts.Timeout, heartbeatTimeout),
+			},
 		})
 		if err != nil {
 			return err
@@ -132,8 +138,11 @@ func (c *Client) connect(ctx context.Context) error {
 	}
 	t, _ = m.awaitTable(ctx, run.Now().Add(otherMembersTimeout), func(t *routingTable) bool { return t.allProbed })
 	m.update(m.chooseDefaultNodeLocked)
-	if centre := c.opts.DataCenter; centre != "" && t.ring != nil && !slices.ContainsFunc(t.ring.Nodes(), func(n ring.Node) bool { return n.DataCenter == centre }) {
-		return errs.Invalidf("Options.DataCenter is %q, where the cluster has no member; use that of the nearest nodes, or leave it out", centre)
+	centre := c.opts.DataCenter
+	inCentre := func(n ring.Node) bool { return n.DataCenter == centre }
+	if centre != "" && t.ring != nil && !slices.ContainsFunc(t.ring.Nodes(), inCentre) {
+		return errs.Invalidf("Options.DataCenter is %q, where the cluster has no member; use that of the nearest nodes, or leave it out",
+			centre)
 	}
 	return nil
 }
@@ -187,8 +196,16 @@ type Metrics struct {
 
 // Metrics returns a snapshot of the client's metrics.
 func (c *Client) Metrics() Metrics {
-	n, t := &c.count, c.members.table.Load()
-	m := Metrics{Calls: n.calls.Load(), Indirect: n.indirect.Load(), Retries: n.retries.Load(), Redirects: n.redirects.Load(), Hedges: n.hedges.Load(), Epoch: t.epoch}
+	n := &c.count
+	t := c.members.table.Load()
+	m := Metrics{
+		Calls:     n.calls.Load(),
+		Indirect:  n.indirect.Load(),
+		Retries:   n.retries.Load(),
+		Redirects: n.redirects.Load(),
+		Hedges:    n.hedges.Load(),
+		Epoch:     t.epoch,
+	}
 	for _, r := range t.routes {
 		if slices.Contains(m.Connected, r.Node) {
 			continue

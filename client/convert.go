@@ -17,12 +17,18 @@ import (
 // newEntry builds the wire entry for one key, using level unless call specifies its own. It checks only the
 // absolute size limits, because each node enforces its configured limits.
 func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consistency) (wire.Entry, error) {
-	e := wire.Entry{Key: key, Value: value, Options: coord.Options{TTL: call.TTL, Sloppy: call.Sloppy, IfAbsent: call.IfAbsent, KeepTTL: call.KeepTTL}}
+	e := wire.Entry{
+		Key:     key,
+		Value:   value,
+		Options: coord.Options{TTL: call.TTL, Sloppy: call.Sloppy, IfAbsent: call.IfAbsent, KeepTTL: call.KeepTTL},
+	}
 	if call.Replaces != nil {
-		e.Replaces, e.Seen = true, call.Replaces.Clock()
+		e.Replaces = true
+		e.Seen = call.Replaces.Clock()
 	}
 	if call.IfUnchanged != nil {
-		e.IfUnchanged, e.Seen = true, call.IfUnchanged.Clock()
+		e.IfUnchanged = true
+		e.Seen = call.IfUnchanged.Clock()
 	}
 	if e.Sloppy || e.Replaces {
 		level = nonStrongLevel(level)
@@ -32,7 +38,8 @@ func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consis
 	case key == "":
 		return e, errs.Invalidf("empty key")
 	case len(key) > store.MaxKeyBytes:
-		return e, wording.Errorf("%w: %d bytes; {Options.MaxKeyBytes|--max-key-bytes} is at most %d", errs.KeyTooLarge, len(key), store.MaxKeyBytes)
+		return e, wording.Errorf("%w: %d bytes; {Options.MaxKeyBytes|--max-key-bytes} is at most %d",
+			errs.KeyTooLarge, len(key), store.MaxKeyBytes)
 	}
 	return e, checkValue(value)
 }
@@ -47,7 +54,8 @@ func nonStrongLevel(level kvstore.Consistency) kvstore.Consistency {
 
 func checkValue(value []byte) error {
 	if len(value) > store.MaxValueBytes {
-		return wording.Errorf("%w: %d bytes; {Options.MaxValueBytes|--max-value-bytes} is at most %d", errs.ValueTooLarge, len(value), store.MaxValueBytes)
+		return wording.Errorf("%w: %d bytes; {Options.MaxValueBytes|--max-value-bytes} is at most %d",
+			errs.ValueTooLarge, len(value), store.MaxValueBytes)
 	}
 	return nil
 }
@@ -74,7 +82,9 @@ func itemFromWire(key string, w *wire.Item) (it kvstore.Item) {
 		it = it.Resolved()
 	}
 	it.Key = key
-	it.Version, it.Modified, it.Expires = kvstore.VersionOf(w.Version), timeFromMillis(w.Modified), timeFromMillis(w.Expires)
+	it.Version = kvstore.VersionOf(w.Version)
+	it.Modified = timeFromMillis(w.Modified)
+	it.Expires = timeFromMillis(w.Expires)
 	return it
 }
 
@@ -97,7 +107,14 @@ func timeFromMillis(millis int64) time.Time {
 func errorFromWire(key string, err error) error {
 	switch e := err.(type) {
 	case *coord.Failure:
-		q := kvstore.QuorumError{Op: e.Op, Key: e.Key, Level: kvstore.Consistency(e.Level), Required: e.Required, Received: e.Received, Alive: e.Alive}
+		q := kvstore.QuorumError{
+			Op:       e.Op,
+			Key:      e.Key,
+			Level:    kvstore.Consistency(e.Level),
+			Required: e.Required,
+			Received: e.Received,
+			Alive:    e.Alive,
+		}
 		for _, r := range e.Replicas {
 			q.Replicas = append(q.Replicas, kvstore.ReplicaError(r))
 		}

@@ -15,12 +15,16 @@ const (
 	// latencyWindow is the time constant of the moving average of a node's latency.
 	latencyWindow = 250 * time.Millisecond
 	// A latency counts as slow if it exceeds slowFactor times the usual latency plus slowSlack.
-	slowFactor, slowSlack = 3, 10 * time.Millisecond
+	slowFactor = 3
+	slowSlack  = 10 * time.Millisecond
 
 	// callsPerRetry and callsPerHedge limit retries to 10% of calls and hedged reads to 5% of reads.
-	callsPerRetry, callsPerHedge = 10, 20
+	callsPerRetry = 10
+	callsPerHedge = 20
 	// initialRetries is a new client's retry budget.
-	initialRetries, maxSavedRequests = 10, 256
+	initialRetries = 10
+	// maxSavedRequests limits how many unused retries or hedged reads a client can accumulate.
+	maxSavedRequests = 256
 )
 
 // An instant is a reading of a monotonic clock that fits into an atomic.

@@ -20,7 +20,8 @@ const (
 	// heartbeatTimeout is how long a node may leave a long poll unanswered before it is considered down.
 	heartbeatTimeout = 3 * wire.Heartbeat
 	// The delay between connection attempts doubles from minRedialBackoff to maxRedialBackoff.
-	minRedialBackoff, maxRedialBackoff = 20 * time.Millisecond, 500 * time.Millisecond
+	minRedialBackoff = 20 * time.Millisecond
+	maxRedialBackoff = 500 * time.Millisecond
 )
 
 // A link maintains one connection to one address. It always has an AwaitLayout long poll pending, through which the

@@ -55,7 +55,8 @@ func (c *Client) Apply(ctx context.Context, writes *kvstore.Batch, opts ...kvsto
 		size += len(key) + len(value)
 	}
 	if writes.Len() > kvstore.MaxBatch || size > kvstore.MaxBatchBytes {
-		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes", writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
+		return errs.Invalidf("a batch of %d operations with %d bytes; at most %d with %d bytes",
+			writes.Len(), size, kvstore.MaxBatch, kvstore.MaxBatchBytes)
 	}
 	call, _ := kvstore.CallOf(opts) // These options cannot be invalid.
 	b := newBatch(wire.Apply, writes.Len())
@@ -105,8 +106,10 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 		return errs.Closed
 	}
 	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocal(e.Level) })
-	run.ForEachParallel(maxParallelSubBatches, b.splitByNode(c.members.table.Load(), whole.local, c.canBundleBatch(ctx, b.entries)), func(subBatch []int) {
-		t, err := whole, ended
+	subBatches := b.splitByNode(c.members.table.Load(), whole.local, c.canBundleBatch(ctx, b.entries))
+	run.ForEachParallel(maxParallelSubBatches, subBatches, func(subBatch []int) {
+		t := whole
+		err := ended
 		t.key = b.entries[subBatch[0]].Key
 		t.token = ring.Token(t.key)
 		t.keyed = true
@@ -156,7 +159,8 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 			if !known && bundled && cost == 0 && r.Bundles {
 				bundles = append(bundles, bundledSubBatch{index: n, member: int32(t.ring.Index(node))})
 			}
-			byKey[key], byNode[node] = n, n
+			byKey[key] = n
+			byNode[node] = n
 		}
 		subBatches[n] = append(subBatches[n], i)
 	}
@@ -232,7 +236,8 @@ func (b *batch) fail(subBatch []int, err error) {
 		b.failed[i] = err
 		if e, ok := err.(*kvstore.QuorumError); ok {
 			own := *e
-			own.Key, b.failed[i] = b.entries[i].Key, &own
+			own.Key = b.entries[i].Key
+			b.failed[i] = &own
 		}
 	}
 }
@@ -243,7 +248,11 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 	call, bad := kvstore.CallOf(opts)
 	// Send the group's prefix without the name prefix, or the node would not recognize the group.
 	prefix := strings.TrimSuffix(call.Prefix, call.NamePrefix)
-	start := wire.Entry{Key: string(call.Cursor), Value: []byte(prefix), Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))}}
+	start := wire.Entry{
+		Key:     string(call.Cursor),
+		Value:   []byte(prefix),
+		Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))},
+	}
 	wishes := wire.Wishes{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {
 		if bad != nil {

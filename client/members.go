@@ -22,7 +22,10 @@ import (
 
 // A seed's DNS name is resolved every lookupInterval, or every lookupRetryInterval while any address is
 // unreachable.
-const lookupInterval, lookupRetryInterval = 30 * time.Second, time.Second
+const (
+	lookupInterval      = 30 * time.Second
+	lookupRetryInterval = time.Second
+)
 
 // A memberTracker keeps connections to the seeds and to all discovered members, and publishes their state as a
 // routingTable.
@@ -98,7 +101,9 @@ func (m *memberTracker) resolveSeedLoop(i int, name string) {
 			if s := &m.mu.seeds[i]; len(addrs) > 0 {
 				s.addrs = addrs
 				s.err = nil
-			} else if s.err = err; err == nil {
+			} else if err != nil {
+				s.err = err
+			} else {
 				s.err = errors.New("it has no address")
 			}
 		})
@@ -136,7 +141,8 @@ func (m *memberTracker) update(change func()) {
 		for lane := range m.lanes {
 			if !linked[end{addr, lane}] {
 				l := &link{memberTracker: m, addr: addr, lane: lane}
-				linked[end{addr, lane}], m.mu.links = true, append(m.mu.links, l)
+				linked[end{addr, lane}] = true
+				m.mu.links = append(m.mu.links, l)
 				m.life.Go(l.reconnectLoop)
 			}
 		}
@@ -174,7 +180,13 @@ func (m *memberTracker) applyLayoutLocked(l *link, peer *transport.Peer, layout 
 	if m.mu.first == nil {
 		m.mu.first = &layout
 	}
-	r := &route{Layout: layout, peer: peer, mux: m.lanes[l.lane], lane: l.lane, health: &nodeHealth{rank: nodeRank(layout.Node, m.opts.Seed)}}
+	r := &route{
+		Layout: layout,
+		peer:   peer,
+		mux:    m.lanes[l.lane],
+		lane:   l.lane,
+		health: &nodeHealth{rank: nodeRank(layout.Node, m.opts.Seed)},
+	}
 	r.clock = &nodeClock{id: layout.Clock}
 	if l.route != nil && l.route.Clock == layout.Clock {
 		r.clock = l.route.clock
@@ -237,7 +249,8 @@ func (m *memberTracker) chooseDefaultNodeLocked() {
 	for _, l := range m.mu.links {
 		isSeed := slices.ContainsFunc(m.mu.seeds, func(s seed) bool { return slices.Contains(s.addrs, l.addr) })
 		if isSeed && l.route != nil && rank(l.route) > best {
-			m.mu.defaultNode, best = l.route.Node, rank(l.route)
+			m.mu.defaultNode = l.route.Node
+			best = rank(l.route)
 		}
 	}
 }

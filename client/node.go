@@ -112,7 +112,8 @@ func (n Node) beginTask(ctx context.Context) (t task, r *route, err error) {
 	case last.ready && last.ring != nil && last.ring.Index(n.id) < 0:
 		return t, nil, errs.Invalidf("%q is no member of the cluster; {Status|'kvctl status'} lists them", n.id)
 	}
-	return t, nil, last.newUnreachableError(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s", n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
+	return t, nil, last.newUnreachableError(fmt.Sprintf("node %q does not answer; if it runs, give an address of it as %s",
+		n.id, wording.Of("{a seed|--addr}")), run.ContextErr(ctx))
 }
 
 // runToCompletion runs a long operation that reports no progress.

@@ -55,7 +55,8 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Timeout, o.Connections = cmp.Or(o.Timeout, 10*time.Second), cmp.Or(o.Connections, 1)
+	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
+	o.Connections = cmp.Or(o.Connections, 1)
 	if o.Transport == nil {
 		o.Transport = transport.TCP()
 	}

@@ -65,7 +65,8 @@ func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- watchUpdate) 
 		c.subscriptions.byPeer[r.peer] = s
 		c.life.Go(s.run)
 	}
-	s.watches[begin.Watch], s.steps = inbox, append(s.steps, begin)
+	s.watches[begin.Watch] = inbox
+	s.steps = append(s.steps, begin)
 	s.stepQueued.Set()
 	return s, nil
 }

@@ -53,7 +53,14 @@ type route struct {
 }
 
 func (m *memberTracker) buildTableLocked() *routingTable {
-	t := &routingTable{epoch: m.mu.epoch, ring: m.mu.ring, zone: m.opts.Zone, allProbed: true, readyChangedAt: run.Now(), replaced: make(chan struct{})}
+	t := &routingTable{
+		epoch:          m.mu.epoch,
+		ring:           m.mu.ring,
+		zone:           m.opts.Zone,
+		allProbed:      true,
+		readyChangedAt: run.Now(),
+		replaced:       make(chan struct{}),
+	}
 	if m.mu.first != nil {
 		t.defaultNode = cmp.Or(m.mu.defaultNode, m.mu.first.Node)
 	}
@@ -61,7 +68,8 @@ func (m *memberTracker) buildTableLocked() *routingTable {
 		if s.err != nil {
 			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: %w", s.name, s.err))
 		} else if s.addrs == nil {
-			t.allProbed, t.addrErrors = false, append(t.addrErrors, fmt.Errorf("%s: the DNS has given %w", s.name, errs.NoAnswer))
+			t.allProbed = false
+			t.addrErrors = append(t.addrErrors, fmt.Errorf("%s: the DNS has given %w", s.name, errs.NoAnswer))
 		}
 	}
 	for _, l := range m.mu.links {
@@ -140,13 +148,15 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 	}
 	if t.ring != nil {
 		lane, _ := bits.Mul64(w.token, uint64(len(t.byMember)))
-		routes, owners := t.byMember[lane], t.ring.Owners(t.ring.Partition(w.token))
+		routes := t.byMember[lane]
+		owners := t.ring.Owners(t.ring.Partition(w.token))
 		quickest := time.Duration(math.MaxInt32)
 		shortest := time.Hour
 		inZone := false
 		for _, i := range owners {
 			if r := routes[i]; r != nil && r.near && r.Ready {
-				quickest, shortest = min(quickest, max(r.health.meanLatency(), r.peer.RoundTrip())), min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
+				quickest = min(quickest, max(r.health.meanLatency(), r.peer.RoundTrip()))
+				shortest = min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
 				inZone = inZone || t.inZone(i)
 			}
 		}
@@ -172,8 +182,11 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 				consider(r, costSlow)
 			} else if distant(i) {
 				consider(r, costDistant)
-			} else if consider(r, 0); minCost == 0 {
-				break
+			} else {
+				consider(r, 0)
+				if minCost == 0 {
+					break
+				}
 			}
 		}
 	}
@@ -235,7 +248,8 @@ func (t *routingTable) newUnreachableError(what string, ended error) error {
 			return err
 		}
 	}
-	replaced := len(t.routes) == 0 && slices.ContainsFunc(t.addrErrors, func(err error) bool { return errors.Is(err, transport.ErrWrongCluster) })
+	replaced := len(t.routes) == 0 && slices.ContainsFunc(t.addrErrors,
+		func(err error) bool { return errors.Is(err, transport.ErrWrongCluster) })
 	return &unreachableError{"client: " + what + t.formatAddrErrors(), ended, replaced}
 }
 

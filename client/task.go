@@ -20,7 +20,8 @@ const (
 	// maxAttempts limits how many times a request is sent.
 	maxAttempts = 6
 	// The delay before a retry starts at firstBackoff and is multiplied by backoffFactor each time.
-	firstBackoff, backoffFactor = 4 * time.Millisecond, 3
+	firstBackoff  = 4 * time.Millisecond
+	backoffFactor = 3
 	// outageGracePeriod is how long after losing the last ready node calls still wait for one. Later calls fail
 	// immediately.
 	outageGracePeriod = 5 * time.Second

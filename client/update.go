@@ -17,7 +17,9 @@ import (
 // Update reads the key, calls fn to compute a new value, and writes that value. A node coordinates the Update while
 // fn runs in the client, so it takes two round trips. If the node fails before anything is written, the Update
 // restarts on another node. See [kvstore.DB.Update].
-func (c *Client) Update(ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption) (kvstore.Item, error) {
+func (c *Client) Update(
+	ctx context.Context, key string, fn func(kvstore.Item) ([]byte, error), opts ...kvstore.PutOption,
+) (kvstore.Item, error) {
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}

@@ -20,7 +20,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, which has no watches; upgrade one of them", errs.Unavailable)
+var errTooOldToWatch = fmt.Errorf("%w: the nodes that answer run version 0.2.0, which has no watches; upgrade one of them",
+	errs.Unavailable)
 
 // Watch follows a key, a group or a prefix. One node runs the watch for the client. If that node fails or becomes
 // stale, another node takes over, and only the differences are reported. See [kvstore.DB.Watch].
@@ -71,7 +72,8 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	if w.ctx == nil {
 		return errNoContext
 	}
-	w.begin, w.unconfirmedSince = wire.Step{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}, run.Now()
+	w.begin = wire.Step{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
+	w.unconfirmedSince = run.Now()
 	w.begin.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
 		return err
@@ -293,7 +295,9 @@ func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, over <-chan struct{}, pa
 		case <-pause:
 			return n, false, nil
 		case <-overdue:
-			w.current, w.stale, w.staleNeedsOperator = false, true, needsOperator(w.lastErr)
+			w.current = false
+			w.stale = true
+			w.staleNeedsOperator = needsOperator(w.lastErr)
 			err = w.yieldEvents(watch.News[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
 		case <-w.ctx.Done():
 		case <-w.client.life.Context().Done():
