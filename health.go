@@ -303,13 +303,14 @@ func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint
 type Limit struct {
 	// Resource is one of
 	//
-	//	"disk"         its tables and the room to merge them, out of its tables and the free space
+	//	"disk"         tables plus space for compaction, out of tables plus free space
 	//	"cold disk"    the same for Options.ColdDir
 	//	"indexes"      indexes and filters, out of their share of Options.MemoryBytes
-	//	"watches"      out of Options.WatchBytes
-	//	"handover"     its data, out of what it can hand over within Options.StopWithin; with Owners, unless Persistent
-	//	"memory"       of the whole process, out of the machine's or container's; on Linux
-	//	"descriptors"  of the whole process; on Linux
+	//	"watches"      watched keys and values, out of Options.WatchBytes
+	//	"handover"     stored data, out of what can be handed over within Options.StopWithin;
+	//	               only with Options.Owners and without Persistent
+	//	"memory"       the process's memory, out of the machine's or container's (Linux only)
+	//	"descriptors"  the process's file descriptors (Linux only)
 	Resource string
 	// Used is the current use and Most the maximum, in bytes or in file descriptors.
 	Used, Most int64
@@ -332,7 +333,7 @@ func (db *DB) startLimitMonitor() {
 		Watched: func() int64 { return db.watches.Metrics().Bytes }, WatchBytes: db.opts.WatchBytes, MemoryBytes: db.opts.MemoryBytes,
 		HandoverBytes: db.opts.maxHandoverBytes()}
 	if db.opts.Seed == 0 {
-		// With a fixed Seed, process-wide measurements are skipped so that the run stays deterministic.
+		// Measure the whole process only without a fixed Seed, which requires a deterministic run.
 		g.System = vfs.OS
 		g.MaxFiles = vfs.MaxFiles
 	}
