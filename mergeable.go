@@ -163,7 +163,7 @@ func (RequestID) counterOption() {}
 // count would overflow an int64. In both cases it has no effect.
 //
 // Each Add rewrites the stored value. That takes about 30 bytes, plus 34 to 43 for each node that has coordinated
-// an Add, plus each remembered ID and 11 bytes for it. A node that restarts gets a new entry. A later Add drops the
+// an Add, plus each remembered ID and 11 bytes for it. A node that restarts gets a new entry. A later Add absorbs the
 // old entry once all owners are known to have it, which takes about half a minute if all are up.
 func (c Counter) Add(ctx context.Context, delta int64, opts ...CounterOption) error {
 	return applyMutation(ctx, c.at, crdt.Mutation{Delta: delta}, opts)
