@@ -291,7 +291,7 @@ func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (
 			expires = true
 		case expiresOption:
 			if o == 0 {
-				return m, Default, errs.Invalidf("a change cannot take an expiry away{; to keep it, leave ExpiresAt out|}")
+				return m, Default, errs.Invalidf("a change cannot remove an expiry{; to keep it, leave ExpiresAt out|}")
 			}
 			m.TTL = max(time.UnixMilli(int64(o)).Sub(run.Now()), time.Millisecond)
 			m.IfNone = false

@@ -530,7 +530,7 @@ type Load struct {
 // sorted by ID. It takes up to 4 s longer if some do not answer.
 func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err error) {
 	if over < 100*time.Millisecond {
-		return nil, errs.Invalidf("Loads is to measure over %v; use at least 100ms", over)
+		return nil, errs.Invalidf("the interval for Loads is %v; use at least 100ms", over)
 	}
 	err = db.runUntilClose(ctx, func(ctx context.Context) error {
 		measured, err := db.inspect.Loads(ctx, over)

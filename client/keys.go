@@ -120,7 +120,7 @@ func (c *Client) mutate(ctx context.Context, key, head string, m *crdt.Mutation,
 	return t.runWithRetries(func(r *route) error {
 		err := t.exchange(r, &q, p)
 		if errors.Is(err, errs.Invalid) && strings.Contains(err.Error(), "unknown format") {
-			return fmt.Errorf("%w: the version of node %s cannot let a counter, set or map expire, or tell what a change has made; upgrade it",
+			return fmt.Errorf("%w: the version of node %s cannot let a counter, set or map expire, or return the result of a change; upgrade it",
 				errs.NotReady, r.Node)
 		}
 		return err
