@@ -13,9 +13,9 @@ import (
 // and in the memtable. logLoop writes it to disk later. An acknowledged write cannot be refused, so on a full
 // volume logLoop waits for space. Among writers, only ApplySync waits for the disk.
 
-// lingerFor is how long a busy asynchronous WAL collects records before writing them, to save system calls. The odd
+// asyncBatchDelay is how long a busy asynchronous WAL collects records before writing them, to save system calls. The odd
 // nanoseconds avoid ties with other timers in simulations.
-const lingerFor = 2*time.Millisecond + 13*time.Nanosecond
+const asyncBatchDelay = 2*time.Millisecond + 13*time.Nanosecond
 
 // applyAsync returns when the batch is in the buffer and visible. It waits only while the buffer is full.
 func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
@@ -96,7 +96,7 @@ func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
 		t.queue.Wait(!t.severalWriters)
 		return
 	}
-	linger.Reset(lingerFor)
+	linger.Reset(asyncBatchDelay)
 	t.queue.WaitForBatch()
 	linger.Stop()
 }
@@ -105,19 +105,19 @@ func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
 // makes the tree read-only, since the group contains acknowledged writes.
 func (t *Tree) commitAsync() (committed bool) {
 	err := t.retryUntilSpace(&wal.Group{}, t.prepareAsyncGroup)
-	g := t.takeGroup()
+	g := t.takeCommitGroup()
 	committed = len(g.Entries) > 0
 	attempted := err == nil
 	if attempted {
-		t.publishEntries(g, isSubmitted)
-		completeEach(g, notBarrier, nil)
-		err = t.retryUntilSpace(&g, func() error { return t.persist(g) })
+		t.publishEntries(g, isFromSubmit)
+		completeMatchingEntries(g, requestsNoSync, nil)
+		err = t.retryUntilSpace(&g, func() error { return t.persistGroup(g) })
 	}
 	if err == nil {
 		err = t.failure() // Background work may have failed meanwhile.
 	}
 	if err == nil {
-		t.publishDurable(g, isBarrier)
+		t.publishDurableEntries(g, requestsSync)
 	} else {
 		err = t.failGroup(err, attempted)
 	}
@@ -125,9 +125,9 @@ func (t *Tree) commitAsync() (committed bool) {
 	return committed
 }
 
-// isSubmitted reports whether an entry came from Submit. Such an entry is not in the memtable yet and does not wait
+// isFromSubmit reports whether an entry came from Submit. Such an entry is not in the memtable yet and does not wait
 // for a sync.
-func isSubmitted(e *wal.Entry) bool { return !e.Sync && !e.Applied }
+func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
 // prepareAsyncGroup rotates the memtable and grows the flush reserve as needed before a WAL write. It goes by the
 // size of the memtables, not of the group, because asynchronous writers insert their records before they are
@@ -202,7 +202,7 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	// Unpark on every wait, since a writer may have checked logBlocked just before it was set and parked
 	// afterwards.
 	t.queue.Unpark()
-	t.answerRotations(nil, cause)
+	t.completeRotationRequests(nil, cause)
 	if t.o.GroupDone != nil {
 		t.o.GroupDone()
 	}
@@ -232,25 +232,27 @@ func (t *Tree) syncBeforeWait() {
 // Invariant I5: a key is not purged, nor a range dropped, while the WAL may hold strays of a table that contains
 // it.
 
-// currentStrayLimit returns the number of the last memtable whose WAL segments may hold records of the memtables
+// lastMemtableWithWALCopies returns the number of the last memtable whose WAL segments may hold records of the memtables
 // that are immutable now. Those records are all buffered already, and logLoop writes them within one more rotation.
-func (t *Tree) currentStrayLimit() uint64 {
+func (t *Tree) lastMemtableWithWALCopies() uint64 {
 	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0
 	}
 	return t.active.Load().number + 1
 }
 
-// mayHaveStrays reports whether the WAL may still hold copies of the table's records, which Open would replay.
-func (f *tableFile) mayHaveStrays() bool { return f.strayLimit > f.t.flushed.Load() }
+// mayHaveWALCopies reports whether the WAL may still hold copies of the table's records, which Open would replay.
+func (f *tableFile) mayHaveWALCopies() bool { return f.walCopiesUntil > f.t.flushed.Load() }
 
-func (r *run) mayHaveStrays() bool { return slices.ContainsFunc(r.files, (*tableFile).mayHaveStrays) }
+func (r *run) mayHaveWALCopies() bool {
+	return slices.ContainsFunc(r.files, (*tableFile).mayHaveWALCopies)
+}
 
-// maxStrayLimit returns the highest strayLimit of the tables in runs.
-func maxStrayLimit(runs []*run) (last uint64) {
+// maxWALCopiesUntil returns the highest walCopiesUntil of the tables in runs.
+func maxWALCopiesUntil(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {
-			last = max(last, f.strayLimit)
+			last = max(last, f.walCopiesUntil)
 		}
 	}
 	return last
@@ -260,7 +262,7 @@ func maxStrayLimit(runs []*run) (last uint64) {
 // since its callers only want to free space.
 func (t *Tree) flushAndReleaseLog() error {
 	err := t.flushAll(&rotationRequest{lowPriority: true})
-	for last := t.currentStrayLimit(); err == nil && t.flushed.Load() < last; {
+	for last := t.lastMemtableWithWALCopies(); err == nil && t.flushed.Load() < last; {
 		err = t.flushAll(&rotationRequest{lowPriority: true, force: true})
 	}
 	return err

@@ -28,21 +28,21 @@ import (
 // The process uses a few MiB beyond the budget: for the Go runtime, for flushed memtables that a reader still
 // holds, and for pinned tables (see metadataCache).
 const (
-	// poolPieces is the number of pooled allocations that make up a full memtable.
-	poolPieces     = 16
-	minMemoryBytes = 512 << 10
-	minLogBuffer   = 64 << 10
-	maxWorkBytes   = 32 << 20
-	// The memtables get 1/memtableShare of the memory budget.
-	memtableShare = 4
-	// Each half of the WAL buffer gets 1/logShare of the memory budget.
-	logShare = 64
-	// Working memory for flushes and compactions gets 1/workShare of the memory budget.
-	workShare = 16
-	// Indexes and filters normally leave 1/metadataShare of Options.tableMemory to the record cache.
-	metadataShare = 4
-	// The record cache keeps at least 1/cacheShare of Options.tableMemory, even if filters of upper runs need more.
-	cacheShare      = 16
+	// allocsPerMemtable is the number of pooled allocations that make up a full memtable.
+	allocsPerMemtable = 16
+	minMemoryBytes    = 512 << 10
+	minLogBuffer      = 64 << 10
+	maxWorkBytes      = 32 << 20
+	// The memtables get 1/memtableDivisor of the memory budget.
+	memtableDivisor = 4
+	// Each half of the WAL buffer gets 1/logBufferDivisor of the memory budget.
+	logBufferDivisor = 64
+	// Working memory for flushes and compactions gets 1/workMemoryDivisor of the memory budget.
+	workMemoryDivisor = 16
+	// Indexes and filters normally leave 1/normalCacheDivisor of Options.tableMemory to the record cache.
+	normalCacheDivisor = 4
+	// The record cache keeps at least 1/minCacheDivisor of Options.tableMemory, even if filters of upper runs need more.
+	minCacheDivisor = 16
 	metadataNoCache = 64 << 20
 
 	// defaultMemoryBytes is the total memory used with default options.
@@ -52,7 +52,7 @@ const (
 
 // divideMemoryBudget fills in the unset memory options. If MemoryBytes is unset, the defaults are scaled down to
 // fit into the available bytes.
-func (o *Options) divideMemoryBudget(available int64) error {
+func (o *Options) divideMemoryBudget(availableBytes int64) error {
 	if o.MaxMemtables == 0 {
 		o.MaxMemtables = defaultMaxMemtables
 	}
@@ -60,28 +60,28 @@ func (o *Options) divideMemoryBudget(available int64) error {
 	if m != 0 && m < minMemoryBytes {
 		return fmt.Errorf("%w: MemoryBytes is %d, set at least %d", ErrInvalid, m, minMemoryBytes)
 	}
-	if m != 0 || available >= defaultMemoryBytes {
-		available = m
+	if m != 0 || availableBytes >= defaultMemoryBytes {
+		availableBytes = m
 	}
 	if o.MemtableBytes == 0 {
 		o.MemtableBytes = defaultMemtableBytes
-		if available != 0 {
-			o.MemtableBytes = min(max(available/memtableShare/int64(max(o.MaxMemtables, 1)), minMemtableBytes), defaultMemtableBytes)
+		if availableBytes != 0 {
+			o.MemtableBytes = min(max(availableBytes/memtableDivisor/int64(max(o.MaxMemtables, 1)), minMemtableBytes), defaultMemtableBytes)
 		}
 	}
 	if o.LogBufferBytes == 0 {
 		o.LogBufferBytes = defaultLogBuffer
-		if available != 0 {
-			o.LogBufferBytes = int(min(max(available/logShare, minLogBuffer), defaultLogBuffer))
+		if availableBytes != 0 {
+			o.LogBufferBytes = int(min(max(availableBytes/logBufferDivisor, minLogBuffer), defaultLogBuffer))
 		}
 	}
 	others := int64(o.MaxMemtables)*o.MemtableBytes + 2*int64(o.LogBufferBytes) + o.MemtableBytes/2
 	if m == 0 {
 		tables := int64(defaultCacheBytes)
 		work := int64(maxWorkBytes)
-		if available != 0 {
-			work = min(available/workShare, work)
-			tables = min(max(available-others-work, available/4), tables)
+		if availableBytes != 0 {
+			work = min(availableBytes/workMemoryDivisor, work)
+			tables = min(max(availableBytes-others-work, availableBytes/4), tables)
 		}
 		switch {
 		case o.CacheBytes == 0:
@@ -94,7 +94,7 @@ func (o *Options) divideMemoryBudget(available int64) error {
 		}
 		o.MemoryBytes = others + work + o.tableMemory
 	} else {
-		others += min(m/workShare, maxWorkBytes)
+		others += min(m/workMemoryDivisor, maxWorkBytes)
 		o.tableMemory = m - others
 		if o.tableMemory < max(o.CacheBytes, 1) {
 			return fmt.Errorf("%w: MemoryBytes is %d, but %d memtables of %d, a log buffer of %d, a cache of %d and buffers need %d",
@@ -106,8 +106,8 @@ func (o *Options) divideMemoryBudget(available int64) error {
 	}
 	o.metadataBytes = o.tableMemory
 	if o.CacheBytes > 0 {
-		o.metadataBytes -= o.tableMemory / metadataShare
-		o.extraFilterBytes = o.tableMemory - o.tableMemory/cacheShare - o.metadataBytes
+		o.metadataBytes -= o.tableMemory / normalCacheDivisor
+		o.extraFilterBytes = o.tableMemory - o.tableMemory/minCacheDivisor - o.metadataBytes
 	}
 	return nil
 }
@@ -144,8 +144,8 @@ const (
 	// maxDefaultMemory is 1 GiB, or 256 MiB on 32-bit systems, where address space is scarce.
 	maxDefaultMemory = min(1<<30, math.MaxInt/8)
 	minDefaultMemory = 4 << 20
-	// The default budget is 1/defaultShare of the process's memory.
-	defaultShare = 4
+	// The default budget is 1/defaultMemoryDivisor of the process's memory.
+	defaultMemoryDivisor = 4
 )
 
 // DefaultMemory is the default memory budget of a store: a quarter of the smallest of
@@ -156,9 +156,9 @@ func DefaultMemory() int64 { return defaultMemoryFor(debug.SetMemoryLimit(-1), v
 // defaultMemoryFor computes DefaultMemory from the Go heap limit and the process's total memory (0 if unknown). A
 // tree allocates mostly outside the Go heap, so the budget shrinks if the heap limit leaves little memory over.
 func defaultMemoryFor(heapLimit, totalMemory int64) int64 {
-	budget := min(heapLimit/defaultShare, maxDefaultMemory)
+	budget := min(heapLimit/defaultMemoryDivisor, maxDefaultMemory)
 	if totalMemory > 0 {
-		budget = min(budget, totalMemory/defaultShare)
+		budget = min(budget, totalMemory/defaultMemoryDivisor)
 		if heapLimit < totalMemory {
 			budget = min(budget, max(totalMemory-heapLimit, totalMemory/16))
 		}

@@ -48,8 +48,8 @@ type staleTokens struct {
 	spans  base.Spans
 }
 
-// nothingStale returns an empty staleTokens set.
-func nothingStale() staleTokens { return staleTokens{lo: math.MaxUint64} }
+// emptyStaleTokens returns an empty staleTokens set.
+func emptyStaleTokens() staleTokens { return staleTokens{lo: math.MaxUint64} }
 
 // maxStaleTokens limits the length of staleTokens.tokens. A longer list is replaced by one range.
 const maxStaleTokens = 1 << 16
@@ -97,14 +97,14 @@ func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
 	return edit()
 }
 
-// beginRead returns the ticket that lets a read fill the cache. Call it before the read acquires its version.
-func (t *Tree) beginRead(token uint64) cache.FillTicket { return t.cache.BeginRead(token) }
+// takeCacheFillTicket returns the ticket that lets a read fill the cache. Call it before the read acquires its version.
+func (t *Tree) takeCacheFillTicket(token uint64) cache.FillTicket { return t.cache.BeginRead(token) }
 
 // searchCache merges the key's cache entry into the result and reports whether there was one. After a hit, no table
 // needs to be read.
 func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool {
 	below, ok := v.maxDot(t.sliceIndex(token))
-	if !ok || l.supersedesUpTo(below) {
+	if !ok || l.supersedesDotsUpTo(below) {
 		// No table can change the result, so the cache cannot either.
 		return false
 	}
@@ -152,21 +152,21 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 // Both skip a record unless in-memory filters and dots prove that no other table can add to it.
 
 const (
-	// Cache warming starts once a table has had minDemand reads and one read per demandShare records. Occasional
+	// Cache warming starts once a table has had minWarmingReads reads and one read per recordsPerWarmingRead records. Occasional
 	// reads thus cache only their own records.
-	minDemand   = 8
-	demandShare = 256
+	minWarmingReads       = 8
+	recordsPerWarmingRead = 256
 	// One in warmEvery reads of a frequently read table also caches the neighbouring records, which costs about as
 	// much as the other reads together. If every read did so, the first readers would occupy all cores for seconds.
-	// Records larger than smallRecord bytes have fewer neighbours, so for them the interval falls as low as
+	// Records larger than smallRecordBytes bytes have fewer neighbours, so for them the interval falls as low as
 	// warmLargeEvery.
-	warmEvery      = 16
-	warmLargeEvery = 4
-	smallRecord    = 128
+	warmEvery        = 16
+	warmLargeEvery   = 4
+	smallRecordBytes = 128
 
-	// A flush caches all records of a memtable if at least 1/readShare of them were read. Readers would otherwise
+	// A flush caches all records of a memtable if at least 1/cacheAllDivisor of them were read. Readers would otherwise
 	// soon load the rest from tables, at a higher cost.
-	readShare = 4
+	cacheAllDivisor = 4
 
 	// A memtable's bitmap of read tokens has one bit per bytesPerReadBit bytes of capacity, which is more than one
 	// bit per record.
@@ -178,9 +178,9 @@ func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
 	if !t.cache.Fits(v.records, v.rawBytes) {
 		return false
 	}
-	every := max(warmEvery*smallRecord/max(f.RawBytes/max(f.Count, 1), smallRecord), warmLargeEvery)
+	every := max(warmEvery*smallRecordBytes/max(f.RawBytes/max(f.Count, 1), smallRecordBytes), warmLargeEvery)
 	reads := f.reads.Add(1)
-	return reads > max(minDemand, f.Count/demandShare) && reads%every == 0
+	return reads > max(minWarmingReads, f.Count/recordsPerWarmingRead) && reads%every == 0
 }
 
 // cacheNearbyRecords fills the cache with the records near token in f, a table of version v.
@@ -192,7 +192,7 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 	l := lookup{slot: slot}
 	for it.Next() {
 		r := it.Record()
-		ticket := t.beginRead(r.Token)
+		ticket := t.takeCacheFillTicket(r.Token)
 		if t.version.Load() != v {
 			// A fill is safe only if v was still current after the ticket was taken.
 			break
@@ -239,7 +239,7 @@ func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits)
 	}
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
-	return n*readShare >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
+	return n*cacheAllDivisor >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
 }
 
 // cacheFlushedRecords caches the records in view that are likely to be read again. Their memtable m is being
@@ -262,7 +262,7 @@ func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused tim
 			paused += t.paceFlush(m, began, float64(i)/float64(view.Len())/2)
 		}
 		r := view.At(i)
-		ticket := t.beginRead(r.Token)
+		ticket := t.takeCacheFillTicket(r.Token)
 		v := t.acquireVersion(0)
 		l.searchMemtables(t, v, r.Token, r.Key)
 		if l.isComplete(t, v, r.Token, nil) {

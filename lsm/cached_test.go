@@ -378,7 +378,7 @@ func TestCacheOfDamage(t *testing.T) {
 
 // TestManyPurged purges more keys than are remembered one by one.
 func TestManyPurged(t *testing.T) {
-	s := nothingStale()
+	s := emptyStaleTokens()
 	for i := range uint64(maxStaleTokens) {
 		s.add(i, 5, 6)
 	}
@@ -408,7 +408,7 @@ func TestChangeBelow(t *testing.T) {
 		s     staleTokens
 		stale func(i int) bool
 	}{
-		"nothing": {nothingStale(), func(int) bool { return false }},
+		"nothing": {emptyStaleTokens(), func(int) bool { return false }},
 		"tokens":  {staleTokens{lo: 1, hi: 0, tokens: []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
 		"a range": {staleTokens{lo: lo, hi: hi, tokens: nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
 	} {
@@ -555,6 +555,6 @@ func TestWarmBringsNothingBack(t *testing.T) {
 // demandAll has the next read of each table bring its neighbours along.
 func demandAll(tree *Tree) {
 	for f := range tree.version.Load().tables() {
-		f.reads.Store(warmEvery*(minDemand+f.Count) - 1)
+		f.reads.Store(warmEvery*(minWarmingReads+f.Count) - 1)
 	}
 }

@@ -64,7 +64,7 @@ func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	if err != nil {
 		return Report{}, fmt.Errorf("lsm: locking %s: %w", dir, err)
 	}
-	c := checker{fsys: fsys, dir: dir}
+	c := dirChecker{fsys: fsys, dir: dir}
 	if len(cold) > 0 {
 		c.coldRoot = cold[0]
 	}
@@ -72,7 +72,7 @@ func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 	return c.report, errors.Join(err, lock.Close())
 }
 
-type checker struct {
+type dirChecker struct {
 	fsys vfs.FS
 	dir  string
 	// coldRoot is Options.ColdDir. The field cold is this tree's subdirectory in it.
@@ -81,9 +81,9 @@ type checker struct {
 	report   Report
 }
 
-func (c *checker) addProblem(err error) { c.report.Problems = append(c.report.Problems, err) }
+func (c *dirChecker) addProblem(err error) { c.report.Problems = append(c.report.Problems, err) }
 
-func (c *checker) run() error {
+func (c *dirChecker) run() error {
 	state, err := manifest.Read(c.fsys, c.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		var copied error
@@ -107,14 +107,14 @@ func (c *checker) run() error {
 	for _, d := range state.Damaged {
 		c.report.Damaged = append(c.report.Damaged, damagedRange(d))
 	}
-	if err := c.listCold(state); err != nil {
+	if err := c.findColdOrphans(state); err != nil {
 		return err
 	}
 	var logs []uint64
-	places := state.ColdByFile()
+	coldByFile := state.ColdByFile()
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
-			if cold, live := places[n]; !live || cold {
+			if cold, live := coldByFile[n]; !live || cold {
 				c.report.Orphans = append(c.report.Orphans, name)
 			}
 		} else if n, ok := base.ParseLogName(name); ok && n >= state.LogFrom {
@@ -137,8 +137,8 @@ func (c *checker) run() error {
 	return c.checkLog(logExtent(state, names), logs)
 }
 
-// listCold looks for orphans in the cold directory.
-func (c *checker) listCold(state *manifest.State) error {
+// findColdOrphans looks for orphans in the cold directory.
+func (c *dirChecker) findColdOrphans(state *manifest.State) error {
 	needed := slices.ContainsFunc(state.Tables, func(m manifest.Table) bool { return m.Cold })
 	if c.coldRoot == "" {
 		if needed {
@@ -151,10 +151,10 @@ func (c *checker) listCold(state *manifest.State) error {
 	if err != nil && (needed || !errors.Is(err, fs.ErrNotExist)) {
 		return fmt.Errorf("lsm: listing the cold directory: %w", err)
 	}
-	places := state.ColdByFile()
+	coldByFile := state.ColdByFile()
 	for _, name := range names {
 		if n, ok := base.ParseTableName(name); ok {
-			if !places[n] {
+			if !coldByFile[n] {
 				c.report.Orphans = append(c.report.Orphans, path.Join(c.cold, name))
 			}
 		}
@@ -162,7 +162,7 @@ func (c *checker) listCold(state *manifest.State) error {
 	return nil
 }
 
-func (c *checker) checkTable(m manifest.Table) error {
+func (c *dirChecker) checkTable(m manifest.Table) error {
 	name := path.Join(c.dir, base.TableName(m.ID))
 	if m.Cold {
 		name = path.Join(c.cold, base.TableName(m.ID))
@@ -184,7 +184,7 @@ func (c *checker) checkTable(m manifest.Table) error {
 	return errors.Join(r.Verify(func(int) error { return nil }), r.Close())
 }
 
-func (c *checker) checkLog(extent wal.Extent, logs []uint64) error {
+func (c *dirChecker) checkLog(extent wal.Extent, logs []uint64) error {
 	found, err := wal.Replay(c.fsys, c.dir, extent, logs, func(segment uint64, off int64, b []byte) error {
 		for len(b) > 0 {
 			_, n, err := base.DecodeRecord(b)

@@ -281,9 +281,9 @@ func (r *recovery) restoreCheckpoint(identity [16]byte) error {
 	if len(r.logs) > 0 {
 		return base.Corrupt(path.Join(t.dir, base.LogName(r.logs[0])), 0, "no log beside a checkpoint", "a log segment")
 	}
-	places := state.ColdByFile()
+	coldByFile := state.ColdByFile()
 	for _, n := range r.tables {
-		if _, ok := places[n]; !ok {
+		if _, ok := coldByFile[n]; !ok {
 			return base.Corrupt(path.Join(t.dir, base.TableName(n)), 0, "a table of the checkpoint", "one that it does not name")
 		}
 	}
@@ -338,12 +338,12 @@ type Sharing struct {
 // BackupBeside is an incremental Backup. Tables that already exist in the backup directory named by earlier are
 // verified and hard-linked, and only the other tables are copied. Each backup can still be opened, copied and
 // removed independently. The earlier backup is not changed. If earlier is "", all tables are copied.
-func (t *Tree) BackupBeside(ctx context.Context, dir, earlier string) (Sharing, error) {
+func (t *Tree) BackupBeside(ctx context.Context, dir, earlierDir string) (Sharing, error) {
 	dir = vfs.Abs(t.unauditedFS(), dir)
-	earlier = vfs.Abs(t.unauditedFS(), earlier)
-	b := incrementalBackup{t: t, dir: earlier, tables: map[table.Meta]bool{}}
-	if earlier != "" {
-		state, err := manifest.ReadCheckpoint(t.o.FS, earlier)
+	earlierDir = vfs.Abs(t.unauditedFS(), earlierDir)
+	b := incrementalBackup{t: t, dir: earlierDir, tables: map[table.Meta]bool{}}
+	if earlierDir != "" {
+		state, err := manifest.ReadCheckpoint(t.o.FS, earlierDir)
 		if errors.Is(err, ErrExhausted) {
 			return Sharing{}, err
 		}
@@ -431,12 +431,12 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 		}
 		defer func() { err = errors.Join(err, lock.Close()) }()
 	}
-	c := checker{fsys: fsys, dir: dir, coldRoot: cold}
+	c := dirChecker{fsys: fsys, dir: dir, coldRoot: cold}
 	if err := c.run(); err != nil || len(c.report.Problems) > 0 {
 		return c.report, nil, err
 	}
 	found := systemRecords{}
-	if err := found.read(&c, names); err != nil {
+	if err := found.readFromDir(&c, names); err != nil {
 		return c.report, nil, err
 	}
 	return c.report, slices.SortedFunc(maps.Values(found), func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }), nil
@@ -457,9 +457,9 @@ func (n systemRecords) add(r *Record) {
 	}
 }
 
-// read collects the system records from the tables and WAL of a directory that c has verified. The names are the
+// readFromDir collects the system records from the tables and WAL of a directory that c has verified. The names are the
 // directory's entries.
-func (n systemRecords) read(c *checker, names []string) error {
+func (n systemRecords) readFromDir(c *dirChecker, names []string) error {
 	state, err := manifest.Read(c.fsys, c.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		state, err = manifest.ReadCheckpoint(c.fsys, c.dir)

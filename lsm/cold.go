@@ -94,7 +94,7 @@ func (t *Tree) pickTableToMove() (*run, *tableFile) {
 
 // moveTableToCold moves table f of run r to the cold directory.
 func (t *Tree) moveTableToCold(r *run, f *tableFile) error {
-	cold := &tableFile{t: t, Table: f.Table, strayLimit: f.strayLimit, purged: f.purged, firstUnpurged: f.firstUnpurged}
+	cold := &tableFile{t: t, Table: f.Table, walCopiesUntil: f.walCopiesUntil, purged: f.purged, firstUnpurged: f.firstUnpurged}
 	cold.Cold = true
 	pinned := t.pinTable(f.ID)
 	if pinned != f {
@@ -138,23 +138,23 @@ func (t *Tree) makeColdDir() error {
 	if err := vfs.MakeDir(t.o.FS, t.cold); err != nil || t.coldLock != nil {
 		return err
 	}
-	return t.lockCold()
+	return t.lockColdDir()
 }
 
 func (t *Tree) hasColdTables() bool {
 	return slices.ContainsFunc(t.manifest.State().Tables, func(m manifest.Table) bool { return m.Cold })
 }
 
-// lockCold locks the cold directory. Otherwise a copy of this tree, which has the same identity, could delete our
+// lockColdDir locks the cold directory. Otherwise a copy of this tree, which has the same identity, could delete our
 // tables as orphans.
-func (t *Tree) lockCold() (err error) {
+func (t *Tree) lockColdDir() (err error) {
 	if t.coldLock, err = t.o.FS.Lock(path.Join(t.cold, base.LockName)); err != nil {
 		return fmt.Errorf("lsm: locking %s: %w", t.cold, err)
 	}
 	return nil
 }
 
-func (t *Tree) unlockCold() error {
+func (t *Tree) unlockColdDir() error {
 	if t.coldLock == nil {
 		return nil
 	}
@@ -182,9 +182,9 @@ func (t *Tree) installColdCopy(r *run, f, cold *tableFile) error {
 	return err
 }
 
-// listCold lists the tables in the cold directory. If the directory is needed but missing, it fails without marking
+// listColdTables lists the tables in the cold directory. If the directory is needed but missing, it fails without marking
 // data as lost, since the volume may just not be mounted.
-func (r *recovery) listCold() error {
+func (r *recovery) listColdTables() error {
 	t := r.t
 	state := t.manifest.State()
 	needed := 0
@@ -220,7 +220,7 @@ func (r *recovery) listCold() error {
 		}
 	}
 	slices.Sort(r.cold)
-	return t.lockCold()
+	return t.lockColdDir()
 }
 
 // warnOfOtherColdDirs logs the subdirectories of ColdDir that belong to other trees. It is called for an empty
@@ -271,12 +271,12 @@ func (t *Tree) writesBottomToCold() bool {
 	return t.o.ColdBottom && !t.coldState.writeFailed.Load() && !t.coldState.unreachable.Load()
 }
 
-// pickerConditions returns the options for the compaction picker. The caller sets Idle and Held.
-func (t *Tree) pickerConditions(available int64) compaction.PickOptions {
+// compactionPickOptions returns the options for the compaction picker. The caller sets Idle and Held.
+func (t *Tree) compactionPickOptions(availableBytes int64) compaction.PickOptions {
 	if t.writesBottomToCold() {
 		return compaction.PickOptions{Cold: true}
 	}
-	return compaction.PickOptions{Slack: t.pickerSlack(available), NoBottoms: t.coldState.unreachable.Load()}
+	return compaction.PickOptions{Slack: t.upperRunAllowance(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
 }
 
 // checkColdDir returns errColdGone and marks the volume unreachable if the cold directory cannot be listed.

@@ -262,7 +262,7 @@ func TestColdUnmounted(t *testing.T) {
 	tree.activity.timer.Stop() // at rest the table with the dropped range is trimmed
 	v := tree.acquireVersion(0)
 	for f := range v.tables() {
-		f.strayLimit = 7
+		f.walCopiesUntil = 7
 	}
 	tree.releaseVersion(v, 0)
 	age()
@@ -270,7 +270,7 @@ func TestColdUnmounted(t *testing.T) {
 	v = tree.acquireVersion(0)
 	for f := range v.tables() {
 		require.True(t, f.Cold)
-		require.Equal(t, uint64(7), f.strayLimit, "the log is the same as before")
+		require.Equal(t, uint64(7), f.walCopiesUntil, "the log is the same as before")
 	}
 	tree.releaseVersion(v, 0)
 	gone.Store(true)

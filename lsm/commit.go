@@ -34,7 +34,7 @@ type syncTimer struct {
 func (t *Tree) logLoop() {
 	defer t.background.Done()
 	linger := stoppedTimer(t.queue.Signal)
-	var yields groupYields
+	var yields commitYielders
 	for {
 		if t.o.Sync.async {
 			t.awaitAsyncGroup(linger)
@@ -53,12 +53,12 @@ func (t *Tree) logLoop() {
 	t.closeLog()
 }
 
-// groupYields lets logLoop yield to other goroutines and to other threads before a commit. Each kind of yield is
+// commitYielders lets logLoop yield to other goroutines and to other threads before a commit. Each kind of yield is
 // skipped while it takes too long.
-type groupYields struct{ goroutines, threads work.Courtesy }
+type commitYielders struct{ goroutines, threads work.Courtesy }
 
 // awaitSyncedGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
-func (t *Tree) awaitSyncedGroup(yields *groupYields) {
+func (t *Tree) awaitSyncedGroup(yields *commitYielders) {
 	if !t.closing.Load() {
 		t.queue.Wait(!t.severalWriters)
 	}
@@ -82,7 +82,7 @@ func (t *Tree) closeLog() {
 	// Nothing is appended any more, since Close and fail shut the queue first.
 	// Only a failure leaves entries in it.
 	t.queue.Take()
-	t.completeRemaining(t.failure())
+	t.completeRemainingWrites(t.failure())
 	if t.sync.timer != nil {
 		t.sync.timer.Stop()
 	}
@@ -97,7 +97,7 @@ func (t *Tree) closeLog() {
 	if reason == nil {
 		reason = ErrClosed
 	}
-	t.answerRotations(nil, reason)
+	t.completeRotationRequests(nil, reason)
 }
 
 // commitNext commits the batches submitted since the last call, and reports whether there were any.
@@ -116,23 +116,23 @@ func (t *Tree) commitNext() (committed bool) {
 // so a group that does not fit on the volume can simply be refused.
 func (t *Tree) commitSynced() (committed bool) {
 	err := t.prepareMemtable()
-	g := t.takeGroup()
+	g := t.takeCommitGroup()
 	if err == nil {
 		err = t.growReserveForGroup(&g)
 	}
 	attempted := err == nil
 	if attempted {
 		if !defences.GroupVisible {
-			t.publishDurable(g, everyEntry)
+			t.publishDurableEntries(g, matchAllEntries)
 		}
-		err = t.persist(g)
+		err = t.persistGroup(g)
 	}
 	if err == nil {
 		err = t.failure() // Background work may have failed meanwhile.
 	}
 	switch {
 	case err == nil:
-		t.publishDurable(g, everyEntry)
+		t.publishDurableEntries(g, matchAllEntries)
 	case t.isTemporaryShortage(err):
 		// The WAL is intact, so only this group fails and its writers may retry.
 	default:
@@ -146,14 +146,14 @@ func (t *Tree) commitSynced() (committed bool) {
 // written.
 func (t *Tree) prepareMemtable() error {
 	err := t.rotateIfDue()
-	if t.isReserveLow(t.activeSize()) {
+	if t.isReserveLow(t.activeMemtableSize()) {
 		wake(t.prepareSignal)
 	}
 	return err
 }
 
-// takeGroup takes all submitted batches from the queue. The group is valid until the next call.
-func (t *Tree) takeGroup() wal.Group {
+// takeCommitGroup takes all submitted batches from the queue. The group is valid until the next call.
+func (t *Tree) takeCommitGroup() wal.Group {
 	g := t.queue.Take()
 	t.severalWriters = len(g.Entries) > 1
 	return g
@@ -162,7 +162,7 @@ func (t *Tree) takeGroup() wal.Group {
 // growReserveForGroup grows the reserve file so that the memtable can still be flushed after g is added. If there
 // is no space, it still admits a group of only deletes and system records, since those are needed to free space.
 func (t *Tree) growReserveForGroup(g *wal.Group) error {
-	err := t.ensureReserveCovers(t.activeSize() + int64(len(g.Bytes)))
+	err := t.ensureReserveCovers(t.activeMemtableSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
 		// While puts are refused, checkHeadroom has already filtered the group's batches.
 		return nil
@@ -186,8 +186,8 @@ func storesUserValue(g *wal.Group) bool {
 	return false
 }
 
-// activeSize returns the size of the active memtable, including everything logged so far.
-func (t *Tree) activeSize() int64 {
+// activeMemtableSize returns the size of the active memtable, including everything logged so far.
+func (t *Tree) activeMemtableSize() int64 {
 	t.noteLogBytes()
 	return t.active.Load().size()
 }
@@ -198,8 +198,8 @@ func (t *Tree) noteLogBytes() {
 	m.logBytes.Store(m.earlierLogBytes + t.log.Bytes())
 }
 
-// persist writes the group, and syncs the log if the policy or one of the entries asks for that.
-func (t *Tree) persist(g wal.Group) error {
+// persistGroup writes the group, and syncs the log if the policy or one of the entries asks for that.
+func (t *Tree) persistGroup(g wal.Group) error {
 	if len(g.Bytes) > wal.GroupHeaderBytes {
 		if err := t.writeGroup(g); err != nil {
 			return err
@@ -216,14 +216,14 @@ func (t *Tree) persist(g wal.Group) error {
 func (t *Tree) writeGroup(g wal.Group) error {
 	err := t.appendToLog(g.Bytes)
 	if errors.Is(err, ErrNoSpace) {
-		lent := t.lendHeadroom()
+		lent := t.releasePartOfHeadroom()
 		if lent {
 			err = t.appendToLog(g.Bytes)
 		}
 	}
 	// Puts may use the reserve only if they were already acknowledged, as under an asynchronous sync policy.
 	if errors.Is(err, ErrNoSpace) && (t.o.Sync.async || !storesUserValue(&g)) {
-		lent := t.lendReserve(int64(len(g.Bytes)))
+		lent := t.shrinkReserveForWAL(int64(len(g.Bytes)))
 		if lent {
 			err = t.appendToLog(g.Bytes)
 		}
@@ -299,11 +299,11 @@ func (t *Tree) failGroup(cause error, attempted bool) error {
 	return err
 }
 
-func everyEntry(*wal.Entry) bool { return true }
+func matchAllEntries(*wal.Entry) bool { return true }
 
-// publishDurable is publishEntries for entries that must already be durable. Builds with invariants check that they
+// publishDurableEntries is publishEntries for entries that must already be durable. Builds with invariants check that they
 // are.
-func (t *Tree) publishDurable(g wal.Group, chosen func(*wal.Entry) bool) {
+func (t *Tree) publishDurableEntries(g wal.Group, chosen func(*wal.Entry) bool) {
 	if invariants.Enabled {
 		t.checkDurable(g, chosen)
 	}
@@ -359,20 +359,22 @@ func (t *Tree) prefetchEntries(v *version, entries []wal.Entry, chosen func(*wal
 // completeGroup reports err to all writers of g that still wait. ApplySync callers come last, because that call
 // guarantees that all earlier batches have completed when it returns.
 func (t *Tree) completeGroup(g wal.Group, err error) {
-	completeEach(g, notBarrier, err)
-	completeEach(g, isBarrier, err)
+	completeMatchingEntries(g, requestsNoSync, err)
+	completeMatchingEntries(g, requestsSync, err)
 	if t.o.GroupDone != nil && len(g.Entries) > 0 {
 		t.o.GroupDone()
 	}
 }
 
-func isBarrier(e *wal.Entry) bool  { return e.Sync }
-func notBarrier(e *wal.Entry) bool { return !e.Sync }
+func requestsSync(e *wal.Entry) bool   { return e.Sync }
+func requestsNoSync(e *wal.Entry) bool { return !e.Sync }
 
-// completeRemaining reports err to the writers of the last commit group that have no result yet.
-func (t *Tree) completeRemaining(err error) { completeEach(t.queue.LastTaken(), everyEntry, err) }
+// completeRemainingWrites reports err to the writers of the last commit group that have no result yet.
+func (t *Tree) completeRemainingWrites(err error) {
+	completeMatchingEntries(t.queue.LastTaken(), matchAllEntries, err)
+}
 
-func completeEach(g wal.Group, chosen func(*wal.Entry) bool, err error) {
+func completeMatchingEntries(g wal.Group, chosen func(*wal.Entry) bool, err error) {
 	for i := range g.Entries {
 		if chosen(&g.Entries[i]) {
 			completeEntry(&g.Entries[i], err)

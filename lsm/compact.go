@@ -130,7 +130,7 @@ type compactionJob struct {
 	claimedBytes int64
 	// manual is the Compact call that requested the job, or nil for an automatic compaction.
 	manual *manualCompaction
-	// table, if not nil, is the only table to rewrite. See pickTrim.
+	// table, if not nil, is the only table to rewrite. See pickTableToTrim.
 	table *tableFile
 }
 
@@ -201,10 +201,10 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 		if v == nil {
 			return nil, nil
 		}
-		shapes := t.describeRuns(v)
-		available := t.spaceForCompaction()
-		trim := t.pickTrim(v, available)
-		c := t.pickerConditions(available)
+		runsBySlice := t.describeRuns(v)
+		availableBytes := t.spaceForCompaction()
+		trim := t.pickTableToTrim(v, availableBytes)
+		c := t.compactionPickOptions(availableBytes)
 		t.mu.Lock()
 		if t.version.Load() != v {
 			// Retry, because t.mu.busy refers to the runs of the current version.
@@ -212,9 +212,9 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 			t.releaseVersion(v, 0)
 			continue
 		}
-		j, err = t.beginCompactionLocked(v, shapes, c, available, trim)
+		j, err = t.beginCompactionLocked(v, runsBySlice, c, availableBytes, trim)
 		t.mu.Unlock()
-		t.noteBacklog(shapes, c)
+		t.updateCompactionBacklog(runsBySlice, c)
 		if j != nil {
 			for _, r := range j.runs {
 				t.pinAll(r.files...)
@@ -226,9 +226,9 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 	return nil, nil
 }
 
-// noteBacklog updates the compaction debt, which paces compactions, and the pressure, which throttles writers.
-func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.PickOptions) {
-	due := compaction.Debt(shapes, c)
+// updateCompactionBacklog updates the compaction debt, which paces compactions, and the pressure, which throttles writers.
+func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compaction.PickOptions) {
+	due := compaction.Debt(runsBySlice, c)
 	t.pacing.pending.Store(int64(due))
 	t.pacing.waiting.update(t.elapsed(), t.stats.readBytes.Load(), due)
 	// Tolerate about one flush more than the picker does before writers are throttled.
@@ -236,7 +236,7 @@ func (t *Tree) noteBacklog(shapes [][]compaction.Run, c compaction.PickOptions) 
 	if c.Cold {
 		c.Slack = uint64(t.o.MemtableBytes / 4)
 	}
-	t.pacing.tablePressure.Store(math.Float64bits(compaction.Pressure(shapes, maxRuns, c)))
+	t.pacing.tablePressure.Store(math.Float64bits(compaction.Pressure(runsBySlice, maxRuns, c)))
 }
 
 // spaceForCompaction returns how many bytes a new compaction may write: the free space minus what running
@@ -249,10 +249,10 @@ func (t *Tree) spaceForCompaction() int64 {
 	return free - t.pacing.reading.Load()
 }
 
-// pickerSlack returns how many bytes may accumulate above the bottom runs of a small tree: two memtables, or less
+// upperRunAllowance returns how many bytes may accumulate above the bottom runs of a small tree: two memtables, or less
 // if space is short.
-func (t *Tree) pickerSlack(available int64) uint64 {
-	return uint64(min(2*t.o.MemtableBytes, max(available/8, 0)))
+func (t *Tree) upperRunAllowance(availableBytes int64) uint64 {
+	return uint64(min(2*t.o.MemtableBytes, max(availableBytes/8, 0)))
 }
 
 // beginCompactionLocked chooses the next job and marks its runs busy. The order of priority is:
@@ -262,16 +262,16 @@ func (t *Tree) pickerSlack(available int64) uint64 {
 //   - a trim, which starts only while nothing else runs, and precedes the picker's choice on a nearly full volume;
 //   - the compaction of a key group.
 func (t *Tree) beginCompactionLocked(
-	v *version, shapes [][]compaction.Run, c compaction.PickOptions, available int64, trim *compactionJob,
+	v *version, runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64, trim *compactionJob,
 ) (*compactionJob, error) {
 	for i, s := range v.slices {
 		for k, r := range s {
-			shapes[i][k].Busy = t.mu.busy[r]
+			runsBySlice[i][k].Busy = t.mu.busy[r]
 		}
 	}
 	j := t.nextManualJobLocked(v)
 	if j == nil {
-		chosen, err := t.pickLocked(shapes, c, available)
+		chosen, err := t.pickCompactionLocked(runsBySlice, c, availableBytes)
 		switch {
 		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.refusingPuts.Load()):
 			j = trim
@@ -280,12 +280,12 @@ func (t *Tree) beginCompactionLocked(
 		case err != nil:
 			return nil, err
 		case len(chosen.Runs) == 0:
-			j = t.takeGroupJobLocked(v, available)
+			j = t.takeKeyGroupJobLocked(v, availableBytes)
 			if j == nil {
 				return nil, nil
 			}
 		default:
-			j = &compactionJob{slice: chosen.Slice, level: chosen.Level, reclaimsSpace: reclaimsSpace(shapes, chosen)}
+			j = &compactionJob{slice: chosen.Slice, level: chosen.Level, reclaimsSpace: reclaimsSpace(runsBySlice, chosen)}
 			for _, i := range chosen.Runs {
 				j.runs = append(j.runs, v.slices[j.slice][i])
 			}
@@ -303,7 +303,7 @@ func (t *Tree) beginCompactionLocked(
 	for i, r := range v.slices[j.slice] {
 		if slices.Contains(j.runs, r) {
 			t.mu.busy[r] = true
-			shapes[j.slice][i].Busy = true
+			runsBySlice[j.slice][i].Busy = true
 		}
 	}
 	if j.level == compaction.Bottom {
@@ -316,44 +316,44 @@ func (t *Tree) beginCompactionLocked(
 	return j, nil
 }
 
-// pickLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction does not
+// pickCompactionLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction does not
 // fit, it tries a smaller one. If none fits but flushes are stalled, it picks one anyway, since the output is often
 // much smaller than the input. A job without runs means that there is nothing to do.
-func (t *Tree) pickLocked(shapes [][]compaction.Run, c compaction.PickOptions, available int64) (compaction.Job, error) {
+func (t *Tree) pickCompactionLocked(runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64) (compaction.Job, error) {
 	c.Resting = t.activity.idle.Load()
 	c.Held = t.awaitsManualCompactionLocked
-	j, ok := t.o.pick(shapes, c)
-	if ok && j.Level == compaction.Bottom && t.needsChunking(chosenBytes(shapes[j.Slice], j.Runs)) {
+	j, ok := t.o.pick(runsBySlice, c)
+	if ok && j.Level == compaction.Bottom && t.needsChunking(sumRunBytes(runsBySlice[j.Slice], j.Runs)) {
 		// Compact the slice's upper runs first if they are due. A long series of bottom chunks would otherwise
 		// starve them.
 		others := func(s int) bool { return s != j.Slice }
-		if tier, due := t.o.pick(shapes, compaction.PickOptions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
+		if tier, due := t.o.pick(runsBySlice, compaction.PickOptions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
 			j = tier
 		}
 	}
-	if ok && j.Level == compaction.Bottom && t.mustDeferBottomLocked(shapes[j.Slice], j.Runs) {
+	if ok && j.Level == compaction.Bottom && t.mustDeferBottomCompactionLocked(runsBySlice[j.Slice], j.Runs) {
 		c.NoBottoms = true
-		j, ok = t.o.pick(shapes, c)
+		j, ok = t.o.pick(runsBySlice, c)
 	}
-	if !ok || (c.Cold && j.Level == compaction.Bottom) || t.fitsVolume(shapes, j, available) {
+	if !ok || (c.Cold && j.Level == compaction.Bottom) || t.compactionFitsOnDisk(runsBySlice, j, availableBytes) {
 		return j, nil
 	}
 	c.NoBottoms = true
-	small, ok := t.o.pick(shapes, c)
+	small, ok := t.o.pick(runsBySlice, c)
 	switch {
-	case ok && (t.fitsVolume(shapes, small, available) || len(shapes[small.Slice]) >= maxRuns):
+	case ok && (t.compactionFitsOnDisk(runsBySlice, small, availableBytes) || len(runsBySlice[small.Slice]) >= maxRuns):
 		return small, nil
-	case len(shapes[j.Slice]) >= maxRuns:
+	case len(runsBySlice[j.Slice]) >= maxRuns:
 		return j, nil
 	}
 	return compaction.Job{}, fmt.Errorf("%w: %d bytes are available for compacting slice %d, which may need more",
-		errCompactionDeferred, available, j.Slice)
+		errCompactionDeferred, availableBytes, j.Slice)
 }
 
-// mustDeferBottomLocked reports whether a new bottom compaction must wait for running ones. Normally one goroutine
+// mustDeferBottomCompactionLocked reports whether a new bottom compaction must wait for running ones. Normally one goroutine
 // is kept free for short compactions. A nearly full volume has headroom for only one bottom compaction: two would
 // each count on all of it and leave no space for the WAL.
-func (t *Tree) mustDeferBottomLocked(slice []compaction.Run, chosen []int) bool {
+func (t *Tree) mustDeferBottomCompactionLocked(slice []compaction.Run, chosen []int) bool {
 	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
 	}
@@ -362,10 +362,10 @@ func (t *Tree) mustDeferBottomLocked(slice []compaction.Run, chosen []int) bool 
 
 // isShortCompaction reports whether compacting the chosen runs takes only about as long as a few flushes.
 func (t *Tree) isShortCompaction(slice []compaction.Run, chosen []int) bool {
-	return chosenBytes(slice, chosen) <= uint64(2*t.o.MemtableBytes)
+	return sumRunBytes(slice, chosen) <= uint64(2*t.o.MemtableBytes)
 }
 
-func chosenBytes(slice []compaction.Run, chosen []int) (n uint64) {
+func sumRunBytes(slice []compaction.Run, chosen []int) (n uint64) {
 	for _, i := range chosen {
 		n += slice[i].Bytes
 	}
@@ -374,22 +374,22 @@ func chosenBytes(slice []compaction.Run, chosen []int) (n uint64) {
 
 // reclaimsSpace reports whether j compacts a slice in which sampling found much garbage. Such a job may use the
 // compaction headroom.
-func reclaimsSpace(shapes [][]compaction.Run, j compaction.Job) bool {
-	return j.Level == compaction.Bottom && shapes[j.Slice][0].Wasteful
+func reclaimsSpace(runsBySlice [][]compaction.Run, j compaction.Job) bool {
+	return j.Level == compaction.Bottom && runsBySlice[j.Slice][0].Wasteful
 }
 
-// fitsVolume reports whether the estimated output of a compaction, or of its next chunk, fits into the available
+// compactionFitsOnDisk reports whether the estimated output of a compaction, or of its next chunk, fits into the available
 // bytes.
-func (t *Tree) fitsVolume(shapes [][]compaction.Run, j compaction.Job, available int64) bool {
-	if reclaimsSpace(shapes, j) {
-		available += t.space.fileBytes.Load()
+func (t *Tree) compactionFitsOnDisk(runsBySlice [][]compaction.Run, j compaction.Job, availableBytes int64) bool {
+	if reclaimsSpace(runsBySlice, j) {
+		availableBytes += t.space.fileBytes.Load()
 	}
 	need := 0.0
 	for _, i := range j.Runs {
-		r := &shapes[j.Slice][i]
+		r := &runsBySlice[j.Slice][i]
 		need += float64(r.Bytes) * (1 - float64(r.Purgeable)/float64(max(r.Records, 1)))
 	}
-	return min(need, float64(2*t.o.chunkBytes)) <= float64(available)
+	return min(need, float64(2*t.o.chunkBytes)) <= float64(availableBytes)
 }
 
 // finishCompaction releases the runs, table pins and disk space that beginCompaction claimed. Any output must
@@ -445,25 +445,25 @@ func (t *Tree) compact(j *compactionJob) error {
 		return err
 	}
 	var cursors []cursor
-	var gone dropPlan
+	var drops dropPlan
 	for _, r := range inputs {
 		files := r.tablesBetween(j.span.Lo, j.span.Hi)
 		cursors = append(cursors, &runCursor{v: j.v, files: files, lo: j.span.Lo, hi: j.span.Hi})
 		for _, f := range files {
-			gone.dropFromTable(f, f.remainingSpans(j.v.dropped[f.ID]), base.Spans{j.span})
+			drops.dropFromTable(f, f.remainingSpans(j.v.dropped[f.ID]), base.Spans{j.span})
 		}
 	}
 	t.stats.readBytes.Add(j.inputBytes())
 	i := CompactionInfo{Slice: j.slice, Runs: len(inputs), Level: int(j.level), ReadBytes: j.inputBytes()}
 	began := t.elapsed()
-	before := t.tableHorizons(j.runs)
+	before := t.tableGCHorizons(j.runs)
 	m := t.newMerger(cursors)
 	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runBytes(), slice: j.slice, run: j.targetRun}
 	if j.group {
 		out.bytes = j.inputBytes()
 	}
-	purged := nothingStale()
-	strayed := slices.ContainsFunc(j.runs, (*run).mayHaveStrays)
+	purged := emptyStaleTokens()
+	hasWALCopies := slices.ContainsFunc(j.runs, (*run).mayHaveWALCopies)
 	p := t.newCompactionPacer(j.inputBytes())
 	p.yieldsToReaders = j.manual == nil && !j.reclaimsSpace
 	p.raw = j.rawBytes()
@@ -477,19 +477,19 @@ func (t *Tree) compact(j *compactionJob) error {
 	if err != nil {
 		return out.abandon(err)
 	}
-	horizonsUnchanged := slices.Equal(before, t.tableHorizons(j.runs))
+	horizonsUnchanged := slices.Equal(before, t.tableGCHorizons(j.runs))
 	for _, f := range result {
-		f.strayLimit = maxStrayLimit(j.runs)
-		f.purged = j.coversAllRuns && horizonsUnchanged && !strayed && (t.o.Horizon == nil || !t.tableHorizon(&f.Table).Less(f.MaxDot))
-		gone.edit.Add = append(gone.edit.Add, f.Table)
+		f.walCopiesUntil = maxWALCopiesUntil(j.runs)
+		f.purged = j.coversAllRuns && horizonsUnchanged && !hasWALCopies && (t.o.Horizon == nil || !t.tableGCHorizon(&f.Table).Less(f.MaxDot))
+		drops.edit.Add = append(drops.edit.Add, f.Table)
 		t.stats.compactedBytes.Add(f.Bytes)
 		i.WrittenBytes += f.Bytes
 	}
-	if err := t.installCompaction(inputs, result, &gone, purged); err != nil {
+	if err := t.installCompaction(inputs, result, &drops, purged); err != nil {
 		return out.abandon(err)
 	}
 	if !defences.HoldFiles {
-		for _, f := range gone.removed {
+		for _, f := range drops.removed {
 			_ = f.discard()
 			f.removeOrQuarantine()
 		}
@@ -507,15 +507,15 @@ func (t *Tree) compact(j *compactionJob) error {
 
 // installCompaction atomically replaces the inputs of a compaction by its output tables, and evicts the purged
 // tokens from the cache. It returns errInputsChanged if an input run is no longer current.
-func (t *Tree) installCompaction(runs []*run, result []*tableFile, gone *dropPlan, purged staleTokens) error {
+func (t *Tree) installCompaction(runs []*run, result []*tableFile, drops *dropPlan, purged staleTokens) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
 	if !t.areRunsCurrent(runs...) {
 		return errInputsChanged
 	}
 	return t.editAndInvalidateCache(purged, func() error {
-		return t.commitEditLocked(gone.edit, func(v *version) {
-			for _, f := range gone.removed {
+		return t.commitEditLocked(drops.edit, func(v *version) {
+			for _, f := range drops.removed {
 				f.obsolete.Store(true)
 			}
 			files := slices.Clone(result)
@@ -530,14 +530,14 @@ func (t *Tree) installCompaction(runs []*run, result []*tableFile, gone *dropPla
 // errInputsChanged means that a compaction's input runs changed while it ran.
 var errInputsChanged = errors.New("lsm: the tables of a compaction have changed")
 
-// tableHorizons returns the tombstone GC horizon of each table in runs.
-func (t *Tree) tableHorizons(runs []*run) (all []vclock.Dot) {
+// tableGCHorizons returns the tombstone GC horizon of each table in runs.
+func (t *Tree) tableGCHorizons(runs []*run) (all []vclock.Dot) {
 	if t.o.Horizon == nil {
 		return nil
 	}
 	for _, r := range runs {
 		for _, f := range r.files {
-			all = append(all, t.tableHorizon(&f.Table))
+			all = append(all, t.tableGCHorizon(&f.Table))
 		}
 	}
 	return all
@@ -566,7 +566,7 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 			t.stats.purged.Add(1)
 		} else if err := out.add(r); err != nil {
 			return err
-		} else if a := &out.current.firstUnpurged; a.dot.IsZero() && t.awaitsHorizon(r) {
+		} else if a := &out.current.firstUnpurged; a.dot.IsZero() && t.awaitsGCHorizon(r) {
 			*a = unpurgedRecord{r.Token, r.Max}
 		}
 	}
@@ -590,7 +590,7 @@ func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkByte
 // narrowToChunkLocked restricts a job to its next chunk. The output goes to the largest suitable run of the target
 // level, or else to a new run.
 func (t *Tree) narrowToChunkLocked(j *compactionJob) {
-	start := j.oldestToken()
+	start := j.startOfOldestTable()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
 		// A run that is not an input qualifies only if it has a gap at start. Rewriting its tables would turn
 		// tiered compaction into the more expensive levelled kind.
@@ -613,8 +613,8 @@ func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 	j.span = t.chunkContaining(j, start, &run{})
 }
 
-// oldestToken returns the first token of the job's oldest table that has not been dropped.
-func (j *compactionJob) oldestToken() uint64 {
+// startOfOldestTable returns the first token of the job's oldest table that has not been dropped.
+func (j *compactionJob) startOfOldestTable() uint64 {
 	oldest := j.runs[0].files[0]
 	for _, r := range j.runs {
 		for _, f := range r.files {
@@ -721,7 +721,7 @@ func (t *Tree) Compact(ctx context.Context) error {
 }
 
 // nextManualJobLocked returns the next job requested by Compact, or nil. It skips slices with busy runs. On a
-// nearly full volume, it returns nil while another bottom compaction runs (see mustDeferBottomLocked).
+// nearly full volume, it returns nil while another bottom compaction runs (see mustDeferBottomCompactionLocked).
 func (t *Tree) nextManualJobLocked(v *version) *compactionJob {
 	if t.space.refusingPuts.Load() && t.mu.bottoms > 0 {
 		return nil

@@ -52,7 +52,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 		return nil
 	}
 	defer wake(t.compactSignal)
-	gone := nothingStale()
+	gone := emptyStaleTokens()
 	gone.spans = set
 	return t.editAndInvalidateCache(gone, func() error { return t.commitEditLocked(d.edit, d.applyTo) })
 }
@@ -124,14 +124,14 @@ func (t *Tree) planDrop(set base.Spans) *dropPlan {
 
 // dropFromTable plans the removal of spans from f, whose remaining ranges are given by left. If nothing remains,
 // the whole table is removed.
-func (d *dropPlan) dropFromTable(f *tableFile, left, spans base.Spans) {
-	if len(left.Without(spans...)) == 0 {
+func (d *dropPlan) dropFromTable(f *tableFile, remaining, spans base.Spans) {
+	if len(remaining.Without(spans...)) == 0 {
 		d.removed = append(d.removed, f)
 		d.edit.Remove = append(d.edit.Remove, f.ID)
 		return
 	}
 	for _, span := range spans {
-		if len(left.Overlapping(span)) > 0 {
+		if len(remaining.Overlapping(span)) > 0 {
 			d.edit.Drop = append(d.edit.Drop, manifest.Part{File: f.ID, Span: span})
 		}
 	}
@@ -147,7 +147,7 @@ func (f *tableFile) remainingSpans(dropped base.Spans) base.Spans {
 
 // droppedRecords estimates how many of the table's records lie in dropped ranges.
 func (v *version) droppedRecords(f *tableFile) uint64 {
-	return uint64(float64(f.Count) * v.droppedShare(f))
+	return uint64(float64(f.Count) * v.droppedFraction(f))
 }
 
 // isDropped reports whether the token's records in the table were dropped.
@@ -155,9 +155,9 @@ func (v *version) isDropped(f *tableFile, token uint64) bool {
 	return v.dropped != nil && v.dropped[f.ID].Contains(token)
 }
 
-// firstVisible returns the first token from lo to hi that was not dropped from the table. It reports
+// firstVisibleToken returns the first token from lo to hi that was not dropped from the table. It reports
 // false if all of them were.
-func (v *version) firstVisible(f *tableFile, lo, hi uint64) (uint64, bool) {
+func (v *version) firstVisibleToken(f *tableFile, lo, hi uint64) (uint64, bool) {
 	dropped := v.dropped[f.ID].Overlapping(base.Span{Lo: lo, Hi: lo})
 	if len(dropped) == 0 {
 		return lo, true
@@ -173,24 +173,24 @@ func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
 // A trim rewrites one table without its dropped ranges. The output replaces the table within its run. This frees
 // space even if the volume is too full to compact the whole slice.
 
-// trimShare is the share of a table's bytes that must be dropped for an idle tree to trim it.
-const trimShare = 0.01
+// minTrimFraction is the share of a table's bytes that must be dropped for an idle tree to trim it.
+const minTrimFraction = 0.01
 
-// pickTrim returns a job that rewrites the table with the most dropped bytes, or nil if none is due or fits. Output
+// pickTableToTrim returns a job that rewrites the table with the most dropped bytes, or nil if none is due or fits. Output
 // sizes are only estimates, so tables that fit at their full size come first. Otherwise one trim that keeps running
 // out of space would block the others.
-func (t *Tree) pickTrim(v *version, available int64) *compactionJob {
-	available += t.space.fileBytes.Load()
-	sure := t.bestTrim(v, func(bytes, _ int64) bool { return bytes <= available })
+func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
+	availableBytes += t.space.fileBytes.Load()
+	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })
 	if sure != nil {
 		return sure
 	}
-	return t.bestTrim(v, func(bytes, gain int64) bool { return bytes-gain <= available })
+	return t.bestTableToTrim(v, func(bytes, freedBytes int64) bool { return bytes-freedBytes <= availableBytes })
 }
 
-// bestTrim returns the job that frees the most dropped bytes by rewriting a single table, or nil. It considers only
+// bestTableToTrim returns the job that frees the most dropped bytes by rewriting a single table, or nil. It considers only
 // tables that the fits function accepts.
-func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compactionJob) {
+func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bool) (j *compactionJob) {
 	refusingPuts := t.space.refusingPuts.Load()
 	if len(v.dropped) == 0 || (!refusingPuts && !t.activity.idle.Load()) {
 		return nil
@@ -199,14 +199,14 @@ func (t *Tree) bestTrim(v *version, fits func(bytes, gain int64) bool) (j *compa
 	for s, runs := range v.slices {
 		for _, r := range runs {
 			for _, f := range r.files {
-				share := v.droppedShare(f)
-				due := share >= trimShare
+				share := v.droppedFraction(f)
+				due := share >= minTrimFraction
 				if refusingPuts {
 					// Rewriting a cold table would put its output on the nearly full main volume.
 					due = !f.Cold
 				}
-				if gain := share * float64(f.Bytes); due && gain > bestGain && fits(int64(f.Bytes), int64(gain)) {
-					bestGain = gain
+				if freedBytes := share * float64(f.Bytes); due && freedBytes > bestGain && fits(int64(f.Bytes), int64(freedBytes)) {
+					bestGain = freedBytes
 					j = &compactionJob{slice: s, runs: []*run{r}, level: r.level, reclaimsSpace: true, table: f}
 				}
 			}
@@ -234,7 +234,7 @@ func (t *Tree) trimTable(j *compactionJob) error {
 	}
 	i := CompactionInfo{Slice: j.slice, Runs: 1, Level: int(j.level), ReadBytes: f.Bytes, Tables: len(result)}
 	for _, g := range result {
-		g.strayLimit = f.strayLimit
+		g.walCopiesUntil = f.walCopiesUntil
 		i.WrittenBytes += g.Bytes
 	}
 	if err := t.installTrimmedTable(j.runs[0], f, result); err != nil {

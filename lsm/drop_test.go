@@ -464,14 +464,14 @@ func TestTrimKeepsStrays(t *testing.T) {
 		require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
 		synctest.Wait()
 		for f := range tree.version.Load().tables() {
-			f.strayLimit = 7
+			f.walCopiesUntil = 7
 		}
 		require.NoError(t, tree.DropRanges(scattered(12, 5)))
 		require.NotEmpty(t, tree.manifest.State().Dropped)
 		time.Sleep(time.Minute)
 		require.Empty(t, tree.manifest.State().Dropped, "the tables are trimmed")
 		for f := range tree.version.Load().tables() {
-			require.EqualValues(t, 7, f.strayLimit)
+			require.EqualValues(t, 7, f.walCopiesUntil)
 		}
 	})
 }

@@ -30,7 +30,7 @@ func (t *Tree) EstimatedBytes(lo, hi uint64) int64 {
 	for _, runs := range v.slices[t.sliceIndex(lo) : t.sliceIndex(hi)+1] {
 		for _, r := range runs {
 			for _, f := range r.tablesBetween(lo, hi) {
-				bytes += float64(f.RawBytes+recordOverhead*f.Count) * v.visibleShare(f, base.Span{Lo: lo, Hi: hi})
+				bytes += float64(f.RawBytes+recordOverhead*f.Count) * v.visibleFraction(f, base.Span{Lo: lo, Hi: hi})
 			}
 		}
 	}
@@ -48,51 +48,51 @@ func (v *version) bytesIn(runs []*run, span base.Span) uint64 {
 	bytes := 0.0
 	for _, r := range runs {
 		for _, f := range r.tablesBetween(span.Lo, span.Hi) {
-			bytes += float64(f.Bytes) * v.visibleShare(f, span)
+			bytes += float64(f.Bytes) * v.visibleFraction(f, span)
 		}
 	}
 	return uint64(bytes)
 }
 
-// visibleShare estimates the share of a table's bytes that lies in span and has not been dropped.
-func (v *version) visibleShare(f *tableFile, span base.Span) (share float64) {
+// visibleFraction estimates the share of a table's bytes that lies in span and has not been dropped.
+func (v *version) visibleFraction(f *tableFile, span base.Span) (share float64) {
 	for _, x := range (base.Spans{span}).Without(v.dropped[f.ID].Overlapping(span)...) {
-		share += f.shareIn(x)
+		share += f.fractionInSpan(x)
 	}
 	return share
 }
 
-// droppedShare estimates the share of a table's bytes that has been dropped.
-func (v *version) droppedShare(f *tableFile) (share float64) {
+// droppedFraction estimates the share of a table's bytes that has been dropped.
+func (v *version) droppedFraction(f *tableFile) (share float64) {
 	for _, x := range v.dropped[f.ID].Overlapping(f.span()) {
-		share += f.shareIn(x)
+		share += f.fractionInSpan(x)
 	}
 	return share
 }
 
-// weightedTombstones returns the size of the table's tombstones as a number of average records, which is the
+// sizeWeightedTombstoneCount returns the size of the table's tombstones as a number of average records, which is the
 // unit of the compaction picker. Beside large values, tombstones are a far smaller share of the bytes
 // than of the records.
-func (f *tableFile) weightedTombstones() uint64 {
+func (f *tableFile) sizeWeightedTombstoneCount() uint64 {
 	const maxTombstoneBytes = 256 // Sampling finds the garbage if keys are longer.
 	meanRecord := f.RawBytes / max(f.Count, 1)
 	return f.Tombstones * maxTombstoneBytes / max(meanRecord, maxTombstoneBytes)
 }
 
-// shareIn estimates the share of the table's bytes that lies in span.
-func (f *tableFile) shareIn(span base.Span) float64 {
+// fractionInSpan estimates the share of the table's bytes that lies in span.
+func (f *tableFile) fractionInSpan(span base.Span) float64 {
 	if span.Lo <= f.MinToken {
-		return f.shareUpTo(span.Hi)
+		return f.fractionUpToToken(span.Hi)
 	}
 	// The difference can be negative if the index is loaded or evicted between the two calls.
-	return max(f.shareUpTo(span.Hi)-f.shareUpTo(span.Lo-1), 0)
+	return max(f.fractionUpToToken(span.Hi)-f.fractionUpToToken(span.Lo-1), 0)
 }
 
-// shareUpTo estimates the share of the table's bytes whose tokens are at most token. It uses whatever
+// fractionUpToToken estimates the share of the table's bytes whose tokens are at most token. It uses whatever
 // metadata is in memory and never blocks.
-func (f *tableFile) shareUpTo(token uint64) float64 {
-	outline := f.outline.Load()
-	if outline == nil {
+func (f *tableFile) fractionUpToToken(token uint64) float64 {
+	topIndex := f.topIndex.Load()
+	if topIndex == nil {
 		return f.span().ShareUpTo(token)
 	}
 	in := f.t.metadata.rcu.enter(0)
@@ -101,5 +101,5 @@ func (f *tableFile) shareUpTo(token uint64) float64 {
 	if p := f.index.Load(); p != nil {
 		index = p.index
 	}
-	return outline.ShareUpTo(index, token)
+	return topIndex.ShareUpTo(index, token)
 }

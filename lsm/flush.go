@@ -69,12 +69,12 @@ func (t *Tree) awaitRunningFlush() error {
 }
 
 // awaitFlush waits until m is flushed. It returns an error if the refused channel is closed first.
-func (t *Tree) awaitFlush(m *memTable, refused <-chan struct{}) error {
+func (t *Tree) awaitFlush(m *memTable, noSpace <-chan struct{}) error {
 	wake(t.flushSignal) // flushLoop may be waiting for space.
 	select {
 	case <-m.flushed:
 		return nil
-	case <-refused:
+	case <-noSpace:
 		return t.flushBlockedError()
 	case <-t.failed:
 		return t.failure()
@@ -96,7 +96,7 @@ func (t *Tree) flushLoop() {
 			case <-t.stopping:
 			}
 		} else if err := t.flush(m, next); vfs.Lacking(err) && t.failure() == nil {
-			if errors.Is(err, ErrNoSpace) && (t.releaseReserve() || t.lendHeadroom() || t.releaseHeadroomForFlush(m)) {
+			if errors.Is(err, ErrNoSpace) && (t.releaseReserve() || t.releasePartOfHeadroom() || t.releaseHeadroomForFlush(m)) {
 				continue
 			}
 			t.reportShortage("flush", err)
@@ -170,7 +170,7 @@ func (t *Tree) oldestImmutable() (m, next *memTable) {
 // moves the start of the WAL to the first segment of the next memtable.
 func (t *Tree) flush(m, next *memTable) error {
 	began := t.elapsed()
-	strays := t.currentStrayLimit()
+	walCopiesUntil := t.lastMemtableWithWALCopies()
 	out, tables, err := t.writeMemtable(m, uint64(m.Bytes())>>(64-t.sliceShift))
 	if err != nil {
 		t.pacing.flushing.Store(0)
@@ -183,7 +183,7 @@ func (t *Tree) flush(m, next *memTable) error {
 	raw := int64(0)
 	i := FlushInfo{Tables: len(tables), MemtableBytes: m.Bytes()}
 	for _, f := range tables {
-		f.strayLimit = strays
+		f.walCopiesUntil = walCopiesUntil
 		edit.Add = append(edit.Add, f.Table)
 		t.stats.flushedBytes.Add(f.Bytes)
 		i.Records += int(f.Count)
@@ -203,7 +203,7 @@ func (t *Tree) flush(m, next *memTable) error {
 	}
 	t.flushed.Store(m.number)
 	i.Took = t.elapsed() - began
-	t.noteFlushRate(raw, i.Took-out.maxPaused())
+	t.noteFlushRate(raw, i.Took-out.maxPauseTime())
 	notifyListener(t.o.Logger, t.o.Events.Flushed, i)
 	t.stats.flushes.Add(1)
 	t.postponeIdle()
@@ -215,7 +215,7 @@ func (t *Tree) flush(m, next *memTable) error {
 // releaseLog releases the WAL segments numbered below first.
 func (t *Tree) releaseLog(first uint64) {
 	if invariants.Enabled {
-		t.checkReleasable(first)
+		t.checkSegmentsReleasable(first)
 	}
 	t.log.Release(first)
 }
@@ -251,7 +251,7 @@ func (t *Tree) commitEditLocked(e manifest.Edit, change func(*version)) error {
 // applyEdit makes an edit of the manifest durable.
 func (t *Tree) applyEdit(e manifest.Edit) error {
 	if invariants.Enabled {
-		return t.applyChecked(e)
+		return t.applyEditWithChecks(e)
 	}
 	return t.manifest.Apply(e)
 }
@@ -263,7 +263,7 @@ func (t *Tree) writeManifest(write func() error) error {
 	if errors.Is(err, ErrNoSpace) && t.releaseReserve() {
 		err = write()
 	}
-	if errors.Is(err, ErrNoSpace) && t.lendHeadroom() {
+	if errors.Is(err, ErrNoSpace) && t.releasePartOfHeadroom() {
 		err = write()
 	}
 	if err != nil && t.manifest.Err() != nil {
@@ -278,17 +278,17 @@ func (t *Tree) allocFileNumber() uint64 { return t.nextFile.Add(1) - 1 }
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
-// A runWriter waits at most slowFinish for the previous slice's table to sync, and then continues with up to
-// maxFinishing syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one while writers
+// A runWriter waits at most slowSyncThreshold for the previous slice's table to sync, and then continues with up to
+// maxConcurrentSyncs syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one while writers
 // wait.
 const (
-	slowFinish   = 250 * time.Millisecond
-	maxFinishing = defaultSlices
+	slowSyncThreshold  = 250 * time.Millisecond
+	maxConcurrentSyncs = defaultSlices
 )
 
 // A runWriter writes sorted records to tables, producing one run for each slice. It starts a new table when the
 // current one is full, but never within a token. The previous table is finished and synced on another goroutine, so
-// that disk and CPU work overlap. On a slow disk, several tables sync at once (see slowFinish).
+// that disk and CPU work overlap. On a slow disk, several tables sync at once (see slowSyncThreshold).
 type runWriter struct {
 	t     *Tree
 	level uint8
@@ -314,7 +314,7 @@ type pendingTable struct {
 	firstUnpurged     unpurgedRecord
 	hasCausalOrSystem bool
 	// The fields below are set by finish before it closes done.
-	// table does not own the open file until runWriter.awaitFinishing hands it over.
+	// table does not own the open file until runWriter.awaitPendingTables hands it over.
 	table *tableFile
 	err   error
 	done  chan struct{}
@@ -439,13 +439,13 @@ func (o *runWriter) tableOptions() table.WriterOptions {
 		w.Compression = table.Zstd
 	}
 	if o.bytes > 0 {
-		w.BitsPerKey = compaction.FilterBits(w.BitsPerKey, o.level, o.bytes, o.t.bottomBytes(o.slice))
+		w.BitsPerKey = compaction.FilterBits(w.BitsPerKey, o.level, o.bytes, o.t.bottomRunBytes(o.slice))
 	}
 	return w
 }
 
-// bottomBytes returns the size of a slice's bottom run, or 0 if there is none.
-func (t *Tree) bottomBytes(slice int) (n uint64) {
+// bottomRunBytes returns the size of a slice's bottom run, or 0 if there is none.
+func (t *Tree) bottomRunBytes(slice int) (n uint64) {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return 0
@@ -468,19 +468,19 @@ type runWriters []*runWriter
 // writeMemtable writes m to tables. The bytes argument is the expected size per slice. A large memtable is split
 // between two goroutines, since writers may be waiting for its memory. After an error, the caller must abandon the
 // returned writers.
-func (t *Tree) writeMemtable(m *memTable, bytes uint64) (runWriters, []*tableFile, error) {
+func (t *Tree) writeMemtable(m *memTable, bytesPerSlice uint64) (runWriters, []*tableFile, error) {
 	sorting := t.newSortPacer(m)
 	view := m.ImmutableView(sorting.MaybePause)
 	defer view.Close()
 	size := m.Bytes() / int64(max(view.Len(), 1))
 	if t.sliceShift == 64 || m.Bytes() < parallelFlushBytes {
-		o := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
+		o := &runWriter{t: t, bytes: bytesPerSlice, paused: sorting.Paused}
 		tables, err := o.writeView(m, view, size)
 		return runWriters{o}, tables, err
 	}
 	below, rest := view.Split(1 << 63) // Each goroutine gets half of the slices.
-	low := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
-	high := &runWriter{t: t, bytes: bytes, paused: sorting.Paused}
+	low := &runWriter{t: t, bytes: bytesPerSlice, paused: sorting.Paused}
+	high := &runWriter{t: t, bytes: bytesPerSlice, paused: sorting.Paused}
 	var tables []*tableFile
 	var err error
 	done := make(chan struct{})
@@ -501,8 +501,8 @@ func (os runWriters) abandon(err error) error {
 	return err
 }
 
-// maxPaused returns the longest time that any of the writers spent in pacing pauses.
-func (os runWriters) maxPaused() (longest time.Duration) {
+// maxPauseTime returns the longest time that any of the writers spent in pacing pauses.
+func (os runWriters) maxPauseTime() (longest time.Duration) {
 	for _, o := range os {
 		longest = max(longest, o.paused)
 	}
@@ -511,11 +511,11 @@ func (os runWriters) maxPaused() (longest time.Duration) {
 
 // writeView writes the records in a view of m to tables. The size argument is the mean memory per record, used to
 // track progress.
-func (o *runWriter) writeView(m *memTable, view *memtable.View, size int64) ([]*tableFile, error) {
+func (o *runWriter) writeView(m *memTable, view *memtable.View, bytesPerRecord int64) ([]*tableFile, error) {
 	began := o.t.elapsed()
 	for i := range view.Len() {
 		if i%yieldRecords == 0 {
-			o.t.pacing.flushing.Add(size * yieldRecords)
+			o.t.pacing.flushing.Add(bytesPerRecord * yieldRecords)
 			if part := float64(i) / float64(view.Len()); !o.t.isFlushLagging(m, part) {
 				o.paused += o.t.paceFlush(m, began, part)
 			}
@@ -539,13 +539,13 @@ func (o *runWriter) dir() string {
 func (o *runWriter) name(id uint64) string { return path.Join(o.dir(), base.TableName(id)) }
 
 // endTable starts finishing the current table in the background. It first waits for earlier tables, unless the disk
-// is slow (see slowFinish).
+// is slow (see slowSyncThreshold).
 func (o *runWriter) endTable() error {
 	var slow <-chan time.Time
-	if n := len(o.finishing); n > 0 && n < maxFinishing && o.finishing[n-1].Slice != o.current.Slice {
-		slow = time.After(slowFinish)
+	if n := len(o.finishing); n > 0 && n < maxConcurrentSyncs && o.finishing[n-1].Slice != o.current.Slice {
+		slow = time.After(slowSyncThreshold)
 	}
-	if err := o.awaitFinishing(slow); err != nil {
+	if err := o.awaitPendingTables(slow); err != nil {
 		return err
 	}
 	go o.current.finish(o.t)
@@ -554,14 +554,14 @@ func (o *runWriter) endTable() error {
 	return nil
 }
 
-// awaitFinishing waits for the tables being finished and returns the first error. It returns nil early if the until
+// awaitPendingTables waits for the tables being finished and returns the first error. It returns nil early if the until
 // channel, which may be nil, fires.
-func (o *runWriter) awaitFinishing(until <-chan time.Time) error {
+func (o *runWriter) awaitPendingTables(timeout <-chan time.Time) error {
 	for len(o.finishing) > 0 {
 		b := o.finishing[0]
 		select {
 		case <-b.done:
-		case <-until:
+		case <-timeout:
 			return nil
 		}
 		if b.err != nil {
@@ -581,7 +581,7 @@ func (o *runWriter) finish() ([]*tableFile, error) {
 			return nil, o.handleWriteError(err)
 		}
 	}
-	if err := o.awaitFinishing(nil); err != nil {
+	if err := o.awaitPendingTables(nil); err != nil {
 		return nil, o.handleWriteError(err)
 	}
 	if len(o.tables) > 0 && defences.TableDirSync {
@@ -596,7 +596,7 @@ func (o *runWriter) finish() ([]*tableFile, error) {
 // Open, because a failed manifest edit that names them may still have reached the disk.
 func (o *runWriter) abandon(err error) error {
 	unfinished := []*pendingTable{o.current}
-	for o.awaitFinishing(nil) != nil {
+	for o.awaitPendingTables(nil) != nil {
 		// Also remove the tables that failed to finish.
 		unfinished = append(unfinished, o.finishing[0])
 		o.finishing = o.finishing[1:]

@@ -64,8 +64,8 @@ type expiringBytes struct {
 	bytes float64
 }
 
-// deadFrom returns the time from which r has no live value. It returns false if a value never expires.
-func deadFrom(r *Record) (ms int64, ok bool) {
+// lastExpiryTime returns the time from which r has no live value. It returns false if a value never expires.
+func lastExpiryTime(r *Record) (ms int64, ok bool) {
 	if r.Kind != Causal {
 		return vclock.Expiry(r.Deadline), r.Kind == Tombstone || r.Deadline != 0
 	}
@@ -82,12 +82,12 @@ func deadFrom(r *Record) (ms int64, ok bool) {
 }
 
 // expiryStepTimes sorts the entries by time, and returns each time at which another step bytes have expired.
-func expiryStepTimes(all []expiringBytes, step float64) (times []int64) {
+func expiryStepTimes(all []expiringBytes, stepSize float64) (times []int64) {
 	slices.SortFunc(all, func(a, b expiringBytes) int { return cmp.Compare(a.from, b.from) })
 	bytes := 0.0
 	for _, p := range all {
 		bytes += p.bytes
-		if bytes >= step {
+		if bytes >= stepSize {
 			times = append(times, p.from)
 			bytes = 0
 		}
@@ -141,7 +141,7 @@ func (t *Tree) samplingLoop() {
 		case <-t.stopping:
 			return
 		}
-		for t.sampleAndSchedule() && t.isIdleOrLowOnSpace() {
+		for t.sampleGarbageAndSchedule() && t.isIdleOrLowOnSpace() {
 		}
 		if t.activity.idle.Load() {
 			if err := t.shrinkLogAndReserve(); err != nil {
@@ -160,9 +160,9 @@ func (t *Tree) samplingLoop() {
 	}
 }
 
-// sampleAndSchedule samples all slices and marks those with enough garbage for compaction. It returns true if it
+// sampleGarbageAndSchedule samples all slices and marks those with enough garbage for compaction. It returns true if it
 // flushed memtables, in which case another pass may find more garbage.
-func (t *Tree) sampleAndSchedule() (again bool) {
+func (t *Tree) sampleGarbageAndSchedule() (again bool) {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return false
@@ -205,7 +205,7 @@ func (t *Tree) sampleAndSchedule() (again bool) {
 	}
 	w.expiries = append(w.expiries, expiryStepTimes(found.expiring, max(minGarbageBytes, found.read/expirySteps))...)
 	switch {
-	case found.mayHaveStrays:
+	case found.mayHaveWALCopies:
 		// Records cannot be purged while the WAL may still hold copies of them.
 		again = t.flushAndReleaseLog() == nil
 	case found.garbageAfterFlush >= minGarbageBytes && found.garbage >= t.garbageThreshold()*found.read:
@@ -236,7 +236,7 @@ func (t *Tree) garbageThreshold() float64 {
 // A garbageEstimate is the result of sampling all slices. Sizes are in bytes.
 type garbageEstimate struct {
 	slices            []sliceGarbage // indexed by slice; zero for slices not worth compacting
-	mayHaveStrays     bool           // the WAL may still hold records of a slice worth compacting
+	mayHaveWALCopies  bool           // the WAL may still hold records of a slice worth compacting
 	read              float64        // bytes that compacting everything would read
 	garbage           float64        // bytes that flushing and compacting everything would drop
 	garbageAfterFlush float64        // the part of garbage that only a flush makes reclaimable
@@ -270,7 +270,7 @@ func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, er
 		f.strippable = append(f.strippable, all.strippable...)
 		if tables.garbageBytes() >= max(minBytes, minShare*tables.read) {
 			f.slices[s] = sliceGarbage{largestRun(runs), tables.garbageBytes() / tables.read}
-			f.mayHaveStrays = f.mayHaveStrays || (thorough && slices.ContainsFunc(runs, (*run).mayHaveStrays))
+			f.mayHaveWALCopies = f.mayHaveWALCopies || (thorough && slices.ContainsFunc(runs, (*run).mayHaveWALCopies))
 		}
 	}
 	if thorough {
@@ -293,7 +293,7 @@ func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 			bottom += r.bytes
 		}
 	}
-	return max(minGarbageBytes, float64(t.pickerSlack(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
+	return max(minGarbageBytes, float64(t.upperRunAllowance(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
 }
 
 // sampleStats is the result of a simulated compaction of a sample. Byte counts are scaled up to the whole slice.
@@ -374,7 +374,7 @@ func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thor
 	if len(views) == 0 {
 		return tables, tables, nil
 	}
-	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isDeadBehindHorizon)
+	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isDeadBehindGCHorizon)
 	below := float64(all.stored) // In a garbage-free run, each record is a live key.
 	if tables.records > 0 {
 		below = float64(tables.alive)
@@ -437,7 +437,7 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 		}
 		bytes := approxRecordSize(r)
 		written += bytes
-		from, ends := deadFrom(r)
+		from, ends := lastExpiryTime(r)
 		if ends {
 			m.expiring = append(m.expiring, expiringBytes{from, scale * float64(bytes)})
 		}

@@ -28,21 +28,21 @@ const (
 	maxGroupCompactions = 64
 )
 
-// groupGarbage is the garbage that scans have skipped in one key group since it was last scheduled or compacted.
-type groupGarbage struct {
+// keyGroupGarbage is the garbage that scans have skipped in one key group since it was last scheduled or compacted.
+type keyGroupGarbage struct {
 	// span runs from the group's first token to the highest token that a scan has reached.
 	span    base.Span
 	skipped int64 // bytes of purgeable records, summed over all scans
 }
 
-// A scanTally counts the bytes that one scan of a key group has read and skipped.
-type scanTally struct {
+// A groupScanStats counts the bytes that one scan of a key group has read and skipped.
+type groupScanStats struct {
 	reached uint64 // the last token that the scan has covered
 	bytes   int64
 	skipped int64 // the part of bytes that is purgeable
 }
 
-func (s *scanTally) add(r *Record, purgeable bool) {
+func (s *groupScanStats) add(r *Record, purgeable bool) {
 	s.reached = r.Token
 	s.bytes += int64(approxRecordSize(r))
 	if purgeable {
@@ -50,11 +50,13 @@ func (s *scanTally) add(r *Record, purgeable bool) {
 	}
 }
 
-// isWithinGroup reports whether the range from lo to hi has several tokens and lies within one key group.
-func isWithinGroup(lo, hi uint64) bool { return lo < hi && lo>>32 == hi>>32 && lo < FirstSystemToken }
+// isWithinKeyGroup reports whether the range from lo to hi has several tokens and lies within one key group.
+func isWithinKeyGroup(lo, hi uint64) bool {
+	return lo < hi && lo>>32 == hi>>32 && lo < FirstSystemToken
+}
 
 // noteGroupGarbage adds the garbage that a finished scan skipped to the total of its key group.
-func (t *Tree) noteGroupGarbage(scan *scanTally) {
+func (t *Tree) noteGroupGarbage(scan *groupScanStats) {
 	if scan.skipped < max(minSkippedBytes, scan.bytes/rewritePerSkippedByte) {
 		return
 	}
@@ -66,7 +68,7 @@ func (t *Tree) noteGroupGarbage(scan *scanTally) {
 		return
 	}
 	if t.mu.groupGarbage == nil {
-		t.mu.groupGarbage = map[uint64]groupGarbage{}
+		t.mu.groupGarbage = map[uint64]keyGroupGarbage{}
 	}
 	c.span = base.Span{Lo: first, Hi: max(c.span.Hi, scan.reached)}
 	c.skipped += scan.skipped
@@ -96,7 +98,7 @@ func (t *Tree) scheduleGroupCompactions() {
 
 // groupsWorthCompacting returns the key groups whose garbage justifies a compaction, worst first. It returns nil
 // until their total garbage also justifies flushing the memtables.
-func (t *Tree) groupsWorthCompacting() []groupGarbage {
+func (t *Tree) groupsWorthCompacting() []keyGroupGarbage {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return nil
@@ -110,7 +112,7 @@ func (t *Tree) groupsWorthCompacting() []groupGarbage {
 	}
 	t.mu.Unlock()
 
-	due = slices.DeleteFunc(due, func(c groupGarbage) bool {
+	due = slices.DeleteFunc(due, func(c keyGroupGarbage) bool {
 		// A range that is too large for one compaction is left to the regular garbage sampling.
 		bytes := v.bytesIn(v.slices[t.sliceIndex(c.span.Lo)], c.span)
 		return int64(bytes) > rewritePerSkippedByte*c.skipped || t.needsChunking(bytes)
@@ -122,20 +124,20 @@ func (t *Tree) groupsWorthCompacting() []groupGarbage {
 	if v.unflushedBytes() > rewritePerSkippedByte*skipped {
 		return nil
 	}
-	slices.SortFunc(due, func(a, b groupGarbage) int {
+	slices.SortFunc(due, func(a, b keyGroupGarbage) int {
 		return cmp.Or(cmp.Compare(b.skipped, a.skipped), cmp.Compare(a.span.Lo, b.span.Lo))
 	})
 	return due[:min(len(due), maxGroupCompactions)]
 }
 
-// takeGroupJobLocked dequeues the first scheduled key group that can be compacted now and returns its job, or nil.
+// takeKeyGroupJobLocked dequeues the first scheduled key group that can be compacted now and returns its job, or nil.
 // The job reads the group's range from every run of the slice and writes a level 0 run. The caller holds t.mu.
-func (t *Tree) takeGroupJobLocked(v *version, available int64) *compactionJob {
+func (t *Tree) takeKeyGroupJobLocked(v *version, availableBytes int64) *compactionJob {
 	for i, c := range t.mu.dueGroups {
 		slice := t.sliceIndex(c.span.Lo)
 		runs := v.slices[slice]
 		busy := slices.ContainsFunc(runs, func(r *run) bool { return t.mu.busy[r] })
-		if busy || len(runs) == 0 || int64(v.bytesIn(runs, c.span)) > available {
+		if busy || len(runs) == 0 || int64(v.bytesIn(runs, c.span)) > availableBytes {
 			continue
 		}
 		t.mu.dueGroups = slices.Delete(t.mu.dueGroups, i, i+1)

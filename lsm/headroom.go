@@ -41,7 +41,7 @@ type spaceState struct {
 	// mustCheckAt is the total of logged bytes at which the spare space may be used up, so that the WAL must wait
 	// for a check. It allows for each byte also taking space in the flush reserve and in a table.
 	mustCheckAt atomic.Int64
-	// maxBuffered limits the acknowledged bytes that an asynchronous WAL has not written yet. See divideSpareSpace.
+	// maxBuffered limits the acknowledged bytes that an asynchronous WAL has not written yet. See limitWALToSpareSpace.
 	maxBuffered    atomic.Int64
 	checkSignal    chan struct{} // capacity 1: wakes headroomLoop
 	checkDone      chan struct{} // capacity 1: wakes awaitSpaceCheck
@@ -204,7 +204,7 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 		spare = free + written - v.unflushedBytes() - forCompaction
 	}
 	t.space.usingCompactionSpace.Store(spare < 0)
-	t.divideSpareSpace(logged, max(spare, 0))
+	t.limitWALToSpareSpace(logged, max(spare, 0))
 	was := t.space.refusingPuts.Swap(refusingPuts)
 	if was != refusingPuts {
 		t.o.Logger.Warn("lsm: free space crossed the threshold for accepting puts", "values are refused", refusingPuts, "free", free, "set aside", required)
@@ -221,9 +221,9 @@ func (v *version) unflushedBytes() (bytes int64) {
 	return bytes
 }
 
-// divideSpareSpace limits WAL writes, preallocation and buffering so that together they fit into the spare bytes
+// limitWALToSpareSpace limits WAL writes, preallocation and buffering so that together they fit into the spare bytes
 // until the next check. Buffered writes count because an asynchronous WAL has already acknowledged them.
-func (t *Tree) divideSpareSpace(logged, spare int64) {
+func (t *Tree) limitWALToSpareSpace(logged, spare int64) {
 	t.space.mustCheckAt.Store(logged + spare/spareDivisor)
 	t.log.SetPreallocLimit(spare / spareDivisor)
 	if t.o.Sync.async {
@@ -264,21 +264,21 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Load()
-	available := forCompaction + slack
+	availableBytes := forCompaction + slack
 	// The file must not take the space that running compactions need, or a compaction that outlasts the check
 	// interval would always fail. Recreating the flush reserve also has priority.
-	unclaimed := available - t.space.claimed.Load()
+	unclaimed := availableBytes - t.space.claimed.Load()
 	if t.isReserveAwaitingRetry() {
 		unclaimed = 0
 	}
-	want := min(forCompaction, available, max(held, unclaimed))
+	want := min(forCompaction, availableBytes, max(held, unclaimed))
 	nearlyRight := held >= want-want/spareDivisor && held <= want+want/spareDivisor
-	if t.reserve.released.Load() && held > available {
+	if t.reserve.released.Load() && held > availableBytes {
 		// Shrink the file, because the flush reserve is gone and flushes need this space.
 		nearlyRight = false
 	}
-	if t.space.lent.Load() && want == min(forCompaction, available) && want != held {
-		// Restore the lent space now, because lendHeadroom refuses further loans until then.
+	if t.space.lent.Load() && want == min(forCompaction, availableBytes) && want != held {
+		// Restore the lent space now, because releasePartOfHeadroom refuses further loans until then.
 		nearlyRight = false
 	}
 	if want < minCheckBytes || nearlyRight {
@@ -339,9 +339,9 @@ func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	return true
 }
 
-// lendHeadroom releases part of the headroom file for the WAL or a flush, and reports whether it did. Only one loan
+// releasePartOfHeadroom releases part of the headroom file for the WAL or a flush, and reports whether it did. Only one loan
 // can be outstanding.
-func (t *Tree) lendHeadroom() bool {
+func (t *Tree) releasePartOfHeadroom() bool {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Load()
@@ -380,7 +380,7 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		if t.AcceptsWhenFull(&batch[i]) {
 			continue
 		}
-		accepted := batch[i].Owed && t.chargeOwedValue(&batch[i])
+		accepted := batch[i].Owed && t.tryChargeSpaceCredit(&batch[i])
 		if !accepted {
 			wake(t.space.checkSignal) // Space may have been freed since the last check.
 			return t.Full()
@@ -389,9 +389,9 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 	return nil
 }
 
-// chargeOwedValue subtracts the size of r from owedCredit and reports whether the credit was sufficient. The next
+// tryChargeSpaceCredit subtracts the size of r from owedCredit and reports whether the credit was sufficient. The next
 // check of the free space resets the credit.
-func (t *Tree) chargeOwedValue(r *Record) bool {
+func (t *Tree) tryChargeSpaceCredit(r *Record) bool {
 	return t.space.owedCredit.Add(-int64(base.EncodedLen(r))) >= 0
 }
 

@@ -244,7 +244,7 @@ func TestFlushGetsTheRoomFile(t *testing.T) {
 			require.NoError(t, v.tree.ApplySync(systemRecord(i)))
 		}
 		time.Sleep(time.Minute)
-		require.True(t, v.tree.lendHeadroom())
+		require.True(t, v.tree.releasePartOfHeadroom())
 		capacity := v.Used() - reserveBytes(v.tree.reserve.covers.Load())
 		v.SetCapacity(capacity) // Another program takes what the reserve gives.
 		require.NoError(t, v.tree.Flush())
@@ -575,7 +575,7 @@ func TestRoomFileLendsAgain(t *testing.T) {
 		tree.releaseHeadroom()
 		time.Sleep(2 * spaceCheckInterval) // The file is made anew, at just the size that is wanted.
 
-		require.True(t, tree.lendHeadroom())
+		require.True(t, tree.releasePartOfHeadroom())
 		time.Sleep(2 * spaceCheckInterval)
 		disk.SetCapacity(disk.Used())
 		require.NoError(t, tree.ApplySync(systemRecord(0)))

@@ -50,7 +50,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	}
 	layers, err := in.finish()
 	if err == nil && len(layers) > 0 {
-		err = t.addLayers(layers)
+		err = t.installIngestedTables(layers)
 	}
 	if err != nil {
 		return t.handleIngestError(in.abandon(err))
@@ -59,8 +59,8 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	return nil
 }
 
-// addLayers adds the tables written by an Intake to the tree, in one manifest edit.
-func (t *Tree) addLayers(layers [][]*tableFile) error {
+// installIngestedTables adds the tables written by an Intake to the tree, in one manifest edit.
+func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
 	var (
@@ -172,16 +172,16 @@ func (t *Tree) unblockClose() { t.closeBlockers.Done() }
 // Neither is retained after the call. After any error, the Import fails.
 type Intake struct {
 	t              *Tree
-	records        intakeLayer
-	blocks         [maxLayers]intakeLayer // indexed by the excerpt's position in Blocks.Encoded
+	records        ingestStream
+	blocks         [maxLayers]ingestStream // indexed by the excerpt's position in Blocks.Encoded
 	block          table.Block
 	one            [1]Record // scratch space that saves Add an allocation
 	uncheckedBytes int       // bytes added since the last check of free space
 	err            error
 }
 
-// An intakeLayer is one sorted stream of an Intake. It becomes one run in each slice.
-type intakeLayer struct {
+// An ingestStream is one sorted stream of an Intake. It becomes one run in each slice.
+type ingestStream struct {
 	runWriter
 	token uint64 // token of the last record added
 	key   []byte // key of the last record added, or nil
@@ -207,8 +207,8 @@ func (t *Tree) newIntake() *Intake {
 	return in
 }
 
-func (in *Intake) layers() []*intakeLayer {
-	all := []*intakeLayer{&in.records}
+func (in *Intake) layers() []*ingestStream {
+	all := []*ingestStream{&in.records}
 	for i := range in.blocks {
 		all = append(all, &in.blocks[i])
 	}
@@ -229,15 +229,15 @@ func (in *Intake) add(r Record) error {
 	if err != nil {
 		return err
 	}
-	if err := in.admitRecords(&in.records, in.one[:], size); err != nil {
+	if err := in.checkOrderAndAdvance(&in.records, in.one[:], size); err != nil {
 		return err
 	}
 	return in.records.add(&in.one[0])
 }
 
-// admitRecords checks that the sorted records come after the last record of layer l, and advances the layer's
+// checkOrderAndAdvance checks that the sorted records come after the last record of layer l, and advances the layer's
 // position.
-func (in *Intake) admitRecords(l *intakeLayer, records []Record, size int) error {
+func (in *Intake) checkOrderAndAdvance(l *ingestStream, records []Record, size int) error {
 	if in.t.closing.Load() {
 		return ErrClosed
 	}
@@ -272,7 +272,7 @@ func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	return records, in.err
 }
 
-func (in *Intake) addExcerpt(l *intakeLayer, e *table.Excerpt, source *Blocks) (records int, err error) {
+func (in *Intake) addExcerpt(l *ingestStream, e *table.Excerpt, source *Blocks) (records int, err error) {
 	for b, err := range e.Blocks(&in.block) {
 		if err != nil {
 			return records, fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -293,7 +293,7 @@ func (in *Intake) addExcerpt(l *intakeLayer, e *table.Excerpt, source *Blocks) (
 		if err != nil {
 			return records, err
 		}
-		if err := in.admitRecords(l, b.Records, size); err != nil {
+		if err := in.checkOrderAndAdvance(l, b.Records, size); err != nil {
 			return records, err
 		}
 		if err := l.addBlock(e, b); err != nil {

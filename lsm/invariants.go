@@ -18,8 +18,8 @@ import (
 // "invariants" and do no I/O. They ask package audit what is durable, instead of trusting the code under test.
 // Package wal has its own checks.
 
-// ghostState is state that is kept only for invariant checks.
-type ghostState struct {
+// invariantState is state that is kept only for invariant checks.
+type invariantState struct {
 	disk *audit.FS // also installed as Options.FS
 	// proven is the last WAL segment in which recovery found a group known to be durable.
 	proven uint64
@@ -28,8 +28,8 @@ type ghostState struct {
 	undecided atomic.Pointer[manifest.Edit]
 }
 
-// beginAudit makes all of the tree's file operations pass through the audit.
-func (t *Tree) beginAudit() {
+// installAuditFS makes all of the tree's file operations pass through the audit.
+func (t *Tree) installAuditFS() {
 	t.ghost.disk = audit.New(t.o.FS, t.checkFileUnreferenced)
 	t.o.FS = t.ghost.disk
 }
@@ -52,9 +52,9 @@ func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	}
 }
 
-// applyChecked applies a manifest edit. It checks that the edit's files are durable beforehand, and that the edit
+// applyEditWithChecks applies a manifest edit. It checks that the edit's files are durable beforehand, and that the edit
 // is durable afterwards.
-func (t *Tree) applyChecked(e manifest.Edit) error {
+func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	t.checkEditFilesDurable(e)
 	// After a failed sync the manifest refuses e, and the earlier edit stays undecided.
 	failedBefore := t.ghost.undecided.Load() != nil
@@ -119,8 +119,8 @@ func (t *Tree) checkFileUnreferenced(name string) {
 	}
 }
 
-// checkReleasable checks that the next Open will read none of the segments below first.
-func (t *Tree) checkReleasable(first uint64) {
+// checkSegmentsReleasable checks that the next Open will read none of the segments below first.
+func (t *Tree) checkSegmentsReleasable(first uint64) {
 	from := t.manifest.State().LogFrom
 	invariants.Check(first <= from, "log-with-memtable", "the segments below %d are released, but the log begins with %d", first, from)
 }

@@ -20,7 +20,7 @@ type leftoverFiles struct {
 // removeOrRetryLater removes an obsolete file, or queues it for a retry. The file name must never be reused.
 func (t *Tree) removeOrRetryLater(name string) {
 	err := t.o.FS.Remove(name)
-	if isGone(err) {
+	if isRemovedOrMissing(err) {
 		return
 	}
 	t.leftovers.Lock()
@@ -39,12 +39,12 @@ func (t *Tree) removeLeftovers() {
 	t.leftovers.Unlock()
 	gone := map[string]bool{}
 	for _, name := range names {
-		gone[name] = isGone(t.o.FS.Remove(name))
+		gone[name] = isRemovedOrMissing(t.o.FS.Remove(name))
 	}
 	t.leftovers.Lock()
 	defer t.leftovers.Unlock()
 	t.leftovers.names = slices.DeleteFunc(t.leftovers.names, func(name string) bool { return gone[name] })
 }
 
-// isGone reports whether a file is gone after a Remove that has returned err.
-func isGone(err error) bool { return err == nil || errors.Is(err, fs.ErrNotExist) }
+// isRemovedOrMissing reports whether a file is gone after a Remove that has returned err.
+func isRemovedOrMissing(err error) bool { return err == nil || errors.Is(err, fs.ErrNotExist) }

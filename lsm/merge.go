@@ -95,7 +95,7 @@ func (c *runCursor) Next() bool {
 		if len(c.files) == 0 {
 			return false
 		}
-		lo, ok := c.v.firstVisible(c.files[0], c.lo, c.hi)
+		lo, ok := c.v.firstVisibleToken(c.files[0], c.lo, c.hi)
 		if !ok {
 			c.files = c.files[1:]
 			continue
@@ -208,10 +208,10 @@ func (m *merger) Close() error {
 //   - It is behind the GC horizon, so no older write can arrive. The horizon is read first, so that anything
 //     arriving during the other checks is newer.
 //   - No memtable or table outside the compaction may hold the key with a dot at or below r.Max.
-//   - The WAL cannot hold a copy of the key from an input table (see mayHaveStrays). A caller that will flush the
-//     WAL first sets flushed to skip this check.
-func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
-	if defences.PurgeInOrder && !t.isDeadBehindHorizon(r) {
+//   - The WAL cannot hold a copy of the key from an input table (see mayHaveWALCopies). A caller that will flush the
+//     WAL first sets ignoreWAL to skip this check.
+func (t *Tree) canPurge(r *Record, inputs []*run, ignoreWAL bool) bool {
+	if defences.PurgeInOrder && !t.isDeadBehindGCHorizon(r) {
 		return false
 	}
 	v := t.acquireVersion(0)
@@ -226,7 +226,7 @@ func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
 	}
 	for _, u := range v.slices[t.sliceIndex(r.Token)] {
 		f := u.findTable(r.Token)
-		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (flushed || !f.mayHaveStrays())) {
+		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (ignoreWAL || !f.mayHaveWALCopies())) {
 			continue
 		}
 		o, err := f.open()
@@ -238,17 +238,17 @@ func (t *Tree) canPurge(r *Record, inputs []*run, flushed bool) bool {
 			return false
 		}
 	}
-	return defences.PurgeInOrder || t.isDeadBehindHorizon(r)
+	return defences.PurgeInOrder || t.isDeadBehindGCHorizon(r)
 }
 
-// awaitsHorizon reports whether r is still above the GC horizon and may become purgeable when the horizon passes
+// awaitsGCHorizon reports whether r is still above the GC horizon and may become purgeable when the horizon passes
 // it.
-func (t *Tree) awaitsHorizon(r *Record) bool {
+func (t *Tree) awaitsGCHorizon(r *Record) bool {
 	return (r.Kind != Value || r.Deadline != 0) && t.o.Horizon != nil && t.o.Horizon(r.Token).Less(r.Max)
 }
 
-// isDeadBehindHorizon reports whether r contains only tombstones and expired values, all behind the GC horizon.
-func (t *Tree) isDeadBehindHorizon(r *Record) bool {
+// isDeadBehindGCHorizon reports whether r contains only tombstones and expired values, all behind the GC horizon.
+func (t *Tree) isDeadBehindGCHorizon(r *Record) bool {
 	if r.Kind == Value && r.Deadline == 0 {
 		return false
 	}
@@ -286,9 +286,9 @@ func (t *Tree) isExpiredEverywhere(deadline int64, h vclock.Dot) bool {
 	return deadline > 0 && uint64(deadline) < h.Stamp>>stampShift && deadline < t.o.Now().UnixMilli()
 }
 
-// tableHorizon estimates the lowest GC horizon in a table from three of its tokens. The result is used only to
+// tableGCHorizon estimates the lowest GC horizon in a table from three of its tokens. The result is used only to
 // choose compactions.
-func (t *Tree) tableHorizon(f *manifest.Table) vclock.Dot {
+func (t *Tree) tableGCHorizon(f *manifest.Table) vclock.Dot {
 	low := t.o.Horizon(f.MinToken)
 	for _, token := range [...]uint64{f.MinToken + (f.MaxToken-f.MinToken)/2, f.MaxToken} {
 		if h := t.o.Horizon(token); h.Less(low) {

@@ -104,12 +104,12 @@ type metadataCache struct {
 
 	mu struct {
 		sync.Mutex
-		parts    [fileRank + 1][]*tableResource
-		bytes    [fileRank + 1]int64
-		upper    [indexRank]filterSizes // total filter sizes per level, of tables with a loaded outline
-		outlines int64                  // total size of the loaded outlines
-		hand     int                    // position of the CLOCK hand among the open files
-		retired  []*tableResource       // evicted, waiting for an RCU grace period
+		parts         [fileRank + 1][]*tableResource
+		bytes         [fileRank + 1]int64
+		upper         [indexRank]filterSizes // total filter sizes per level, of tables with a loaded outline
+		topIndexBytes int64                  // total size of the loaded outlines
+		hand          int                    // position of the CLOCK hand among the open files
+		retired       []*tableResource       // evicted, waiting for an RCU grace period
 	}
 }
 
@@ -144,13 +144,13 @@ func (m *metadataCache) add(p *tableResource) (free []*tableResource, ok bool) {
 	return m.unlockAndReclaim(), true
 }
 
-// addOutline installs a table's outline (top-level index). It returns evicted resources that the caller must
+// addTopIndex installs a table's outline (top-level index). It returns evicted resources that the caller must
 // release.
-func (m *metadataCache) addOutline(f *tableFile, o *table.Outline) (free []*tableResource) {
+func (m *metadataCache) addTopIndex(f *tableFile, o *table.Outline) (free []*tableResource) {
 	m.mu.Lock()
-	if f.outline.CompareAndSwap(nil, o) {
-		f.outlineBytes = o.Bytes()
-		m.mu.outlines += f.outlineBytes
+	if f.topIndex.CompareAndSwap(nil, o) {
+		f.topIndexBytes = o.Bytes()
+		m.mu.topIndexBytes += f.topIndexBytes
 		f.countedRank = f.filterRank()
 		m.countFilterLocked(f.countedRank, o, 1)
 		m.evictToLimitLocked()
@@ -174,7 +174,7 @@ func (m *metadataCache) unlockAndReclaim() (free []*tableResource) {
 
 // evictToLimitLocked evicts filters and indexes until the rest fit into the memory limit, and updates m.available.
 func (m *metadataCache) evictToLimitLocked() {
-	left := max(m.limit+m.extra-m.mu.outlines, 0)
+	left := max(m.limit+m.extra-m.mu.topIndexBytes, 0)
 	for r := range fileRank {
 		if r == indexRank {
 			left = max(left-m.extra, 0)
@@ -234,11 +234,11 @@ func (m *metadataCache) removeTable(f *tableFile) (free []*tableResource) {
 			free = append(free, p)
 		}
 	}
-	if f.outlineBytes > 0 {
-		m.countFilterLocked(f.countedRank, f.outline.Load(), -1)
+	if f.topIndexBytes > 0 {
+		m.countFilterLocked(f.countedRank, f.topIndex.Load(), -1)
 	}
-	m.mu.outlines -= f.outlineBytes
-	f.outlineBytes = 0
+	m.mu.topIndexBytes -= f.topIndexBytes
+	f.topIndexBytes = 0
 	m.evictToLimitLocked()
 	m.mu.retired = slices.DeleteFunc(m.mu.retired, func(p *tableResource) bool {
 		if p.f == f {
@@ -259,10 +259,10 @@ func (m *metadataCache) close() (free []*tableResource) {
 }
 
 // usage returns the total bytes in memory, the part of that used by outlines, and the number of open files.
-func (m *metadataCache) usage() (bytes, outlines int64, files int) {
+func (m *metadataCache) usage() (bytes, topIndexBytes int64, files int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	bytes = m.mu.outlines
+	bytes = m.mu.topIndexBytes
 	files = len(m.mu.parts[fileRank])
 	for _, n := range m.mu.bytes {
 		bytes += n
@@ -273,7 +273,7 @@ func (m *metadataCache) usage() (bytes, outlines int64, files int) {
 			files++
 		}
 	}
-	return bytes, m.mu.outlines, files
+	return bytes, m.mu.topIndexBytes, files
 }
 
 // takeReclaimableLocked removes and returns the evicted resources whose grace period has passed.
@@ -328,7 +328,7 @@ func (f *tableFile) openWithSlot(slot int) (o openTable, err error) {
 	if o.index != nil {
 		index = o.index.index
 	}
-	o.Reader = f.outline.Load().Reader(o.file.file, index)
+	o.Reader = f.topIndex.Load().Reader(o.file.file, index)
 	return o, nil
 }
 
@@ -385,13 +385,13 @@ func (f *tableFile) filterRank() evictionRank {
 	return evictionRank(f.Level)
 }
 
-// filterSharesToLoad returns how many sixteenths of the filter to load now. It returns 0 if the filter is loaded or
+// filterPartsToLoad returns how many sixteenths of the filter to load now. It returns 0 if the filter is loaded or
 // does not fit.
-func (f *tableFile) filterSharesToLoad(o *table.Outline) int {
+func (f *tableFile) filterPartsToLoad(o *table.Outline) int {
 	if f.filter.Load() != nil {
 		return 0
 	}
-	return f.t.metadata.filterShares(f.filterRank(), o)
+	return f.t.metadata.filterPartsThatFit(f.filterRank(), o)
 }
 
 func (f *tableFile) shouldLoadIndex(o *table.Outline) bool {
@@ -401,14 +401,14 @@ func (f *tableFile) shouldLoadIndex(o *table.Outline) bool {
 // hasMetadataToLoad reports whether the table's top-level index is missing, or a filter or index that would fit in
 // memory.
 func (f *tableFile) hasMetadataToLoad() bool {
-	o := f.outline.Load()
-	return o == nil || f.filterSharesToLoad(o) > 0 || f.shouldLoadIndex(o)
+	o := f.topIndex.Load()
+	return o == nil || f.filterPartsToLoad(o) > 0 || f.shouldLoadIndex(o)
 }
 
 // unloadedBytes returns how many bytes of the table's filter and index are not in memory. It includes parts that
 // would fit, since the same free memory cannot serve every table.
 func (f *tableFile) unloadedBytes() (bytes int64) {
-	o := f.outline.Load()
+	o := f.topIndex.Load()
 	if o == nil {
 		return 0
 	}
@@ -427,19 +427,19 @@ func (f *tableFile) unloadedBytes() (bytes int64) {
 // is missing, and proceeds without filter and index while another caller loads them.
 func (f *tableFile) loadMetadata(file vfs.File) error {
 	defer f.t.resizeCache()
-	if m := &f.t.metadata; f.outline.Load() == nil {
+	if m := &f.t.metadata; f.topIndex.Load() == nil {
 		o, err := table.ReadOutline(file, f.Meta, &m.shared)
 		if err != nil {
 			return err
 		}
-		f.t.releaseResources(m.addOutline(f, o)...)
+		f.t.releaseResources(m.addTopIndex(f, o)...)
 	}
 	if f.loading.Swap(true) {
 		return nil
 	}
 	defer f.loading.Store(false)
-	o := f.outline.Load()
-	if shares := f.filterSharesToLoad(o); shares > 0 {
+	o := f.topIndex.Load()
+	if shares := f.filterPartsToLoad(o); shares > 0 {
 		filter, err := o.ReadFilter(file, shares)
 		if err != nil {
 			return err
@@ -521,9 +521,9 @@ func (f *tableFile) removeOrQuarantine() {
 // filterSizes holds the total size of a set of filters, indexed by how many sixteenths of each are loaded.
 type filterSizes [table.WholeFilter + 1]int64
 
-// A partly loaded filter is reloaded once it could grow by regrowShares sixteenths. With a lower threshold, large
+// A partly loaded filter is reloaded once it could grow by minFilterRegrowth sixteenths. With a lower threshold, large
 // filters would be reread whenever small runs come and go.
-const regrowShares = 3
+const minFilterRegrowth = 3
 
 // countFilterLocked adds a table's filter size to the total of its level, or subtracts it if sign is -1.
 func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign int64) {
@@ -535,8 +535,8 @@ func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign
 	}
 }
 
-// filterShares returns how many sixteenths of an unloaded filter fit in memory.
-func (m *metadataCache) filterShares(r evictionRank, o *table.Outline) int {
+// filterPartsThatFit returns how many sixteenths of an unloaded filter fit in memory.
+func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.Outline) int {
 	switch {
 	case r < indexRank:
 		return int(m.shares[r].Load())
@@ -549,36 +549,36 @@ func (m *metadataCache) filterShares(r evictionRank, o *table.Outline) int {
 // divideFilterMemoryLocked divides the available memory among the filters of one level and returns the amount that
 // they claim. It evicts filters that are too large or much too small, and the next reader reloads them at the right
 // size.
-func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, available int64) (claimed int64) {
+func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
 	shares := table.WholeFilter
-	for shares > 0 && sizes[shares] > available {
+	for shares > 0 && sizes[shares] > availableBytes {
 		shares--
 	}
 	m.shares[r].Store(int32(shares))
-	ample := sizes[table.WholeFilter]+sizes[regrowShares] <= available
-	for i := len(m.mu.parts[r]) - 1; i >= 0 && m.mu.bytes[r] > available; i-- {
+	ample := sizes[table.WholeFilter]+sizes[minFilterRegrowth] <= availableBytes
+	for i := len(m.mu.parts[r]) - 1; i >= 0 && m.mu.bytes[r] > availableBytes; i-- {
 		if p := m.mu.parts[r][i]; p.shares > shares {
 			m.evictLocked(p)
 		}
 	}
 	for _, p := range m.mu.parts[r] {
-		if p.shares <= shares-regrowShares || (p.shares < shares && ample) {
+		if p.shares <= shares-minFilterRegrowth || (p.shares < shares && ample) {
 			m.evictLocked(p)
 			// Regrow one filter at a time, so that gets never run without many filters.
 			break
 		}
 	}
-	return min(max(m.mu.bytes[r], sizes[shares]), available)
+	return min(max(m.mu.bytes[r], sizes[shares]), availableBytes)
 }
 
 // updateFilterRank updates the accounting after the level of a newly ingested table has changed. It returns evicted
 // resources that the caller must release.
 func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
 	m.mu.Lock()
-	if r := f.filterRank(); f.outlineBytes > 0 && r != f.countedRank {
-		m.countFilterLocked(f.countedRank, f.outline.Load(), -1)
-		m.countFilterLocked(r, f.outline.Load(), 1)
+	if r := f.filterRank(); f.topIndexBytes > 0 && r != f.countedRank {
+		m.countFilterLocked(f.countedRank, f.topIndex.Load(), -1)
+		m.countFilterLocked(r, f.topIndex.Load(), 1)
 		f.countedRank = r
 		if p := f.filter.Load(); p != nil {
 			m.evictLocked(p)

@@ -167,7 +167,7 @@ func TestDamagedMetadata(t *testing.T) {
 	v := tree.acquireVersion(0)
 	damaged := map[*tableFile]bool{}
 	for f := range v.tables() {
-		if f.outline.Load() == nil && f.Bytes > 400 && len(damaged) < 20 {
+		if f.topIndex.Load() == nil && f.Bytes > 400 && len(damaged) < 20 {
 			// Somewhere in the filter, which is before index, properties and footer.
 			require.NoError(t, disk.Corrupt(path.Join("db", base.TableName(f.ID)), int64(f.Bytes)-400+int64(len(damaged))*10, 0x10))
 			damaged[f] = true
@@ -297,7 +297,7 @@ func TestGetWithLittle(t *testing.T) {
 	tables := tree.Metrics().Tables
 	require.Greater(t, tables, 20)
 	tree.metadata.mu.Lock()
-	outlines, indexes := tree.metadata.mu.outlines, tree.metadata.mu.bytes[indexRank]
+	outlines, indexes := tree.metadata.mu.topIndexBytes, tree.metadata.mu.bytes[indexRank]
 	var upperFilters int64
 	for _, bytes := range tree.metadata.mu.bytes[:indexRank] {
 		upperFilters += bytes
@@ -369,7 +369,7 @@ func TestFiltersShareMemory(t *testing.T) {
 	m := &tree.metadata
 	allow := func(shares int64) {
 		m.mu.Lock()
-		m.limit = m.mu.outlines + m.mu.upper[0][table.WholeFilter]*shares/table.WholeFilter
+		m.limit = m.mu.topIndexBytes + m.mu.upper[0][table.WholeFilter]*shares/table.WholeFilter
 		m.evictToLimitLocked()
 		tree.releaseResources(m.unlockAndReclaim()...)
 	}

@@ -273,6 +273,6 @@ func (v *version) liveKeyDelta() (keys int64) {
 // correctKeyCount records by how much the memtables overcount new keys. The balance argument is their liveKeyDelta,
 // and added is the number that sampling measured. Overwrites and deletes of absent keys cause the difference. The
 // correction applies until the oldest memtable is flushed.
-func (v *version) correctKeyCount(balance int64, added float64) {
-	v.mems[len(v.mems)-1].keyOvercount.Store(balance - int64(math.Round(added)))
+func (v *version) correctKeyCount(countedKeys int64, sampledKeys float64) {
+	v.mems[len(v.mems)-1].keyOvercount.Store(countedKeys - int64(math.Round(sampledKeys)))
 }

@@ -86,7 +86,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 		readaheadLimit:    readaheadLimitFor(opts.FS.Memory()),
 	}
 	if invariants.Enabled {
-		t.beginAudit()
+		t.installAuditFS()
 	}
 	t.mu.busy = map[*run]bool{}
 	t.mu.refused = make(chan struct{})
@@ -99,7 +99,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.activity.timer = stoppedTimer(t.becomeIdle)
 	var lookups atomic.Uint32
 	t.lookups.New = func() any { return &lookup{slot: int(lookups.Add(1) % readSlots)} }
-	t.memory = offheap.NewPool(opts.MemtableBytes/poolPieces, int64(opts.MaxMemtables)*opts.MemtableBytes)
+	t.memory = offheap.NewPool(opts.MemtableBytes/allocsPerMemtable, int64(opts.MaxMemtables)*opts.MemtableBytes)
 	if opts.CacheBytes > 0 {
 		t.cache = cache.New(opts.CacheBytes)
 		t.cache.UseIdleMemoryOf(t.memory)
@@ -121,7 +121,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 			err = errors.Join(err, t.log.Close())
 		}
 		t.cache.Close()
-		return nil, errors.Join(err, t.unlockCold())
+		return nil, errors.Join(err, t.unlockColdDir())
 	}
 	return t, nil
 }
@@ -192,18 +192,18 @@ func (r *recovery) run() error {
 	if err := r.openManifest(); err != nil {
 		return err
 	}
-	if err := r.listCold(); err != nil {
+	if err := r.listColdTables(); err != nil {
 		return err
 	}
 	state := t.manifest.State()
-	places := state.ColdByFile()
+	coldByFile := state.ColdByFile()
 	made := r.tables
 	if !r.hasCheckpoint {
 		// Ignore cold tables when restoring a checkpoint. If it reuses its old identity, they belong to the previous
 		// tree.
 		made = slices.Concat(r.tables, r.cold)
 	}
-	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := places[n]; return !ok }) {
+	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := coldByFile[n]; return !ok }) {
 		// The manifest names a WAL segment before any table is written, so this manifest must have lost edits.
 		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0, "the edits that made the tables", "none")
 	}
@@ -536,26 +536,26 @@ func (r *recovery) removeOrphans() {
 		return
 	}
 	state := t.manifest.State()
-	places := state.ColdByFile()
+	coldByFile := state.ColdByFile()
 	var leftovers []string
 	for i := range state.Damaged {
 		// Finish any quarantine that was recorded in the manifest but did not rename its file.
 		n := state.Damaged[i].File
 		for dir, found := range map[string][]uint64{t.dir: r.tables, t.cold: r.cold} {
-			if _, live := places[n]; !live && slices.Contains(found, n) {
-				places[n] = dir == t.cold
+			if _, live := coldByFile[n]; !live && slices.Contains(found, n) {
+				coldByFile[n] = dir == t.cold
 				t.quarantineFile(path.Join(dir, base.TableName(n)))
 			}
 		}
 	}
 	for _, n := range r.tables {
-		if cold, ok := places[n]; !ok || cold {
+		if cold, ok := coldByFile[n]; !ok || cold {
 			leftovers = append(leftovers, path.Join(t.dir, base.TableName(n)))
 		}
 	}
 	for _, n := range r.cold {
 		name := path.Join(t.cold, base.TableName(n))
-		switch cold, live := places[n]; {
+		switch cold, live := coldByFile[n]; {
 		case !live:
 			leftovers = append(leftovers, name)
 		case !cold:

@@ -235,11 +235,11 @@ func (o *Options) withDefaults() (Options, error) {
 	if o != nil {
 		c = *o
 	}
-	var available int64
+	var availableBytes int64
 	if c.MemoryBytes == 0 {
-		available = DefaultMemory()
+		availableBytes = DefaultMemory()
 	}
-	if err := c.divideMemoryBudget(available); err != nil {
+	if err := c.divideMemoryBudget(availableBytes); err != nil {
 		return c, err
 	}
 	if c.Shards == 0 {

@@ -14,19 +14,19 @@ import (
 // do not starve callers. Pressure measures the backlog of flushes and compactions, from
 // 0 (none) to 1 (full):
 //
-//	memtables   from memorySoft to memoryHard of their total capacity
+//	memtables   from memtablePressureStart to memtablePressureFull of their total capacity
 //	tables      compaction.Pressure: runs per slice, and bytes above the bottom runs
 //
 // Under pressure, writers are limited to the flush rate times a factor that falls as pressure rises. The write rate
 // thus settles at what background work can sustain.
 const (
-	memorySoft = 0.45
-	memoryHard = 0.9
+	memtablePressureStart = 0.45
+	memtablePressureFull  = 0.9
 
-	// throttleFrom is the allowed write rate, as a multiple of the flush rate, when throttling starts.
-	throttleFrom = 1.25
-	// throttleTo is the allowed write rate, as a multiple of the flush rate, at full pressure.
-	throttleTo = 0.1
+	// maxThrottleFactor is the allowed write rate, as a multiple of the flush rate, when throttling starts.
+	maxThrottleFactor = 1.25
+	// minThrottleFactor is the allowed write rate, as a multiple of the flush rate, at full pressure.
+	minThrottleFactor = 0.1
 
 	// minPause is the shortest sleep. Timers are too coarse for less, so shorter delays accumulate.
 	minPause = 500 * time.Microsecond
@@ -42,30 +42,30 @@ const (
 	// recordBytes is the approximate WAL overhead of a record, excluding key and value.
 	recordBytes = 28
 
-	// The write rate is recomputed after every regulateBytes written to the WAL.
-	regulateBytes = 256 << 10
+	// The write rate is recomputed after every rateUpdateBytes written to the WAL.
+	rateUpdateBytes = 256 << 10
 
 	// With active writers and no pressure, background work is spread out to avoid latency spikes. Compactions aim
-	// to read their backlog, or minPaced bytes if that is more, in a time between minPaceTime and maxPaceTime. A
+	// to read their backlog, or minPacedBytes bytes if that is more, in a time between minPaceTime and maxPaceTime. A
 	// flush is spread over at most maxFlushTime.
-	minPaceTime  = 500 * time.Millisecond
-	maxPaceTime  = 20 * time.Second
-	minPaced     = 64 << 20
-	maxFlushTime = 2 * time.Second
+	minPaceTime   = 500 * time.Millisecond
+	maxPaceTime   = 20 * time.Second
+	minPacedBytes = 64 << 20
+	maxFlushTime  = 2 * time.Second
 	// A flush that is spread over at least minFlushTimeToPaceSort also pauses while it sorts.
 	minFlushTimeToPaceSort = 200 * time.Millisecond
 
-	// minStaggered is the smallest memtable size to which Options.Stagger applies.
-	minStaggered = 16 << 20
+	// minStaggeredBytes is the smallest memtable size to which Options.Stagger applies.
+	minStaggeredBytes = 16 << 20
 
-	// The sort of a paced flush runs 1/sortShare of the time and sleeps for the rest.
-	sortShare = 3
+	// The sort of a paced flush runs 1/sortTimeDivisor of the time and sleeps for the rest.
+	sortTimeDivisor = 3
 
-	// Writers still count as busy for writerGap after their last burst.
-	writerGap = 500 * time.Millisecond
+	// Writers still count as busy for writerBusyGrace after their last burst.
+	writerBusyGrace = 500 * time.Millisecond
 
-	// A flush should finish by the time the next memtable is filled to the fraction flushBy.
-	flushBy = 0.5
+	// A flush should finish by the time the next memtable is filled to the fraction flushDeadlineFraction.
+	flushDeadlineFraction = 0.5
 )
 
 // A throttle limits a rate in bytes by assigning each write a time slot.
@@ -112,7 +112,7 @@ type pacingState struct {
 	// reading is the number of bytes that running compactions have yet to read.
 	reading atomic.Int64
 	// waiting measures how long due compactions have waited to start.
-	waiting debtClock
+	waiting backlogAgeTracker
 	readers readActivity
 	// yielder is shared by flushes and compactions to yield the processor.
 	yielder work.Courtesy
@@ -160,10 +160,10 @@ func (t *Tree) pause(d time.Duration) {
 func (t *Tree) updateWriteRate() {
 	t.checkSpaceIfDue()
 	logged := t.stats.logBytes.Load()
-	if logged-t.pacing.logged < regulateBytes {
+	if logged-t.pacing.logged < rateUpdateBytes {
 		return
 	}
-	t.noteLogged(logged - t.pacing.logged)
+	t.noteWriteActivity(logged - t.pacing.logged)
 	t.pacing.logged = logged
 	v := t.acquireVersion(0)
 	n := -t.pacing.flushing.Load()
@@ -172,7 +172,7 @@ func (t *Tree) updateWriteRate() {
 	}
 	t.releaseVersion(v, 0)
 	full := float64(n) / float64(t.o.MemtableBytes*int64(t.o.MaxMemtables))
-	p := max((full-memorySoft)/(memoryHard-memorySoft), t.compactionPressure())
+	p := max((full-memtablePressureStart)/(memtablePressureFull-memtablePressureStart), t.compactionPressure())
 	t.pacing.writers.rate.Store(allowedWriteRate(p, t.pacing.flushRate.Load()))
 	// Submit never waits, so logLoop waits in the place of its callers.
 	unpaced := t.pacing.unpaced.Swap(0)
@@ -187,14 +187,14 @@ func allowedWriteRate(pressure float64, flushRate uint64) uint64 {
 	if pressure <= 0 {
 		return 0
 	}
-	return uint64(float64(flushRate) * (throttleFrom - min(pressure, 1)*(throttleFrom-throttleTo)))
+	return uint64(float64(flushRate) * (maxThrottleFactor - min(pressure, 1)*(maxThrottleFactor-minThrottleFactor)))
 }
 
 // staggerFirstMemtable sets the size limit of the first memtable. With Options.Stagger the limit is random, so that
 // replicas flush at different times.
 func (t *Tree) staggerFirstMemtable() {
 	t.pacing.firstLimit = t.o.MemtableBytes
-	if t.o.Stagger && t.o.MemtableBytes >= minStaggered {
+	if t.o.Stagger && t.o.MemtableBytes >= minStaggeredBytes {
 		t.pacing.firstLimit -= int64(t.o.Random() % uint64(t.o.MemtableBytes/2))
 	}
 	t.pacing.limit = t.pacing.firstLimit
@@ -203,9 +203,9 @@ func (t *Tree) staggerFirstMemtable() {
 // setMemtableLimit sets the size limit of a new memtable. It uses the full size if writes filled the previous
 // memtable. After Open or an explicit flush it uses the staggered size, since other replicas may have rotated at
 // the same time.
-func (t *Tree) setMemtableLimit(full bool) {
+func (t *Tree) setMemtableLimit(previousWasFull bool) {
 	t.pacing.limit = t.pacing.firstLimit
-	if full && t.stats.groups.Load() > 0 {
+	if previousWasFull && t.stats.groups.Load() > 0 {
 		t.pacing.limit = t.o.MemtableBytes
 	}
 }
@@ -222,19 +222,19 @@ func (t *Tree) noteFlushRate(n int64, took time.Duration) {
 	t.pacing.flushRate.Store(now)
 }
 
-// compactionTime returns the time over which the compaction backlog is spread. It is longer under SyncAlways, where
+// targetCompactionDuration returns the time over which the compaction backlog is spread. It is longer under SyncAlways, where
 // a compaction delays every step of a write.
-func (t *Tree) compactionTime(projectedFill time.Duration) time.Duration {
-	over := t.fillTime(projectedFill) * 3 / 4
+func (t *Tree) targetCompactionDuration(projectedFill time.Duration) time.Duration {
+	over := t.memtableFillTime(projectedFill) * 3 / 4
 	if !t.o.Sync.async {
 		over *= 3
 	}
 	return min(max(over, minPaceTime), maxPaceTime)
 }
 
-// fillTime estimates how long a memtable takes to fill: the previous memtable's time or projectedFill, whichever is
+// memtableFillTime estimates how long a memtable takes to fill: the previous memtable's time or projectedFill, whichever is
 // longer.
-func (t *Tree) fillTime(projectedFill time.Duration) time.Duration {
+func (t *Tree) memtableFillTime(projectedFill time.Duration) time.Duration {
 	return max(time.Duration(t.pacing.lastFillTime.Load()), projectedFill)
 }
 
@@ -246,13 +246,13 @@ func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 		return false
 	}
 	next := t.active.Load() // nil during recovery
-	return next == nil || next.number > m.number+1 || float64(next.size()) > progress*flushBy*float64(t.o.MemtableBytes)
+	return next == nil || next.number > m.number+1 || float64(next.size()) > progress*flushDeadlineFraction*float64(t.o.MemtableBytes)
 }
 
-// flushTime returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs queue
+// targetFlushDuration returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs queue
 // behind the flush's disk writes.
-func (t *Tree) flushTime() time.Duration {
-	fill := t.fillTime(t.projectedFillTime())
+func (t *Tree) targetFlushDuration() time.Duration {
+	fill := t.memtableFillTime(t.projectedFillTime())
 	if t.o.Sync.async {
 		return min(fill/8, maxFlushTime)
 	}
@@ -266,7 +266,7 @@ func (t *Tree) paceFlush(m *memTable, began time.Duration, progress float64) tim
 		return 0
 	}
 	t.pacing.yielder.Yield()
-	over := t.flushTime()
+	over := t.targetFlushDuration()
 	ahead := time.Duration(progress*float64(over)) - (t.elapsed() - began)
 	if ahead < minPause {
 		return 0
@@ -323,10 +323,10 @@ func (t *Tree) newSamplingPacer(v *version) *work.Pacer {
 // newSortPacer returns the pacer for sorting m during its flush. It pauses only if the flush is in no hurry.
 func (t *Tree) newSortPacer(m *memTable) *work.Pacer {
 	return work.NewPacer(func(worked time.Duration) time.Duration {
-		if !t.canPauseFlush(m) || t.flushTime() < minFlushTimeToPaceSort {
+		if !t.canPauseFlush(m) || t.targetFlushDuration() < minFlushTimeToPaceSort {
 			return 0
 		}
-		return (sortShare - 1) * worked
+		return (sortTimeDivisor - 1) * worked
 	})
 }
 
@@ -399,7 +399,7 @@ func (p *compactionPacer) noteRead(bytes int) {
 		// The debt is a compressed size but is reduced by uncompressed bytes, so it reaches zero too early.
 		debt = max(debt, p.raw)
 	}
-	rate := float64(max(debt, minPaced)) / t.compactionTime(projectedFill).Seconds()
+	rate := float64(max(debt, minPacedBytes)) / t.targetCompactionDuration(projectedFill).Seconds()
 	now := t.elapsed()
 	logged := t.stats.logBytes.Load()
 	p.bytesSinceWrite = min(p.bytesSinceWrite+p.bytes, paceBytes)
@@ -494,19 +494,19 @@ type idleState struct {
 	// busyUntil is the time since Open until which writers count as busy.
 	busyUntil atomic.Int64
 	// The fields below are owned by logLoop.
-	noted     time.Duration // time of the last noteLogged call
+	noted     time.Duration // time of the last noteWriteActivity call
 	busySince time.Duration // when writers first became busy in the active memtable, or 0
 }
 
-// noteLogged takes the WAL bytes written since the last call, and postpones the idle state if writers are busy.
-func (t *Tree) noteLogged(bytes uint64) {
+// noteWriteActivity takes the WAL bytes written since the last call, and postpones the idle state if writers are busy.
+func (t *Tree) noteWriteActivity(bytes uint64) {
 	now := t.elapsed()
 	busy := float64(bytes) > busyBytes*(now-t.activity.noted).Seconds()
 	t.activity.noted = now
 	if !busy {
 		return
 	}
-	t.activity.busyUntil.Store(int64(now + writerGap))
+	t.activity.busyUntil.Store(int64(now + writerBusyGrace))
 	if t.activity.busySince == 0 {
 		t.activity.busySince = now
 	}
@@ -529,10 +529,10 @@ func (t *Tree) postponeIdle() {
 	t.activity.timer.Reset(idleAfter)
 }
 
-// A debtClock measures how long due compactions have waited to start. Under sustained load some compaction is
+// A backlogAgeTracker measures how long due compactions have waited to start. Under sustained load some compaction is
 // always due. The clock therefore takes a snapshot of the backlog, and restarts once compactions of that many bytes
 // have started.
-type debtClock struct {
+type backlogAgeTracker struct {
 	mu struct {
 		sync.Mutex
 		since  time.Duration // when the snapshot of the backlog was taken
@@ -541,19 +541,19 @@ type debtClock struct {
 }
 
 // update records the total input bytes of all compactions started so far, and the bytes still due.
-func (c *debtClock) update(now time.Duration, begun, due uint64) {
+func (c *backlogAgeTracker) update(now time.Duration, startedBytes, dueBytes uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case due == 0:
+	case dueBytes == 0:
 		c.mu.paidAt = 0
-	case begun >= c.mu.paidAt:
+	case startedBytes >= c.mu.paidAt:
 		c.mu.since = now
-		c.mu.paidAt = begun + due
+		c.mu.paidAt = startedBytes + dueBytes
 	}
 }
 
-func (c *debtClock) age(now time.Duration) time.Duration {
+func (c *backlogAgeTracker) age(now time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.paidAt == 0 {

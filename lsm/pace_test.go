@@ -193,12 +193,12 @@ func TestDropIsSpread(t *testing.T) {
 		m.flushWanted.Store(true)
 		require.True(t, tree.isFlushUrgent(m))
 		for i := range 4 {
-			require.NoError(t, tree.Put(key(i), make([]byte, regulateBytes)))
+			require.NoError(t, tree.Put(key(i), make([]byte, rateUpdateBytes)))
 		}
 		require.NoError(t, tree.Flush())
 		require.Zero(t, tree.active.Load().Count())
 		require.False(t, tree.isFlushUrgent(m), "beside busy writers that are held up")
-		time.Sleep(writerGap)
+		time.Sleep(writerBusyGrace)
 		require.True(t, tree.isFlushUrgent(m), "when they have ended")
 		require.NoError(t, tree.Put(key(0), nil))
 		require.False(t, tree.isFlushUrgent(m), "beside a writer")
@@ -369,7 +369,7 @@ func TestPacerTakesShortSteps(t *testing.T) {
 		tree := open(t, small(vfs.NewMem(1)))
 		defer tree.Close()
 		tree.pacing.lastFillTime.Store(int64(time.Second))
-		p := tree.newCompactionPacer(minPaced)
+		p := tree.newCompactionPacer(minPacedBytes)
 		pauses := func(bytes int) bool {
 			began := tree.elapsed()
 			p.noteRead(bytes)
@@ -385,7 +385,7 @@ func TestPacerTakesShortSteps(t *testing.T) {
 }
 
 func TestDebtClock(t *testing.T) {
-	var c debtClock
+	var c backlogAgeTracker
 	require.Zero(t, c.age(1))
 	c.update(10, 0, 100)
 	c.update(20, 60, 100)

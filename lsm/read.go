@@ -46,7 +46,7 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	case !l.found:
 		l.r = *r
 		l.found = true
-		l.keepScratch(inScratch)
+		l.switchScratchIfUsed(inScratch)
 	case l.r.Kind == Causal || r.Kind == Causal || l.r.Max == r.Max:
 		before := l.r.Value
 		l.r.Key = key // The old key may alias a scratch buffer that was reused.
@@ -54,18 +54,18 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 		switch {
 		case sameMemory(l.r.Value, before):
 		case sameMemory(l.r.Value, r.Value):
-			l.keepScratch(inScratch)
+			l.switchScratchIfUsed(inScratch)
 		default:
 			l.r.Value = bytes.Clone(l.r.Value) // The value may alias either scratch buffer.
 		}
 	case l.r.Max.Less(r.Max):
 		l.r = *r
-		l.keepScratch(inScratch)
+		l.switchScratchIfUsed(inScratch)
 	}
 }
 
-// keepScratch switches to the other scratch buffer if the result now aliases the free one.
-func (l *lookup) keepScratch(inScratch bool) {
+// switchScratchIfUsed switches to the other scratch buffer if the result now aliases the free one.
+func (l *lookup) switchScratchIfUsed(inScratch bool) {
 	if inScratch {
 		l.freeScratch = 1 - l.freeScratch
 	}
@@ -74,9 +74,9 @@ func (l *lookup) keepScratch(inScratch bool) {
 // sameMemory reports whether a and b are the same non-empty slice.
 func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-// supersedesUpTo reports whether the result so far overrides every record with dots up to d. Only a plain record
+// supersedesDotsUpTo reports whether the result so far overrides every record with dots up to d. Only a plain record
 // newer than d does, since a causal record may still have older siblings.
-func (l *lookup) supersedesUpTo(d vclock.Dot) bool {
+func (l *lookup) supersedesDotsUpTo(d vclock.Dot) bool {
 	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
 	}
@@ -112,11 +112,11 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 	grace := &t.metadata.rcu
 	in := grace.enter(l.slot)
 	for _, u := range v.slices[t.sliceIndex(token)] {
-		if l.supersedesUpTo(u.maxDot) {
+		if l.supersedesDotsUpTo(u.maxDot) {
 			break
 		}
 		f := u.findTable(token)
-		if f == nil || l.supersedesUpTo(f.MaxDot) || !f.mayContainInRCU(token) || v.isDropped(f, token) {
+		if f == nil || l.supersedesDotsUpTo(f.MaxDot) || !f.mayContainInRCU(token) || v.isDropped(f, token) {
 			continue
 		}
 		asked := f.filter.Load() != nil
@@ -184,7 +184,7 @@ func (t *Tree) Get(key []byte) (value []byte, ok bool, err error) { return t.App
 // read before.
 func (t *Tree) AppendGet(dst, key []byte) ([]byte, bool, error) {
 	token := base.Token(key)
-	ticket := t.beginRead(token)
+	ticket := t.takeCacheFillTicket(token)
 	l := t.lookups.Get().(*lookup)
 	v := t.acquireVersion(l.slot)
 	if v == nil {
@@ -248,7 +248,7 @@ func (t *Tree) ReadToken(token uint64, key []byte) (r Record, found bool, err er
 // Visit is like ReadToken, but does not copy the value. On success it calls visit with the record, or with the zero
 // Record if there is none. The record is valid only until visit returns, and visit must not block.
 func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool)) error {
-	ticket := t.beginRead(token)
+	ticket := t.takeCacheFillTicket(token)
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	v := t.acquireVersion(l.slot)
@@ -268,14 +268,14 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 
 // isComplete reports, without I/O, whether no table or damaged range can change the lookup's result. It ignores the
 // table given as read, which may be nil.
-func (l *lookup) isComplete(t *Tree, v *version, token uint64, read *tableFile) bool {
+func (l *lookup) isComplete(t *Tree, v *version, token uint64, alreadyRead *tableFile) bool {
 	in := t.metadata.rcu.enter(l.slot)
 	defer leaveRCU(in)
 	for _, u := range v.slices[t.sliceIndex(token)] {
-		if l.supersedesUpTo(u.maxDot) {
+		if l.supersedesDotsUpTo(u.maxDot) {
 			break
 		}
-		if f := u.findTable(token); f != nil && f != read && !l.supersedesUpTo(f.MaxDot) && f.mayContainInRCU(token) {
+		if f := u.findTable(token); f != nil && f != alreadyRead && !l.supersedesDotsUpTo(f.MaxDot) && f.mayContainInRCU(token) {
 			return false
 		}
 	}
@@ -429,8 +429,8 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 		}
 	}
 	m := t.newMerger(cursors)
-	withinGroup := isWithinGroup(lo, hi)
-	var tally scanTally
+	withinGroup := isWithinKeyGroup(lo, hi)
+	var tally groupScanStats
 	defer t.noteGroupGarbage(&tally)
 	for m.Next() {
 		if t.closing.Load() {
@@ -439,7 +439,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 		}
 		r := m.Record()
 		if withinGroup {
-			tally.add(r, t.isDeadBehindHorizon(r))
+			tally.add(r, t.isDeadBehindGCHorizon(r))
 		}
 		if !yield(*r, nil) {
 			return

@@ -61,11 +61,11 @@ func Token(key []byte) uint64 { return base.Token(key) }
 func (t *Tree) mergeRecords(a, b Record) Record {
 	if a.Kind != Causal && b.Kind != Causal {
 		c := a.Max.Compare(b.Max)
-		if c == 0 && !samePlain(&a, &b) {
+		if c == 0 && !equalPlainRecords(&a, &b) {
 			// Two different writes should never share a dot (invariant I6). If they do, break the tie the same way
 			// on all replicas.
-			s := vclock.Join(plainSet(&a), plainSet(&b)).Siblings[0]
-			if !sameSibling(&a, &s) {
+			s := vclock.Join(plainRecordAsSet(&a), plainRecordAsSet(&b)).Siblings[0]
+			if !equalsSibling(&a, &s) {
 				return b
 			}
 			return a
@@ -137,15 +137,15 @@ func setFromSibling(r *Record, s *vclock.Sibling) {
 	r.Value = s.Value
 }
 
-func samePlain(a, b *Record) bool {
+func equalPlainRecords(a, b *Record) bool {
 	return a.Kind == b.Kind && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 }
 
-func sameSibling(a *Record, s *vclock.Sibling) bool {
+func equalsSibling(a *Record, s *vclock.Sibling) bool {
 	return (a.Kind == Tombstone) == s.Tombstone && a.Deadline == s.Deadline && bytes.Equal(a.Value, s.Value)
 }
 
-func plainSet(r *Record) vclock.Set {
+func plainRecordAsSet(r *Record) vclock.Set {
 	return vclock.Plain(vclock.Sibling{Dot: r.Max, Tombstone: r.Kind == Tombstone, Deadline: r.Deadline, Value: r.Value})
 }
 
@@ -154,5 +154,5 @@ func encodeAsSet(r *Record) []byte {
 	if r.Kind == Causal {
 		return r.Value
 	}
-	return vclock.AppendSet(nil, plainSet(r))
+	return vclock.AppendSet(nil, plainRecordAsSet(r))
 }

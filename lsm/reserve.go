@@ -43,18 +43,18 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// requiredCoverage returns the memtable size to reserve space for when a memtable has n bytes. Under an
+// minReserveCapacity returns the memtable size to reserve space for when a memtable has n bytes. Under an
 // asynchronous sync policy, the memtable can grow before logLoop checks again.
-func (t *Tree) requiredCoverage(n int64) int64 {
+func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
-		return max(n, min(n+t.space.maxBuffered.Load(), t.o.MemtableBytes))
+		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))
 	}
-	return n
+	return memtableBytes
 }
 
-// preferredCoverage is like requiredCoverage, but allows for the memtable to double in size.
-func (t *Tree) preferredCoverage(n int64) int64 {
-	return t.requiredCoverage(max(n, min(max(2*n, minReserveCoverage), t.o.MemtableBytes)))
+// preferredReserveCapacity is like minReserveCapacity, but allows for the memtable to double in size.
+func (t *Tree) preferredReserveCapacity(memtableBytes int64) int64 {
+	return t.minReserveCapacity(max(memtableBytes, min(max(2*memtableBytes, minReserveCoverage), t.o.MemtableBytes)))
 }
 
 // createReserve creates the reserve file. Only flushLoop calls it.
@@ -62,7 +62,7 @@ func (t *Tree) createReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	n := t.preferredCoverage(t.largestMemtableSize())
+	n := t.preferredReserveCapacity(t.largestMemtableSize())
 	if claimed := t.space.claimed.Load(); claimed > 0 && r.released.Load() && t.freeBytes()-claimed < reserveBytes(n) {
 		// The reserve would take the space of a running compaction, which may be about to free more.
 		return ErrNoSpace
@@ -88,24 +88,24 @@ const reserveGrowthStep = 64 << 10
 // ensureReserveCovers grows the reserve, if it exists, to suffice for flushing a memtable of n bytes. It returns
 // ErrNoSpace if the volume is too full.
 func (t *Tree) ensureReserveCovers(n int64) error {
-	return t.extendReserve(n, max(t.requiredCoverage(n), min(t.requiredCoverage(n)+reserveGrowthStep, t.o.MemtableBytes)))
+	return t.extendReserve(n, max(t.minReserveCapacity(n), min(t.minReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
 }
 
 // extendReserve grows the reserve if it is too small for a memtable of n bytes. It tries the wanted size first, and
 // then the required minimum.
 func (t *Tree) extendReserve(n, wanted int64) error {
 	r := &t.reserve
-	if c := r.covers.Load(); c == 0 || t.requiredCoverage(n) <= c {
+	if c := r.covers.Load(); c == 0 || t.minReserveCapacity(n) <= c {
 		return nil
 	}
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	if r.file == nil || t.requiredCoverage(n) <= r.covers.Load() {
+	if r.file == nil || t.minReserveCapacity(n) <= r.covers.Load() {
 		return nil
 	}
 	have := reserveBytes(r.covers.Load())
 	var err error
-	for _, want := range []int64{wanted, t.requiredCoverage(n)} {
+	for _, want := range []int64{wanted, t.minReserveCapacity(n)} {
 		if err = r.file.Allocate(have, reserveBytes(want)-have); err == nil {
 			r.covers.Store(want)
 			return nil
@@ -128,7 +128,7 @@ func (t *Tree) growReserveAhead() {
 	}
 	n = min(2*n, t.o.MemtableBytes)
 	spare := min(t.freeBytes(), -t.space.shortfall.Load()/spareDivisor)
-	if wanted := t.preferredCoverage(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < spare {
+	if wanted := t.preferredReserveCapacity(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < spare {
 		_ = t.extendReserve(n, wanted) // The write path retries and reports any error.
 	}
 }
@@ -136,7 +136,7 @@ func (t *Tree) growReserveAhead() {
 // isReserveLow reports whether a memtable of n bytes will soon need a larger reserve.
 func (t *Tree) isReserveLow(n int64) bool {
 	c := t.reserve.covers.Load()
-	return c > 0 && t.requiredCoverage(min(2*n, t.o.MemtableBytes)) > c
+	return c > 0 && t.minReserveCapacity(min(2*n, t.o.MemtableBytes)) > c
 }
 
 // prepareSegment preallocates the next WAL segment. It does nothing while there is no reserve, since flushes and
@@ -219,15 +219,15 @@ func (t *Tree) deleteReserveLocked() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
-// lendReserve frees half of the reserve's surplus for a WAL write of the given size, and reports whether it did.
+// shrinkReserveForWAL frees half of the reserve's surplus for a WAL write of the given size, and reports whether it did.
 // The surplus is the space not needed for the memtables and buffered writes. A recreated reserve may otherwise take
 // all free space, so that not even a delete can be logged.
-func (t *Tree) lendReserve(group int64) bool {
+func (t *Tree) shrinkReserveForWAL(writeBytes int64) bool {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	surplus := r.covers.Load() - (t.largestMemtableSize() + group + t.queue.Bytes())
-	if r.file == nil || surplus < 2*group {
+	surplus := r.covers.Load() - (t.largestMemtableSize() + writeBytes + t.queue.Bytes())
+	if r.file == nil || surplus < 2*writeBytes {
 		return false
 	}
 	covers := r.covers.Add(-surplus / 2)
@@ -239,7 +239,7 @@ func (t *Tree) shrinkReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
-	n := t.preferredCoverage(t.largestMemtableSize())
+	n := t.preferredReserveCapacity(t.largestMemtableSize())
 	if r.file == nil || n >= r.covers.Load() {
 		return nil
 	}

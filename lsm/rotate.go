@@ -57,7 +57,7 @@ func (t *Tree) rotateIfDue() error {
 	}
 	if !full && !forced && m.Count() == 0 {
 		// The memtable is empty, so the callers need only wait for the flushes in progress.
-		t.answerRotations(t.newestImmutable(), nil)
+		t.completeRotationRequests(t.newestImmutable(), nil)
 		return nil
 	}
 	err := t.waitAndRotate(full)
@@ -65,7 +65,7 @@ func (t *Tree) rotateIfDue() error {
 		if err == nil && t.closing.Load() {
 			err = ErrClosed
 		}
-		t.answerRotations(t.newestImmutable(), err)
+		t.completeRotationRequests(t.newestImmutable(), err)
 	}
 	// A failed rotation blocks the next group only if the memtable is full. During Close it never does, and the
 	// remaining writes go to the current segment.
@@ -93,17 +93,17 @@ func (t *Tree) isFull(m *memTable) bool {
 }
 
 // waitAndRotate waits until MaxMemtables allows another memtable and then rotates, unless Close has begun.
-func (t *Tree) waitAndRotate(full bool) error {
+func (t *Tree) waitAndRotate(memtableFull bool) error {
 	err := t.waitForFlush()
 	if err != nil || t.closing.Load() {
 		return err
 	}
-	err = t.rotate(full)
+	err = t.rotate(memtableFull)
 	if t.log.Err() != nil {
 		return t.fail(err)
 	}
 	if err == nil {
-		t.setMemtableLimit(full)
+		t.setMemtableLimit(memtableFull)
 	}
 	return err
 }
@@ -145,11 +145,11 @@ func (t *Tree) stallUntilFlush() {
 
 // rotate freezes the active memtable and starts a new one with its own WAL segment. The full argument is false if
 // the rotation was requested before the memtable reached its limit.
-func (t *Tree) rotate(full bool) error {
+func (t *Tree) rotate(memtableFull bool) error {
 	first := append(make([]byte, wal.GroupHeaderBytes), t.recoveredTail...)
 	err := t.rotateLog(first)
 	if errors.Is(err, ErrNoSpace) && t.log.Err() == nil {
-		lent := t.lendHeadroom()
+		lent := t.releasePartOfHeadroom()
 		if lent {
 			err = t.rotateLog(first)
 		}
@@ -158,9 +158,9 @@ func (t *Tree) rotate(full bool) error {
 		return err
 	}
 	old := t.active.Load()
-	t.noteFillTime(full)
+	t.noteFillTime(memtableFull)
 	keys := old.Count()
-	if !full && t.isIdleOrLowOnSpace() {
+	if !memtableFull && t.isIdleOrLowOnSpace() {
 		keys = 0 // Few writes are expected, so do not presize the index.
 	}
 	m := t.newMemtable(t.log.Segment(), keys)
@@ -185,10 +185,10 @@ func (t *Tree) rotate(full bool) error {
 
 // noteFillTime records how long the active memtable took to fill, which sets the pace of its flush. A memtable that
 // is frozen early would have lasted longer, so it can only raise the estimate.
-func (t *Tree) noteFillTime(full bool) {
+func (t *Tree) noteFillTime(memtableFull bool) {
 	now := t.elapsed()
 	took := int64(now - t.pacing.rotatedAt)
-	if full || took > t.pacing.lastFillTime.Load() {
+	if memtableFull || took > t.pacing.lastFillTime.Load() {
 		t.pacing.lastFillTime.Store(took)
 	}
 	t.pacing.rotatedAt = now
@@ -222,9 +222,9 @@ func (t *Tree) newestImmutable() *memTable {
 	return v.mems[1]
 }
 
-// answerRotations completes all pending rotation requests with err and with m, the memtable whose flush they must
+// completeRotationRequests completes all pending rotation requests with err and with m, the memtable whose flush they must
 // wait for.
-func (t *Tree) answerRotations(m *memTable, err error) {
+func (t *Tree) completeRotationRequests(m *memTable, err error) {
 	t.mu.Lock()
 	rotations := t.mu.rotations
 	t.mu.rotations = nil

@@ -73,7 +73,7 @@ func (d *tokenDistribution) sizeUpTo(token uint64) (bytes, records float64) {
 		for _, f := range r.tablesBetween(d.span.Lo, token) {
 			share := 1.0
 			if token < f.MaxToken {
-				share = f.shareUpTo(token)
+				share = f.fractionUpToToken(token)
 			}
 			bytes += share * float64(f.Bytes)
 			records += share * float64(f.Count)
@@ -108,9 +108,9 @@ func (d *tokenDistribution) quantile(q, tolerance float64) uint64 {
 	return rest.Lo
 }
 
-// cell returns the tokens of the i-th of n equal parts of the data. It reports false if that part lies
+// quantileSpan returns the tokens of the i-th of n equal parts of the data. It reports false if that part lies
 // within one large record, which belongs to a single cell.
-func (d *tokenDistribution) cell(i, n uint64) (base.Span, bool) {
+func (d *tokenDistribution) quantileSpan(i, n uint64) (base.Span, bool) {
 	width := 1 / float64(n)
 	tolerance := width / 64
 	span := base.Span{Lo: d.quantile(float64(i)*width, tolerance), Hi: d.span.Hi}
@@ -143,7 +143,7 @@ func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Spa
 	for i := range strata {
 		// Irrational steps spread successive samples evenly, and keep the strata out of step.
 		_, place := math.Modf(float64(n)*math.Phi + float64(i)*math.Sqrt2)
-		if span, ok := d.cell(i*cells+uint64(place*float64(cells)), strata*cells); ok {
+		if span, ok := d.quantileSpan(i*cells+uint64(place*float64(cells)), strata*cells); ok {
 			spans = append(spans, span)
 		}
 	}

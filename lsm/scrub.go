@@ -25,7 +25,7 @@ func (t *Tree) Scrub(ctx context.Context) error {
 }
 
 // scrub verifies the tables in the range given by left, and calls done with each table's number afterwards.
-func (t *Tree) scrub(ctx context.Context, left scrubProgress, done func(id uint64)) error {
+func (t *Tree) scrub(ctx context.Context, remaining scrubProgress, done func(id uint64)) error {
 	if !t.tryBlockClose() {
 		return ErrClosed
 	}
@@ -33,7 +33,7 @@ func (t *Tree) scrub(ctx context.Context, left scrubProgress, done func(id uint6
 	v := t.acquireVersion(0)
 	var ids []uint64
 	for f := range v.tables() {
-		if left.next <= f.ID && f.ID < left.end {
+		if remaining.next <= f.ID && f.ID < remaining.end {
 			ids = append(ids, f.ID)
 		}
 	}
@@ -114,26 +114,26 @@ func (t *Tree) paceScrub(ctx context.Context, n int, worked time.Duration) error
 
 // resumeScrub continues a background scrub from the given progress. It saves its progress periodically and when it
 // is interrupted.
-func (t *Tree) resumeScrub(left scrubProgress, stored bool) error {
-	saved := left
+func (t *Tree) resumeScrub(remaining scrubProgress, hasProgressFile bool) error {
+	saved := remaining
 	savedAt := t.elapsed()
 	save := func() {
-		if left != saved {
-			t.saveScrubProgress(left)
-			saved = left
+		if remaining != saved {
+			t.saveScrubProgress(remaining)
+			saved = remaining
 			savedAt = t.elapsed()
-			stored = true
+			hasProgressFile = true
 		}
 	}
-	err := t.scrub(context.Background(), left, func(id uint64) {
-		left.next = id + 1
+	err := t.scrub(context.Background(), remaining, func(id uint64) {
+		remaining.next = id + 1
 		if t.elapsed()-savedAt >= saveScrubEvery {
 			save()
 		}
 	})
 	if errors.Is(err, ErrClosed) || errors.Is(err, ErrExhausted) {
 		save()
-	} else if stored {
+	} else if hasProgressFile {
 		t.removeScrubProgress()
 	}
 	return err

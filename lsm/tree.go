@@ -100,26 +100,26 @@ type Tree struct {
 	logBlocked   atomic.Bool           // an asynchronous WAL is waiting for disk space
 	lastShortage atomic.Pointer[error] // the latest lack of space, descriptors or memory
 	stats        stats
-	ghost        ghostState
+	ghost        invariantState
 
 	mu struct {
 		sync.Mutex
-		rotations           []*rotationRequest      // pending Flush requests
-		refused             chan struct{}           // closed, and replaced, when a flush finds no space
-		manualCompactions   []*manualCompaction     // Compact calls in progress
-		busy                map[*run]bool           // runs that are being compacted or moved
-		bottoms             int                     // number of running bottom compactions
-		garbage             []sliceGarbage          // the latest estimate for each slice
-		expiries            []int64                 // times at which much sampled data expires; see Expired
-		groupGarbage        map[uint64]groupGarbage // keyed by the first token of each key group
-		dueGroups           []groupGarbage          // key groups scheduled for compaction
-		isDeadBehindHorizon []*tableFile
-		corrupt             []*tableFile      // tables waiting to be quarantined
-		unreadable          []unreadableTable // tables waiting to be reread after an I/O error
-		versions            int               // number of live versions and table pins
-		logDone             bool              // logLoop has ended
-		closed              bool
-		err                 error // the first failure, which made the tree read-only
+		rotations         []*rotationRequest         // pending Flush requests
+		refused           chan struct{}              // closed, and replaced, when a flush finds no space
+		manualCompactions []*manualCompaction        // Compact calls in progress
+		busy              map[*run]bool              // runs that are being compacted or moved
+		bottoms           int                        // number of running bottom compactions
+		garbage           []sliceGarbage             // the latest estimate for each slice
+		expiries          []int64                    // times at which much sampled data expires; see Expired
+		groupGarbage      map[uint64]keyGroupGarbage // keyed by the first token of each key group
+		dueGroups         []keyGroupGarbage          // key groups scheduled for compaction
+		unusedTables      []*tableFile
+		corrupt           []*tableFile      // tables waiting to be quarantined
+		unreadable        []unreadableTable // tables waiting to be reread after an I/O error
+		versions          int               // number of live versions and table pins
+		logDone           bool              // logLoop has ended
+		closed            bool
+		err               error // the first failure, which made the tree read-only
 	}
 	closeDone     chan struct{} // closed when Close has finished; closeErr is set before
 	closeErr      error
@@ -234,7 +234,7 @@ func (t *Tree) shutDown() error {
 	t.releaseResources(t.metadata.close()...)
 	err = errors.Join(err, t.recordLogEnd(), t.log.Shrink())
 	t.removeLeftovers()
-	return errors.Join(err, t.manifest.Close(), t.unlockCold(), t.lock.Close())
+	return errors.Join(err, t.manifest.Close(), t.unlockColdDir(), t.lock.Close())
 }
 
 // recordLogEnd records the end of the log in the manifest, so that the next Open detects
@@ -264,8 +264,8 @@ func (t *Tree) discardUnusedTables() error {
 	t.discardMu.Lock()
 	defer t.discardMu.Unlock()
 	t.mu.Lock()
-	dead := t.mu.isDeadBehindHorizon
-	t.mu.isDeadBehindHorizon = nil
+	dead := t.mu.unusedTables
+	t.mu.unusedTables = nil
 	t.mu.Unlock()
 	var errs []error
 	for _, f := range dead {

@@ -78,9 +78,9 @@ type tableFile struct {
 	manifest.Table
 	t *Tree
 
-	outline             atomic.Pointer[table.Outline]
+	topIndex            atomic.Pointer[table.Outline]
 	file, filter, index atomic.Pointer[tableResource]
-	outlineBytes        int64        // size charged for the outline; guarded by metadataCache.mu
+	topIndexBytes       int64        // size charged for the outline; guarded by metadataCache.mu
 	countedRank         evictionRank // rank under which the filter is accounted; guarded by metadataCache.mu
 	loading             atomic.Bool  // a goroutine is loading the filter or the index
 
@@ -91,8 +91,8 @@ type tableFile struct {
 	corrupt     atomic.Bool
 	unreadable  atomic.Bool // had an I/O error and is scheduled for a reread
 	quarantined atomic.Bool // removed from the manifest as corrupt; the file is kept
-	// strayLimit is the number of the last memtable whose WAL may hold copies of this table's records.
-	strayLimit uint64
+	// walCopiesUntil is the number of the last memtable whose WAL may hold copies of this table's records.
+	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
 	// purged is set if a compaction of the whole slice wrote the table when the GC horizon seemed to be past all of
@@ -227,7 +227,7 @@ func (t *Tree) freeVersionIfUnused(v *version) {
 // compactLoop to discard.
 func (t *Tree) dropRefAndQueueTables(dead []*tableFile) {
 	t.mu.Lock()
-	t.mu.isDeadBehindHorizon = append(t.mu.isDeadBehindHorizon, dead...)
+	t.mu.unusedTables = append(t.mu.unusedTables, dead...)
 	t.mu.versions--
 	last := t.mu.versions == 0
 	t.mu.Unlock()
@@ -421,7 +421,7 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 	t.mu.Unlock()
 	for i, s := range v.slices {
 		all[i] = make([]compaction.Run, len(s))
-		proven := t.sliceHorizon(i, s)
+		proven := t.sliceGCHorizon(i, s)
 		for j, r := range s {
 			c := compaction.Run{Level: r.level, Bytes: r.bytes}
 			for _, f := range r.files {
@@ -442,13 +442,13 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 	return all
 }
 
-// horizonSamples is the number of tokens at which sliceHorizon queries Options.Horizon.
+// horizonSamples is the number of tokens at which sliceGCHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceHorizon estimates the lowest GC horizon in a slice by sampling tokens. It ignores tokens without a horizon,
+// sliceGCHorizon estimates the lowest GC horizon in a slice by sampling tokens. It ignores tokens without a horizon,
 // which belong to other nodes. It returns the maximum dot if the picker should not treat runs above the horizon
 // separately, as on a nearly full volume.
-func (t *Tree) sliceHorizon(slice int, runs []*run) vclock.Dot {
+func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {
 		return low
@@ -466,24 +466,24 @@ func (t *Tree) sliceHorizon(slice int, runs []*run) vclock.Dot {
 // the GC horizon has passed the table. For a table that such a compaction wrote, it returns 0 until the horizon
 // passes f.firstUnpurged, so that the compaction is not repeated in vain.
 func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
-	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasHorizonPassed(f.firstUnpurged)) || f.mayHaveStrays() {
+	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveWALCopies() {
 		return 0
 	}
 	if t.o.Horizon == nil {
-		return f.weightedTombstones()
+		return f.sizeWeightedTombstoneCount()
 	}
-	h := t.tableHorizon(&f.Table)
+	h := t.tableGCHorizon(&f.Table)
 	if h.Less(f.MaxDot) {
 		return 0
 	}
-	n := f.weightedTombstones()
+	n := f.sizeWeightedTombstoneCount()
 	if f.Expiring > 0 && t.isExpiredEverywhere(f.MaxDeadline, h) {
 		n += f.Expiring
 	}
 	return min(n, f.Count)
 }
 
-// hasHorizonPassed reports whether the GC horizon has reached the record a.
-func (t *Tree) hasHorizonPassed(a unpurgedRecord) bool {
+// hasGCHorizonPassed reports whether the GC horizon has reached the record a.
+func (t *Tree) hasGCHorizonPassed(a unpurgedRecord) bool {
 	return !a.dot.IsZero() && !t.o.Horizon(a.token).Less(a.dot)
 }

@@ -49,9 +49,9 @@ func (t *Tree) Delete(key []byte) error {
 func (t *Tree) write(r Record) error {
 	w := t.waiters.Get().(*writeWaiter)
 	r.Token = base.Token(r.Key)
-	newer, err := t.writeAbove(0, &r, w)
+	newer, err := t.writeWithNewTimestamp(0, &r, w)
 	for err == nil && !newer.IsZero() && defences.Restamp {
-		newer, err = t.writeAbove(newer.Stamp, &r, w)
+		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
 			// The earlier attempt was stored and may be visible, since Newer can be a false positive.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
@@ -62,9 +62,9 @@ func (t *Tree) write(r Record) error {
 	return err
 }
 
-// writeAbove applies r with a new timestamp greater than above, and returns the resulting Record.Newer.
-func (t *Tree) writeAbove(above uint64, r *Record, w *writeWaiter) (newer vclock.Dot, err error) {
-	stamp, err := t.clock.Next(above)
+// writeWithNewTimestamp applies r with a new timestamp greater than above, and returns the resulting Record.Newer.
+func (t *Tree) writeWithNewTimestamp(minStamp uint64, r *Record, w *writeWaiter) (newer vclock.Dot, err error) {
+	stamp, err := t.clock.Next(minStamp)
 	if err != nil {
 		return vclock.Dot{}, fmt.Errorf("lsm: stamping a write: %w", err)
 	}
@@ -212,7 +212,7 @@ func (t *Tree) commitAsLeader() {
 	defer func() {
 		if !returned {
 			err := t.fail(errors.New("lsm: a writer panicked while it committed a group"))
-			t.completeRemaining(fmt.Errorf("%w: %w", ErrUncertain, err))
+			t.completeRemainingWrites(fmt.Errorf("%w: %w", ErrUncertain, err))
 		}
 		t.queue.EndLead(!t.severalWriters)
 	}()
@@ -266,18 +266,18 @@ func (t *Tree) validateRecord(r *Record) error {
 // Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
 // used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.
 func (v *version) findNewerDot(t *Tree, r *Record, inActive vclock.Dot) vclock.Dot {
-	inMemory := higherDot(inActive, v.newerInImmutable(r))
-	bound := v.newerBoundFromTables(t, r)
+	inMemory := higherDot(inActive, v.newerDotInImmutableMemtables(r))
+	bound := v.newerDotBoundFromTables(t, r)
 	rough := higherDot(inMemory, bound)
 	switch {
 	case !r.Exact || rough.IsZero():
-		return higherDot(rough, v.newerBoundFromDamage(r))
+		return higherDot(rough, v.maxNewerDotInDamagedRanges(r))
 	case r.Kind == Causal:
-		return v.supersedingDot(t, r, higherDot(rough, v.newerBoundFromDamage(r)))
+		return v.supersedingDot(t, r, higherDot(rough, v.maxNewerDotInDamagedRanges(r)))
 	case bound.IsZero():
-		return higherDot(inMemory, v.newerBoundFromDamage(r))
+		return higherDot(inMemory, v.maxNewerDotInDamagedRanges(r))
 	}
-	return higherDot(inMemory, v.newerInTables(t, r, higherDot(bound, v.newerBoundFromDamage(r))))
+	return higherDot(inMemory, v.newerDotInTables(t, r, higherDot(bound, v.maxNewerDotInDamagedRanges(r))))
 }
 
 func higherDot(a, b vclock.Dot) vclock.Dot {
@@ -295,7 +295,7 @@ func dotIfNewer(d vclock.Dot, r *Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-func (v *version) newerInImmutable(r *Record) (newer vclock.Dot) {
+func (v *version) newerDotInImmutableMemtables(r *Record) (newer vclock.Dot) {
 	for _, m := range v.mems[1:] {
 		if !m.mayHaveDotAbove(r.Max) {
 			continue
@@ -307,8 +307,8 @@ func (v *version) newerInImmutable(r *Record) (newer vclock.Dot) {
 	return newer
 }
 
-// newerBoundFromDamage returns the highest dot above r.Max that a damaged range may have held for r's key, or zero.
-func (v *version) newerBoundFromDamage(r *Record) (bound vclock.Dot) {
+// maxNewerDotInDamagedRanges returns the highest dot above r.Max that a damaged range may have held for r's key, or zero.
+func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
 		d := &v.damaged[i]
 		coversKey := d.Lo <= r.Token && r.Token <= d.Hi
@@ -319,9 +319,9 @@ func (v *version) newerBoundFromDamage(r *Record) (bound vclock.Dot) {
 	return bound
 }
 
-// newerBoundFromTables returns the highest dot of the first table that may hold a newer version of r's key, or
+// newerDotBoundFromTables returns the highest dot of the first table that may hold a newer version of r's key, or
 // zero. It does no I/O.
-func (v *version) newerBoundFromTables(t *Tree, r *Record) vclock.Dot {
+func (v *version) newerDotBoundFromTables(t *Tree, r *Record) vclock.Dot {
 	if worst.Bounds && (r.Token^r.Max.Stamp>>16)&1 == 1 && r.Token < FirstSystemToken {
 		return vclock.Dot{Stamp: r.Max.Stamp + 1, Actor: LocalActor}
 	}
@@ -344,9 +344,9 @@ func (v *version) newerBoundFromTables(t *Tree, r *Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// newerInTables searches the tables for a newer version of the plain record r and returns its dot, or zero. It
+// newerDotInTables searches the tables for a newer version of the plain record r and returns its dot, or zero. It
 // returns bound if a table cannot be read.
-func (v *version) newerInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
+func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
@@ -407,7 +407,7 @@ func (t *Tree) mayReadTables(batch []Record) bool {
 	}
 	defer t.releaseVersion(v, slot)
 	for i := range batch {
-		if r := &batch[i]; r.Exact && (r.Kind == Causal || !v.newerBoundFromTables(t, r).IsZero()) {
+		if r := &batch[i]; r.Exact && (r.Kind == Causal || !v.newerDotBoundFromTables(t, r).IsZero()) {
 			return true
 		}
 	}
