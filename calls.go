@@ -138,7 +138,8 @@ func ExpiresAt(t time.Time) PutOption {
 	if t.IsZero() {
 		return expiresOption(0)
 	}
-	return expiresOption(max(t.UnixMilli(), 1))
+	// The deadlines 0 and 1 are reserved: they mean no expiry and a delete.
+	return expiresOption(max(t.UnixMilli(), 2))
 }
 
 // Options for writes.

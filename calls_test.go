@@ -2,10 +2,13 @@ package kvstore
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"example.com/kvstore/internal/coord"
+	"example.com/kvstore/internal/paxos"
+	"example.com/kvstore/vclock"
 )
 
 // TestLevelNumbers: a Consistency becomes a coord.Level by conversion.
@@ -14,6 +17,12 @@ func TestLevelNumbers(t *testing.T) {
 		LocalOne: coord.LocalOne, LocalQuorum: coord.LocalQuorum, EachQuorum: coord.EachQuorum, AtLeast(2): coord.AtLeast + 2} {
 		require.EqualValues(t, l, c)
 	}
+}
+
+func TestExpiresAtTheUnixEpochIsNotADelete(t *testing.T) {
+	deadline := int64(ExpiresAt(time.Unix(0, 0)).(expiresOption))
+	require.NotZero(t, deadline)
+	require.False(t, paxos.Shown(vclock.Sibling{Deadline: deadline}).Tombstone)
 }
 
 // TestThrottleHearsAll: background work hears of every way in which clients write, and so can
