@@ -68,10 +68,10 @@ func (o *Op) definitelyReplaces(p *Op) bool {
 }
 
 // mayBeGoneBefore reports whether the key may have been deleted or expired between the Put o and the write next.
-func (o *Op) mayBeGoneBefore(writes []Op, next *Op) bool {
+func (o *Op) mayBeGoneBefore(writes []Op, nextWrite *Op) bool {
 	for i := range writes {
 		w := &writes[i]
-		if w != next && !next.ackedBefore(w) && !w.ackedBefore(o) && (w.Kind == Delete || w.MayBeExpired(next.End)) {
+		if w != nextWrite && !nextWrite.ackedBefore(w) && !w.ackedBefore(o) && (w.Kind == Delete || w.MayBeExpired(nextWrite.End)) {
 			return true
 		}
 	}

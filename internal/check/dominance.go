@@ -76,14 +76,14 @@ func (e *observedVersions) max() vclock.Dot {
 
 // checkMonotonic checks that versions never go backwards among the calls in ops for which counts returns true. all
 // must contain every call of the key.
-func checkMonotonic(rule string, all, ops []Op, counts func(*Op) bool) []Violation {
+func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []Violation {
 	type event struct {
 		i   int
 		end bool
 	}
 	var events []event
 	for i := range ops {
-		if ops[i].Outcome == Applied && counts(&ops[i]) {
+		if ops[i].Outcome == Applied && isChecked(&ops[i]) {
 			events = append(events, event{i, false}, event{i, true})
 		}
 	}
@@ -120,7 +120,7 @@ func checkMonotonic(rule string, all, ops []Op, counts func(*Op) bool) []Violati
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.coveredBy(seen) && !purgeExplainsMiss(all, o) && !o.mayShowTouchedSibling(all)
+			broken = !required.coveredBy(seen) && !purgeExplainsMiss(allOps, o) && !o.mayShowTouchedSibling(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:

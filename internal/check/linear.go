@@ -120,15 +120,15 @@ func newSearch(ops []Op) *linearizationSearch {
 }
 
 // run reports whether the remaining calls can be ordered after the write last. last is nil before the first write.
-func (s *linearizationSearch) run(last *Op) bool {
-	taken := s.applyMatchingReads(last)
+func (s *linearizationSearch) run(lastWrite *Op) bool {
+	taken := s.applyMatchingReads(lastWrite)
 	if s.remaining == 0 {
 		return true
 	}
 	next := s.candidates()
-	s.recordProgress(next, last)
-	mayOverwrite := last == nil || last.Kind == Delete || s.pendingReads[string(last.Value)] == 0 || s.pendingPuts[string(last.Value)] > 0
-	if state := s.stateKey(last); !s.deadEnds[state] && mayOverwrite {
+	s.recordProgress(next, lastWrite)
+	mayOverwrite := lastWrite == nil || lastWrite.Kind == Delete || s.pendingReads[string(lastWrite.Value)] == 0 || s.pendingPuts[string(lastWrite.Value)] > 0
+	if state := s.stateKey(lastWrite); !s.deadEnds[state] && mayOverwrite {
 		s.deadEnds[state] = true
 		deleted := false
 		for _, i := range next {
@@ -152,11 +152,11 @@ func (s *linearizationSearch) run(last *Op) bool {
 }
 
 // applyMatchingReads applies every read that can directly follow the write last, and returns their indexes.
-func (s *linearizationSearch) applyMatchingReads(last *Op) (taken []int) {
+func (s *linearizationSearch) applyMatchingReads(lastWrite *Op) (taken []int) {
 	for {
 		before := len(taken)
 		for _, i := range s.candidates() {
-			if o := &s.ops[i]; o.Kind == Get && o.matchesWrite(last) {
+			if o := &s.ops[i]; o.Kind == Get && o.matchesWrite(lastWrite) {
 				s.apply(i)
 				taken = append(taken, i)
 			}
@@ -168,14 +168,14 @@ func (s *linearizationSearch) applyMatchingReads(last *Op) (taken []int) {
 }
 
 // matchesWrite reports whether the result of the Get o is consistent with last being the most recent write.
-func (o *Op) matchesWrite(last *Op) bool {
-	if last == nil || last.Kind == Delete {
+func (o *Op) matchesWrite(lastWrite *Op) bool {
+	if lastWrite == nil || lastWrite.Kind == Delete {
 		return !o.Found
 	}
 	if !o.Found {
-		return last.MayBeExpired(o.End)
+		return lastWrite.MayBeExpired(o.End)
 	}
-	return bytes.Equal(o.Value, last.Value)
+	return bytes.Equal(o.Value, lastWrite.Value)
 }
 
 // candidates returns the indexes of the calls that may take effect next.

@@ -146,18 +146,18 @@ func checkSet(changes []Change, s crdt.State) string {
 
 // definitelyCameLast reports whether an acknowledged change that matches last began after the end of every possibly
 // applied change that matches others.
-func definitelyCameLast(changes []Change, last, others func(*Change) bool) bool {
+func definitelyCameLast(changes []Change, isCandidate, isCompeting func(*Change) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)
 	for i := range changes {
 		switch c := &changes[i]; {
 		case c.Outcome == NotApplied:
-		case last(c) && c.Outcome == Applied:
+		case isCandidate(c) && c.Outcome == Applied:
 			began = max(began, c.Start)
-		case others(c) && c.Outcome == Unknown:
+		case isCompeting(c) && c.Outcome == Unknown:
 			// A change of unknown outcome may take effect at any later time.
 			return false
-		case others(c):
+		case isCompeting(c):
 			ended = max(ended, c.End)
 		}
 	}

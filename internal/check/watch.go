@@ -42,7 +42,7 @@ type WatchEvent struct {
 //
 // The history must contain all writes of the watched keys, and those must be plain or conditional. The cost is
 // proportional to the number of events times the number of operations.
-func Watched(history []Op, steps []WatchEvent) (found []Violation) {
+func Watched(history []Op, events []WatchEvent) (found []Violation) {
 	byKey := map[string]*watchedKey{}
 	for _, o := range history {
 		if byKey[o.Key] == nil {
@@ -54,7 +54,7 @@ func Watched(history []Op, steps []WatchEvent) (found []Violation) {
 	}
 	keys := slices.Sorted(maps.Keys(byKey))
 	var began time.Duration
-	for _, s := range steps {
+	for _, s := range events {
 		report := func(key, why string) {
 			if why != "" {
 				found = append(found, Violation{"K11", Op{Key: key}, fmt.Sprintf("at %v a watch %s", s.At, why)})
@@ -136,7 +136,7 @@ func (k *watchedKey) checkGone(at time.Duration) string {
 
 // checkFreshness checks that the state reported by time at reflects all calls that ended before asOf. It returns a
 // description of the violation, or "".
-func (k *watchedKey) checkFreshness(asOf, at time.Duration) string {
+func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
 	// newest is the Put that started last.
 	var newest *Op
 	for _, o := range k.ops {
@@ -155,23 +155,23 @@ func (k *watchedKey) checkFreshness(asOf, at time.Duration) string {
 	switch p := k.put; {
 	case k.live && p.TTL > 0 && p.Outcome == Applied && p.End+p.TTL+p.Skew < asOf:
 		return fmt.Sprintf("has %q as of %v, which had expired", p.Value, asOf)
-	case !k.live && newest != nil && !k.mayHaveBeenAbsent(newest, at):
+	case !k.live && newest != nil && !k.mayHaveBeenAbsent(newest, eventTime):
 		return fmt.Sprintf("has nothing as of %v, in spite of %v", asOf, newest)
 	}
 	return ""
 }
 
 // mayHaveBeenAbsent reports whether the key may have had no value at some time between a put and at.
-func (k *watchedKey) mayHaveBeenAbsent(put *Op, at time.Duration) bool {
+func (k *watchedKey) mayHaveBeenAbsent(put *Op, eventTime time.Duration) bool {
 	return slices.ContainsFunc(k.ops, func(o *Op) bool {
-		if o.Kind == Get || o.Start > at || precedes(o, put) {
+		if o.Kind == Get || o.Start > eventTime || precedes(o, put) {
 			return false
 		}
 		expires := o.Start + o.TTL - o.Skew - time.Millisecond
 		renews := func(next *Op) bool {
 			return next.Kind == Put && next.Outcome == Applied && precedes(o, next) && next.End < expires
 		}
-		return o.Kind == Delete || (o.TTL > 0 && expires <= at && !slices.ContainsFunc(k.ops, renews))
+		return o.Kind == Delete || (o.TTL > 0 && expires <= eventTime && !slices.ContainsFunc(k.ops, renews))
 	})
 }
 

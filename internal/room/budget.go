@@ -82,16 +82,16 @@ func (b *Budget) Free(n int64) {
 }
 
 // reserveIfNoWaiters is like reserveIfFits, but fails rather than overtake a waiting goroutine.
-func (b *Budget) reserveIfNoWaiters(n, own int64) bool {
-	return b.waiting.Load() == 0 && b.reserveIfFits(n, own)
+func (b *Budget) reserveIfNoWaiters(n, alreadyHeld int64) bool {
+	return b.waiting.Load() == 0 && b.reserveIfFits(n, alreadyHeld)
 }
 
 // reserveIfFits reserves n more bytes for a caller that already holds own bytes. It succeeds if they fit within the
 // limit or no other claim holds any memory.
-func (b *Budget) reserveIfFits(n, own int64) bool {
+func (b *Budget) reserveIfFits(n, alreadyHeld int64) bool {
 	for {
 		claimed := b.claimed.Load()
-		if claimed > own && claimed+b.unclaimed.Load()+n > b.limit {
+		if claimed > alreadyHeld && claimed+b.unclaimed.Load()+n > b.limit {
 			return false
 		}
 		if b.claimed.CompareAndSwap(claimed, claimed+n) {

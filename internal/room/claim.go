@@ -87,10 +87,10 @@ func (c *Claim) Take(n int) bool {
 
 // Cover ensures that the n bytes read since Release are charged to the claim, and reports whether they fit. Use it
 // after reading from a store that may not charge claims itself.
-func (c *Claim) Cover(n int) bool {
+func (c *Claim) Cover(bytesRead int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ok := c.growLocked(max(c.mu.used, int64(n)))
+	ok := c.growLocked(max(c.mu.used, int64(bytesRead)))
 	c.mu.wouldHaveWaited = c.mu.wouldHaveWaited || (!ok && c.mu.noWait)
 	return ok
 }
@@ -147,20 +147,20 @@ func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
 }
 
 // Keep ends a read and adjusts the reservation to the n bytes that remain in use.
-func (c *Claim) Keep(n int) {
+func (c *Claim) Keep(bytesInUse int) {
 	if c == nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	held := int64(n)
+	held := int64(bytesInUse)
 	if held <= FreeBytes {
 		held = 0
 	}
 	if held != c.mu.held {
 		c.budget.Free(c.mu.held - held)
 	}
-	c.mu.used = int64(n)
+	c.mu.used = int64(bytesInUse)
 	c.mu.held = held
 	c.mu.granted = false
 	c.mu.wouldHaveWaited = false

@@ -86,8 +86,8 @@ func authorizeWatch(caller *access.Caller, filter wire.Filter) error {
 	return caller.Check("watch", access.Read, filter.Key)
 }
 
-// concealConflict removes the current item from a conflict error if the caller may not read the key.
-func (c *call) concealConflict(err error) {
+// redactConflict removes the current item from a conflict error if the caller may not read the key.
+func (c *call) redactConflict(err error) {
 	if conflict, ok := errors.AsType[*wire.Conflict](err); ok && !c.conn.caller.Sees(c.q.Key) {
 		conflict.Item = wire.Item{}
 	}

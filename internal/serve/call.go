@@ -106,7 +106,7 @@ func (c *call) execute() wire.Reply {
 	if c.q.Op == wire.Get && p.Err == nil {
 		c.conn.noteValueSize(p.Item.Size())
 	}
-	c.concealConflict(p.Err)
+	c.redactConflict(p.Err)
 	return p
 }
 

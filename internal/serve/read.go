@@ -17,8 +17,8 @@ const (
 	maxReadBytes = 128 << 20
 	// maxReadBytesPerConn limits the memory reserved for the reads of one connection.
 	maxReadBytesPerConn = 32 << 20
-	// windowBytes limits the memory reserved for one read call.
-	windowBytes = 8 << 20
+	// maxBytesPerRead limits the memory reserved for one read call.
+	maxBytesPerRead = 8 << 20
 	// initialSizeEstimate is the value size that is assumed for a new connection.
 	initialSizeEstimate = 1 << 20
 	// minSizeEstimate is the lower limit of a connection's value size estimate.
@@ -90,9 +90,9 @@ func (c *call) releaseReadMemory() {
 
 func (c *call) estimatedReadBytes() int64 {
 	if c.q.Op == wire.Scan {
-		return windowBytes
+		return maxBytesPerRead
 	}
-	return min(int64(max(len(c.q.Entries), 1))*c.conn.sizeEstimate.Load(), windowBytes)
+	return min(int64(max(len(c.q.Entries), 1))*c.conn.sizeEstimate.Load(), maxBytesPerRead)
 }
 
 // noteValueSize updates the connection's size estimate with the largest value that a read returned.

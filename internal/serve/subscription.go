@@ -15,9 +15,9 @@ import (
 const (
 	// maxWatches is the maximum number of watches on one connection.
 	maxWatches = 1 << 17
-	// maxNewsBytes limits the total size of the items in one Listen reply, so that watches do not delay other calls
+	// maxUpdateBytes limits the total size of the items in one Listen reply, so that watches do not delay other calls
 	// on the connection. The last item may exceed it.
-	maxNewsBytes = 512 << 10
+	maxUpdateBytes = 512 << 10
 	// subscriptionIdleTimeout is how long a client's watches are kept while the client sends no Listen request.
 	subscriptionIdleTimeout = 30 * time.Second
 )
@@ -55,9 +55,9 @@ type servedWatch struct {
 	filter  wire.Filter
 	watcher *watch.Watcher // nil if the watch was refused
 	refusal error
-	// wantsNews is set while the client is waiting for this watch's next update.
-	wantsNews bool
-	woken     bool // guarded by the subscription's mu
+	// wantsUpdate is set while the client is waiting for this watch's next update.
+	wantsUpdate bool
+	woken       bool // guarded by the subscription's mu
 	// news is the update that is being sent, possibly over several replies.
 	news watch.News[watch.Read]
 	// changes holds the keys of that update that have not been sent yet.
@@ -142,7 +142,7 @@ func (s *subscription) serve(first *call) {
 		if s.listener == nil {
 			continue
 		}
-		if body := s.encodePendingNews(); body != nil || due {
+		if body := s.encodePendingUpdates(); body != nil || due {
 			s.listener.reply(wire.Reply{Body: body})
 			s.listener = nil
 			timer.Reset(subscriptionIdleTimeout)
@@ -175,7 +175,7 @@ func (s *subscription) handleCall(c *call) bool {
 		case step.End:
 			s.removeWatch(w)
 		default:
-			w.wantsNews = true
+			w.wantsUpdate = true
 			s.wake(w)
 		}
 	}
@@ -184,7 +184,7 @@ func (s *subscription) handleCall(c *call) bool {
 }
 
 func (s *subscription) beginWatch(step wire.Step) {
-	w := &servedWatch{id: step.Watch, filter: step.Filter, wantsNews: true, refusal: authorizeWatch(s.caller, step.Filter)}
+	w := &servedWatch{id: step.Watch, filter: step.Filter, wantsUpdate: true, refusal: authorizeWatch(s.caller, step.Filter)}
 	if w.refusal == nil && len(s.watches) >= maxWatches {
 		w.refusal = errTooManyWatches
 	}
@@ -213,7 +213,7 @@ func (s *subscription) reauthorizeWatches() {
 
 func (s *subscription) removeWatch(w *servedWatch) {
 	delete(s.watches, w.id)
-	w.wantsNews = false
+	w.wantsUpdate = false
 	if w.watcher != nil {
 		w.watcher.Close()
 	}
@@ -243,16 +243,16 @@ func (s *subscription) popWokenWatch() (w *servedWatch) {
 	return w
 }
 
-// encodePendingNews encodes as many of the watch updates that the client is waiting for as fit into one reply.
-func (s *subscription) encodePendingNews() (body []byte) {
-	for len(body) < maxNewsBytes {
+// encodePendingUpdates encodes as many of the watch updates that the client is waiting for as fit into one reply.
+func (s *subscription) encodePendingUpdates() (body []byte) {
+	for len(body) < maxUpdateBytes {
 		w := s.popWokenWatch()
 		if w == nil {
 			break
 		}
-		if n, ok := s.pollWatch(w, maxNewsBytes-len(body)); ok {
+		if n, ok := s.pollWatch(w, maxUpdateBytes-len(body)); ok {
 			body = n.Append(body, s.listener.q.Reader)
-			w.wantsNews = false
+			w.wantsUpdate = false
 		}
 	}
 	return body
@@ -263,13 +263,13 @@ func (s *subscription) encodePendingNews() (body []byte) {
 func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.News, ok bool) {
 	n.Watch = w.id
 	n.Err = w.refusal
-	ok = w.wantsNews
+	ok = w.wantsUpdate
 	if ok && n.Err == nil && len(w.changes) == 0 {
 		w.news, w.changes, ok, n.Err = w.watcher.Poll()
 		n.Err = s.caller.Conceal(n.Err)
 	}
 	if n.Err != nil || !ok {
-		return n, ok || (w.wantsNews && n.Err != nil)
+		return n, ok || (w.wantsUpdate && n.Err != nil)
 	}
 	n.States = make([]wire.State, 0, min(len(w.changes), wire.UsualStates))
 	for bytesLeft > 0 && len(w.changes) > 0 {

@@ -70,14 +70,14 @@ type Teller[T any] struct {
 	inOrder tokenOrderedList[deliveredKey]
 	// others holds the delivered keys that are not in inOrder.
 	others map[string]*deliveredKey
-	// dead counts the keys in inOrder that no longer have a value.
-	dead int
+	// deadKeys counts the keys in inOrder that no longer have a value.
+	deadKeys int
 	// snapshots counts the full snapshots that were compared with the delivered keys.
 	snapshots uint32
 	// sum is the cursor as a number: the hashes of all delivered states, added to the field empty.
 	sum uint64
-	// empty is the value of sum when no key has been delivered. It is a hash of the filter.
-	empty uint64
+	// emptySum is the value of sum when no key has been delivered. It is a hash of the filter.
+	emptySum uint64
 	// resumeCursor is the cursor that the consumer started from. The first full snapshot clears it.
 	resumeCursor string
 }
@@ -99,13 +99,13 @@ func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; pass the cursor of an event, or none", cursor)
 	}
 	empty := run.Mix(ring.Token(filter.Key))
-	return &Teller[T]{others: map[string]*deliveredKey{}, sum: empty, empty: empty, resumeCursor: cursor}, nil
+	return &Teller[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
 // KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. A full snapshot can
 // then only add keys, so it may be passed in parts like ordinary changes.
 func (t *Teller[T]) Blank() bool {
-	return t.resumeCursor == "" && len(t.inOrder.items) == t.dead && len(t.others) == 0
+	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }
 
 func (t *Teller[T]) cursor() string {
@@ -170,8 +170,8 @@ func (t *Teller[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 	}
 	t.inOrder = tokenOrderedList[deliveredKey]{}
 	t.others = map[string]*deliveredKey{}
-	t.dead = 0
-	t.sum = t.empty
+	t.deadKeys = 0
+	t.sum = t.emptySum
 	return false
 }
 
@@ -200,7 +200,7 @@ func (t *Teller[T]) applyState(s *State[T]) Kind {
 		return 0
 	case s.Hash != 0:
 		if before == 0 {
-			t.dead--
+			t.deadKeys--
 		}
 		return Stored
 	case inOrder:
@@ -225,10 +225,10 @@ func (t *Teller[T]) add(k deliveredKey) {
 // noteDeadKey records that a key in inOrder has lost its value. Such keys are removed once they make up more than
 // half of the list.
 func (t *Teller[T]) noteDeadKey() {
-	t.dead++
-	if t.dead > len(t.inOrder.items)/2 {
+	t.deadKeys++
+	if t.deadKeys > len(t.inOrder.items)/2 {
 		t.inOrder.deleteFunc(func(k deliveredKey) bool { return k.hash == 0 })
-		t.dead = 0
+		t.deadKeys = 0
 	}
 }
 

@@ -188,7 +188,7 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		// A node with a faster clock may have seen the value expire slightly earlier, and a watcher that started
 		// after that must not receive the value. Backdate the change by the possible clock skew.
 		lead := h.life.MaxClockOffset
-		if f.asOf >= f.awaited {
+		if f.asOf >= f.newestWatcherStart {
 			// No watcher is waiting to start. Limit the backdating, which would otherwise make a feed with frequent
 			// expiries stale.
 			lead = min(lead, tick)

@@ -65,8 +65,8 @@ type feed struct {
 	// asOf is the time up to which the feed is proven to reflect all acknowledged writes. It is 0 before the first
 	// proof.
 	asOf instant
-	// awaited is the start time of the newest watcher. It is reset to 0 after asOf has reached it.
-	awaited instant
+	// newestWatcherStart is the start time of the newest watcher. It is reset to 0 after asOf has reached it.
+	newestWatcherStart instant
 
 	// awaitingLoad is set until enough owners have confirmed the filter for the initial load to start. No owner is
 	// scanned before then.
@@ -76,14 +76,14 @@ type feed struct {
 	lastForgetAt instant
 
 	// dirty holds the entries with reported writes that no read has returned yet.
-	dirty  map[*entry]*unreadWrites
-	unread []*entry
-	// unreadTaken is closed when a batch is taken from unread. It is nil unless a listing is waiting for reads to
+	dirty     map[*entry]*unreadWrites
+	readQueue []*entry
+	// readQueueAdvanced is closed when a batch is taken from unread. It is nil unless a listing is waiting for reads to
 	// catch up.
-	unreadTaken      chan struct{}
-	reading          bool
-	readingAllOwners bool
-	readErr          error // error from the most recent batch of reads
+	readQueueAdvanced chan struct{}
+	reading           bool
+	readingAllOwners  bool
+	readErr           error // error from the most recent batch of reads
 }
 
 // findOrAddFeedLocked returns the feed for a filter and level, creating it if necessary.
@@ -123,7 +123,7 @@ func (f *feed) endLocked(err error) {
 	f.entries = entrySet{}
 	f.log = nil
 	f.dirty = nil
-	f.unread = nil
+	f.readQueue = nil
 	f.resumeListingsLocked()
 	f.wakeWatchersLocked()
 }
@@ -256,7 +256,7 @@ func (f *feed) tickLocked(now instant) {
 	}
 	f.advanceAsOfLocked()
 	for _, w := range f.watchers {
-		if w.hasNewsLocked(now) {
+		if w.hasUpdateLocked(now) {
 			w.wake()
 		}
 		quiet = quiet && w.begun && !w.heartbeat && !w.stale

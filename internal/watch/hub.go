@@ -66,8 +66,8 @@ type Hub struct {
 		// serial is the last serial number assigned to a feed, link or listing.
 		serial uint64
 		bytes  int64
-		// busyAt is when any listing on this node last made progress.
-		busyAt instant
+		// lastProgressAt is when any listing on this node last made progress.
+		lastProgressAt instant
 	}
 }
 
@@ -153,7 +153,7 @@ func (h *Hub) followEpochLocked() {
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {
 		return
 	}
-	if h.mu.view != nil && keepsOwnersSince(v.Place, h.mu.view.Number) {
+	if h.mu.view != nil && ownersUnchangedSince(v.Place, h.mu.view.Number) {
 		h.mu.view = v
 		return
 	}
@@ -170,9 +170,9 @@ func (h *Hub) followEpochLocked() {
 	}
 }
 
-// keepsOwnersSince reports whether no partition has changed owners or started to move between the given epoch and
+// ownersUnchangedSince reports whether no partition has changed owners or started to move between the given epoch and
 // the epoch of place. For example, epochs that add a standby or let a member restart change no owners.
-func keepsOwnersSince(place *store.Place, epoch uint64) bool {
+func ownersUnchangedSince(place *store.Place, epoch uint64) bool {
 	changed := place.Ring.Select(func(p int) bool { return place.Ring.Changed(p) > epoch })
 	return epoch <= place.Number && place.Self >= 0 && place.Move == nil && changed.Len() == 0
 }

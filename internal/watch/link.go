@@ -42,11 +42,11 @@ type link struct {
 	reportedUpTo instant
 	// unsupported is set if the owner runs an old version without wire.OpLink.
 	unsupported bool
-	// lateAt is when an initial load last timed out waiting for a page from this owner.
-	lateAt instant
-	// busyAt is when a listing of this owner last made progress.
-	busyAt  instant
-	failure error
+	// pageTimedOutAt is when an initial load last timed out waiting for a page from this owner.
+	pageTimedOutAt instant
+	// lastProgressAt is when a listing of this owner last made progress.
+	lastProgressAt instant
+	failure        error
 
 	// small and large queue the feeds that are waiting to scan this owner. Only feeds that are known to be small
 	// use the first queue.

@@ -51,13 +51,13 @@ type feedSource struct {
 	listedAt      instant
 	nextListingAt instant
 	failure       error // error from the last listing
-	// busyAt is when a listing last received a page or waited for reads to catch up.
-	busyAt instant
+	// lastProgressAt is when a listing last received a page or waited for reads to catch up.
+	lastProgressAt instant
 	// expectedBytes is the feed size that the running listing forecasts, or 0.
 	expectedBytes int64
-	// queueBusyAt shows whether the queue in which this source waits is advancing. It points to link.busyAt for a
-	// queued listing, to the hub's busyAt for a queued initial load, and is otherwise nil.
-	queueBusyAt *instant
+	// queueProgressAt shows whether the queue in which this source waits is advancing. It points to link.lastProgressAt for a
+	// queued listing, to the hub's lastProgressAt for a queued initial load, and is otherwise nil.
+	queueProgressAt *instant
 	// interrupted is the failed listing that should be resumed, or nil.
 	interrupted *listing
 }
@@ -100,17 +100,17 @@ func (s *feedSource) reportedUpTo() instant {
 // have.
 func (s *feedSource) isMakingProgress(now instant) bool {
 	recent := func(at instant) bool { return now-at <= StaleAfter }
-	waits := s.queueBusyAt != nil && recent(*s.queueBusyAt) && recent(s.link.reportedUpTo)
-	return s.failure == nil && (recent(s.busyAt) || waits)
+	waits := s.queueProgressAt != nil && recent(*s.queueProgressAt) && recent(s.link.reportedUpTo)
+	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
 // markDequeuedLocked records that the source's listing has left its queue. If the queue was advancing, the listing
 // gets the full StaleAfter to fetch its first page.
 func (s *feedSource) markDequeuedLocked(now instant) {
 	if s.isMakingProgress(now) {
-		s.busyAt = now
+		s.lastProgressAt = now
 	}
-	s.queueBusyAt = nil
+	s.queueProgressAt = nil
 }
 
 func (s *feedSource) listIfDueLocked(now instant) {
@@ -122,7 +122,7 @@ func (s *feedSource) listIfDueLocked(now instant) {
 		return
 	}
 	s.listing = true
-	s.queueBusyAt = &l.busyAt
+	s.queueProgressAt = &l.lastProgressAt
 	if s.feed.asOf > 0 && s.feed.bytes <= smallFeedBytes {
 		l.enqueueLocked(&l.small, s, maxSmallListers)
 	} else {
@@ -274,17 +274,17 @@ func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
 	for h := f.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
-			s.busyAt = now
-			s.link.busyAt = now
+			s.lastProgressAt = now
+			s.link.lastProgressAt = now
 		}
-		h.mu.busyAt = now
-		if int64(len(f.unread)) <= min(maxReadKeys, h.maxBytes/unreadMemoryDivisor/entryBytes) || f.ended != nil || h.life.Stopped() {
+		h.mu.lastProgressAt = now
+		if int64(len(f.readQueue)) <= min(maxReadKeys, h.maxBytes/unreadMemoryDivisor/entryBytes) || f.ended != nil || h.life.Stopped() {
 			return now
 		}
-		if f.unreadTaken == nil {
-			f.unreadTaken = make(chan struct{})
+		if f.readQueueAdvanced == nil {
+			f.readQueueAdvanced = make(chan struct{})
 		}
-		taken := f.unreadTaken
+		taken := f.readQueueAdvanced
 		h.mu.Unlock()
 		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // The loop rechecks after any error.
 		h.mu.Lock()
@@ -292,9 +292,9 @@ func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
 }
 
 func (f *feed) resumeListingsLocked() {
-	if f.unreadTaken != nil {
-		close(f.unreadTaken)
-		f.unreadTaken = nil
+	if f.readQueueAdvanced != nil {
+		close(f.readQueueAdvanced)
+		f.readQueueAdvanced = nil
 	}
 }
 
@@ -368,9 +368,9 @@ func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now i
 // rereadMissingLocked schedules reads of the live or queued keys that the listing with the given serial number did
 // not return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). The held function
 // reports whether the listed owners store a key's partition.
-func (f *feed) rereadMissingLocked(serial uint64, since, now instant, held func(key string) bool) {
+func (f *feed) rereadMissingLocked(serial uint64, since, now instant, ownersStoreKey func(key string) bool) {
 	for _, e := range f.entries.all() {
-		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && held(e.key) {
+		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {
 			f.markDirtyLocked(e, nil, since, now)
 		}
 	}

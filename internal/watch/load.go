@@ -61,9 +61,9 @@ func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.clust
 // maybeStartLoadLocked starts the initial load once a read quorum has confirmed the filter. The first owners to
 // confirm are the nearest. The load is skipped if latest, the link that answered last, goes to an owner that does
 // not support links.
-func (f *feed) maybeStartLoadLocked(latest *link) {
+func (f *feed) maybeStartLoadLocked(answeredLink *link) {
 	confirmed := func(s *feedSource) bool { return s.confirmed }
-	if latest.unsupported {
+	if answeredLink.unsupported {
 		f.awaitingLoad = false
 		return
 	}
@@ -83,7 +83,7 @@ func (f *feed) maybeStartLoadLocked(latest *link) {
 		s := &f.sources[i]
 		s.listing = true
 		if s.confirmed {
-			s.queueBusyAt = &f.hub.mu.busyAt
+			s.queueProgressAt = &f.hub.mu.lastProgressAt
 			l.members = append(l.members, s)
 			l.links = append(l.links, s.link.id)
 		}
@@ -166,7 +166,7 @@ func (l *initialLoad) shouldAbandon() bool {
 	h := l.feed.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	late := func(s *feedSource) bool { return h.now() < s.link.lateAt+lateOwnerPenalty }
+	late := func(s *feedSource) bool { return h.now() < s.link.pageTimedOutAt+lateOwnerPenalty }
 	return l.feed.ended != nil || slices.ContainsFunc(l.members, late)
 }
 
@@ -174,7 +174,7 @@ func (l *initialLoad) noteLateOwner(s *feedSource) {
 	h := l.feed.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s.link.lateAt = h.now()
+	s.link.pageTimedOutAt = h.now()
 }
 
 func (l *initialLoad) membersHolding(p int) []*feedSource {
@@ -268,7 +268,7 @@ func (l *initialLoad) addToForecast(pages []owner.Listed, reached uint64, now ti
 
 // applyPages adds the records in the holders' pages to the feed. The at argument is when the pages were requested.
 // It fails if the feed has ended or the owners have changed.
-func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, at clockReadings) error {
+func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, requestedAt clockReadings) error {
 	f := l.feed
 	h := l.feed.hub
 	h.mu.Lock()
@@ -284,9 +284,9 @@ func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, at
 		}
 		key := string(first.Key)
 		e := f.entries.find(key)
-		adopts := agreed && e == nil && f.lastForgetAt < at.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
+		adopts := agreed && e == nil && f.lastForgetAt < requestedAt.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
-			e = f.addAgreedRecordLocked(key, first.Record, at.time)
+			e = f.addAgreedRecordLocked(key, first.Record, requestedAt.time)
 			e.reportedAt = now
 		}
 		having := 0
@@ -386,8 +386,8 @@ func newSizeForecast(prefix string, lo, hi uint64) sizeForecast {
 
 // addPage adds the live keys of a page that ends at the token reached. Unless the watch covers a single group, keys
 // in groups are ignored, because they are not spread evenly over the token range.
-func (c *sizeForecast) addPage(records []replica.KeyRecord, reached uint64, now time.Time) {
-	c.reached = reached
+func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
+	c.reached = endToken
 	stamp := vclock.NewStamp(now)
 	for i := range records {
 		r := &records[i]

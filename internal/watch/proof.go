@@ -145,13 +145,13 @@ func (f *feed) advanceAsOfLocked() {
 	f.asOf = max(f.asOf, proven)
 }
 
-// requestProofLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as soon as
+// pollOwnersForNewWatcherLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as soon as
 // possible.
-func (f *feed) requestProofLocked(start instant) {
-	if f.awaited == 0 {
+func (f *feed) pollOwnersForNewWatcherLocked(start instant) {
+	if f.newestWatcherStart == 0 {
 		f.hub.mu.awaited = append(f.hub.mu.awaited, f)
 	}
-	f.awaited = start
+	f.newestWatcherStart = start
 	f.quietUntil = 0
 	for i := range f.sources {
 		f.sources[i].link.pollNowLocked()
@@ -162,7 +162,7 @@ func (f *feed) requestProofLocked(start instant) {
 // they need not wait for the next tick.
 func (f *feed) wakeStartingWatchersLocked() {
 	before := f.asOf
-	if f.ended != nil || before >= f.awaited {
+	if f.ended != nil || before >= f.newestWatcherStart {
 		return
 	}
 	f.advanceAsOfLocked()
@@ -177,10 +177,10 @@ func (f *feed) wakeStartingWatchersLocked() {
 func (h *Hub) wakeStartingWatchersLocked() {
 	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *feed) bool {
 		f.wakeStartingWatchersLocked()
-		if f.ended != nil || f.asOf >= f.awaited {
-			f.awaited = 0
+		if f.ended != nil || f.asOf >= f.newestWatcherStart {
+			f.newestWatcherStart = 0
 		}
-		return f.awaited == 0
+		return f.newestWatcherStart == 0
 	})
 }
 

@@ -100,7 +100,7 @@ func (f *feed) markDirtyLocked(e *entry, history *vclock.History, since, now ins
 func (f *feed) queueReadLocked(e *entry) {
 	if !e.queued {
 		e.queued = true
-		f.unread = append(f.unread, e)
+		f.readQueue = append(f.readQueue, e)
 	}
 	if !f.reading {
 		f.reading = f.hub.startTask(f.readQueuedKeys)
@@ -113,7 +113,7 @@ func (f *feed) readQueuedKeys() {
 	h := f.hub
 	for more := true; more && h.reading.LockBefore(h.life.Context(), run.Forever) == nil; {
 		h.mu.Lock()
-		b := newReadBatch(f.takeUnreadLocked())
+		b := newReadBatch(f.takeReadBatchLocked())
 		h.mu.Unlock()
 		// Evaluate expiry at the time before the read. A value whose deadline passes during the read may have been
 		// renewed without the read seeing it.
@@ -141,10 +141,10 @@ func (f *feed) readQueuedKeys() {
 			f.announceChangesLocked(h.now())
 		}
 		f.wakeStartingWatchersLocked()
-		more = len(f.unread) > 0
+		more = len(f.readQueue) > 0
 		if !more {
 			f.reading = false
-			f.unread = nil
+			f.readQueue = nil
 		}
 		h.mu.Unlock()
 	}
@@ -164,14 +164,14 @@ func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 	return run.Earlier(written, h.cluster.AgreedTime())
 }
 
-// takeUnreadLocked removes the next batch of entries from the read queue and returns it.
-func (f *feed) takeUnreadLocked() (batch []*entry) {
+// takeReadBatchLocked removes the next batch of entries from the read queue and returns it.
+func (f *feed) takeReadBatchLocked() (batch []*entry) {
 	n := 0
-	for size := 0; n < min(len(f.unread), maxReadKeys) && size < maxReadBytes; n++ {
-		size += int(f.unread[n].weight)
+	for size := 0; n < min(len(f.readQueue), maxReadKeys) && size < maxReadBytes; n++ {
+		size += int(f.readQueue[n].weight)
 	}
-	batch = f.unread[:n:n]
-	f.unread = f.unread[n:]
+	batch = f.readQueue[:n:n]
+	f.readQueue = f.readQueue[n:]
 	f.resumeListingsLocked()
 	return batch
 }
@@ -277,15 +277,15 @@ func expiredAt(old *State[Read], r Read) int64 {
 // finishReadLocked marks e as clean if the read that started at began covers all reported writes. Otherwise e stays
 // dirty and is read at every tick, because a write that the read missed may still be acknowledged without any
 // further report from a reachable owner (rule: watch-cover).
-func (f *feed) finishReadLocked(e *entry, began instant, reportedMeanwhile bool) {
+func (f *feed) finishReadLocked(e *entry, readStart instant, reportedMeanwhile bool) {
 	e.queued = false
-	e.readAt = began
+	e.readAt = readStart
 	if f.ended != nil {
 		return
 	}
 	// g is not nil: only dirty entries are read, and only this function marks them clean.
 	g := f.dirty[e]
-	g.since = max(g.since, began)
+	g.since = max(g.since, readStart)
 	g.mustRead = g.mustRead && reportedMeanwhile
 	switch {
 	case !g.mustRead && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):

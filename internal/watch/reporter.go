@@ -220,7 +220,7 @@ func (o *reporter) serveLink(l *servedLink) {
 		asked, p, next := l.takeDueReply(now)
 		// Check for ownership changes and data loss after collecting the reports, so that the check covers the
 		// whole period that the reply accounts for.
-		if place := o.store.Place(); place.Number != l.generation.Epoch && keepsOwnersSince(place, l.generation.Epoch) {
+		if place := o.store.Place(); place.Number != l.generation.Epoch && ownersUnchangedSince(place, l.generation.Epoch) {
 			l.generation.Epoch = place.Number
 		}
 		mustDrop := (o.store.CheckGeneration(l.generation) != nil && defences.WatchEpoch) || !next.After(now)

@@ -49,7 +49,7 @@ func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake 
 	f := h.findOrAddFeedLocked(feedKey{filter, level}, now)
 	w := &Watcher{feed: f, wake: wake, heartbeat: heartbeat, start: now, notifiedAt: now}
 	f.watchers = append(f.watchers, w)
-	f.requestProofLocked(now)
+	f.pollOwnersForNewWatcherLocked(now)
 	return w
 }
 
@@ -87,7 +87,7 @@ func (c Changes) All(yield func(*State[Read]) bool) {
 // Poll returns the next update without waiting. ok is false if there is none. n.States iterates over changes. An
 // empty update means that the initial load is still running. Poll returns an error if the feed has ended.
 func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
-	changes, ok, err = w.takeNews(&n)
+	changes, ok, err = w.takeUpdate(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {
 		slices.SortFunc(changes, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
 	}
@@ -114,9 +114,9 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], erro
 	return News[Read]{}, errs.Closed
 }
 
-// takeNews fills in n except for States, and returns the changed entries. It does both under one lock, so that
+// takeUpdate fills in n except for States, and returns the changed entries. It does both under one lock, so that
 // CaughtUp is never delivered before the changes that it covers.
-func (w *Watcher) takeNews(n *News[Read]) (entries []*entry, ok bool, err error) {
+func (w *Watcher) takeUpdate(n *News[Read]) (entries []*entry, ok bool, err error) {
 	f := w.feed
 	h := w.feed.hub
 	h.mu.Lock()
@@ -193,7 +193,7 @@ func (w *Watcher) isCaughtUpDueLocked(now instant) bool {
 	return w.stale || (w.heartbeat && now-w.notifiedAt >= minHeartbeatInterval)
 }
 
-func (w *Watcher) hasNewsLocked(now instant) bool {
+func (w *Watcher) hasUpdateLocked(now instant) bool {
 	return w.isCaughtUpDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 

@@ -307,24 +307,24 @@ func (it *Item) append(b []byte) []byte {
 }
 
 // readItem decodes into it, which must point to a zero Item.
-func (r *decoder) readItem(it *Item, maxSiblings int) {
+func (r *decoder) readItem(item *Item, maxSiblings int) {
 	var sameAsFirstSibling bool
-	r.readFlags(&it.Found, &sameAsFirstSibling, &it.Conflicted)
-	it.Key = r.readString()
-	r.readVersion(&it.Version)
-	it.Modified = int64(r.readNumber())
-	it.Expires = int64(r.readNumber())
+	r.readFlags(&item.Found, &sameAsFirstSibling, &item.Conflicted)
+	item.Key = r.readString()
+	r.readVersion(&item.Version)
+	item.Modified = int64(r.readNumber())
+	item.Expires = int64(r.readNumber())
 	for n := r.readCount(maxSiblings); n > 0 && r.err == nil; n-- {
-		it.Siblings = append(it.Siblings, Item{})
-		r.readItem(&it.Siblings[len(it.Siblings)-1], 0)
+		item.Siblings = append(item.Siblings, Item{})
+		r.readItem(&item.Siblings[len(item.Siblings)-1], 0)
 	}
 	switch {
 	case !sameAsFirstSibling:
-		it.Value = r.readBytes()
-	case it.Siblings == nil:
+		item.Value = r.readBytes()
+	case item.Siblings == nil:
 		r.fail()
 	default:
-		it.Value = bytes.Clone(it.Siblings[0].Value)
+		item.Value = bytes.Clone(item.Siblings[0].Value)
 	}
 }
 

@@ -47,7 +47,7 @@ const OnlyPrune = "prune "
 const (
 	traitReads = 1 << iota
 	traitWrites
-	traitConverses
+	traitMultiStep
 )
 
 var operations = [256]struct {
@@ -73,18 +73,18 @@ var operations = [256]struct {
 	Write:  {"write", access.Write, traitWrites},
 	Apply:  {"apply", access.Write, traitWrites},
 	Mutate: {"mutate", access.Write, traitWrites},
-	Update: {"update", access.ReadWrite, traitWrites | traitConverses},
+	Update: {"update", access.ReadWrite, traitWrites | traitMultiStep},
 
-	Change:            {"change", access.Admin, traitConverses},
-	AbortChange:       {"abort change", access.Admin, traitConverses},
-	Remove:            {"remove", access.Admin, traitConverses},
-	Leave:             {"leave", access.Admin, traitConverses},
-	Repair:            {"repair", access.Admin, traitConverses},
-	Checkpoint:        {"checkpoint", access.Admin, traitConverses},
-	Backup:            {"backup", access.Admin, traitConverses},
-	BackupIncremental: {"incremental backup", access.Admin, traitConverses},
-	Recover:           {"recover", access.Admin, traitConverses},
-	Upgrade:           {"upgrade", access.Admin, traitConverses},
+	Change:            {"change", access.Admin, traitMultiStep},
+	AbortChange:       {"abort change", access.Admin, traitMultiStep},
+	Remove:            {"remove", access.Admin, traitMultiStep},
+	Leave:             {"leave", access.Admin, traitMultiStep},
+	Repair:            {"repair", access.Admin, traitMultiStep},
+	Checkpoint:        {"checkpoint", access.Admin, traitMultiStep},
+	Backup:            {"backup", access.Admin, traitMultiStep},
+	BackupIncremental: {"incremental backup", access.Admin, traitMultiStep},
+	Recover:           {"recover", access.Admin, traitMultiStep},
+	Upgrade:           {"upgrade", access.Admin, traitMultiStep},
 }
 
 // String returns the operation's name for the audit log, or "" if op is unknown.
@@ -109,7 +109,7 @@ func (op Op) Reads() bool { return operations[op].traits&traitReads != 0 }
 func (op Op) Writes() bool { return operations[op].traits&traitWrites != 0 }
 
 // IsMultiStep reports whether op starts a multi-step call, which Next continues and Stop ends.
-func (op Op) Converses() bool { return operations[op].traits&traitConverses != 0 }
+func (op Op) Converses() bool { return operations[op].traits&traitMultiStep != 0 }
 
 const (
 	// Heartbeat is the longest that a node waits before it answers an AwaitLayout, a Listen or a step of an admin

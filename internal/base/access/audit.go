@@ -38,12 +38,12 @@ func (j *Judge) Refusals() (all, omitted uint64) {
 }
 
 // TurnedAway logs that a caller's credentials were missing or wrong.
-func (j *Judge) TurnedAway(from Origin, operation string, why error) {
-	j.audit.logRefusal(from, "(unknown)", operation, why)
+func (j *Judge) TurnedAway(from Origin, operation string, authErr error) {
+	j.audit.logRefusal(from, "(unknown)", operation, authErr)
 }
 
 // Administers logs the start of an administrative operation. The returned function logs the result.
-func (c *Caller) Administers(operation string, arguments ...string) (ended func(error)) {
+func (c *Caller) Administers(operation string, arguments ...string) (logResult func(error)) {
 	name := cmp.Or(c.rights(), &rights{name: "(revoked)"}).name
 	log := c.judge.audit.log.With(auditAttrs(c.from, name, operation)...)
 	log.Info("kvstore: audit: administration begins", "arguments", arguments)

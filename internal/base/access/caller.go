@@ -276,11 +276,11 @@ func (e redactedError) Unwrap() error { return e.error }
 // Blur returns the token at which to resume a scan that has read the tokens between from and to. The token to may
 // be the hash of a hidden key, and a short key can be recovered from its hash. Unless the caller may read all keys,
 // Blur therefore rounds it down by less than 1/16 of the scanned range. The scan reads that part again.
-func (c *Caller) Blur(from, to uint64) uint64 {
-	if to <= from || c.SeesAll() {
-		return to
+func (c *Caller) Blur(startToken, endToken uint64) uint64 {
+	if endToken <= startToken || c.SeesAll() {
+		return endToken
 	}
-	return to &^ (1<<bits.Len64((to-from)/32) - 1)
+	return endToken &^ (1<<bits.Len64((endToken-startToken)/32) - 1)
 }
 
 type observerKey struct{}

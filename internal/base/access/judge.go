@@ -60,10 +60,10 @@ func (j *Judge) Set(grants []Grant) error {
 
 // RefuseChange records why new grants were rejected, until the next successful Set. Any client can read the reason,
 // so it must not quote a token.
-func (j *Judge) RefuseChange(why error) {
+func (j *Judge) RefuseChange(invalidGrantsErr error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.mu.refusal = why
+	j.mu.refusal = invalidGrantsErr
 }
 
 // RefusedChange returns why the last change of the grants was rejected, or "" if it was not.

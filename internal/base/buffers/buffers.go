@@ -18,7 +18,7 @@ const (
 
 // Bound returns the size in bytes to use for a buffer. It scales full down if the process has less than 1 GiB of
 // memory.
-func Bound(full int64) int64 { return scaleToMemory(full, memoryLimit()) }
+func Bound(fullSizeBytes int64) int64 { return scaleToMemory(fullSizeBytes, memoryLimit()) }
 
 func scaleToMemory(full, memory int64) int64 {
 	return max(full*min(memory, fullSizeMemory)/fullSizeMemory, full/maxShrinkFactor)

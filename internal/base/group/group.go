@@ -182,8 +182,8 @@ const (
 // steeringWord returns the last 8 bytes that make a key hash to the value to, given that it hashes to from when
 // those bytes are zero. xxHash64 scrambles the last word, which maps zero to zero, and XORs the result into its
 // state.
-func steeringWord(from, to uint64) uint64 {
-	scrambled := unfinalizeHash(from) ^ unfinalizeHash(to)
+func steeringWord(unsteeredHash, wantedHash uint64) uint64 {
+	scrambled := unfinalizeHash(unsteeredHash) ^ unfinalizeHash(wantedHash)
 	return bits.RotateLeft64(scrambled*inverse1, -31) * inverse2
 }
 

@@ -54,7 +54,7 @@ func newResolver() *net.Resolver {
 
 // queryUntilAnswered starts ask every resendInterval and returns the first answer, including "no such host". It
 // ignores a timeout while another query is in flight. The remaining queries are canceled when it returns.
-func queryUntilAnswered[T any](ctx context.Context, ask func(context.Context) (T, error)) (T, error) {
+func queryUntilAnswered[T any](ctx context.Context, query func(context.Context) (T, error)) (T, error) {
 	type answer struct {
 		found T
 		err   error
@@ -70,7 +70,7 @@ func queryUntilAnswered[T any](ctx context.Context, ask func(context.Context) (T
 			asked++
 			waiting++
 			go func() {
-				found, err := ask(ctx)
+				found, err := query(ctx)
 				answers <- answer{found, err}
 			}()
 		}

@@ -103,11 +103,11 @@ func (g recoveringHandler) WithGroup(name string) slog.Handler {
 }
 
 // derive calls with and wraps the resulting handler. If with panics, derive returns g.
-func (g recoveringHandler) derive(with func() slog.Handler) (h slog.Handler) {
+func (g recoveringHandler) derive(newHandler func() slog.Handler) (h slog.Handler) {
 	defer func() {
 		if recover() != nil {
 			h = g
 		}
 	}()
-	return recoveringHandler{with()}
+	return recoveringHandler{newHandler()}
 }

@@ -6,12 +6,12 @@ import (
 )
 
 const (
-	// lastStep is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
+	// maxBackoffLevel is the highest backoff level, which multiplies the timeout by 64. With a base timeout of 10 s, that
 	// is enough to send the largest record at 100 kbit/s.
-	lastStep Step = 6
-	// A request lowers the backoff level if it takes at most 1/quickStepDivisor of its timeout. At the lower level,
+	maxBackoffLevel Step = 6
+	// A request lowers the backoff level if it takes at most 1/fastRequestDivisor of its timeout. At the lower level,
 	// with twice the size and half the timeout, it would still need only half of its time.
-	quickStepDivisor = 8
+	fastRequestDivisor = 8
 )
 
 // An Allowance adapts the size and timeout of a transfer's requests to a slow link. After a timeout, a request is
@@ -30,15 +30,17 @@ type Step int32
 func (a *Allowance) Next() Step { return Step(a.step.Load()) }
 
 // After returns the backoff level for retrying a request that timed out at the given level. The result is at least
-// one level higher, up to lastStep, even if other requests have lowered the shared level meanwhile.
-func (a *Allowance) After(timedOut Step) Step { return max(min(timedOut+1, lastStep), a.Next()) }
+// one level higher, up to maxBackoffLevel, even if other requests have lowered the shared level meanwhile.
+func (a *Allowance) After(timedOutLevel Step) Step {
+	return max(min(timedOutLevel+1, maxBackoffLevel), a.Next())
+}
 
 // TimedOut records that a request at level s timed out. Concurrent requests at the same level raise the backoff
 // level only once.
-func (a *Allowance) TimedOut(s Step) {
+func (a *Allowance) TimedOut(backoffLevel Step) {
 	for {
 		present := a.Next()
-		raised := a.step.CompareAndSwap(int32(present), int32(max(present, min(s+1, lastStep))))
+		raised := a.step.CompareAndSwap(int32(present), int32(max(present, min(backoffLevel+1, maxBackoffLevel))))
 		if raised {
 			return
 		}
@@ -48,13 +50,13 @@ func (a *Allowance) TimedOut(s Step) {
 // Answered records that a request at level s made progress, and lowers the backoff level if the request was fast.
 // baseTimeout is the timeout at level 0.
 func (a *Allowance) Answered(s Step, took, baseTimeout time.Duration) {
-	if s > 0 && took <= s.Time(baseTimeout)/quickStepDivisor {
+	if s > 0 && took <= s.Time(baseTimeout)/fastRequestDivisor {
 		a.step.CompareAndSwap(int32(s), int32(s-1))
 	}
 }
 
 // IsLast reports whether s is the highest backoff level.
-func (s Step) IsLast() bool { return s == lastStep }
+func (s Step) IsLast() bool { return s == maxBackoffLevel }
 
 // Time returns the timeout at level s, given the timeout at level 0.
 func (s Step) Time(baseTimeout time.Duration) time.Duration { return baseTimeout << s }

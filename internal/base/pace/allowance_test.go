@@ -53,6 +53,6 @@ func TestStepNarrowsTheWindowBeforeTheMessage(t *testing.T) {
 		window, size := Step(step).Shape(4, 100, 30)
 		require.Equal(t, want, [2]int{window, size}, "step %d", step)
 	}
-	_, size := lastStep.Shape(1, 10, 30)
+	_, size := maxBackoffLevel.Shape(1, 10, 30)
 	require.Equal(t, 10, size, "a message never grows")
 }

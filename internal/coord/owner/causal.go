@@ -12,10 +12,10 @@ import (
 // a value that the record replaced. Comparing dots therefore cannot show that a causal write is safe. Instead, the
 // owner inspects its local record after storing the write (rule: missed-ballot).
 
-// answerCausal replies to a stored causal write with the key's resulting local record. The record is omitted if it
+// replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted if it
 // equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already
 // stored.
-func (o *Owner) answerCausal(r cluster.Request, sent replica.KeyRecord) {
+func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
 			r.Answer(replica.Uncertain)

@@ -27,10 +27,10 @@ type Listed struct {
 
 // List is like ScanPage, but also checks whether a Paxos ballot contests any of the records, as a read would.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
-	return o.listInto(new(Memory), q, deadline)
+	return o.scanPageForWatchInto(new(Memory), q, deadline)
 }
 
-func (o *Owner) listInto(m *Memory, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
+func (o *Owner) scanPageForWatchInto(m *Memory, q *replica.ScanRequest, deadline time.Time) (Listed, error) {
 	forgetCount := o.store.Ballots.Drops()
 	p, err := o.Page(m, q, Form{}, deadline)
 	var c store.LocalRecord
@@ -49,7 +49,7 @@ func (o *Owner) listInto(m *Memory, q *replica.ScanRequest, deadline time.Time) 
 // the records are contested.
 func (o *Owner) encodeScanReply(m *Memory, op replica.Op, q *replica.ScanRequest, opts Form, deadline time.Time) error {
 	if op == OpList {
-		p, err := o.listInto(m, q, deadline)
+		p, err := o.scanPageForWatchInto(m, q, deadline)
 		m.Message = p.Append(m.Message)
 		return err
 	}

@@ -45,10 +45,10 @@ func (o *Owner) Start() {
 
 // repeatWhileNeeded waits for signal, and then calls work once per interval until needed returns false. It repeats
 // this until the node stops.
-func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, needed func() bool, work func()) {
+func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, isNeeded func() bool, work func()) {
 	for !o.life.Stopped() {
 		_, _ = run.Wait(o.life.Context(), run.Forever, signal)
-		for needed() && o.life.Pause(interval+o.store.Self.Jitter()) {
+		for isNeeded() && o.life.Pause(interval+o.store.Self.Jitter()) {
 			work()
 		}
 	}
@@ -247,9 +247,9 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteAfterReread decides this node's Paxos vote for a proposed record that reread has handled. It returns
+// voteOnLateProposal decides this node's Paxos vote for a proposed record that reread has handled. It returns
 // errs.Superseded unless that record is now the local record and is uncontested.
-func (o *Owner) voteAfterReread(sent replica.KeyRecord) error {
+func (o *Owner) voteOnLateProposal(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {
 		return errs.Superseded

@@ -12,10 +12,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// reread handles a record that contains a write at or below this node's closed timestamp. That write may since have
+// verifyLateWrite handles a record that contains a write at or below this node's closed timestamp. That write may since have
 // been deleted and its tombstone purged, so storing it unchecked could resurrect it. Instead, reread consults the
 // other owners' current records. It succeeds if the local record then reflects every write in the incoming record.
-func (o *Owner) reread(w *store.Write, deadline time.Time) error {
+func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
 	late := w.Records[0]
@@ -59,7 +59,7 @@ func (o *Owner) reread(w *store.Write, deadline time.Time) error {
 // no owner is left. It asks the next owner after each answer, or after cluster.HedgeAfter without an answer. ok is
 // true if an owner returned a valid answer, or if there was no owner to ask.
 func (o *Owner) readFromOtherOwners(
-	v *cluster.View, key []byte, suffices func(replica.Record) bool, deadline time.Time,
+	v *cluster.View, key []byte, isEnough func(replica.Record) bool, deadline time.Time,
 ) (rec replica.Record, ok bool) {
 	others := slices.DeleteFunc(v.Targets(nil, v.Partition(key)), func(t cluster.Target) bool { return t.Local() || t.Down || t.Incoming })
 	answers := make(chan cluster.Answer, len(others))
@@ -86,7 +86,7 @@ func (o *Owner) readFromOtherOwners(
 		}
 		rec = joined
 		ok = true
-		if suffices(rec) {
+		if isEnough(rec) {
 			break
 		}
 	}
@@ -110,9 +110,9 @@ func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Recor
 
 // confirmsClosedWrites reports whether the record known contains or supersedes every sibling of rec that is at or
 // below the closed timestamp.
-func confirmsClosedWrites(known, rec replica.Record, closed uint64) bool {
-	have, err1 := known.Set()
+func confirmsClosedWrites(ownersRecord, rec replica.Record, closedTimestamp uint64) bool {
+	have, err1 := ownersRecord.Set()
 	set, err2 := rec.Set()
-	return known.Found() && err1 == nil && err2 == nil &&
-		!slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Stamp <= closed && !have.Contains(s.Dot) })
+	return ownersRecord.Found() && err1 == nil && err2 == nil &&
+		!slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Stamp <= closedTimestamp && !have.Contains(s.Dot) })
 }

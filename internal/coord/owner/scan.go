@@ -24,9 +24,9 @@ const (
 	// shortPageValues is the number of live values in a short page: 100 items, plus one that shows whether more
 	// follow.
 	shortPageValues = 101
-	// maxUnabridgedBytes limits the total size of a page's values before Abridge truncates them, because read
+	// maxUntruncatedBytes limits the total size of a page's values before Abridge truncates them, because read
 	// repair may have to read and write the full values.
-	maxUnabridgedBytes = 16 * PageBytes
+	maxUntruncatedBytes = 16 * PageBytes
 	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
 	// block.
 	clockCheckBytes = 2 << 10
@@ -86,7 +86,7 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time
 	// skippedKey is a buffer for the last key that was filtered out.
 	var skippedKey []byte
 	maxSize := opts.Bytes()
-	maxWholeSize := opts.scaleLimit(maxUnabridgedBytes)
+	maxWholeSize := opts.scaleLimit(maxUntruncatedBytes)
 	pastStartKey := len(q.After) == 0
 	began := run.Now()
 	// Stop halfway to the deadline, so that at least a partial page arrives in time.

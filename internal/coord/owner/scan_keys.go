@@ -67,7 +67,7 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 		return r
 	}
 	if !r.Causal {
-		r.Value = abridgedValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value}, d == States)
+		r.Value = truncatedValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value}, d == States)
 		return r
 	}
 	set, err := r.Set()
@@ -78,15 +78,15 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 	// they already include, and whether the siblings can be merged.
 	keepStates := d == States || len(set.Siblings) > 1
 	for i, s := range set.Siblings {
-		set.Siblings[i].Value = abridgedValue(s, keepStates)
+		set.Siblings[i].Value = truncatedValue(s, keepStates)
 	}
 	r.Value = vclock.AppendSet(nil, set)
 	return r
 }
 
-// abridgedValue truncates the value of s to one byte. It keeps the header of a strong write, which contains the
+// truncatedValue truncates the value of s to one byte. It keeps the header of a strong write, which contains the
 // version.
-func abridgedValue(s vclock.Sibling, keepStates bool) []byte {
+func truncatedValue(s vclock.Sibling, keepStates bool) []byte {
 	shown := paxos.Shown(s).Value
 	if len(shown) == 0 || (keepStates && crdt.Encoded(shown)) {
 		return s.Value

@@ -74,9 +74,9 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 		}
 	}
 	if verdict == store.Reread {
-		err := o.reread(w, deadline)
+		err := o.verifyLateWrite(w, deadline)
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
-			err = o.voteAfterReread(w.Records[0])
+			err = o.voteOnLateProposal(w.Records[0])
 		}
 		w.End(errs.Status(err))
 	}
@@ -132,7 +132,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		w.Source = replica.WrittenBack
 	}
 	if r.Op == replica.OpCausal {
-		w.Detach() // answerCausal needs the record later.
+		w.Detach() // replyToCausalWrite needs the record later.
 	}
 	o.Write(&w.Write, r.Deadline)
 }
@@ -140,7 +140,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 func (w *remoteWrite) sendReply(error) {
 	switch o, a := w.owner, &w.Answers[0]; {
 	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
-		o.answerCausal(w.request, w.Records[0])
+		o.replyToCausalWrite(w.request, w.Records[0])
 	case w.Stored > 0, !a.Dot.IsZero():
 		p := o.store.HeadAt(w.request.Arrived, a.Status)
 		p.Dot = a.Dot

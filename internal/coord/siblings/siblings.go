@@ -25,8 +25,8 @@ const (
 // It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
 // drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
 // the sibling limits, Replace also drops every sibling that is deleted or expired at the time now.
-func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowest time.Time) (vclock.Set, vclock.Version, error) {
-	set = withoutExpired(set, slowest)
+func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slowestClock time.Time) (vclock.Set, vclock.Version, error) {
+	set = withoutExpired(set, slowestClock)
 	next, version := paxos.Replace(set, seen, value)
 	if checkSiblingLimits(next) == nil || !defences.SiblingLimit {
 		return next, version, nil
@@ -147,13 +147,13 @@ func Expired(s vclock.Sibling, now time.Time) bool {
 
 // LosesSiblingBetween reports whether set has several live values at the time from, and fewer at the later time to
 // because some have expired.
-func ThinsOut(set vclock.Set, from, to time.Time) bool {
-	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, from) && Expired(s, to) }
+func ThinsOut(set vclock.Set, start, end time.Time) bool {
+	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, start) && Expired(s, end) }
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
 		return false
 	}
-	before := len(Alive(set, from))
-	return before > 1 && len(Alive(set, to)) < before
+	before := len(Alive(set, start))
+	return before > 1 && len(Alive(set, end)) < before
 }
 
 // LastDeadline returns the latest deadline among values, which is also the deadline of their merged value. It

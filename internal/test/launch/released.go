@@ -27,16 +27,16 @@ func BuildReleased(t testing.TB, source, version string, files ...string) (progr
 
 // Build compiles the program in the directory source as a separate module, against the kvstore source in the
 // directory store. It returns the binary's path. args lists build flags followed by file names.
-func Build(t testing.TB, source, store string, args ...string) (program string) {
+func Build(t testing.TB, programDir, kvstoreDir string, args ...string) (program string) {
 	t.Helper()
-	store, err := filepath.Abs(store)
+	kvstoreDir, err := filepath.Abs(kvstoreDir)
 	require.NoError(t, err)
 	at := t.TempDir()
-	require.NoError(t, os.CopyFS(at, os.DirFS(source)))
-	sums, err := os.ReadFile(filepath.Join(store, "go.sum"))
+	require.NoError(t, os.CopyFS(at, os.DirFS(programDir)))
+	sums, err := os.ReadFile(filepath.Join(kvstoreDir, "go.sum"))
 	require.NoError(t, err)
-	name := filepath.Base(source)
-	module := fmt.Sprintf("module %s\n\ngo 1.26.0\n\nrequire example.com/kvstore v0.0.0\n\nreplace example.com/kvstore => %q\n", name, store)
+	name := filepath.Base(programDir)
+	module := fmt.Sprintf("module %s\n\ngo 1.26.0\n\nrequire example.com/kvstore v0.0.0\n\nreplace example.com/kvstore => %q\n", name, kvstoreDir)
 	for file, content := range map[string][]byte{"go.sum": sums, "go.mod": []byte(module)} {
 		require.NoError(t, os.WriteFile(filepath.Join(at, file), content, 0o600))
 	}

@@ -96,8 +96,8 @@ func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, ch
 	return found, failed.Load()
 }
 
-// switchOff disables a safety rule for the whole process. It implements the -without flag.
-func switchOff(rule string) error {
+// disableRuleGlobally disables a safety rule for the whole process. It implements the -without flag.
+func disableRuleGlobally(rule string) error {
 	if defences.Switch(rule) == nil {
 		return errors.New("rules can be switched off only with -tags=invariants")
 	}

@@ -111,7 +111,7 @@ func (w *Crowd) Leave() {
 
 // CausalCrowdEvery starts n clients that read and write a few keys causally, with a mean pause
 // between their calls. If plain is set they make plain puts too.
-func CausalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration) (leave func()) {
+func CausalCrowdEvery(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime time.Duration) (stop func()) {
 	var clients sync.WaitGroup
 	over := make(chan struct{})
 	for client := range n {
@@ -123,7 +123,7 @@ func CausalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration)
 				select {
 				case <-over:
 					return
-				case <-time.After(time.Duration(rng.ExpFloat64() * float64(think))):
+				case <-time.After(time.Duration(rng.ExpFloat64() * float64(thinkTime))):
 				}
 				node := c.Node(rng.IntN(len(c.Nodes())))
 				key := fmt.Sprint("key", rng.IntN(4))
@@ -148,7 +148,7 @@ func CausalCrowdEvery(c *kvtest.Cluster, n int, plain bool, think time.Duration)
 					if err == nil {
 						versions[key] = it.Version
 					}
-				case plain:
+				case withPlainPuts:
 					if v, err := node.Put(ctx, key, value); err == nil {
 						versions[key] = v
 					}

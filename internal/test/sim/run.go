@@ -25,7 +25,7 @@ func Main(m *testing.M) {
 	if err := flag.Set("test.parallel", "12"); err != nil {
 		panic(err)
 	}
-	flag.Func("without", "switch this `rule` of package defences off", switchOff)
+	flag.Func("without", "switch this `rule` of package defences off", disableRuleGlobally)
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		printSummary()
 		os.Exit(code)
@@ -59,7 +59,7 @@ type Scenario func(t *testing.T, seed uint64, set func(*kvstore.Options)) []chec
 
 // Play runs scene on a simulated cluster and returns the violations that it found.
 func Play(
-	t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options), scene func(c *kvtest.Cluster) []check.Violation,
+	t *testing.T, seed uint64, o kvtest.Options, setOptions func(*kvstore.Options), scenario func(c *kvtest.Cluster) []check.Violation,
 ) (found []check.Violation) {
 	each := o.Configure
 	o.Configure = func(i int, o *kvstore.Options) {
@@ -67,20 +67,20 @@ func Play(
 		if each != nil {
 			each(i, o)
 		}
-		if set != nil {
-			set(o)
+		if setOptions != nil {
+			setOptions(o)
 		}
 	}
-	Run(t, seed, &o, func(c *kvtest.Cluster) { found = scene(c) })
+	Run(t, seed, &o, func(c *kvtest.Cluster) { found = scenario(c) })
 	return found
 }
 
 // Also returns a function that modifies options with more and then with set, which may be nil.
-func Also(set, more func(*kvstore.Options)) func(*kvstore.Options) {
+func Also(override, defaults func(*kvstore.Options)) func(*kvstore.Options) {
 	return func(o *kvstore.Options) {
-		more(o)
-		if set != nil {
-			set(o)
+		defaults(o)
+		if override != nil {
+			override(o)
 		}
 	}
 }

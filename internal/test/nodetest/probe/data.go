@@ -56,12 +56,12 @@ func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 
 // Fill writes n values of size bytes directly into the node's engine, with timestamps a minute before now. change
 // may alter each timestamp, or return 0 to skip that key.
-func Fill(db *kvstore.DB, now time.Time, n, size int, change func(i int, stamp uint64) uint64) error {
-	defer forgetSums(db)
+func Fill(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i int, stamp uint64) uint64) error {
+	defer invalidateChecksums(db)
 	stamp := vclock.NewStamp(now.Add(-time.Minute)) - uint64(n)
 	var batch []lsm.Record
 	for i := range n {
-		stamp := change(i, stamp+uint64(i))
+		stamp := adjustStamp(i, stamp+uint64(i))
 		if stamp > 0 {
 			key := fmt.Appendf(nil, "key-%012d", i)
 			dot := vclock.Dot{Stamp: stamp, Actor: 1}
@@ -84,9 +84,9 @@ func Take(db *kvstore.DB, key string, value []byte, stamp uint64) error {
 	return Store(db).TakeAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
 }
 
-// forgetSums marks the node's partition checksums as unknown, as a restart does. The checksums do not include
+// invalidateChecksums marks the node's partition checksums as unknown, as a restart does. The checksums do not include
 // records written directly to the engine, so they could wrongly prove two replicas equal.
-func forgetSums(db *kvstore.DB) {
+func invalidateChecksums(db *kvstore.DB) {
 	sums := &Store(db).Sums
 	mu := field[sync.Mutex](sums, "mu", "Mutex")
 	mu.Lock()
@@ -155,7 +155,7 @@ func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 // FillNoise is like Fill, but writes incompressible values with timestamps just before now. Every node gets the
 // same values.
 func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
-	defer forgetSums(db)
+	defer invalidateChecksums(db)
 	noise := rand.NewChaCha8([32]byte{})
 	for i := range n {
 		key := fmt.Appendf(nil, "key-%012d", i)

@@ -173,8 +173,8 @@ func KeepHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 
 // KeepCounted asks the node to keep a sloppy-quorum hint for member, timestamped ahead into the future. It returns
 // the node's response.
-func KeepCounted(db *kvstore.DB, key string, member uint64, ahead time.Duration) replica.Status {
-	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampIn(ahead), Actor: 1}, Value: []byte("v")}
+func KeepCounted(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampIn(clockOffset), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
 	(*field[*hints.Hints](db, "hints")).KeepSloppy(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
 		[]uint64{member}, func(s replica.Status) { kept <- s })

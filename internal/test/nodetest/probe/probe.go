@@ -88,12 +88,12 @@ func Ceiling(db *kvstore.DB) uint64 {
 }
 
 // Reached returns the highest timestamp of the second node that the first node has recorded.
-func Reached(at, of *kvstore.DB) (reached uint64) {
-	mu := field[sync.Mutex](Cluster(at), "clocks", "mu", "Mutex")
+func Reached(observer, peer *kvstore.DB) (reached uint64) {
+	mu := field[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
-	runs := reflect.ValueOf(Cluster(at)).Elem().FieldByName("clocks").FieldByName("mu").FieldByName("runs").
-		MapIndex(reflect.ValueOf(UID(of)))
+	runs := reflect.ValueOf(Cluster(observer)).Elem().FieldByName("clocks").FieldByName("mu").FieldByName("runs").
+		MapIndex(reflect.ValueOf(UID(peer)))
 	for i := 0; runs.IsValid() && i < runs.Len(); i++ {
 		reached = max(reached, runs.Index(i).FieldByName("reached").Uint())
 	}
