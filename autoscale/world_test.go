@@ -116,7 +116,7 @@ func (w *world) end() {
 	}
 }
 
-// check ends the scalers, and looks for lost writes.
+// check stops the scalers and checks that no write was lost.
 func (w *world) check() {
 	w.end()
 	w.Check()

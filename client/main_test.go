@@ -33,7 +33,7 @@ func open(t testing.TB, o kvstore.Options) *kvstore.DB {
 	return db
 }
 
-// start is open without the wait for the other nodes.
+// start is like open, but does not wait for the node to become ready.
 func start(t testing.TB, o kvstore.Options) *kvstore.DB {
 	o.Listen, o.Partitions = cmp.Or(o.Listen, "127.0.0.1:0"), 64
 	db, err := kvstore.Open("", &o)
@@ -51,10 +51,10 @@ func dial(t testing.TB, addr string, o *client.Options) *client.Client {
 
 func key(i int) string { return fmt.Sprint("key/", i) }
 
-// owners are indexes of the ring's nodes, and so of kvtest's.
+// owners returns the key's owners as indexes into the ring's nodes. They are also kvtest's node indexes.
 func owners(r *ring.Ring, key string) []int32 { return r.Owners(r.Partition(ring.Token(key))) }
 
-// keyAt gives a key whose first owner is node i.
+// keyAt returns a key whose first owner is node i.
 func keyAt(r *ring.Ring, i int32) string {
 	for n := 0; ; n++ {
 		if owners(r, key(n))[0] == i {
@@ -88,7 +88,7 @@ func collect[T any](t testing.TB, seq iter.Seq2[T, error]) (all []T) {
 
 func errOf[T any](_ T, err error) error { return err }
 
-// lengthen counts in the length of a value.
+// lengthen is an Update function that appends one byte, so the value's length counts the updates.
 func lengthen(it kvstore.Item) ([]byte, error) { return append(it.Value, '+'), nil }
 
 func requireFailure(t testing.TB, err, kind error, outcome kvstore.Outcome) {

@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/internal/base/invariants"
 )
 
-// brokenRules runs f, which breaks a rule on purpose, and gives the rules whose checks have failed meanwhile.
+// brokenRules runs f, which breaks a rule on purpose, and returns the rules whose checks failed.
 func brokenRules(f func()) (rules []string) {
 	var mu sync.Mutex
 	restore := invariants.Observe(func(v invariants.Violation) {

@@ -14,11 +14,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A model is what a tree should hold: the join of everything that was applied,
-// by key, with vclock's join. It is never changed once made.
+// A model is the expected contents of a tree: all applied records, merged per key with vclock.Join. It is
+// immutable.
 type model map[string]vclock.Set
 
-// with gives the model after a batch.
+// with returns a copy of the model with the batch applied.
 func (m model) with(batch []Record) model {
 	next := maps.Clone(m)
 	for i := range batch {
@@ -39,18 +39,17 @@ func setOf(r *Record) vclock.Set {
 	return s
 }
 
-// purgeableLocally reports whether a tree without a horizon may drop what it
-// knows of a key: a tombstone of its own.
+// purgeableLocally reports whether s is a tombstone written by LocalActor, which a tree may drop without a GC
+// horizon.
 func purgeableLocally(s vclock.Set) bool {
 	return s.IsPlain() && s.Siblings[0].Tombstone && s.Siblings[0].Dot.Actor == LocalActor
 }
 
-// diff says how the tree differs from the model, or nothing. Tombstones of the
-// tree's own actor may have been purged.
+// diff describes how the tree differs from the model, or returns "". Tombstones of the tree's own actor may have
+// been purged.
 func (m model) diff(tree *Tree) string { return m.diffUnless(tree, nil) }
 
-// diffUnless is diff, or the text of an expected error if that is what a scan
-// gives.
+// diffUnless is like diff, but returns expected.Error() if the scan fails with the expected error.
 func (m model) diffUnless(tree *Tree, expected error) string {
 	seen := map[string]bool{}
 	var last Record
@@ -96,17 +95,17 @@ func (m model) require(t testing.TB, tree *Tree) {
 	}
 }
 
-// A writer makes up batches. Keys that begin with "own" get the dots of the
-// tree's own actor, in order; the others get records of two actors with dots in
-// any order, plain and causal, and sometimes one that was made before.
+// A writer generates random batches. Keys that begin with "own" get increasing dots of the tree's own actor. Other
+// keys get plain and causal records of two actors with dots in any order, and sometimes a repeat of an earlier
+// record.
 type writer struct {
 	r     *rand.Rand
 	keys  int
 	value int // length of values
 	stamp uint64
 	old   []Record
-	// deadline makes up that of a record; nil: the record's stamp, which is long
-	// past or never.
+	// deadline generates a record's deadline. If it is nil, the record's timestamp is used, which is long past or
+	// never reached.
 	deadline func() int64
 	// causal is what the causal writers know of each key: they obey the rule
 	// that a state with a dot of an actor reflects all its earlier causal dots.
@@ -163,7 +162,7 @@ func (w *writer) plain(prefix string, d vclock.Dot) Record {
 	return r
 }
 
-// sibling makes a causal write of r: blind to what others wrote, or aware of it.
+// sibling converts r to a causal write, which at random has seen either all or none of the earlier causal writes.
 func (w *writer) sibling(r *Record) Record {
 	k := string(r.Key)
 	known := w.causal[k]

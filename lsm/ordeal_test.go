@@ -12,27 +12,26 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A ordeal is one change of a tree that is tried with every fault: power cuts,
-// failing syncs and full volumes at each of its file-system operations.
+// An ordeal tests one change to a tree under every fault: a power cut, a failed sync or a full volume at each
+// file-system operation.
 type ordeal struct {
-	// disk has the tree, closed, and everything on it is durable.
+	// disk contains the closed tree. Everything on it is durable.
 	disk *vfs.Mem
-	// options are those to open it with.
+	// options returns the options for opening the tree.
 	options func(fs vfs.FS) *Options
 	// act does the change. It may be called again after it has failed.
 	act func(tree *Tree) error
-	// check verifies a tree that was opened after the fault, or that goes on after
-	// it. When done the change was acknowledged before.
+	// check verifies a tree that was reopened after the fault or kept running. done reports whether the change was
+	// acknowledged.
 	check func(t testing.TB, at string, tree *Tree, done bool)
-	// after verifies what lies beside the tree on a disk; nil: nothing does.
+	// after, if not nil, verifies the files outside the tree.
 	after func(t testing.TB, at string, disk *vfs.Mem, done bool)
 }
 
-// base gives a copy of the disk.
+// base returns a copy of the initial disk.
 func (x *ordeal) base() *vfs.Mem { return x.disk.CrashSynced() }
 
-// reopen verifies a disk, and that what a crash left over is gone after the second
-// opening.
+// reopen opens and checks the tree twice, and then requires that no files left over from the crash remain.
 func (x *ordeal) reopen(t testing.TB, at string, disk *vfs.Mem, done bool) {
 	if x.after != nil {
 		x.after(t, at, disk, done)
@@ -46,7 +45,7 @@ func (x *ordeal) reopen(t testing.TB, at string, disk *vfs.Mem, done bool) {
 	requireTidy(t, at, disk)
 }
 
-// run tries everything and logs how much that was.
+// run injects every kind of fault and logs the number of cases.
 func (x *ordeal) run(t *testing.T) {
 	cuts, again := x.cuts(t)
 	syncs := x.syncs(t)
@@ -57,15 +56,15 @@ func (x *ordeal) run(t *testing.T) {
 	require.Positive(t, full)
 }
 
-// An outcome is a disk after a power cut, before which the change was done or not.
+// An outcome is a disk image after a power cut. done reports whether the change was acknowledged before the cut.
 type outcome struct {
 	at   string
 	disk *vfs.Mem
 	done bool
 }
 
-// A cutter keeps what every kind of power cut would leave of a disk before each
-// operation that changes it, each different disk once.
+// A cutter collects the distinct disk images that each kind of power cut would leave before each mutating
+// operation.
 type cutter struct {
 	disk          *vfs.Mem
 	running, done atomic.Bool
@@ -111,8 +110,8 @@ func (c *cutter) cut(op vfs.Op) error {
 	return nil
 }
 
-// cuts cuts the power before each operation that changes the disk. Torture then cuts
-// it again while the tree is opened.
+// cuts cuts the power before each operation that changes the disk. Under KVSTORE_TORTURE it also cuts the power
+// during recovery.
 func (x *ordeal) cuts(t *testing.T) (n, again int) {
 	met := map[finding]bool{}
 	c := newCutter(x.base(), met)
@@ -135,7 +134,7 @@ func (x *ordeal) cuts(t *testing.T) (n, again int) {
 	return n, again
 }
 
-// cutAgain cuts the power before each operation of an opening.
+// cutAgain cuts the power before each operation while the tree is reopened.
 func (x *ordeal) cutAgain(t *testing.T, o outcome, met map[finding]bool) int {
 	c := newCutter(o.disk.CrashSynced(), met)
 	c.running.Store(true)
@@ -149,7 +148,7 @@ func (x *ordeal) cutAgain(t *testing.T, o outcome, met map[finding]bool) int {
 	return len(c.mu.outcomes)
 }
 
-// syncs lets each sync fail, from the opening on.
+// syncs fails each sync in turn, including the syncs in Open.
 func (x *ordeal) syncs(t *testing.T) int {
 	n := 0
 	for _, pages := range []vfs.Pages{vfs.PagesDropped, vfs.PagesKept} {
@@ -192,9 +191,8 @@ func (x *ordeal) syncs(t *testing.T) int {
 	return n
 }
 
-// full lets the volume be full from each operation of the change on. The change
-// is refused with ErrNoSpace or done, reads go on, and when there is room it
-// succeeds.
+// full makes the volume full starting at each operation of the change in turn. The change must succeed or fail with
+// ErrNoSpace, reads must keep working, and a retry must succeed once space is free.
 func (x *ordeal) full(t *testing.T) int {
 	n, early := 0, 0
 	for i := 0; ; i += sized(1, 1, 3) {
@@ -222,7 +220,7 @@ func (x *ordeal) full(t *testing.T) int {
 		full.Store(false)
 		if err != nil {
 			err = x.act(tree)
-			if errors.Is(err, ErrNoSpace) { // a flush had begun before there was room
+			if errors.Is(err, ErrNoSpace) { // A flush had started while the volume was still full.
 				err = x.act(tree)
 			}
 			require.NoError(t, err, "%s, then room", at)
@@ -233,7 +231,7 @@ func (x *ordeal) full(t *testing.T) int {
 		switch {
 		case hit.Load():
 			n++
-		case i == 0 && early < 20: // the tree had done it by itself before the volume was full
+		case i == 0 && early < 20: // The tree made the change by itself before the volume was full.
 			early++
 			i -= sized(1, 1, 3)
 		default:

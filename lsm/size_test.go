@@ -6,14 +6,14 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// torture asks for the long versions of the tests.
+// torture enables the long versions of the tests.
 var torture = effort.Torture()
 
-// thorough asks for the versions that CI runs.
+// thorough enables the versions of the tests that CI runs.
 var thorough = effort.Thorough()
 
-// sized gives the steps or rounds of a test: all there are under KVSTORE_TORTURE, many under
-// KVSTORE_THOROUGH, else a few.
+// sized selects the size of a test. It returns its first argument under KVSTORE_TORTURE, its second under
+// KVSTORE_THOROUGH, and its third otherwise.
 func sized[N int | int64 | uint64 | bool](all, many, few N) N {
 	switch {
 	case torture:

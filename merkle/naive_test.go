@@ -9,13 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A record as a replica would hold it.
+// A record is one version of a key in a test replica.
 type record struct {
 	token        uint64
 	key, version uint32
 }
 
-// digest is all of the record: as good as a hash for these tests, and fast.
+// digest returns the record's fields unhashed, which is fast and sufficient for these tests.
 func (r record) digest() (d Digest) {
 	binary.BigEndian.PutUint64(d[:], r.token)
 	binary.BigEndian.PutUint32(d[8:], r.key)
@@ -27,7 +27,7 @@ func (r record) compare(s record) int {
 	return cmp.Or(cmp.Compare(r.token, s.token), cmp.Compare(r.key, s.key))
 }
 
-// A replica is records in order.
+// A replica is a sorted list of records.
 type replica []record
 
 func (p replica) read(lo, hi uint64, each func(uint64, Digest)) error {
@@ -78,7 +78,7 @@ func sortDifferences(d []Difference) {
 	})
 }
 
-// A comparison is what one Diff came to.
+// A comparison holds the results and the message costs of one Diff.
 type comparison struct {
 	differences  []Difference
 	ranges       []Range
@@ -89,7 +89,7 @@ type comparison struct {
 
 func (c *comparison) bytes() int { return DigestBytes + c.requestBytes + c.replyBytes }
 
-// compare runs a Diff over messages.
+// compare runs a Diff to completion by exchanging encoded requests and replies.
 func compare(t require.TestingT, mine, theirs *Tree, readMine, readTheirs Reader, salt Salt) (c comparison) {
 	d := NewDiff(mine, theirs.Root(), salt, readMine)
 	for !d.Done() {
@@ -114,7 +114,7 @@ func (p replica) compare(t require.TestingT, theirs replica, s Shape, salt Salt)
 	return compare(t, p.tree(t, s), theirs.tree(t, s), p.read, theirs.read, salt)
 }
 
-// checkRanges wants each difference in one of the ranges, and each range to hold one.
+// checkRanges requires that each difference lies in a reported range, and that each range contains a difference.
 func checkRanges(t require.TestingT, s Shape, c comparison) {
 	var want []Range
 	for _, d := range c.differences {
@@ -130,7 +130,7 @@ func checkRanges(t require.TestingT, s Shape, c comparison) {
 
 var everything = Range{0, 1<<64 - 1}
 
-// random is n records of random tokens in a range, in order.
+// random returns n sorted records with random tokens in r.
 func random(seed, n uint64, r Range) replica {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	p := make(replica, n)
@@ -145,7 +145,7 @@ func random(seed, n uint64, r Range) replica {
 	return p
 }
 
-// one is n records that share one token.
+// one returns n records that share one token.
 func one(token uint64, n int) replica {
 	p := make(replica, n)
 	for i := range p {
@@ -154,7 +154,7 @@ func one(token uint64, n int) replica {
 	return p
 }
 
-// changed is p with k records, spread at random, of another version.
+// changed returns a copy of p in which k random records have a new version.
 func (p replica) changed(seed uint64, k int) replica {
 	q := slices.Clone(p)
 	for _, i := range rand.New(rand.NewPCG(seed, 1)).Perm(len(p))[:k] {

@@ -9,8 +9,7 @@ import (
 // torture is set for the long runs.
 var torture = effort.Torture()
 
-// A naive set keeps every dot it has seen and every sibling alive, one by one.
-// It is what Set stands for.
+// naive is the reference model for Set. It stores every seen dot and every live sibling individually.
 type naive struct {
 	seen  map[Dot]bool
 	alive map[Dot]Sibling
@@ -18,8 +17,7 @@ type naive struct {
 
 func newNaive() naive { return naive{map[Dot]bool{}, map[Dot]Sibling{}} }
 
-// naiveOf spells a set out over a universe of dots, by the definition of a
-// history rather than by its methods.
+// naiveOf expands s over a universe of dots. It uses the definition of a History, not the methods under test.
 func naiveOf(s Set, universe []Dot) naive {
 	n := newNaive()
 	for _, d := range universe {
@@ -93,7 +91,7 @@ func dots(actors, stamps int) []Dot {
 	return all
 }
 
-// structure is the first broken rule of the normal form, or nothing.
+// structure describes the first way in which s violates the normal form, or returns "".
 func structure(s Set) string {
 	for i, d := range s.V {
 		if !s.Floor.Less(d) {

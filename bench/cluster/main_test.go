@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestMain makes the test's own binary a node where the benchmark would.
+// TestMain runs the test binary as a node if the benchmark started it as a child process.
 func TestMain(m *testing.M) {
 	if runAsNode() {
 		return

@@ -11,8 +11,9 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-// secure ADDR NAME LINE... is send under TLS, with the certificate NAME or, for -, none. It trusts
-// $WORK/trusted.crt, and resumes the last session of that name if the server lets it.
+// secure implements the script command "secure ADDR NAME LINE...", which is like "send" but uses TLS. It presents
+// the certificate NAME, or none if NAME is "-". It trusts $WORK/trusted.crt, and resumes the last session for NAME
+// if the server allows it.
 func secure(ts *testscript.TestScript, _ bool, args []string) {
 	addr, name := args[0], args[1]
 	files := tlsFiles{ca: ts.MkAbs("trusted.crt")}
@@ -34,7 +35,8 @@ func secure(ts *testscript.TestScript, _ bool, args []string) {
 	io.Copy(ts.Stdout(), conn)
 }
 
-// knock TEXT ADDR... connects to each address many times, says the text and waits for the end.
+// knock implements the script command "knock TEXT ADDR...". It connects to each address many times, sends the text
+// and waits for the server to close the connection.
 func knock(ts *testscript.TestScript, _ bool, args []string) {
 	for _, addr := range args[1:] {
 		for range 20 {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// isolatedVariable tells the test's second process that it is that one.
+// isolatedVariable names the environment variable that marks the isolated child process.
 const isolatedVariable = "S3_TEST_IS_ISOLATED"
 
 // isolated runs a test in a process whose network has only loopback, and whose environment has no credentials. So no

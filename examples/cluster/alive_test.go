@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// alive reports whether there is a process with this id. One that ended and that
-// nobody has waited for, as may happen to orphans in a container, is not.
+// alive reports whether the process with this id is running. A zombie does not count. Orphans can remain zombies in
+// a container, where nothing may reap them.
 func alive(pid int) bool {
 	p, err := os.FindProcess(pid)
 	if err != nil || p.Signal(syscall.Signal(0)) != nil {

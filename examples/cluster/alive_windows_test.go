@@ -2,7 +2,7 @@ package main
 
 import "syscall"
 
-// alive reports whether a process with this id runs. Windows has no signal that only asks.
+// alive reports whether the process with this id is running. Windows has no equivalent of signal 0.
 func alive(pid int) bool {
 	process, err := syscall.OpenProcess(syscall.SYNCHRONIZE, false, uint32(pid))
 	if err != nil {

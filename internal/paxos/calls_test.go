@@ -12,10 +12,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the calls of the search, and what each decides under a ballot.
+// This file defines the calls that the state search models, and what each call decides under a ballot.
 
-// Product has the decisions of packages that import this one. Only an external test can import those, so
-// product_test.go fills it in.
+// Product holds production functions from packages that import paxos. Only an external test can import those
+// packages, so product_test.go fills it in.
 var Product struct {
 	Alive        func(set vclock.Set, now time.Time) []vclock.Sibling
 	AllExpired   func(set vclock.Set, now time.Time) bool
@@ -27,13 +27,13 @@ var Product struct {
 type kind uint8
 
 const (
-	get kind = iota // at the level Strong
+	get kind = iota // reads at the Strong level
 	quorumGet
 	update    // adds the call's letter to the value
 	swap      // puts the letter if the key has its first version
-	retry     // or the version by which call 0 was refused
-	create    // or if it has no value
-	increment // adds to a counter or to a number, as INCR does, and tells the sum
+	retry     // puts the letter if the key has the version that made call 0 fail
+	create    // puts the letter if the key has no value
+	increment // adds to a counter or to a number, as INCR does, and returns the sum
 	remove
 	drain // leaves a causal tombstone under its ballot, as the last SREM does
 	plainPut
@@ -46,18 +46,19 @@ func (k kind) isRead() bool   { return k == get || k == quorumGet }
 func (k kind) isPlain() bool  { return k == plainPut || k == plainDelete }
 func (k kind) isCausal() bool { return k == causalPut || k == causalDelete }
 
-// deletesExpired reports whether a read has a value deleted that it finds expired. In a scene that is always
-// one which a slower clock would still find (rule: read-expiry).
+// deletesExpired reports whether this kind of read deletes a value that it finds expired. In every scene, a node
+// with a slower clock would still see such a value (rule: read-expiry).
 func (k kind) deletesExpired() bool { return k == get || defences.ReadExpiry }
 
 func letter(c int) string { return "abc"[c : c+1] }
 
-// mutationOf is the change of an increment. The sum tells which calls have counted.
+// mutationOf returns the increment of call c. The deltas are powers of ten, so the sum shows which calls were
+// applied.
 func mutationOf(c int) crdt.Mutation {
 	return crdt.Mutation{Kind: crdt.CounterKind, Delta: [...]int64{1, 10, 100}[c]}
 }
 
-// valueOf is what a call puts. Beside increments that is a number.
+// valueOf returns the value that call c writes. In a scene with increments, the value is a number.
 func (s *search) valueOf(c int, d vclock.Dot) vclock.Sibling {
 	if k := s.calls[c].kind; k == remove || k == drain || k == plainDelete || k == causalDelete {
 		return vclock.Sibling{Dot: d, Tombstone: true}
@@ -68,7 +69,7 @@ func (s *search) valueOf(c int, d vclock.Dot) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Value: []byte(letter(c))}
 }
 
-// textOf is what callers see of a set at a time: its values, in order.
+// textOf returns the values of set that are live at the given time, sorted and separated by commas.
 func textOf(set vclock.Set, at time.Time) string {
 	var values []string
 	for _, s := range Product.Alive(set, at) {
@@ -89,12 +90,12 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// A choice is the type decision of package coord.
+// A choice models the decision type of package coord.
 type choice struct {
 	write, renew *Value
 	replace      *vclock.Set
 	expire       bool
-	// result is refused, anew or empty.
+	// result is the constant refused, the constant anew, or empty.
 	result string
 	// unknown ends the call without an answer.
 	unknown bool
@@ -102,7 +103,8 @@ type choice struct {
 
 const refused, anew = "refused by ", "anew"
 
-// decide is asked in each batch, unless an earlier write of the call has taken effect.
+// decide returns what call c does with the record in f. It runs in each batch, unless an earlier write of the call
+// has taken effect.
 func (s *search) decide(w *world, c int, f *Found, at time.Time) choice {
 	text, kind := textOf(f.Set, at), s.calls[c].kind
 	value := Value{Sibling: s.valueOf(c, vclock.Dot{}), Causal: kind == drain}
@@ -119,7 +121,8 @@ func (s *search) decide(w *world, c int, f *Found, at time.Time) choice {
 		value = incremented(f, mutationOf(c), at)
 	case kind.isCausal():
 		return s.decideCausal(w.calls[c].own, *f)
-	case kind.isPlain() && w.calls[c].own != 0: // The ballot is also the write's inquiry.
+	case kind.isPlain() && w.calls[c].own != 0:
+		// The ballot also serves as the read that finds the plain write's outcome.
 		switch s.stepOfPlain(w, c, f) {
 		case WriteSpread:
 			return choice{}
@@ -138,7 +141,7 @@ func unchanged(seen, set vclock.Set, at time.Time) bool {
 	return VersionOf(set).Max() == VersionOf(seen).Max() && !hasExpired
 }
 
-// decideCausal decides for a causal write that has met a ballot.
+// decideCausal returns the choice for a causal write that conflicted with a ballot.
 func (s *search) decideCausal(write uint16, f Found) choice {
 	switch own := s.records[write].Dot; {
 	case f.Floor.Less(own) && f.MayHaveReplaced(own):
@@ -154,7 +157,7 @@ func (s *search) decideCausal(write uint16, f Found) choice {
 	return choice{result: anew}
 }
 
-// incremented is the counter that a change makes of f. A number that was put turns into a counter.
+// incremented returns the counter that results from applying m to f. A number that was put becomes a counter.
 func incremented(f *Found, m crdt.Mutation, at time.Time) Value {
 	alive := Product.Alive(f.Set, at)
 	state, err := Product.MergeStates(alive)
@@ -165,7 +168,7 @@ func incremented(f *Found, m crdt.Mutation, at time.Time) Value {
 	return Value{Sibling: vclock.Sibling{Value: state.Append(nil), Deadline: Product.LastDeadline(alive)}, Causal: true}
 }
 
-// numberOf takes no value for 0.
+// numberOf parses text as a number. An empty text counts as 0.
 func numberOf(text string) int {
 	if text == "" {
 		return 0
@@ -173,7 +176,7 @@ func numberOf(text string) int {
 	return must(strconv.Atoi(text))
 }
 
-// renew decides for an increment that has taken effect with the dot applied (rule: renewed-dot).
+// renew returns the choice for an increment that has already taken effect under the given dot (rule: renewed-dot).
 func (s *search) renew(w *world, c int, f *Found, at time.Time, applied vclock.Dot) choice {
 	var dots []vclock.Dot
 	for n, record := range w.calls[c].written {

@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// The search lies within package paxos, since it keeps the state of an Acceptor. This gives it the decisions
-// that it cannot import from there.
+// The state search is in package paxos because it saves and restores an Acceptor's internal state. This init
+// supplies the functions that the search cannot import without a cycle.
 func init() {
 	p := &paxos.Product
 	p.Alive, p.AllExpired = siblings.Alive, siblings.AllExpired

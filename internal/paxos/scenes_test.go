@@ -8,38 +8,40 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A scene is some calls of one key, and what may befall its owners.
+// A scene describes a few calls on one key, and the faults that the key's owners may suffer.
 type scene struct {
 	name  string
 	calls []caller
-	// queue is how many of the first calls wait at one node, and so share their ballots.
+	// queued is the number of leading calls that wait at the same node and therefore share ballots.
 	queued int
-	// stamps is the number of ballots, which the calls take in any order, and also the same.
+	// stamps is the number of available ballots. Calls may take them in any order, and several may take the same
+	// ballot.
 	stamps  uint8
 	first   vclock.Set
 	crashes uint8
 
-	// missedFirst says that one owner lacks the first record.
+	// missedFirst is set if one owner lacks the initial record.
 	missedFirst, sweeps, purges, dropsReceipts bool
-	// inTurn says that the last call begins when the one before it has answered.
+	// inTurn makes the last call start only after the previous call has returned.
 	inTurn bool
-	// skewed says that the clock of the last call is too slow for it to see the first value expire.
+	// skewed gives the last call a clock that is too slow to see the initial value expire.
 	skewed bool
-	// tracesUse is needed if a plain write may be replaced. Elsewhere it would only multiply the states.
+	// tracesUse models the owners' history of parent writes. It is needed if a plain write may be replaced, and
+	// would only multiply the states elsewhere.
 	tracesUse bool
-	// inquires lets a plain write learn its fate by a read at Quorum, and not only by a ballot.
+	// inquires lets a plain write learn its outcome from a Quorum read as well as from a ballot.
 	inquires bool
-	// remakes has a plain write stamped again once before it takes a ballot.
+	// remakes makes a plain write retry once with a new timestamp before it takes a ballot.
 	remakes bool
-	// moves has for each call the epoch in which it runs, if the owners change.
+	// moves holds the epoch in which each call runs. It is nil if the owners do not change.
 	moves []uint8
-	// fullPulls lets a new owner pull from all old ones. Otherwise one of them is always left out.
+	// fullPulls lets a new owner stream from all old owners. Otherwise one old owner is always left out.
 	fullPulls bool
-	// large leaves all its states to KVSTORE_TORTURE.
+	// large marks a scene that is searched exhaustively only under KVSTORE_TORTURE.
 	large bool
 }
 
-// A caller gives up when it has had so many ballots.
+// A caller specifies the kind of a call and how many ballots it may try.
 type caller struct {
 	kind  kind
 	tries uint8
@@ -49,7 +51,7 @@ func (sc *scene) has(k kind) bool {
 	return slices.ContainsFunc(sc.calls, func(c caller) bool { return c.kind == k })
 }
 
-// firstDot is that of a causal write before all ballots.
+// firstDot is the dot of a causal write that precedes all ballots.
 var firstDot = vclock.Dot{Stamp: ballotOf(0) - 1, Actor: 1}
 
 // The key begins with the value "0" in most scenes. It was written at a majority.
@@ -60,7 +62,7 @@ var (
 	counter  = firstCounter()
 )
 
-// firstCounter has the count 50,000, under a ballot.
+// firstCounter returns a counter of 50,000 that was written under a ballot.
 func firstCounter() vclock.Set {
 	state := must(crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 50_000}, Dot(ballotOf(0))))
 	p := Proposal{Node: mostCalls}
@@ -69,7 +71,7 @@ func firstCounter() vclock.Set {
 
 var deadline = now.Add(time.Minute)
 
-// expiring gives a first value a deadline, which may pass at any step.
+// expiring returns a copy of an initial value with a deadline, which may pass at any step.
 func expiring(first vclock.Set) vclock.Set {
 	first.Siblings = slices.Clone(first.Siblings)
 	first.Siblings[0].Deadline = deadline.UnixMilli()
@@ -152,7 +154,7 @@ var scenes = []scene{
 	{name: "a causal delete is read after a crash", first: causal, missedFirst: true, stamps: 2, calls: []caller{{causalDelete, 0}, {get, 1}, {quorumGet, 0}}, crashes: 1, large: true},
 }
 
-// missedIn names for each switch of package defences a scene that fails without that rule.
+// missedIn maps a switch in package defences to a scene that fails when the switch is off.
 var missedIn = map[string]string{
 	"StrictBallots":  "a duel",
 	"Receipts":       "a duel",

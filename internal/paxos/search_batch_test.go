@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the ballots of the search, after batch.go and propose.go of package coord. The oldest call of a
-// queue stands for its batch: it has the ballot, and the answers of the owners.
+// This file models ballots for the state search, following batch.go and propose.go in package coord. The oldest
+// call in a queue represents its batch: it holds the ballot and the owners' answers.
 
 func prepareOf(c int, ballot uint8) *Prepare {
 	return &Prepare{Key: key, Token: token, Ballot: ballotOf(ballot), ID: uint64(c)}
@@ -24,7 +24,7 @@ var takesBallot = func() (formats [mostOwners]string) {
 	return formats
 }()
 
-// takeBallot gives up what a call was waiting for, and has its first promise.
+// takeBallot abandons the current phase of call c, starts ballot n, and reports whether owner i promises it.
 func (s *search) takeBallot(w *world, c int, n uint8, i int) bool {
 	k := &w.calls[c]
 	if k.phase == preparing {
@@ -35,7 +35,8 @@ func (s *search) takeBallot(w *world, c int, n uint8, i int) bool {
 	return s.prepare(w, c, i)
 }
 
-// release lets the releases of a call's prepare go. Earlier ones that are on their way are lost.
+// release sends a release to each owner that promised the ballot of call c. Earlier releases still in flight are
+// lost.
 func (w *world) release(c int) {
 	w.calls[c].released = 0
 	for i := range w.owners {
@@ -66,7 +67,7 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	return promised
 }
 
-// A batch is a ballot that is promised, while its calls decide.
+// A batch holds the state of a promised ballot while its calls make their decisions.
 type batch struct {
 	found    Found
 	now      time.Time
@@ -80,13 +81,13 @@ type batch struct {
 type outcome struct {
 	call      int
 	proposal  Proposal
-	held      vclock.Set // what it has seen
+	held      vclock.Set // the record that the call saw
 	wrote     uint16     // the record of its own write, or 0
 	result    string
 	postponed bool
 }
 
-// sharing gives the calls of the batch that call c stands for.
+// sharing returns the calls in the batch that call c represents.
 func (s *search) sharing(w *world, c int) []int {
 	calls := []int{c}
 	for follower := c + 1; follower < s.queued; follower++ {
@@ -155,7 +156,7 @@ func (w *world) giveUpRound(c int) {
 	w.enter(c, between)
 }
 
-// decideIn makes the decision of a call a part of the batch. It reports whether the call's outcome is known.
+// decideIn adds the decision of call c to the batch. It reports whether the call's outcome is known.
 func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 	out := outcome{call: c, proposal: s.proposalOf(w, c), held: r.draft.Set}
 	seen, kind := r.draft.Found, s.calls[c].kind
@@ -190,7 +191,7 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 	return !d.unknown
 }
 
-// conclude decides how a batch goes on, and gives what the key holds if it is chosen.
+// conclude returns the record that the key will hold if the batch is chosen, and the batch's next step.
 func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	if r.replace != nil {
 		r.found.Replace(*r.replace)
@@ -210,7 +211,7 @@ func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	return r.found.Set, step
 }
 
-// noteOutcome keeps what a call answers once the record is chosen.
+// noteOutcome saves the result that a call will return once the record is chosen.
 func (s *search) noteOutcome(w *world, r *batch, out outcome, record vclock.Set) {
 	k, kind := &w.calls[out.call], s.calls[out.call].kind
 	k.postponed, k.shown = out.postponed, 0
@@ -230,7 +231,7 @@ func (s *search) noteOutcome(w *world, r *batch, out outcome, record vclock.Set)
 	k.result = s.texts.number(out.result)
 }
 
-// chosen ends the calls whose decisions stand, unless they are to decide again or to make their write anew.
+// chosen completes the calls of a chosen batch, except those that must decide again or retry their write.
 func (s *search) chosen(w *world, c int) {
 	ballot := w.calls[c].ballot
 	for _, next := range s.sharing(w, c) {

@@ -10,28 +10,30 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file judges the states of the search by one copy of the key, on which the calls follow each other.
+// This file checks each state of the search for linearizability against a single register.
 
-// A past is what callers know, and what a read would find that began now.
+// A past holds the results that callers have seen, and the record that a read starting now would find.
 type past struct {
 	calls [mostCalls]struct {
 		begun, answered bool
 		after           uint8
 		result          uint16
 	}
-	last    uint16 // a record
+	last    uint16 // the number of the record that a read would find
 	expired bool
-	// watermark says that the ballot which finds the last record is told that the first value has expired.
+	// watermark is set if an owner would tell the ballot that finds the last record that the initial value has
+	// expired.
 	watermark bool
 }
 
-// A register is that one copy.
+// A register is the sequential model of the key.
 type register struct {
 	text    string
 	expires bool
 }
 
-// judge looks at what a ballot would find now, at each majority, and by the slowest clock.
+// judge checks that the history is linearizable with the record that a ballot would find now. It tries every
+// majority and assumes the slowest clock.
 func (s *search) judge(w *world) {
 	p := past{expired: w.expired}
 	for c := range w.calls {
@@ -63,8 +65,8 @@ func (s *search) judge(w *world) {
 	}
 }
 
-// linearizable reports whether the calls that are not done can follow each other, from r to what is found last.
-// Expiry has one place in that order, however the clocks differ.
+// linearizable reports whether some order of the calls outside the done bitmask leads from r to p.last. The value
+// expires at a single point in that order, however much the clocks differ.
 func (s *search) linearizable(p past, done uint8, r register) bool {
 	if r.expires && p.expired && s.linearizable(p, done, register{}) {
 		return true
@@ -84,7 +86,7 @@ func (s *search) linearizable(p past, done uint8, r register) bool {
 	return complete && s.alike(r.text, textOf(s.sets[p.last], p.slowestTime()))
 }
 
-// apply is a call on the register.
+// apply executes call c on the register.
 func (s *search) apply(p *past, c int, r register) (next register, result string) {
 	value := string(s.valueOf(c, vclock.Dot{}).Value)
 	switch kind := s.calls[c].kind; {
@@ -107,13 +109,13 @@ func (s *search) apply(p *past, c int, r register) (next register, result string
 	return register{text: value}, ""
 }
 
-// alike compares what a key should hold with what was found. Until a causal put has ended, a seal of the
-// value that it replaces may stand beside it, where an update finds both.
+// alike reports whether the value found is acceptable for the expected value. Until a causal put completes, a no-op
+// proposal may keep the replaced value as a sibling, and an update then sees both.
 func (s *search) alike(want, found string) bool {
 	return want == found || s.calls[0].kind == causalPut && ("0,"+want == found || "0+"+want == found)
 }
 
-// slowestTime is the earliest time by which a ballot may judge the last record.
+// slowestTime returns the earliest time that a ballot may use to decide whether the last record has expired.
 func (p past) slowestTime() time.Time {
 	if p.watermark {
 		return deadline

@@ -6,27 +6,27 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the reads of the search, after get.go and readrepair.go of package coord.
+// This file models reads for the state search, following get.go and readrepair.go in package coord.
 //
-// An attempt that cannot end its read is no step. To look again is as good as to have begun later, and to
-// take a ballot as good as to have begun with one.
+// The search skips attempts that cannot complete their read. Reading again is equivalent to starting later, and
+// falling back to a ballot is equivalent to starting with a ballot.
 
-// A poll is the answers of the owners to one read or prepare, and the world in which they count.
+// A poll holds the owners' answers to one read or prepare, with the current horizon round and epoch.
 type poll struct {
 	answers      [mostOwners]answer
 	round, epoch uint8
 }
 
-// A summary is what a poll amounts to.
+// A summary is the merged result of a poll.
 type summary struct {
 	Found
-	record               uint16 // of Found.Set
+	record               uint16 // the record number of Found.Set
 	holders              uint64
 	disputed, spansRound bool // see replica.Read
 	needsFirm            bool // even a read at Quorum may return the record only if it is chosen
 }
 
-// found sums up the answers of a call.
+// found returns the summary of the answers to call c.
 func (s *search) found(w *world, c int) summary {
 	p := poll{round: w.round, epoch: w.epoch}
 	for i := range w.owners {
@@ -74,13 +74,14 @@ func (s *search) sumUp(w *world, answers []answer) summary {
 	return sum
 }
 
-// An ownersView is all that the doubts of an owner depend on.
+// An ownersView holds all the state that an owner's Doubts depend on. It is a cache key.
 type ownersView struct {
 	record, promises uint16
 	horizon          uint64
 }
 
-// doubts are those of an owner about its copy. A lease never lapses, which leaves the most answers firm.
+// doubts returns an owner's Doubts about its record. Leases never lapse in the model, which maximizes the number of
+// uncontested answers.
 func (s *search) doubts(w *world, o owner) Doubts {
 	view := ownersView{o.record, o.promises, w.horizonIf(o.recorded)}
 	d, known := s.doubted[view]
@@ -94,17 +95,19 @@ func (s *search) doubts(w *world, o owner) Doubts {
 	return d
 }
 
-// read has owner i answer the read of a call. The inquiry of a plain write is a read at Quorum.
+// read makes owner i answer the read of call c. A plain write that asks for its own outcome reads at Quorum.
 func (s *search) read(w *world, c, i int) bool {
 	k, o, strong := &w.calls[c], &w.owners[i], s.calls[c].kind == get
 	k.watermark = k.watermark || o.watermark
 	open := Product.OpenTo(s.records[o.record], s.doubts(w, *o), &replica.Request{Firm: strong})
 	o.answers[c] = answer{record: o.record, given: true, open: open, recorded: o.recorded && o.record == 0}
-	if !w.isMajority(w.gave(c)) { // An open answer ends no read, unless a move leaves enough others.
+	if !w.isMajority(w.gave(c)) {
+		// A contested answer cannot complete a read, unless a partition move provides enough other owners.
 		return !open || w.epoch == 1 || !defences.Firm
 	}
 	switch f := s.found(w, c); {
-	case k.early && f.spansRound && defences.SpannedRound, f.disputed: // The read is made again, after the round.
+	case k.early && f.spansRound && defences.SpannedRound, f.disputed:
+		// The read is retried after the horizon round.
 		return false
 	case f.Chosen:
 		return s.endRead(w, c, f.Set)
@@ -120,8 +123,8 @@ func (s *search) read(w *world, c, i int) bool {
 	}
 }
 
-// writeBack has owner i store what a read has found, which is no record of a ballot. It is ok if the read may count
-// that copy.
+// writeBack performs a read repair at owner i, and reports whether the read may count that copy. The repaired
+// record is never a ballot's record.
 func (s *search) writeBack(w *world, c, i int) bool {
 	sending, o := w.calls[c].sending, &w.owners[i]
 	before := *o
@@ -141,7 +144,7 @@ func (s *search) writeBack(w *world, c, i int) bool {
 	return true
 }
 
-// confirms reports whether an owner that is sent a write-back has no objection, after write.go of package store.
+// confirms reports whether an owner accepts a read repair. It follows write.go in package store.
 func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 	r, held := &s.records[record], &s.records[o.record]
 	var newer vclock.Dot
@@ -164,7 +167,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 	return ok
 }
 
-// endRead acts on the record that a read may return. It is not ok if the call needs a ballot even so.
+// endRead handles the record that a read may return. It returns false if the call still needs a ballot.
 func (s *search) endRead(w *world, c int, set vclock.Set) bool {
 	k, at := &w.calls[c], s.timeOf(w, c)
 	k.sending = 0
@@ -183,8 +186,8 @@ func (s *search) endRead(w *world, c int, set vclock.Set) bool {
 	return true
 }
 
-// confirmExpiry asks owner i to confirm that what a read has found stays expired, after confirm.go of package coord. It
-// is ok if the owner does.
+// confirmExpiry reports whether owner i confirms that the value found by a read stays expired. It follows
+// confirm.go in package coord.
 func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
 	o := &w.owners[i]
 	o.watermark = true

@@ -6,9 +6,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the plain and causal writes of the search, and the votes of owners.
+// This file models plain writes, causal writes and the owners' votes for the state search.
 
-// vote has owner i store the write or the ballot's record of a call. An objection is no step, since it is as good as a copy.
+// vote makes owner i store the record that call c is sending, and reports whether the owner votes for it. The
+// search skips rejections, which are equivalent to the owner receiving a copy.
 func (s *search) vote(w *world, c, i int) (voted bool) {
 	k, o := &w.calls[c], &w.owners[i]
 	r := &s.records[k.sending]
@@ -25,7 +26,8 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 		}
 		if k.phase == accepting || !r.Causal {
 			voted = a.Objection(token, r.Dot, newer, clock).IsZero()
-			a.votes.slot(hashWrite(token, r.Dot)).Store(0) // the acceptor stands for all owners, in all worlds
+			// Clear the vote, because all owners in all states share this acceptor.
+			a.votes.slot(hashWrite(token, r.Dot)).Store(0)
 			return
 		}
 		open := a.Doubts(a.Drops(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
@@ -37,8 +39,8 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 	return voted
 }
 
-// traced gives the calls whose plain writes an owner tells as Used once it has stored r. The world keeps
-// that in the place of the acceptor's traces.
+// traced returns a bitmask of the calls whose plain writes an owner reports as Used after storing r. The world
+// stores this mask instead of the acceptor's parent history.
 func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16) {
 	if !s.tracesUse {
 		return 0
@@ -55,7 +57,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	return calls
 }
 
-// use is what the majority that has answered a call says of its plain write.
+// use returns the parent status of call c's plain write, according to the majority that answered.
 func (w *world) use(c int) Use {
 	var used uint64
 	for i, o := range w.owners {
@@ -71,7 +73,7 @@ func (w *world) use(c int) Use {
 }
 
 func (s *search) stampPlain(w *world, c int, n uint8) bool {
-	d := vclock.Dot{Stamp: ballotOf(n-1) + 1, Actor: uint64(20 + 4*c)} // The actor is that of a write at a majority.
+	d := vclock.Dot{Stamp: ballotOf(n-1) + 1, Actor: uint64(20 + 4*c)} // This actor marks a write at a majority.
 	k := &w.calls[c]
 	if k.again && n <= k.ballot {
 		return false
@@ -85,7 +87,7 @@ func (s *search) stampPlain(w *world, c int, n uint8) bool {
 	return true
 }
 
-// stampCausal has owner i make a causal write of its copy. It replaces the first value that the key had.
+// stampCausal makes owner i create a causal write from its own record. The write replaces the key's initial value.
 func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 	k, o := &w.calls[c], &w.owners[i]
 	d := vclock.Dot{Stamp: ballotOf(n-1) + 1, Actor: uint64(3 + 2*c)}
@@ -103,8 +105,8 @@ func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 	return s.store(w, o, k.own)
 }
 
-// stepOfPlain runs the decision of a plain write whose inquiry has found f. The owners that have answered the
-// inquiry stand for those that answer its tracing.
+// stepOfPlain returns the next step of a plain write whose outcome read found f. The model assumes that the same
+// owners also answer the request for the write's parent status.
 func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
 	k := &w.calls[c]
 	own := s.records[k.own].Dot
@@ -123,11 +125,13 @@ func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
 	return step
 }
 
-// endInquiry goes on with a plain write whose read has found held. It is not ok if the write is only sent again.
+// endInquiry continues a plain write after its outcome read found the given record. It returns false if the write
+// would only be sent again.
 func (s *search) endInquiry(w *world, c int, held vclock.Set) bool {
 	k := &w.calls[c]
 	step := s.stepOfPlain(w, c, &Found{Set: held})
-	for ballotOf(k.ballot) < held.Max().Stamp { // Its next stamp must be above what it has found.
+	for ballotOf(k.ballot) < held.Max().Stamp {
+		// The write's next timestamp must be above the record that it found.
 		k.ballot++
 	}
 	switch step {

@@ -10,37 +10,40 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file has the world of the search: one key, its owners, and the steps that may come next.
+// This file defines the state of the search (one key and its owners) and the possible transitions.
 //
-// No message is kept. A request that has not been carried out may be at any time, or never, and a
-// record that was ever sent may reach any owner later, as it does by a hint or an exchange.
+// Messages are not modeled. A pending request may execute at any time, or never. Any record that was ever sent may
+// reach any owner later, as it can through hinted handoff or anti-entropy.
 
 const mostOwners, mostCalls, mostSent, mostStamps = 5, 3, 10, 3
 
-// A world is a small value: records and promises are numbers in the tables of a search. Its hash must meet no padding.
+// A world is one state of the search. To keep it small, records and promises are indexes into the search's tables.
+// The struct is hashed, so it must contain no padding.
 type world struct {
 	owners                [mostOwners]owner
 	calls                 [mostCalls]call
 	sent                  [mostSent]uint16 // in descending order
-	crashes, round, epoch uint8            // round is the number of the horizon's stamp
+	crashes, round, epoch uint8            // round is the number of the ballot just below the horizon
 	expired               bool             // the deadline of the first value has passed
 }
 
 type owner struct {
 	record, promises uint16
-	recorded, pulled bool   // the horizon; what a new owner needs
+	// recorded is set once the owner has recorded the horizon. pulled is set once a new owner has streamed its
+	// data.
+	recorded, pulled bool
 	used             uint16 // a bit for each call whose plain write is Used there
 	answers          [mostCalls]answer
-	// watermark says that the owner's watermark covers the first value. It outlasts a crash, after which the real owner
-	// counts for that value only when all clocks have passed it.
+	// watermark is set if the owner's expiry watermark covers the initial value. It survives a crash, because a
+	// real owner counts for that value after a restart only once all clocks have passed the deadline.
 	watermark bool
 	_         uint8
 }
 
-// An answer is what an owner has said to the present phase of a call.
+// An answer is an owner's reply in the current phase of a call.
 type answer struct {
 	record                         uint16
-	given, open, recorded, release bool // release is that of the call's last prepare, on its way
+	given, open, recorded, release bool // release is set while the release of the call's last prepare is in flight
 }
 
 type phase uint8
@@ -48,10 +51,10 @@ type phase uint8
 const (
 	idle phase = iota
 	reading
-	writingBack // what a read has found
-	confirming  // the expiry of what a read has found
-	writing     // a plain or causal write
-	between     // ballots
+	writingBack // performing a read repair
+	confirming  // confirming that the value read has expired
+	writing     // sending a plain or causal write
+	between     // waiting between two ballots
 	preparing
 	accepting
 	answered
@@ -59,22 +62,32 @@ const (
 )
 
 type call struct {
-	own, sending, result uint16                 // the record of a plain or causal write; of the ballot or the write-back; a text
-	shown                uint16                 // the record by which it was refused, if a later call uses that version
-	written              [mostStamps + 1]uint16 // for each ballot under which it has sent a write, the record that it has made
-	phase                phase
-	ballot, released     uint8 // numbers of stamps
-	tries                uint8
-	after                uint8 // a bit for each call that had answered when it began
-	early                bool  // it was reading when the round began
-	again, remade        bool  // a plain or causal write has been superseded unseen; a plain one has been so before
-	postponed            bool  // it decides again when the record of its batch is chosen
-	watermark            bool  // an owner has sent it a watermark that covers the first value
+	// own is the record of a plain or causal write, and sending is the record being sent. result is an index into
+	// the search's texts.
+	own, sending, result uint16
+	// shown is the record that failed the call's condition, if a later call uses that version.
+	shown uint16
+	// written holds the record that the call wrote under each ballot.
+	written          [mostStamps + 1]uint16
+	phase            phase
+	ballot, released uint8 // ballot numbers, as passed to ballotOf
+	tries            uint8
+	// after has a bit for each call that had returned when this call began.
+	after uint8
+	// early is set if the call was reading when the horizon round began.
+	early bool
+	// again is set if a plain or causal write was superseded unseen and must be retried. remade is set once that
+	// has happened to a plain write.
+	again, remade bool
+	// postponed is set if the call must decide again after its batch's record is chosen.
+	postponed bool
+	// watermark is set once an owner has sent the call a watermark that covers the initial value.
+	watermark bool
 }
 
 const key, token = "key", 0
 
-// ballotOf gives the n-th ballot. Other writes and horizons lie between them.
+// ballotOf returns the n-th ballot. The gaps between ballots leave timestamps for other writes and for horizons.
 func ballotOf(n uint8) uint64 { return 1<<30 + uint64(n)*4*stampsPerBallot }
 
 func (w *world) horizon() uint64 {
@@ -91,7 +104,7 @@ func (w *world) horizonIf(recorded bool) uint64 {
 	return w.horizon()
 }
 
-// promises are all that an Acceptor knows of the key.
+// promises is a snapshot of an Acceptor's state for the key.
 type promises struct {
 	blanket, ownFloor  uint64
 	ballot, before, id uint64
@@ -103,7 +116,7 @@ type promises struct {
 // now is a time before the deadline of any value.
 var now = time.Unix(1, 0)
 
-// timeOf is the time by which a call judges expiry.
+// timeOf returns the time that call c uses to decide whether a value has expired.
 func (s *search) timeOf(w *world, c int) time.Time {
 	isSlow := s.skewed && c == len(s.calls)-1 && !w.calls[c].watermark
 	if w.expired && !isSlow {
@@ -112,7 +125,7 @@ func (s *search) timeOf(w *world, c int) time.Time {
 	return now
 }
 
-// with lets the real Acceptor act for an owner.
+// with loads an owner's state into the real Acceptor, calls act, and saves the resulting state.
 func (s *search) with(o *owner, act func(a *Acceptor)) {
 	a, p := &s.acceptor, s.promises.values[o.promises]
 	a.ranges[0].promise.Store(p.blanket)
@@ -138,7 +151,8 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 	o.promises = s.promises.number(p)
 }
 
-// highest is what a start takes for its blanket promise, and a new owner for that of an old one.
+// highest returns the highest ballot that o has promised. It becomes the range promise of o after a restart, or of
+// a new owner that streams from o.
 func (s *search) highest(o *owner) uint64 {
 	p := s.promises.values[o.promises]
 	return max(p.blanket, p.ballot)
@@ -151,7 +165,8 @@ func (w *world) members() uint64 {
 	return [...]uint64{oldOwners, oldOwners | newOwners, newOwners}[w.epoch]
 }
 
-// isMajority reports whether the owners are one on each side of the epoch.
+// isMajority reports whether a bitmask of owners is a majority. A move requires a majority of both the old and the
+// new owners.
 func (w *world) isMajority(of uint64) bool {
 	return (w.epoch == 2 || bits.OnesCount64(of&oldOwners) >= 2) && (w.epoch == 0 || bits.OnesCount64(of&newOwners) >= 2)
 }
@@ -189,7 +204,7 @@ func (s *search) send(w *world, set vclock.Set) uint16 {
 	return r
 }
 
-// store reports whether an owner takes a record: not one behind the horizon that it has promised.
+// store merges record r into an owner's record. It returns false if r is at or below the promised horizon.
 func (s *search) store(w *world, o *owner, r uint16) bool {
 	if s.records[r].Dot.Stamp <= w.horizon() {
 		return false
@@ -206,7 +221,8 @@ func (s *search) store(w *world, o *owner, r uint16) bool {
 	return true
 }
 
-// withoutReplaced gives the record that the rule missed-seal makes of one with seals and an owner's own, or 0.
+// withoutReplaced applies WithoutReplaced (the missed-seal rule) to a record with no-op proposals and an owner's
+// own record. It returns the trimmed record, or 0 if nothing was dropped.
 func (s *search) withoutReplaced(sealed, own uint16) uint16 {
 	trimmed, known := s.trimmed[[2]uint16{sealed, own}]
 	if known {
@@ -220,7 +236,7 @@ func (s *search) withoutReplaced(sealed, own uint16) uint16 {
 	return trimmed
 }
 
-// A step gives a world that may come next, and a format with up to two numbers to tell how.
+// A step is a callback that receives a successor state. The format and up to two numbers describe the transition.
 type step func(next *world, format string, a, b int)
 
 func (s *search) steps(w *world, yield step) {
@@ -269,7 +285,8 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 		}
 	}
 	for _, r := range w.sent {
-		if r != 0 && (i < 3 || w.owners[i].pulled) { // a pull would bring the same together
+		if r != 0 && (i < 3 || w.owners[i].pulled) {
+			// A new owner gets copies only after streaming. An earlier copy would merge to the same record.
 			try("owner %d gets a copy of record %d", int(r), func(next *world, o *owner) { s.store(next, o, r) })
 		}
 	}
@@ -319,7 +336,8 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 	}
 }
 
-// pull has a new owner copy the records of some old ones, and take a blanket promise for their promises.
+// pull makes a new owner copy the records of the source owners, and take a range promise that covers their
+// promises.
 func (s *search) pull(w *world, o *owner, sources uint64) {
 	o.pulled, o.record = true, s.join(o.record, s.joinOf(w, sources))
 	var blanket uint64
@@ -351,8 +369,8 @@ func (s *search) fence(w *world) {
 	}
 }
 
-// mayHaveMissed reports whether an owner refuses to record the horizon (rule: missed-record). Only reads at
-// Quorum may rely on that, so scenes without one do without it.
+// mayHaveMissed reports whether an owner refuses to record the horizon (rule: missed-record). Only Quorum reads may
+// rely on this rule, so it is off in scenes without such a read.
 func (s *search) mayHaveMissed(w *world, o owner) (missed bool) {
 	if !s.has(quorumGet) || !defences.MissedRecords {
 		return false

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A journal acknowledges numbers once they are durable: a log file, replaced by
-// rename when it is full. It is what the engine does, in small.
+// A journal is a miniature write-ahead log. It acknowledges numbers once they are durable, and replaces its file by
+// a rename when the file is full.
 type journal struct {
 	fs    vfs.FS
 	file  vfs.File
@@ -20,7 +20,7 @@ type journal struct {
 }
 
 const (
-	journalLines = 4 // until the next file
+	journalLines = 4 // lines per file
 	lineBytes    = 8
 )
 
@@ -54,7 +54,7 @@ func (j *journal) append(i int) error {
 	return j.file.SyncData()
 }
 
-// rotate starts a file that says how many numbers came before it.
+// rotate starts a new file whose first line is the count of earlier numbers.
 func (j *journal) rotate(i int) error {
 	f, err := j.fs.Create("tmp")
 	if err != nil {
@@ -79,7 +79,7 @@ func (j *journal) rotate(i int) error {
 	return j.fs.SyncDir("")
 }
 
-// recovered is how many numbers a disk holds.
+// recovered returns how many numbers the journal on disk contains.
 func recovered(t testing.TB, disk vfs.FS) int {
 	log, ok := read(t, disk, "log")
 	if !ok {

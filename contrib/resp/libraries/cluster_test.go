@@ -1,5 +1,5 @@
-// Package libraries tries the libraries by which people use Redis, at their defaults, against three
-// processes of kvctl. The step libraries of .ci/run installs them and runs this.
+// Package libraries tests popular Redis client libraries, with their default settings, against three kvctl
+// processes. The "libraries" step of .ci/run installs the libraries and runs these tests.
 package libraries
 
 import (
@@ -18,7 +18,7 @@ import (
 	"example.com/kvstore/internal/test/launch"
 )
 
-// long is what the tests wait for anything, on a machine that may be very busy.
+// long is the timeout for every wait in these tests. It allows for a very busy machine.
 const long = time.Minute
 
 // A member is a process of kvctl serve.

@@ -15,7 +15,8 @@ import (
 // These are the UIDs of a trio's owners, and of the node that is restored from it.
 const ownerA, ownerB, ownerC, ownerD uint64 = 1, 2, 3, 4
 
-// A trio is like a lone, but has three owners. The stream of each is its UID, unless a test gives it another.
+// A trio is a test archive like lone, but with three owners. Each owner's stream ID is its UID, unless a test
+// chooses another.
 type trio struct{ *lone }
 
 func newTrio(t *testing.T) trio {
@@ -32,7 +33,7 @@ func newTrio(t *testing.T) trio {
 	return r
 }
 
-// enter makes an epoch the present one, and uploads its placement.
+// enter makes e the current epoch and uploads its placement.
 func (r trio) enter(e *topology.Epoch) {
 	r.epoch = e
 	w := r.NewWriter(r.t.Context(), Name{Cluster: ClusterOf(e), Kind: Placement, From: 2, Through: 2, UID: ownerA, Stream: PlacementOf(e)})
@@ -40,7 +41,7 @@ func (r trio) enter(e *topology.Epoch) {
 	r.finish(w)
 }
 
-// mark says that a node is in the present epoch from a time on.
+// mark returns a marker that puts a node in the current epoch from the given time on.
 func (r trio) mark(at int64) EpochMarker {
 	return EpochMarker{at, r.epoch.Number, PlacementOf(r.epoch)}
 }
@@ -51,12 +52,12 @@ func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
 	return r.NewWriter(r.t.Context(), name)
 }
 
-// tail uploads one that begins the stream of an owner, or goes on where the last one has ended.
+// tail uploads a tail that starts an owner's stream, or continues it where the previous tail ended.
 func (r trio) tail(uid uint64, from, through int64, records ...lsm.Record) *Upload {
 	return r.tailOf(uid, uid, []EpochMarker{r.mark(from)}, through, records...)
 }
 
-// tailOf uploads a tail of any stream, which begins with its first mark.
+// tailOf uploads a tail of the given stream. The tail starts at the time of the first epoch marker.
 func (r trio) tailOf(uid, stream uint64, marks []EpochMarker, through int64, records ...lsm.Record) *Upload {
 	w := r.beginAt(uid, Tail, marks[0].Time, through)
 	w.Stream, w.Began, w.Marks, w.Start = stream, marks[0].Time, marks, 1
@@ -79,7 +80,7 @@ func (l *lone) catalog() *Catalog {
 
 func (l *lone) covered() Spans { return l.catalog().Covered("") }
 
-// keysAt gives the keys of a time, sorted.
+// keysAt returns the sorted keys that the archive holds for the given time.
 func (l *lone) keysAt(at int64) (keys []string) {
 	v, err := l.catalog().View("", at, 0)
 	require.NoError(l.t, err)
@@ -91,14 +92,14 @@ func (l *lone) keysAt(at int64) (keys []string) {
 	return keys
 }
 
-// objects gives the names in the bucket.
+// objects returns the names of all objects in the bucket.
 func (l *lone) objects() []string {
 	names, err := l.bucket.List(l.t.Context(), "")
 	require.NoError(l.t, err)
 	return names
 }
 
-// damage changes the last byte of a head, which belongs to a page.
+// damage corrupts a page by changing the last byte of the upload's head object.
 func (l *lone) damage(u *Upload) {
 	object, err := l.bucket.Get(l.t.Context(), u.String(), 0, partBytes)
 	require.NoError(l.t, err)

@@ -19,17 +19,17 @@ import (
 	"example.com/kvstore"
 )
 
-// This file makes the history of one key among real processes, and has Porcupine judge it. It
-// knows values, deadlines and outcomes, but nothing of versions or ballots.
+// This file records the history of calls on one key across real processes, and checks it for linearizability with
+// Porcupine. The model covers values, deadlines and outcomes, but not versions or ballots.
 
-// A cell is what a key holds. No value is written twice, and the empty one is none.
+// A cell is the state of a key. No value is written twice, and an empty value means that the key is absent.
 type cell struct {
 	value string
-	// days is the TTL, which tells the call that gave it; or 0, or brief.
+	// days is the TTL in days, which identifies the call that set it. It is 0 for no TTL and brief for briefTTL.
 	days int
 }
 
-// A brief value may expire at any moment, but then for good.
+// A value with the brief TTL may expire at any moment, but must then stay expired.
 const brief, briefTTL, day = -1, 30 * time.Millisecond, 24 * time.Hour
 
 func cellOf(it kvstore.Item) cell {
@@ -43,18 +43,18 @@ func cellOf(it kvstore.Item) cell {
 	return c
 }
 
-// An effect gives what a call makes of a cell, and whether it can have met that cell.
+// An effect returns the cell after a call, and reports whether the call's result is consistent with the given cell.
 type effect func(cell) (cell, bool)
 
 func sees(seen cell) effect { return func(c cell) (cell, bool) { return c, c == seen } }
 func sets(next cell) effect { return func(cell) (cell, bool) { return next, true } }
 
-// An event is a call that has had its effect once between two times.
+// An event is a call that took effect once between start and end.
 type event struct {
 	text       string
 	effect     effect
 	start, end time.Duration
-	// optional says that it may have had none instead.
+	// optional is set if the call may have had no effect.
 	optional bool
 }
 
@@ -79,7 +79,7 @@ var register = (&porcupine.NondeterministicModel{
 	},
 }).ToModel()
 
-// A history is that of one key.
+// A history records the calls on one key.
 type history struct {
 	key   string
 	clock func() time.Duration
@@ -110,18 +110,18 @@ func (h *history) String() string {
 	return strings.Join(lines, "\n")
 }
 
-// A call is one on its way into a history.
+// A call is an operation in progress that will be recorded in a history.
 type call struct {
 	*history
 	ctx   context.Context
 	kv    store
 	who   string
 	start time.Duration
-	next  cell // what it writes
+	next  cell // the state that the call writes
 	ttl   kvstore.PutOption
 }
 
-// call makes one call of any kind.
+// call makes and records one call of a random kind.
 func (h *history) call(ctx context.Context, kv store, who string, draw *rand.Rand) {
 	c := call{history: h, ctx: ctx, kv: kv, who: who, start: h.clock()}
 	kind := draw.IntN(20)
@@ -154,7 +154,7 @@ func (h *history) call(ctx context.Context, kv store, who string, draw *rand.Ran
 	}
 }
 
-// file adds an event that ends now, or never if its outcome is unknown.
+// file records an event that ends now. If the outcome is unknown, the event never ends.
 func (c *call) file(e event, err error) {
 	e.start, e.end, e.text = c.start, c.clock(), c.who+": "+e.text
 	switch kvstore.OutcomeOf(err) {
@@ -174,7 +174,8 @@ func (c *call) learn(it kvstore.Item) {
 	c.seen = append(c.seen, it)
 }
 
-// get reads the key. At Quorum each node judges expiry for itself, so that tells nothing.
+// get reads the key. An expiry seen at Quorum is not recorded, because each node decides expiry for itself at that
+// level.
 func (c *call) get(level kvstore.Consistency) {
 	it, err := c.kv.Get(c.ctx, c.key, level)
 	if err == nil || errors.Is(err, kvstore.ErrNotFound) && (level == kvstore.Strong || it.Expires.IsZero()) {
@@ -183,7 +184,7 @@ func (c *call) get(level kvstore.Consistency) {
 	}
 }
 
-// send puts c.next, or deletes.
+// send puts c.next, or deletes the key.
 func (c *call) send(deletes bool, option kvstore.WriteOption) error {
 	if deletes {
 		c.next = cell{}
@@ -202,7 +203,7 @@ func (c *call) write(deletes bool, level kvstore.Consistency) {
 	c.file(event{text: fmt.Sprint("write at ", level, " ", c.next), effect: sets(c.next)}, err)
 }
 
-// writeIf has a condition, which holds if the key has the value want.
+// writeIf makes a conditional write. The condition should hold if the key's value equals want.
 func (c *call) writeIf(deletes bool, condition kvstore.WriteOption, want string) {
 	err := c.send(deletes, condition)
 	text := fmt.Sprintf("write %v if %q", c.next, want)
@@ -228,7 +229,7 @@ func (c *call) touch(days int) {
 
 var errSeen = errors.New("the function writes nothing")
 
-// update keeps the TTL. It writes nothing over a value that ends with 0.
+// update calls Update with KeepTTL. Its callback declines to write if the current value ends in "0".
 func (c *call) update(deletes bool) {
 	var runs []event
 	_, err := c.kv.Update(c.ctx, c.key, func(it kvstore.Item) (value []byte, err error) {
@@ -254,13 +255,13 @@ func (c *call) update(deletes bool) {
 	}
 }
 
-// A crowd makes histories, one key after the other, each with several callers at once.
+// A crowd generates histories one key at a time, with several concurrent callers per key.
 type crowd struct {
 	seed  uint64
 	clock func() time.Duration
-	// pick gives a way into the cluster, and its name.
+	// pick returns a node or client to call, and its name.
 	pick func(*rand.Rand) (store, string)
-	// pace is about the time of a call. Callers pause, and some give up, after about so long.
+	// pace is the approximate duration of a call. It scales the callers' pauses and timeouts.
 	pace time.Duration
 
 	visits    uint64
@@ -269,7 +270,7 @@ type crowd struct {
 
 const callersOfKey, callsOfCaller = 4, 4
 
-// visit has the n-th key called, and adds to its history if there is one.
+// visit runs concurrent callers on the n-th key, and creates or extends that key's history.
 func (w *crowd) visit(n int) {
 	if n == len(w.histories) {
 		w.histories = append(w.histories, &history{key: fmt.Sprint("key", w.seed, "-", n), clock: w.clock})

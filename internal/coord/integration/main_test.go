@@ -23,7 +23,7 @@ type store interface {
 	kvstore.Toucher
 }
 
-// awaitWhole waits until the nodes that run are the members, and have all of their data.
+// awaitWhole waits until the members are exactly the running nodes, and each has all of its data.
 func awaitWhole(c *kvtest.Cluster) {
 	unfinished := func(n *kvtest.Node) bool {
 		place := probe.Store(n.DB()).Place()
@@ -34,7 +34,7 @@ func awaitWhole(c *kvtest.Cluster) {
 	}
 }
 
-// db is node i, counted round, without the history that kvtest keeps of its calls.
+// db returns node i, modulo the number of nodes. Its calls are not recorded in kvtest's history.
 func db(c *kvtest.Cluster, i int) *kvstore.DB { return c.Node(i % len(c.Nodes())).DB() }
 
 // together runs n callers and waits for them.
@@ -73,7 +73,7 @@ func absent(t *testing.T, kv kvstore.KV, key string, opts ...kvstore.GetOption) 
 	return it
 }
 
-// refused expects that a condition has not held, and gives the item that the error has.
+// refused requires err to be a failed condition, and returns the item in the ConflictError.
 func refused(t *testing.T, err error) kvstore.Item {
 	t.Helper()
 	var conflict *kvstore.ConflictError

@@ -16,10 +16,12 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// This file has the traps in which a plain write comes too late for the causal record of a ballot.
+// This file contains the scenarios in which a plain write arrives after a Paxos ballot has written a newer causal
+// record.
 
-// putTooLateForCounter: a put reaches all owners after a change of a counter, but is stamped below it. Its call will
-// make it again, so no call may see it, whatever is done to the counter meanwhile.
+// putTooLateForCounter delivers a put to all owners after a counter change that has a higher timestamp. The put's
+// coordinator would retry with a new timestamp, so this attempt must stay invisible, whatever happens to the
+// counter meanwhile.
 func putTooLateForCounter(t *testing.T, c *kvtest.Cluster) (err error) {
 	kv := db(c, 0)
 	for name, meanwhile := range map[string]func(key string) (want int64){
@@ -61,8 +63,8 @@ func putTooLateForCounter(t *testing.T, c *kvtest.Cluster) (err error) {
 	return err
 }
 
-// putsBesideBusyCounter: Updates keep turning a key into a counter, and a writer keeps putting numbers in its place. Each
-// number must be taken by one Update at most.
+// putsBesideBusyCounter runs Updates that keep turning a key into a counter, while a writer keeps overwriting the
+// key with numbers. Each number must be seen by at most one successful Update.
 func putsBesideBusyCounter(t *testing.T, c *kvtest.Cluster) error {
 	require.NoError(t, db(c, 0).Counter("model").Add(ctx, 1))
 	counter, err := db(c, 0).Get(ctx, "model")

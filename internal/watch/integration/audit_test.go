@@ -14,9 +14,9 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// An audit runs consumers with heartbeats, and has the proof check judge them.
+// An audit runs watch consumers with heartbeats, and verifies their events with check.Watched.
 type audit struct {
-	origin  time.Time // of the clock of the history
+	origin  time.Time // time zero of the history's clock
 	ctx     context.Context
 	cancel  func()
 	running sync.WaitGroup
@@ -25,7 +25,7 @@ type audit struct {
 	consumers []*consumer
 }
 
-// A consumer keeps one map up to date, through as many watches as it takes.
+// A consumer keeps one map up to date, and starts a new watch whenever its watch ends.
 type consumer struct {
 	option kvstore.WatchOption
 	// pause, if set, is called after each event.
@@ -33,20 +33,21 @@ type consumer struct {
 	steps  []check.WatchEvent
 	asOf   time.Duration
 	stales int
-	cause  error // of the last Stale
-	err    error // which no fault explains
+	cause  error // the cause of the last Stale event
+	err    error // an error that no injected fault explains
 }
 
 func (a *audit) now() time.Duration { return time.Since(a.origin) }
 
-// newAudit is given the present reading of the history's clock.
+// newAudit returns an audit. now is the current time on the history's clock.
 func newAudit(now time.Duration) *audit {
 	a := &audit{origin: time.Now().Add(-now)}
 	a.ctx, a.cancel = context.WithCancel(ctx)
 	return a
 }
 
-// start has a consumer watch at one of the places. If that goes it turns to the next, with its cursor.
+// start runs a consumer on the first Watcher. Whenever a watch ends, the consumer resumes from its cursor on the
+// next Watcher.
 func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -97,7 +98,7 @@ func (a *audit) note(u *consumer, s check.WatchEvent) {
 	u.steps, u.asOf = append(u.steps, s), max(u.asOf, s.AsOf)
 }
 
-// behind gives the consumers that have no proof of a time.
+// behind returns a violation for each consumer that has not caught up beyond asOf.
 func (a *audit) behind(asOf time.Duration) (found []check.Violation) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -109,7 +110,7 @@ func (a *audit) behind(asOf time.Duration) (found []check.Violation) {
 	return found
 }
 
-// finish gives the consumers time to catch up with the present, ends them, and judges them.
+// finish waits for the consumers to catch up, stops them, and checks their events against the history.
 func (a *audit) finish(history []check.Op, patience time.Duration) []check.Violation {
 	end := a.now()
 	for a.behind(end) != nil && a.now() < end+patience {
@@ -135,7 +136,7 @@ func (a *audit) stop() {
 	a.running.Wait()
 }
 
-// count tells how many steps of a kind, and how many Stale, all consumers had. They must have ended.
+// count adds the consumers' event counts to the map, by kind. The consumers must have stopped.
 func (a *audit) count(into map[string]int) {
 	for _, u := range a.consumers {
 		into["stale"] += u.stales
@@ -145,7 +146,7 @@ func (a *audit) count(into map[string]int) {
 	}
 }
 
-// historyOf gives the calls of a simulation whose clocks have differed by so much at most.
+// historyOf returns the simulation's calls, each annotated with the maximum clock skew.
 func historyOf(c *kvtest.Cluster, skew time.Duration) []check.Op {
 	history := c.History()
 	for i := range history {

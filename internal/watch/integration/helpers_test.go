@@ -17,7 +17,7 @@ var ctx = context.Background()
 
 const flags = kvstore.Group("flags")
 
-// A follower runs a watch, and keeps its events and the map that they make.
+// A follower runs a watch, records its events and applies them to a map.
 type follower struct {
 	c    *kvtest.Cluster
 	stop func()
@@ -74,7 +74,7 @@ func within(c *kvtest.Cluster, limit time.Duration, what string, ok func() bool)
 	}
 }
 
-// told words the events so far. Of several CaughtUp in a row it has one.
+// told returns the events so far as strings. Consecutive CaughtUp events are collapsed into one.
 func (f *follower) told() (all []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -91,7 +91,7 @@ func (f *follower) told() (all []string) {
 	return all
 }
 
-// tells waits until the follower has been told just these events.
+// tells waits for the given events, and requires that the follower received no others.
 func (f *follower) tells(limit time.Duration, want ...string) {
 	f.c.T.Helper()
 	for start := time.Now(); len(f.told()) < len(want) && time.Since(start) < limit; {
@@ -100,7 +100,7 @@ func (f *follower) tells(limit time.Duration, want ...string) {
 	require.Equal(f.c.T, want, f.told(), "the watch has ended with: %v", f.ended())
 }
 
-// ends waits until the latest events are these.
+// ends waits until the follower's latest events equal want.
 func (f *follower) ends(limit time.Duration, want ...string) {
 	f.c.T.Helper()
 	within(f.c, limit, fmt.Sprint(want), func() bool {
@@ -121,7 +121,7 @@ func (f *follower) ended() error {
 	return f.err
 }
 
-// state gives the value of a name, and the time of the last CaughtUp.
+// state returns the value for name, and the time of the last CaughtUp event.
 func (f *follower) state(name string) (value string, asOf time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -21,7 +21,7 @@ import (
 
 var keys = [][]byte{[]byte("a secret of at least thirty-two bytes")}
 
-// A world is simulated machines that share a bucket. Its pauses are in virtual time.
+// A world is a set of simulated machines that share a bucket. It runs in virtual time.
 type world struct {
 	*kvtest.Cluster
 	*require.Assertions
@@ -29,7 +29,7 @@ type world struct {
 	bucket *kvtest.Bucket
 	dice   *rand.ChaCha8
 
-	// The next start of a node takes these.
+	// These settings apply the next time a node starts.
 	archive   *kvstore.Archive
 	restore   *kvstore.RestoreFrom
 	founders  []int
@@ -70,7 +70,7 @@ func (w *world) found(nodes ...int) {
 
 func (w *world) db() *kvstore.DB { return w.Running()[0].DB() }
 
-// loseAll destroys the machines that run, and has the next ones restore.
+// loseAll destroys all running machines. Nodes that start afterwards restore from the archive.
 func (w *world) loseAll() {
 	for _, n := range w.Running() {
 		w.Retire(n.Index)
@@ -78,7 +78,7 @@ func (w *world) loseAll() {
 	w.restore = &kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, IfArchived: true}
 }
 
-// put writes n keys with a prefix, whose values are random.
+// put writes random values to n keys with the given prefix.
 func (w *world) put(prefix string, n, size int) {
 	var b kvstore.Batch
 	for i := range n {
@@ -98,7 +98,7 @@ func (w *world) delete(key string) {
 	delete(w.model, key)
 }
 
-// purge lets the horizons pass all writes, and has the nodes forget what they may.
+// purge waits for the tombstone GC horizons to pass all writes, and then compacts every node.
 func (w *world) purge() {
 	time.Sleep(50 * time.Second)
 	for _, n := range w.Running() {
@@ -106,7 +106,7 @@ func (w *world) purge() {
 	}
 }
 
-// A moment is a time between writes, with the keys of that time.
+// A moment is a point in time between writes, and the expected contents at that time.
 type moment struct {
 	at    time.Time
 	model map[string]string
@@ -133,7 +133,7 @@ func (w *world) await(what string, within time.Duration, done func() bool) {
 	}
 }
 
-// archived waits until the status says that the present can be restored.
+// archived waits until the status reports that the current time can be restored.
 func (w *world) archived(within time.Duration) {
 	w.T.Helper()
 	now := time.Now()
@@ -169,7 +169,7 @@ func (w *world) holds(kv kvstore.KV, model map[string]string) {
 	w.True(maps.Equal(model, found), "it has %d keys of %d, or other values", len(found), len(model))
 }
 
-// covers wants the archive to have the moments, and the present keys as its latest state.
+// covers checks the archive's contents at each moment, and that its latest state matches the current model.
 func (w *world) covers(moments ...moment) {
 	a := w.open()
 	for _, m := range append(moments, moment{model: w.model}) {
@@ -177,7 +177,7 @@ func (w *world) covers(moments ...moment) {
 	}
 }
 
-// names are those of the objects with a text in them, in order.
+// names returns the sorted object names that contain the given substring.
 func (w *world) names(with string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(w.bucket.Objects())), func(name string) bool { return !strings.Contains(name, with) })
 }
@@ -189,15 +189,15 @@ func (w *world) size() (bytes int) {
 	return bytes
 }
 
-// whyNotReady gives a node ten seconds.
+// whyNotReady waits up to ten seconds for node i to become ready, and returns the error from Ready.
 func (w *world) whyNotReady(i int) error {
 	ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
 	defer cancel()
 	return w.Node(i).DB().Ready(ctx)
 }
 
-// damage spoils an object with its copies, and gives what their names have in common. An upload that Close has
-// interrupted is made again, though it may have arrived.
+// damage corrupts an object and its duplicates, and returns the common prefix of their names. Duplicates exist
+// because an upload that Close interrupted is repeated, even though it may have arrived.
 func (w *world) damage(name string) (stem string) {
 	stem = strings.Join(strings.Split(name, "-")[:6], "-")
 	for _, name := range w.names(stem) {

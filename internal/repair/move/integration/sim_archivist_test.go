@@ -16,13 +16,13 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// An archivist is one client that writes many keys seldom, so that a lost write is not overwritten. It
-// uses batches and scans, whose results the history does not have, and knows what each key holds.
+// An archivist is a client that writes many keys, each rarely, so that later writes do not hide a lost write. It
+// tracks the expected values itself, because the history does not record the results of its batches and scans.
 type archivist struct {
 	c     *kvtest.Cluster
 	draw  *rand.Rand
 	holds map[string]string // "" is deleted; a key is taken out when a write's outcome is unknown
-	// weak are keys that were written once, at One and Sloppy; nil if there are to be none.
+	// weak holds the keys that were written once with One and Sloppy. A nil map disables such writes.
 	weak   map[string]string
 	next   int
 	broken []check.Violation
@@ -32,7 +32,7 @@ func newArchivist(c *kvtest.Cluster) *archivist {
 	return &archivist{c: c, draw: rand.New(rand.NewPCG(c.Seed, 0x1ed6e4)), holds: map[string]string{}}
 }
 
-// start has it work until stop is called.
+// start runs the archivist in the background until stop is called.
 func (a *archivist) start() (stop func()) {
 	var working sync.WaitGroup
 	var over atomic.Bool
@@ -106,7 +106,7 @@ func (a *archivist) scan(n *kvtest.Node, rule string) error {
 	return nil
 }
 
-// violations reads all keys once more, of a cluster that has converged.
+// violations scans all keys once more and returns every violation found. The cluster must have converged.
 func (a *archivist) violations() []check.Violation {
 	maps.Copy(a.holds, a.weak)
 	sim.Until(a.c, 10*time.Minute, "a whole scan", func() bool { return a.scan(a.c.Running()[0], "K1") == nil })

@@ -23,15 +23,15 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A stage is a cluster with data whose moves a test stops at a chosen point, by losing requests of
+// A stage is a cluster with data. A test can pause its partition moves at a chosen point by dropping requests of
 // one kind:
 //
 //	hold ──> joint epoch, nothing copied ── pull ──> all copied ── finish ──> new owners only
 type stage struct {
 	*kvtest.Cluster
 	keys    []string
-	last    map[string]int  // the number of each key's value that write has stored; 0 is deleted
-	values  int             // the last number
+	last    map[string]int  // the number of each key's last acknowledged value; 0 means deleted
+	values  int             // the number of the latest value
 	ignored []atomic.Uint64 // by node, a bit for each replica.Op
 	traffic atomic.Int64    // the bytes of all requests that have arrived
 	epochs  chain
@@ -39,7 +39,7 @@ type stage struct {
 	asking  sync.WaitGroup
 }
 
-// staged plays a scene on a cluster whose owners all have all keys.
+// staged runs scene on a cluster in which every key has been written to all of its owners.
 func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Options), scene func(s *stage)) {
 	s := &stage{last: map[string]int{}, ignored: make([]atomic.Uint64, o.Nodes+o.Spares)}
 	each := o.Configure
@@ -93,7 +93,7 @@ func (h deafHandler) Receive(c transport.Conn, msg []byte) {
 	}
 }
 
-// ignore has the nodes, or all if none is named, lose requests of one kind until heed.
+// ignore makes the given nodes (by default all) drop requests of one kind until heed is called.
 func (s *stage) ignore(op replica.Op, nodes ...int) {
 	for i := range s.ignored {
 		if nodes == nil || slices.Contains(nodes, i) {
@@ -108,19 +108,19 @@ func (s *stage) heed(op replica.Op) {
 	}
 }
 
-// without has the nodes miss the writes that are made meanwhile.
+// without runs a function while the given nodes drop all writes.
 func (s *stage) without(nodes []int, meanwhile func()) {
 	for _, op := range []replica.Op{replica.OpWrite, replica.OpCausal} {
 		s.ignore(op, nodes...)
 		defer s.heed(op)
 	}
 	meanwhile()
-	time.Sleep(10 * time.Millisecond) // some are still on their way
+	time.Sleep(10 * time.Millisecond) // Some writes are still in flight.
 }
 
 func (s *stage) place(node int) *probe.Place { return probe.Store(s.Node(node).DB()).Place() }
 
-// informed are the nodes that run and learn epochs.
+// informed returns the running nodes that do not drop topology messages.
 func (s *stage) informed() (nodes []int) {
 	for _, n := range s.Running() {
 		if s.ignored[n.Index].Load()>>replica.OpTopology&1 == 0 {
@@ -130,7 +130,7 @@ func (s *stage) informed() (nodes []int) {
 	return nodes
 }
 
-// await waits until something holds for all informed nodes.
+// await waits until met returns true for every node that informed returns.
 func (s *stage) await(what string, met func(node int, place *probe.Place) bool) {
 	s.T.Helper()
 	sim.Until(s.Cluster, 5*time.Minute, what, func() bool {
@@ -138,7 +138,7 @@ func (s *stage) await(what string, met func(node int, place *probe.Place) bool) 
 	})
 }
 
-// swapping is the change that adds and removes these nodes.
+// swapping returns a Change that adds and removes the given nodes.
 func swapping(add []int, remove ...int) (change kvstore.Change) {
 	for _, i := range add {
 		change.Add = append(change.Add, ring.Node{ID: fmt.Sprint("n", i)})
@@ -167,7 +167,7 @@ func (s *stage) ask(change kvstore.Change) {
 	}
 }
 
-// hold brings the cluster into the joint epoch of a change, and lets nothing be copied.
+// hold starts a change and pauses it in the joint epoch, before any data is copied.
 func (s *stage) hold(change kvstore.Change) {
 	s.T.Helper()
 	s.ignore(replica.OpPull)
@@ -175,7 +175,7 @@ func (s *stage) hold(change kvstore.Change) {
 	s.await("the joint epoch", func(_ int, place *probe.Place) bool { return place.Move != nil })
 }
 
-// pull lets all be copied, and nobody hear of that.
+// pull lets the new owners copy all data, but drops their reports so that the move cannot finish.
 func (s *stage) pull() {
 	s.T.Helper()
 	s.ignore(replica.OpReport)
@@ -215,12 +215,13 @@ func (s *stage) change(change kvstore.Change) {
 	s.finish()
 }
 
-// rounds has all nodes drive their rounds over what was written so far, and purge.
+// rounds makes every node advance its GC horizons past all writes so far and purge tombstones.
 func (s *stage) rounds() (tombstonesLeft int) {
 	time.Sleep(2 * time.Second) // MaxRequest and MaxClockOffset
 	for _, n := range s.Running() {
 		failed := probe.DriveRounds(n.DB())
-		if errors.Is(errors.Join(failed...), errs.Stale) { // An epoch ends a round, and the node's own loop would repeat it.
+		if errors.Is(errors.Join(failed...), errs.Stale) {
+			// A new epoch aborts a horizon round. Retry, as the node's own loop would.
 			time.Sleep(2 * time.Second)
 			probe.DriveRounds(n.DB())
 		}
@@ -238,7 +239,7 @@ func (s *stage) put(node int, key string, opts ...kvstore.PutOption) error {
 	return err
 }
 
-// write is put for several keys, without an error.
+// write calls put for each key and requires success.
 func (s *stage) write(node int, keys []string, opts ...kvstore.PutOption) {
 	s.T.Helper()
 	for _, key := range keys {
@@ -254,7 +255,7 @@ func (s *stage) delete(node int, keys []string, opts ...kvstore.DeleteOption) {
 	}
 }
 
-// want is a key's last acknowledged value, or "".
+// want returns a key's last acknowledged value, or "".
 func (s *stage) want(key string) string {
 	if s.last[key] == 0 {
 		return ""
@@ -262,13 +263,14 @@ func (s *stage) want(key string) string {
 	return string(check.Value(key, s.last[key], 80))
 }
 
-// look reads all keys at once, for the history to judge.
+// look reads all keys in one call, so that the history checker sees their values.
 func (s *stage) look(node int) {
-	time.Sleep(time.Microsecond) // calls of one instant are concurrent
+	time.Sleep(time.Microsecond) // Calls at the same instant would count as concurrent.
 	_, _ = s.Node(node).GetMany(ctx, s.keys)
 }
 
-// neverStale requires that reads at One fail or give the last values. All owners must have these.
+// neverStale requires that reads at One either fail or return the latest values. All owners must already have those
+// values.
 func (s *stage) neverStale(node int) {
 	s.T.Helper()
 	for _, key := range s.keys {
@@ -280,8 +282,8 @@ func (s *stage) neverStale(node int) {
 	}
 }
 
-// judge requires that there are so many members, that just the owners have each key before any
-// read repairs it, and that no promise was broken.
+// judge finishes all changes and checks the number of members. It requires that exactly the owners hold each key
+// before any read repair, and that the history violates no guarantee.
 func (s *stage) judge(members int) {
 	s.T.Helper()
 	s.finish()
@@ -291,7 +293,7 @@ func (s *stage) judge(members int) {
 	s.Check()
 }
 
-// awaitDown waits until one node takes some others for dead.
+// awaitDown waits until the node with index at considers the given nodes dead.
 func (s *stage) awaitDown(at int, nodes ...int) {
 	s.T.Helper()
 	sim.Until(s.Cluster, time.Minute, "the failure detector", func() bool {
