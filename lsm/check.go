@@ -134,7 +134,7 @@ func (c *dirChecker) run() error {
 			c.addProblem(err)
 		}
 	}
-	return c.checkLog(logExtent(state, names), logs)
+	return c.checkLog(expectedLogBounds(state, names), logs)
 }
 
 // findColdOrphans looks for orphans in the cold directory.

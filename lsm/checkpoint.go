@@ -485,7 +485,7 @@ func (n systemRecords) readFromDir(c *dirChecker, names []string) error {
 		}
 	}
 	slices.Sort(logs)
-	_, err = wal.Replay(c.fsys, c.dir, logExtent(state, names), logs, func(_ uint64, _ int64, b []byte) error {
+	_, err = wal.Replay(c.fsys, c.dir, expectedLogBounds(state, names), logs, func(_ uint64, _ int64, b []byte) error {
 		for len(b) > 0 {
 			r, size, err := base.DecodeRecord(b)
 			if err != nil {

@@ -42,7 +42,7 @@ func damagedRange(d manifest.Damage) Range {
 	return Range{File: d.File, Lo: d.Lo, Hi: d.Hi, MaxDot: d.MaxDot}
 }
 
-func (r Range) manifestPart() manifest.Part {
+func (r Range) fileSpan() manifest.Part {
 	return manifest.Part{File: r.File, Span: base.Span{Lo: r.Lo, Hi: r.Hi}}
 }
 
@@ -74,7 +74,7 @@ func (t *Tree) Healed(ranges ...Range) error {
 		if r.Lo > r.Hi {
 			return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, r.Lo, r.Hi)
 		}
-		e.Heal = append(e.Heal, r.manifestPart())
+		e.Heal = append(e.Heal, r.fileSpan())
 	}
 	if !t.tryBlockClose() {
 		return ErrClosed

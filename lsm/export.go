@@ -81,7 +81,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		if b.Floor.Less(f.MaxDot) || v.isAnyDropped(f, b.Lo, hi) {
 			continue
 		}
-		encoded, end, err := f.appendExcerpt(b.Encoded, b.Lo, hi, share)
+		encoded, end, err := f.exportBlocks(b.Encoded, b.Lo, hi, share)
 		if err != nil {
 			return b, nil, err
 		}
@@ -94,7 +94,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 	return b, sent, nil
 }
 
-func (f *tableFile) appendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, end uint64, err error) {
+func (f *tableFile) exportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte, end uint64, err error) {
 	o, err := f.open()
 	if err != nil {
 		return dst, hi, err

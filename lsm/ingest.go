@@ -266,13 +266,13 @@ func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 			break
 		}
 		var n int
-		n, in.err = in.addExcerpt(&in.blocks[i], e, &b)
+		n, in.err = in.addExportedBlocks(&in.blocks[i], e, &b)
 		records += n
 	}
 	return records, in.err
 }
 
-func (in *Intake) addExcerpt(l *ingestStream, e *table.Excerpt, source *Blocks) (records int, err error) {
+func (in *Intake) addExportedBlocks(l *ingestStream, e *table.Excerpt, source *Blocks) (records int, err error) {
 	for b, err := range e.Blocks(&in.block) {
 		if err != nil {
 			return records, fmt.Errorf("%w: %w", ErrInvalid, err)

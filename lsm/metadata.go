@@ -37,15 +37,15 @@ type tableResource struct {
 	filter *table.Filter
 	index  *table.Index
 
-	f         *tableFile
-	slot      *atomic.Pointer[tableResource] // the field of f that points to this resource
-	rank      evictionRank
-	bytes     int64
-	shares    int // how many sixteenths of the filter are loaded
-	pins      atomic.Int64
-	used      atomic.Bool // the CLOCK reference bit of a file
-	position  int         // index in the list of its rank; guarded by metadataCache.mu
-	retiredAt uint64      // the RCU generation at eviction
+	f           *tableFile
+	slot        *atomic.Pointer[tableResource] // the field of f that points to this resource
+	rank        evictionRank
+	bytes       int64
+	filterParts int // how many sixteenths of the filter are loaded
+	pins        atomic.Int64
+	used        atomic.Bool // the CLOCK reference bit of a file
+	position    int         // index in the list of its rank; guarded by metadataCache.mu
+	retiredAt   uint64      // the RCU generation at eviction
 }
 
 // loadAndPin pins and returns the resource in slot, or returns nil. The caller must be in an RCU read section.
@@ -98,7 +98,7 @@ type metadataCache struct {
 	// indexRank on.
 	available [fileRank]atomic.Int64
 	// shares[level] is how many sixteenths of each filter of that level are loaded.
-	shares [indexRank]atomic.Int32
+	filterParts [indexRank]atomic.Int32
 
 	opens, evictions atomic.Uint64
 
@@ -412,11 +412,11 @@ func (f *tableFile) unloadedBytes() (bytes int64) {
 	if o == nil {
 		return 0
 	}
-	shares := 0
+	parts := 0
 	if p := f.filter.Load(); p != nil {
-		shares = p.shares
+		parts = p.filterParts
 	}
-	bytes = o.FilterBytes(table.WholeFilter) - o.FilterBytes(shares)
+	bytes = o.FilterBytes(table.WholeFilter) - o.FilterBytes(parts)
 	if f.index.Load() == nil {
 		bytes += o.IndexBytes()
 	}
@@ -439,12 +439,12 @@ func (f *tableFile) loadMetadata(file vfs.File) error {
 	}
 	defer f.loading.Store(false)
 	o := f.topIndex.Load()
-	if shares := f.filterPartsToLoad(o); shares > 0 {
-		filter, err := o.ReadFilter(file, shares)
+	if parts := f.filterPartsToLoad(o); parts > 0 {
+		filter, err := o.ReadFilter(file, parts)
 		if err != nil {
 			return err
 		}
-		f.installResource(&f.filter, &tableResource{filter: filter, rank: f.filterRank(), shares: shares, bytes: o.FilterBytes(shares)}, 0)
+		f.installResource(&f.filter, &tableResource{filter: filter, rank: f.filterRank(), filterParts: parts, bytes: o.FilterBytes(parts)}, 0)
 	}
 	if f.shouldLoadIndex(o) {
 		index, err := o.ReadIndex(file)
@@ -530,8 +530,8 @@ func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign
 	if r >= indexRank {
 		return
 	}
-	for shares := range m.mu.upper[r] {
-		m.mu.upper[r][shares] += sign * o.FilterBytes(shares)
+	for parts := range m.mu.upper[r] {
+		m.mu.upper[r][parts] += sign * o.FilterBytes(parts)
 	}
 }
 
@@ -539,7 +539,7 @@ func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign
 func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.Outline) int {
 	switch {
 	case r < indexRank:
-		return int(m.shares[r].Load())
+		return int(m.filterParts[r].Load())
 	case m.fits(r, o.FilterBytes(table.WholeFilter)):
 		return table.WholeFilter
 	}
@@ -551,25 +551,25 @@ func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.Outline) int
 // size.
 func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
-	shares := table.WholeFilter
-	for shares > 0 && sizes[shares] > availableBytes {
-		shares--
+	parts := table.WholeFilter
+	for parts > 0 && sizes[parts] > availableBytes {
+		parts--
 	}
-	m.shares[r].Store(int32(shares))
+	m.filterParts[r].Store(int32(parts))
 	ample := sizes[table.WholeFilter]+sizes[minFilterRegrowth] <= availableBytes
 	for i := len(m.mu.parts[r]) - 1; i >= 0 && m.mu.bytes[r] > availableBytes; i-- {
-		if p := m.mu.parts[r][i]; p.shares > shares {
+		if p := m.mu.parts[r][i]; p.filterParts > parts {
 			m.evictLocked(p)
 		}
 	}
 	for _, p := range m.mu.parts[r] {
-		if p.shares <= shares-minFilterRegrowth || (p.shares < shares && ample) {
+		if p.filterParts <= parts-minFilterRegrowth || (p.filterParts < parts && ample) {
 			m.evictLocked(p)
 			// Regrow one filter at a time, so that gets never run without many filters.
 			break
 		}
 	}
-	return min(max(m.mu.bytes[r], sizes[shares]), availableBytes)
+	return min(max(m.mu.bytes[r], sizes[parts]), availableBytes)
 }
 
 // updateFilterRank updates the accounting after the level of a newly ingested table has changed. It returns evicted

@@ -226,7 +226,7 @@ func (r *recovery) run() error {
 			r.maxStamp = max(r.maxStamp, d.Stamp)
 		}
 	}
-	if err := r.replay(logExtent(state, r.names)); err != nil {
+	if err := r.replay(expectedLogBounds(state, r.names)); err != nil {
 		return err
 	}
 	t.clock = vclock.NewClock(t.o.Now, maxOffset, r.maxStamp)
@@ -315,7 +315,7 @@ func (r *recovery) openManifest() error {
 
 // logExtent returns the expected start and end of the WAL, according to the manifest and the directory's file
 // names.
-func logExtent(state *manifest.State, names []string) wal.Extent {
+func expectedLogBounds(state *manifest.State, names []string) wal.Extent {
 	extent := wal.Extent{
 		From: state.LogFrom, Closed: state.LogEnd, ClosedBeforeFrom: state.EndedBeforeFrom,
 		DeclaredEmpty: slices.Contains(names, base.LogName(state.LogFrom)+base.EmptySuffix),

@@ -21,14 +21,14 @@ func Abs(fsys FS, name string) string {
 	if filepath.IsAbs(name) {
 		return filename.Portable(name)
 	}
-	full, err := fullName(name)
+	full, err := absolutePath(name)
 	if err != nil {
 		return filename.Portable(name)
 	}
 	return filename.Portable(full)
 }
 
-func fullName(name string) (string, error) {
+func absolutePath(name string) (string, error) {
 	if filepath.VolumeName(name) != "" || strings.HasPrefix(filepath.ToSlash(name), "/") {
 		// This is a Windows path that lacks only the drive or only the directory.
 		return filepath.Abs(name)

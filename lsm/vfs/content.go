@@ -13,20 +13,20 @@ const (
 
 // A page is one block of an in-memory file. A frozen page is immutable, so snapshots can share it, even across file
 // systems.
-type page struct {
+type filePage struct {
 	frozen bool
 	data   [pageBytes]byte
 }
 
 // zeroPage stands for space that is allocated and never written.
-var zeroPage = &page{frozen: true}
+var zeroPage = &filePage{frozen: true}
 
 // A content holds the bytes of an in-memory file. It is copy-on-write: a snapshot costs at most one copy of the
 // page table, which is deferred until the next change.
 //
 // Invariant: bytes past size are zero, in every page.
-type content struct {
-	pages  []*page // A nil page is a hole.
+type fileContent struct {
+	pages  []*filePage // A nil page is a hole.
 	size   int64
 	blocks int64 // number of non-nil pages
 	// shared is set if another content uses the same page table, which must then be copied before a change.
@@ -37,7 +37,7 @@ type content struct {
 // pagesFor returns the number of pages needed for n bytes.
 func pagesFor(n int64) int { return int((n + pageBytes - 1) / pageBytes) }
 
-func (c *content) unshareTable() {
+func (c *fileContent) unsharePageTable() {
 	if c.shared {
 		c.pages = slices.Clone(c.pages)
 		c.shared = false
@@ -45,7 +45,7 @@ func (c *content) unshareTable() {
 }
 
 // markDirty records that pages [lo, hi) have changed.
-func (c *content) markDirty(lo, hi int) {
+func (c *fileContent) markDirty(lo, hi int) {
 	if c.lo == c.hi {
 		c.lo = lo
 		c.hi = hi
@@ -55,7 +55,7 @@ func (c *content) markDirty(lo, hi int) {
 	c.hi = max(c.hi, hi)
 }
 
-func (c *content) setPage(i int, p *page) {
+func (c *fileContent) setPage(i int, p *filePage) {
 	if c.pages[i] != nil {
 		c.blocks--
 	}
@@ -66,23 +66,23 @@ func (c *content) setPage(i int, p *page) {
 }
 
 // extend grows the page table to n pages.
-func (c *content) extend(n int) {
-	c.unshareTable()
+func (c *fileContent) growPageTable(n int) {
+	c.unsharePageTable()
 	for len(c.pages) < n {
 		c.pages = append(c.pages, nil)
 	}
 }
 
 // writablePage returns page i, first allocating or copying it if necessary.
-func (c *content) writablePage(i int) *page {
-	c.unshareTable()
+func (c *fileContent) writablePage(i int) *filePage {
+	c.unsharePageTable()
 	c.markDirty(i, i+1)
 	p := c.pages[i]
 	switch {
 	case p == nil || p == zeroPage:
-		p = new(page)
+		p = new(filePage)
 	case p.frozen:
-		p = &page{data: p.data}
+		p = &filePage{data: p.data}
 	default:
 		return p
 	}
@@ -90,7 +90,7 @@ func (c *content) writablePage(i int) *page {
 	return p
 }
 
-func (c *content) readAt(p []byte, off int64) int {
+func (c *fileContent) readAt(p []byte, off int64) int {
 	if off >= c.size {
 		return 0
 	}
@@ -109,12 +109,12 @@ func (c *content) readAt(p []byte, off int64) int {
 	return len(p)
 }
 
-func (c *content) writeAt(p []byte, off int64) {
+func (c *fileContent) writeAt(p []byte, off int64) {
 	if len(p) == 0 {
 		return
 	}
 	end := off + int64(len(p))
-	c.extend(pagesFor(end))
+	c.growPageTable(pagesFor(end))
 	for len(p) > 0 {
 		n := copy(c.writablePage(int(off / pageBytes)).data[off%pageBytes:], p)
 		p = p[n:]
@@ -124,38 +124,38 @@ func (c *content) writeAt(p []byte, off int64) {
 }
 
 // writableBytes returns how many of the n bytes at off can be written without allocating more than free pages.
-func (c *content) writableBytes(off, n, free int64) int64 {
+func (c *fileContent) writableBytes(off, n, freePages int64) int64 {
 	for i := off / pageBytes; i*pageBytes < off+n; i++ {
 		if i < int64(len(c.pages)) && c.pages[i] != nil {
 			continue
 		}
-		if free == 0 {
+		if freePages == 0 {
 			return max(0, i*pageBytes-off)
 		}
-		free--
+		freePages--
 	}
 	return n
 }
 
-func (c *content) resize(size int64) {
+func (c *fileContent) resize(size int64) {
 	n := pagesFor(size)
 	if n < len(c.pages) {
-		c.unshareTable()
+		c.unsharePageTable()
 		c.markDirty(n, len(c.pages))
 		for i := n; i < len(c.pages); i++ {
 			c.setPage(i, nil)
 		}
 		c.pages = c.pages[:n]
 	}
-	c.extend(n)
+	c.growPageTable(n)
 	if tail := size % pageBytes; size < c.size && tail > 0 && c.pages[n-1] != nil {
 		clear(c.writablePage(n - 1).data[tail:])
 	}
 	c.size = size
 }
 
-func (c *content) allocate(off, n int64) {
-	c.extend(pagesFor(off + n))
+func (c *fileContent) allocate(off, n int64) {
+	c.growPageTable(pagesFor(off + n))
 	for i := int(off / pageBytes); i < pagesFor(off+n); i++ {
 		if c.pages[i] == nil {
 			c.markDirty(i, i+1)
@@ -165,7 +165,7 @@ func (c *content) allocate(off, n int64) {
 	c.size = max(c.size, off+n)
 }
 
-func (c *content) freeze() {
+func (c *fileContent) freezeDirtyPages() {
 	for _, p := range c.pages[min(c.lo, len(c.pages)):min(c.hi, len(c.pages))] {
 		if p != nil && !p.frozen {
 			p.frozen = true
@@ -176,25 +176,25 @@ func (c *content) freeze() {
 }
 
 // snapshot returns a copy-on-write copy of c.
-func (c *content) snapshot() content {
-	c.freeze()
+func (c *fileContent) snapshot() fileContent {
+	c.freezeDirtyPages()
 	c.shared = true
 	return *c
 }
 
 // syncFrom updates c with the size of from and the pages that changed since from was last frozen. The two are then
 // equal, provided that c lacked only those changes.
-func (c *content) syncFrom(from *content) {
-	lo := from.lo
-	hi := min(from.hi, len(from.pages))
-	from.freeze()
-	if from.size != c.size {
-		c.resize(from.size)
+func (c *fileContent) copyDirtyPagesFrom(src *fileContent) {
+	lo := src.lo
+	hi := min(src.hi, len(src.pages))
+	src.freezeDirtyPages()
+	if src.size != c.size {
+		c.resize(src.size)
 	}
 	if lo < hi {
-		c.unshareTable()
+		c.unsharePageTable()
 	}
 	for i := lo; i < hi; i++ {
-		c.setPage(i, from.pages[i])
+		c.setPage(i, src.pages[i])
 	}
 }

@@ -17,15 +17,15 @@ import (
 //
 // Crash allocates a few words per file and directory; contents are shared.
 func (m *Mem) Crash(seed uint64) *Mem {
-	return m.crash(mix(m.seed, seed), tearUnsynced, writeIntact)
+	return m.crash(mixHash(m.seed, seed), tearUnsynced, writeIntact)
 }
 
 // Tears is the number of ways in which CrashTorn can tear a write.
 const Tears = int(numTearKinds - cutByte)
 
 // CrashTorn is like Crash, but tears every unsynced write in the given way, which must be in [0, Tears).
-func (m *Mem) CrashTorn(seed uint64, way int) *Mem {
-	return m.crash(mix(m.seed, seed), tearUnsynced, cutByte+tearKind(way))
+func (m *Mem) CrashTorn(seed uint64, tearPattern int) *Mem {
+	return m.crash(mixHash(m.seed, seed), tearUnsynced, cutByte+tearKind(tearPattern))
 }
 
 // CrashSynced returns the best-case result of a power failure. Everything survives, except data that a failed sync
@@ -53,15 +53,15 @@ type crashBuilder struct {
 	tearKind tearKind
 	from     *Mem
 	to       *Mem
-	nodes    map[*node]*node // maps old nodes to their copies
+	nodes    map[*inode]*inode // maps old nodes to their copies
 }
 
-func (m *Mem) crash(seed uint64, o crashMode, w tearKind) *Mem {
+func (m *Mem) crash(seed uint64, mode crashMode, tear tearKind) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := &crashBuilder{seed: seed, mode: o, tearKind: w, from: m, to: NewMem(seed), nodes: make(map[*node]*node)}
+	c := &crashBuilder{seed: seed, mode: mode, tearKind: tear, from: m, to: NewMem(seed), nodes: make(map[*inode]*inode)}
 	c.to.mu.capacity = m.mu.capacity
-	var dirs []*node
+	var dirs []*inode
 	c.collectUnsyncedDirs(m.mu.root, &dirs)
 	for _, d := range dirs {
 		d.survivingOps = c.chooseSurvivingOps(d)
@@ -75,7 +75,7 @@ func (m *Mem) crash(seed uint64, o crashMode, w tearKind) *Mem {
 
 // collectUnsyncedDirs appends the directories with unsynced operations to dirs. A removed directory may reappear in
 // the crash, but never has any such operations.
-func (c *crashBuilder) collectUnsyncedDirs(d *node, dirs *[]*node) {
+func (c *crashBuilder) collectUnsyncedDirs(d *inode, dirs *[]*inode) {
 	if len(d.undo) > 0 {
 		*dirs = append(*dirs, d)
 	}
@@ -85,14 +85,14 @@ func (c *crashBuilder) collectUnsyncedDirs(d *node, dirs *[]*node) {
 }
 
 // chooseSurvivingOps returns the number of a directory's operations that survive the crash.
-func (c *crashBuilder) chooseSurvivingOps(d *node) uint64 {
+func (c *crashBuilder) chooseSurvivingOps(d *inode) uint64 {
 	switch {
 	case c.mode == keepUnsynced:
 		return d.ordinal
 	case c.mode == dropUnsynced:
 		return d.synced
 	}
-	h := mix(mixString(c.seed, d.originalName), d.synced)
+	h := mixHash(mixString(c.seed, d.originalName), d.synced)
 	for _, op := range d.undo {
 		for _, ch := range op.changes {
 			h = mixString(h, ch.name)
@@ -103,7 +103,7 @@ func (c *crashBuilder) chooseSurvivingOps(d *node) uint64 {
 
 // dropPartialRenames keeps renames between directories atomic: if one half is lost in the crash, it drops the other
 // half too.
-func (c *crashBuilder) dropPartialRenames(d *node) {
+func (c *crashBuilder) dropPartialRenames(d *inode) {
 	for _, op := range d.undo {
 		twin := op.otherHalf
 		if twin == nil {
@@ -124,14 +124,14 @@ func (c *crashBuilder) dropPartialRenames(d *node) {
 }
 
 // nodeAfterCrash returns the copy of old in the new file system, creating it if necessary.
-func (c *crashBuilder) nodeAfterCrash(old *node) *node {
+func (c *crashBuilder) nodeAfterCrash(old *inode) *inode {
 	n := c.nodes[old]
 	if n == nil {
-		n = &node{originalName: old.originalName, ordinal: old.ordinal, synced: old.ordinal}
+		n = &inode{originalName: old.originalName, ordinal: old.ordinal, synced: old.ordinal}
 		c.nodes[old] = n
 		if old.isDir() {
 			entries := old.entriesAfterCrash()
-			n.entries = make(map[string]*node, len(entries))
+			n.entries = make(map[string]*inode, len(entries))
 			for name, child := range entries {
 				n.entries[name] = c.nodeAfterCrash(child)
 			}
@@ -146,7 +146,7 @@ func (c *crashBuilder) nodeAfterCrash(old *node) *node {
 }
 
 // contentAfterCrash returns the content that file n has on disk after the crash.
-func (c *crashBuilder) contentAfterCrash(n *node) content {
+func (c *crashBuilder) contentAfterCrash(n *inode) fileContent {
 	disk := n.disk.snapshot()
 	if c.mode == tearUnsynced {
 		for i := range n.failed {
@@ -165,11 +165,11 @@ func (c *crashBuilder) contentAfterCrash(n *node) content {
 }
 
 // applyUnsyncedEdit pseudo-randomly applies all, part or none of e to disk.
-func (c *crashBuilder) applyUnsyncedEdit(e *edit, n *node, disk *content) {
+func (c *crashBuilder) applyUnsyncedEdit(e *fileEdit, n *inode, disk *fileContent) {
 	if e.sum == 0 {
-		e.sum = mixBytes(mix(mix(uint64(e.kind), uint64(e.off)), uint64(e.size)), e.data)
+		e.sum = mixBytes(mixHash(mixHash(uint64(e.kind), uint64(e.off)), uint64(e.size)), e.data)
 	}
-	rng := hashRand(mix(mix(mixString(c.seed, n.originalName), e.sum), e.ordinal))
+	rng := hashRand(mixHash(mixHash(mixString(c.seed, n.originalName), e.sum), e.ordinal))
 	if e.kind == editWrite {
 		kind := c.tearKind
 		if kind == writeIntact {
@@ -216,7 +216,7 @@ func randomTearKind(rng *hashRand) tearKind {
 }
 
 // applyTornWrite writes the surviving part of e to disk. It changes no bytes outside the range of the write.
-func applyTornWrite(e *edit, kind tearKind, rng hashRand, disk *content) {
+func applyTornWrite(e *fileEdit, kind tearKind, rng hashRand, disk *fileContent) {
 	cut := int(rng.int64N(int64(len(e.data))))
 	if kind != cutByte {
 		cut = roundDownToSector(e.off, cut)
@@ -248,13 +248,13 @@ func applyTornWrite(e *edit, kind tearKind, rng hashRand, disk *content) {
 
 // corruptTail returns a copy of data in which the bytes from cut onwards are replaced according to w. For allZeros
 // and allGarbage, it replaces every byte.
-func corruptTail(w tearKind, data []byte, cut int, rng *hashRand, disk *content) []byte {
-	if w == allZeros || w == allGarbage {
+func corruptTail(kind tearKind, data []byte, cut int, rng *hashRand, disk *fileContent) []byte {
+	if kind == allZeros || kind == allGarbage {
 		cut = 0
 	}
 	p := make([]byte, len(data))
 	copy(p, data[:cut])
-	switch w {
+	switch kind {
 	case garbageTail, allGarbage:
 		rng.fill(p[cut:])
 	case staleTail:
@@ -280,7 +280,7 @@ func eachSector(off int64, n int, do func(lo, hi int)) {
 
 // mix folds v into h: a multiplication and the finalizer of splitmix64 (Steele,
 // Lea, Flood: Fast Splittable Pseudorandom Number Generators, OOPSLA 2014).
-func mix(h, v uint64) uint64 {
+func mixHash(h, v uint64) uint64 {
 	h = (bits.RotateLeft64(h, 25) ^ v) + 0x9e3779b97f4a7c15
 	h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
 	h = (h ^ h>>27) * 0x94d049bb133111eb
@@ -288,20 +288,20 @@ func mix(h, v uint64) uint64 {
 }
 
 func mixBytes(h uint64, p []byte) uint64 {
-	h = mix(h, uint64(len(p)))
+	h = mixHash(h, uint64(len(p)))
 	for ; len(p) >= 8; p = p[8:] {
-		h = mix(h, binary.LittleEndian.Uint64(p))
+		h = mixHash(h, binary.LittleEndian.Uint64(p))
 	}
 	for _, b := range p {
-		h = mix(h, uint64(b))
+		h = mixHash(h, uint64(b))
 	}
 	return h
 }
 
 func mixString(h uint64, s string) uint64 {
-	h = mix(h, uint64(len(s)))
+	h = mixHash(h, uint64(len(s)))
 	for i := range len(s) {
-		h = mix(h, uint64(s[i]))
+		h = mixHash(h, uint64(s[i]))
 	}
 	return h
 }
@@ -310,7 +310,7 @@ func mixString(h uint64, s string) uint64 {
 type hashRand uint64
 
 func (s *hashRand) next() uint64 {
-	*s = hashRand(mix(uint64(*s), 1))
+	*s = hashRand(mixHash(uint64(*s), 1))
 	return uint64(*s)
 }
 

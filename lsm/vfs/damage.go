@@ -33,7 +33,7 @@ func (f *memFile) failSync(p Pages) {
 		n.cached = n.disk.snapshot()
 		n.cached.resize(size)
 	}
-	n.cached.freeze()
+	n.cached.freezeDirtyPages()
 	n.failed = append(n.failed, n.pending...)
 	n.pending = nil
 	f.fs.mu.used += n.cached.blocks - before
@@ -53,7 +53,7 @@ func (m *Mem) failSyncDir(dir string, cause error) {
 // durable copy, so readers see the corruption both now and after a crash.
 func (m *Mem) Corrupt(name string, off int64, mask byte) error {
 	var b [1]byte
-	return m.corruptRange("corrupt", name, off, 1, func(c *content) {
+	return m.corruptRange("corrupt", name, off, 1, func(c *fileContent) {
 		c.readAt(b[:], off)
 		b[0] ^= mask
 		c.writeAt(b[:], off)
@@ -62,15 +62,15 @@ func (m *Mem) Corrupt(name string, off int64, mask byte) error {
 
 // Stale simulates lost writes by reverting the n bytes at off to their contents in old, both in the cache and on
 // disk. old should be an earlier result of Crash, CrashSynced or Strict. Bytes that old lacks become zeros.
-func (m *Mem) Stale(old *Mem, name string, off, n int64) error {
-	f, err := old.Open(name)
+func (m *Mem) Stale(revertTo *Mem, name string, off, n int64) error {
+	f, err := revertTo.Open(name)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	p := make([]byte, n)
 	f.ReadAt(p, off)
-	return m.corruptRange("stale", name, off, n, func(c *content) {
+	return m.corruptRange("stale", name, off, n, func(c *fileContent) {
 		if off < c.size {
 			c.writeAt(p[:min(n, c.size-off)], off)
 		}
@@ -79,7 +79,7 @@ func (m *Mem) Stale(old *Mem, name string, off, n int64) error {
 
 // corruptRange applies do to a file's cached content, and to its durable content if that includes the n bytes at
 // off.
-func (m *Mem) corruptRange(op, name string, off, n int64, do func(*content)) error {
+func (m *Mem) corruptRange(op, name string, off, n int64, do func(*fileContent)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	file, err := m.findLocked(op, name)

@@ -34,7 +34,7 @@ type directWriter struct {
 //
 // The caller must be the file's only writer, and after a successful call must never write before the end of p.
 // AppendDirect must not run concurrently with itself or Close.
-func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
+func (f *osFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 	d := &f.direct
 	if !d.tried {
 		d.tried = true
@@ -46,7 +46,7 @@ func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 	if d.file == nil || used > maxDirectBytes {
 		return false, nil
 	}
-	pages := d.reserve(used)
+	pages := d.alignedBuffer(used)
 	if d.end != off {
 		d.end = 0
 		if _, err := f.file.ReadAt(pages[:head], from); err != nil {
@@ -77,7 +77,7 @@ func (f *osFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
 
 // reserve returns a page-aligned buffer of n bytes, rounded up to whole pages. The buffer keeps its previous
 // contents.
-func (d *directWriter) reserve(n int) []byte {
+func (d *directWriter) alignedBuffer(n int) []byte {
 	n = (n + directPage - 1) / directPage * directPage
 	if n > len(d.pages) {
 		more := make([]byte, min(2*n, maxDirectBytes)+directPage)

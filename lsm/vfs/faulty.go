@@ -195,7 +195,7 @@ func (f *faultyFile) Uncache(off, n int64) {
 }
 
 // KeepInPlace bypasses the hook, because it does not change the file's contents.
-func (f *faultyFile) KeepInPlace() (inTime bool) {
+func (f *faultyFile) KeepInPlace() (notTooLate bool) {
 	copied, ok := f.file.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
 }
@@ -270,7 +270,7 @@ func CrashAt(m *Mem, seed uint64, i int, visit func(*Mem)) Hook {
 func CrashEach(m *Mem, seed uint64, visit func(Op, *Mem)) Hook {
 	return func(op Op) error {
 		if op.Kind.Changes() {
-			visit(op, m.Crash(mix(seed, op.N)))
+			visit(op, m.Crash(mixHash(seed, op.N)))
 		}
 		return nil
 	}

@@ -26,7 +26,7 @@ type Mem struct {
 	seed uint64
 	mu   struct {
 		sync.RWMutex
-		root     *node
+		root     *inode
 		locked   map[string]bool
 		handles  map[*memFile]struct{} // open files
 		capacity int64
@@ -37,7 +37,7 @@ type Mem struct {
 // NewMem returns an empty file system. The seed influences which unsynced changes survive a crash.
 func NewMem(seed uint64) *Mem {
 	m := &Mem{seed: seed}
-	m.mu.root = &node{links: 1, entries: map[string]*node{}}
+	m.mu.root = &inode{links: 1, entries: map[string]*inode{}}
 	m.mu.locked = map[string]bool{}
 	m.mu.handles = map[*memFile]struct{}{}
 	m.mu.capacity = defaultCapacity / pageBytes
@@ -71,10 +71,10 @@ func (m *Mem) Free(dir string) (int64, error) {
 	if _, err := m.findLocked("free", dir); err != nil {
 		return 0, err
 	}
-	return m.freeLocked() * pageBytes, nil
+	return m.freeBlocksLocked() * pageBytes, nil
 }
 
-func (m *Mem) freeLocked() int64 { return max(0, m.mu.capacity-m.mu.used) }
+func (m *Mem) freeBlocksLocked() int64 { return max(0, m.mu.capacity-m.mu.used) }
 
 func (m *Mem) Create(name string) (File, error) {
 	m.mu.Lock()
@@ -84,25 +84,25 @@ func (m *Mem) Create(name string) (File, error) {
 		return nil, err
 	}
 	if n.cached.size > 0 || n.cached.blocks > 0 {
-		m.editLocked(n, edit{kind: editResize})
+		m.applyEditLocked(n, fileEdit{kind: editResize})
 	}
 	return m.openLocked(n, name, true), nil
 }
 
 // createLocked returns the named file, creating it if necessary.
-func (m *Mem) createLocked(op, name string) (*node, error) {
-	dir, base, err := m.parentLocked(op, name)
+func (m *Mem) createLocked(op, name string) (*inode, error) {
+	dir, base, err := m.findParentDirLocked(op, name)
 	if err != nil {
 		return nil, err
 	}
 	n := dir.entries[base]
 	switch {
 	case n == nil:
-		if m.freeLocked() == 0 {
-			return nil, noSpace(op, name)
+		if m.freeBlocksLocked() == 0 {
+			return nil, noSpaceError(op, name)
 		}
-		n = &node{originalName: clean(name), links: 1}
-		dir.apply(entryChange{base, nil, n})
+		n = &inode{originalName: cleanPath(name), links: 1}
+		dir.applyDirOp(entryChange{base, nil, n})
 	case n.isDir():
 		return nil, pathError(op, name, syscall.EISDIR)
 	}
@@ -126,7 +126,7 @@ func (m *Mem) openFile(name string, writable bool) (File, error) {
 	return m.openLocked(n, name, writable), nil
 }
 
-func (m *Mem) openLocked(n *node, name string, writable bool) File {
+func (m *Mem) openLocked(n *inode, name string, writable bool) File {
 	n.open++
 	f := &memFile{fs: m, node: n, name: name, writable: writable}
 	m.mu.handles[f] = struct{}{}
@@ -153,7 +153,7 @@ func (m *Mem) Handles() []string {
 func (m *Mem) Remove(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	dir, base, err := m.parentLocked("remove", name)
+	dir, base, err := m.findParentDirLocked("remove", name)
 	if err != nil {
 		return err
 	}
@@ -164,8 +164,8 @@ func (m *Mem) Remove(name string) error {
 	case len(n.entries) > 0:
 		return pathError("remove", name, syscall.ENOTEMPTY)
 	}
-	n.commit(n.ordinal)
-	dir.apply(entryChange{base, n, nil})
+	n.markOpsDurable(n.ordinal)
+	dir.applyDirOp(entryChange{base, n, nil})
 	m.unlinkLocked(n)
 	return nil
 }
@@ -173,7 +173,7 @@ func (m *Mem) Remove(name string) error {
 func (m *Mem) Rename(oldname, newname string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	from, oldbase, err := m.parentLocked("rename", oldname)
+	from, oldbase, err := m.findParentDirLocked("rename", oldname)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (m *Mem) Rename(oldname, newname string) error {
 	if n == nil {
 		return pathError("rename", oldname, fs.ErrNotExist)
 	}
-	to, newbase, err := m.parentLocked("rename", newname)
+	to, newbase, err := m.findParentDirLocked("rename", newname)
 	if err != nil {
 		return err
 	}
@@ -193,16 +193,16 @@ func (m *Mem) Rename(oldname, newname string) error {
 		return pathError("rename", newname, fs.ErrExist)
 	case replaced != nil && n.isDir():
 		return pathError("rename", newname, syscall.ENOTDIR)
-	case n.isDir() && strings.HasPrefix(clean(newname), clean(oldname)+"/"):
+	case n.isDir() && strings.HasPrefix(cleanPath(newname), cleanPath(oldname)+"/"):
 		return pathError("rename", newname, fs.ErrInvalid)
 	}
 	gone := entryChange{oldbase, n, nil}
 	come := entryChange{newbase, replaced, n}
 	if from == to {
-		from.apply(gone, come)
+		from.applyDirOp(gone, come)
 	} else {
-		a := from.apply(gone)
-		b := to.apply(come)
+		a := from.applyDirOp(gone)
+		b := to.applyDirOp(come)
 		a.otherHalf, b.otherHalf = b, a
 	}
 	if replaced != nil {
@@ -218,7 +218,7 @@ func (m *Mem) Link(oldname, newname string) error {
 	if err != nil {
 		return err
 	}
-	dir, base, err := m.parentLocked("link", newname)
+	dir, base, err := m.findParentDirLocked("link", newname)
 	switch {
 	case err != nil:
 		return err
@@ -226,10 +226,10 @@ func (m *Mem) Link(oldname, newname string) error {
 		return pathError("link", oldname, fs.ErrPermission)
 	case dir.entries[base] != nil:
 		return pathError("link", newname, fs.ErrExist)
-	case m.freeLocked() == 0:
-		return noSpace("link", newname)
+	case m.freeBlocksLocked() == 0:
+		return noSpaceError("link", newname)
 	}
-	dir.apply(entryChange{base, nil, n})
+	dir.applyDirOp(entryChange{base, nil, n})
 	n.links++
 	return nil
 }
@@ -244,11 +244,11 @@ func (m *Mem) MkdirAll(dir string) error {
 		child := n.entries[base]
 		switch {
 		case child == nil:
-			if m.freeLocked() == 0 {
-				return noSpace("mkdir", at)
+			if m.freeBlocksLocked() == 0 {
+				return noSpaceError("mkdir", at)
 			}
-			child = &node{originalName: at, links: 1, entries: map[string]*node{}}
-			n.apply(entryChange{base, nil, child})
+			child = &inode{originalName: at, links: 1, entries: map[string]*inode{}}
+			n.applyDirOp(entryChange{base, nil, child})
 		case !child.isDir():
 			return pathError("mkdir", at, syscall.ENOTDIR)
 		}
@@ -267,7 +267,7 @@ func (m *Mem) SyncDir(dir string) error {
 	if n.syncErr != nil {
 		return pathError("sync", dir, n.syncErr)
 	}
-	n.commit(n.ordinal)
+	n.markOpsDurable(n.ordinal)
 	return nil
 }
 
@@ -300,14 +300,14 @@ func (m *Mem) Stat(name string) (Info, error) {
 func (m *Mem) Lock(name string) (io.Closer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.mu.locked[clean(name)] {
+	if m.mu.locked[cleanPath(name)] {
 		return nil, pathError("lock", name, ErrLocked)
 	}
 	if _, err := m.createLocked("lock", name); err != nil {
 		return nil, err
 	}
-	m.mu.locked[clean(name)] = true
-	return &memLock{fs: m, name: clean(name)}, nil
+	m.mu.locked[cleanPath(name)] = true
+	return &memLock{fs: m, name: cleanPath(name)}, nil
 }
 
 type memLock struct {
@@ -328,18 +328,18 @@ func (l *memLock) Close() error {
 
 // unlinkLocked decrements n's link count. Its space is freed once it has no links and no open handles, although a
 // crash may bring the entry back.
-func (m *Mem) unlinkLocked(n *node) {
+func (m *Mem) unlinkLocked(n *inode) {
 	n.links--
-	m.releaseLocked(n)
+	m.freeIfUnusedLocked(n)
 }
 
-func (m *Mem) releaseLocked(n *node) {
+func (m *Mem) freeIfUnusedLocked(n *inode) {
 	if n.links == 0 && n.open == 0 {
 		m.mu.used -= n.cached.blocks
 	}
 }
 
-func (m *Mem) findLocked(op, name string) (*node, error) {
+func (m *Mem) findLocked(op, name string) (*inode, error) {
 	n := m.mu.root
 	for _, base := range splitPath(name) {
 		if !n.isDir() {
@@ -353,7 +353,7 @@ func (m *Mem) findLocked(op, name string) (*node, error) {
 	return n, nil
 }
 
-func (m *Mem) findDirLocked(op, name string) (*node, error) {
+func (m *Mem) findDirLocked(op, name string) (*inode, error) {
 	n, err := m.findLocked(op, name)
 	if err == nil && !n.isDir() {
 		err = pathError(op, name, syscall.ENOTDIR)
@@ -362,8 +362,8 @@ func (m *Mem) findDirLocked(op, name string) (*node, error) {
 }
 
 // parentLocked returns the directory that contains name, and the last element of name.
-func (m *Mem) parentLocked(op, name string) (*node, string, error) {
-	dir, base := path.Split(clean(name))
+func (m *Mem) findParentDirLocked(op, name string) (*inode, string, error) {
+	dir, base := path.Split(cleanPath(name))
 	if base == "" {
 		return nil, "", pathError(op, name, fs.ErrInvalid)
 	}
@@ -372,10 +372,10 @@ func (m *Mem) parentLocked(op, name string) (*node, string, error) {
 }
 
 // clean returns the canonical form of name, without a leading slash. The root is the empty string.
-func clean(name string) string { return path.Clean("/" + name)[1:] }
+func cleanPath(name string) string { return path.Clean("/" + name)[1:] }
 
 func splitPath(name string) []string {
-	name = clean(name)
+	name = cleanPath(name)
 	if name == "" {
 		return nil
 	}
@@ -386,4 +386,4 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-func noSpace(op, name string) error { return osError(pathError(op, name, syscall.ENOSPC)) }
+func noSpaceError(op, name string) error { return osError(pathError(op, name, syscall.ENOSPC)) }

@@ -10,7 +10,7 @@ import (
 // A memFile is an open file in a Mem. All handles to the same file share one node.
 type memFile struct {
 	fs       *Mem
-	node     *node
+	node     *inode
 	name     string
 	writable bool
 	closed   bool // guarded by fs.mu
@@ -19,7 +19,7 @@ type memFile struct {
 func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 	f.fs.mu.RLock()
 	defer f.fs.mu.RUnlock()
-	if err := f.checkLocked("read", off, 0, false); err != nil {
+	if err := f.checkAccessLocked("read", off, 0, false); err != nil {
 		return 0, err
 	}
 	n := f.node.cached.readAt(p, off)
@@ -33,15 +33,15 @@ func (f *memFile) ReadAt(p []byte, off int64) (int, error) {
 func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.checkLocked("write", off, int64(len(p)), true); err != nil {
+	if err := f.checkAccessLocked("write", off, int64(len(p)), true); err != nil {
 		return 0, err
 	}
-	fits := f.node.cached.writableBytes(off, int64(len(p)), f.fs.freeLocked())
+	fits := f.node.cached.writableBytes(off, int64(len(p)), f.fs.freeBlocksLocked())
 	if fits > 0 {
-		f.fs.editLocked(f.node, edit{kind: editWrite, off: off, data: slices.Clone(p[:fits])})
+		f.fs.applyEditLocked(f.node, fileEdit{kind: editWrite, off: off, data: slices.Clone(p[:fits])})
 	}
 	if fits < int64(len(p)) {
-		return int(fits), noSpace("write", f.name)
+		return int(fits), noSpaceError("write", f.name)
 	}
 	return len(p), nil
 }
@@ -49,11 +49,11 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 func (f *memFile) Truncate(size int64) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.checkLocked("truncate", size, 0, true); err != nil {
+	if err := f.checkAccessLocked("truncate", size, 0, true); err != nil {
 		return err
 	}
 	if size != f.node.cached.size || (size == 0 && f.node.cached.blocks > 0) {
-		f.fs.editLocked(f.node, edit{kind: editResize, off: size})
+		f.fs.applyEditLocked(f.node, fileEdit{kind: editResize, off: size})
 	}
 	return nil
 }
@@ -68,33 +68,33 @@ func (f *memFile) ReadAhead(int64, int64) {}
 func (f *memFile) Allocate(off, n int64) error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.checkLocked("allocate", off, n, true); err != nil {
+	if err := f.checkAccessLocked("allocate", off, n, true); err != nil {
 		return err
 	}
 	if n <= 0 {
 		return pathError("allocate", f.name, fs.ErrInvalid)
 	}
-	if f.node.cached.writableBytes(off, n, f.fs.freeLocked()) < n {
-		return noSpace("allocate", f.name)
+	if f.node.cached.writableBytes(off, n, f.fs.freeBlocksLocked()) < n {
+		return noSpaceError("allocate", f.name)
 	}
-	f.fs.editLocked(f.node, edit{kind: editAllocate, off: off, size: n})
+	f.fs.applyEditLocked(f.node, fileEdit{kind: editAllocate, off: off, size: n})
 	return nil
 }
 
 func (f *memFile) Size() (int64, error) {
 	f.fs.mu.RLock()
 	defer f.fs.mu.RUnlock()
-	return f.node.cached.size, f.checkLocked("size", 0, 0, false)
+	return f.node.cached.size, f.checkAccessLocked("size", 0, 0, false)
 }
 
 // Sync makes the file's content durable. Its directory entry needs a separate SyncDir.
 func (f *memFile) Sync() error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.checkLocked("sync", 0, 0, false); err != nil {
+	if err := f.checkAccessLocked("sync", 0, 0, false); err != nil {
 		return err
 	}
-	f.node.disk.syncFrom(&f.node.cached)
+	f.node.disk.copyDirtyPagesFrom(&f.node.cached)
 	f.node.pending = nil
 	f.node.failed = nil
 	return nil
@@ -105,17 +105,17 @@ func (f *memFile) SyncData() error { return f.Sync() }
 func (f *memFile) Close() error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	if err := f.checkLocked("close", 0, 0, false); err != nil {
+	if err := f.checkAccessLocked("close", 0, 0, false); err != nil {
 		return err
 	}
 	f.closed = true
 	delete(f.fs.mu.handles, f)
 	f.node.open--
-	f.fs.releaseLocked(f.node)
+	f.fs.freeIfUnusedLocked(f.node)
 	return nil
 }
 
-func (f *memFile) checkLocked(op string, off, n int64, write bool) error {
+func (f *memFile) checkAccessLocked(op string, off, n int64, write bool) error {
 	switch {
 	case f.closed:
 		return pathError(op, f.name, fs.ErrClosed)
@@ -132,7 +132,7 @@ func (f *memFile) checkLocked(op string, off, n int64, write bool) error {
 }
 
 // editLocked changes the content of a file and notes the change as pending.
-func (m *Mem) editLocked(n *node, e edit) {
+func (m *Mem) applyEditLocked(n *inode, e fileEdit) {
 	before := n.cached.blocks
 	e.ordinal = n.ordinal
 	n.ordinal++
@@ -141,7 +141,7 @@ func (m *Mem) editLocked(n *node, e edit) {
 	m.mu.used += n.cached.blocks - before
 }
 
-func (e *edit) apply(c *content) {
+func (e *fileEdit) apply(c *fileContent) {
 	switch e.kind {
 	case editWrite:
 		c.writeAt(e.data, e.off)

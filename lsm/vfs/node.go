@@ -3,7 +3,7 @@ package vfs
 import "slices"
 
 // A node is an in-memory file or directory, like an inode.
-type node struct {
+type inode struct {
 	// originalName is the name under which the node was created. Together with a change's ordinal, it seeds the
 	// choice of whether the change survives a crash.
 	originalName string
@@ -11,22 +11,22 @@ type node struct {
 	links        int    // number of directory entries that refer to the node
 	open         int    // number of open handles
 	// The following fields are used only for files.
-	cached  content // content that readers see
-	disk    content // durable content
-	pending []edit  // unsynced edits, oldest first
-	failed  []edit  // edits dropped by a failed sync, which may be partly on disk
+	cached  fileContent // content that readers see
+	disk    fileContent // durable content
+	pending []fileEdit  // unsynced edits, oldest first
+	failed  []fileEdit  // edits dropped by a failed sync, which may be partly on disk
 	// The following fields are used only for directories.
-	entries      map[string]*node // entries that readers see; nil for a file
-	undo         []*dirOp         // unsynced operations, oldest first
-	synced       uint64           // number of durable operations: ordinal - len(undo)
-	survivingOps uint64           // number of operations that survive the crash being computed
-	syncErr      error            // sticky error from a failed SyncDir
+	entries      map[string]*inode // entries that readers see; nil for a file
+	undo         []*dirOp          // unsynced operations, oldest first
+	synced       uint64            // number of durable operations: ordinal - len(undo)
+	survivingOps uint64            // number of operations that survive the crash being computed
+	syncErr      error             // sticky error from a failed SyncDir
 }
 
-func (n *node) isDir() bool { return n.entries != nil }
+func (n *inode) isDir() bool { return n.entries != nil }
 
 // An edit is a change of a file that is not durable yet.
-type edit struct {
+type fileEdit struct {
 	kind    editKind
 	off     int64  // file offset, or the new size for editResize
 	size    int64  // length for editAllocate
@@ -46,7 +46,7 @@ const (
 // A dirOp is one atomic change to a directory. A rename between directories is a pair of dirOps that survive a
 // crash together or not at all.
 type dirOp struct {
-	dir       *node
+	dir       *inode
 	seq       uint64 // sequence number within dir
 	changes   []entryChange
 	otherHalf *dirOp
@@ -55,10 +55,10 @@ type dirOp struct {
 // An entryChange records the old and new target of a directory entry, so that it can be undone.
 type entryChange struct {
 	name          string
-	before, after *node // nil if the entry does not exist
+	before, after *inode // nil if the entry does not exist
 }
 
-func (n *node) apply(changes ...entryChange) *dirOp {
+func (n *inode) applyDirOp(changes ...entryChange) *dirOp {
 	op := &dirOp{dir: n, seq: n.ordinal, changes: changes}
 	n.ordinal++
 	for _, c := range changes {
@@ -70,7 +70,7 @@ func (n *node) apply(changes ...entryChange) *dirOp {
 
 // commit makes the directory's operations with sequence numbers below seq durable. As in a journal, committing an
 // operation also commits all earlier operations in its directory.
-func (n *node) commit(seq uint64) {
+func (n *inode) markOpsDurable(seq uint64) {
 	if !n.isDir() || seq <= n.synced {
 		return
 	}
@@ -80,17 +80,17 @@ func (n *node) commit(seq uint64) {
 	n.synced = seq
 	for _, op := range ops {
 		if op.otherHalf != nil {
-			op.otherHalf.dir.commit(op.otherHalf.seq + 1)
+			op.otherHalf.dir.markOpsDurable(op.otherHalf.seq + 1)
 		}
 	}
 }
 
 // entriesAfterCrash returns the directory's entries with only its first survivingOps operations applied.
-func (n *node) entriesAfterCrash() map[string]*node {
+func (n *inode) entriesAfterCrash() map[string]*inode {
 	if len(n.undo) == 0 {
 		return n.entries
 	}
-	entries := make(map[string]*node, len(n.entries))
+	entries := make(map[string]*inode, len(n.entries))
 	for name, child := range n.entries {
 		entries[name] = child
 	}
@@ -102,7 +102,7 @@ func (n *node) entriesAfterCrash() map[string]*node {
 	return entries
 }
 
-func setEntry(entries map[string]*node, name string, n *node) {
+func setEntry(entries map[string]*inode, name string, n *inode) {
 	if n == nil {
 		delete(entries, name)
 		return

@@ -57,7 +57,7 @@ func openFile(name string, flag int) (*os.File, error) {
 }
 
 func openHandle(name string, flag int) (handle windows.Handle, err error) {
-	wide, err := wideName(name)
+	wide, err := toUTF16Path(name)
 	if err != nil {
 		return windows.InvalidHandle, err
 	}
@@ -98,14 +98,14 @@ func renameFile(oldname, newname string) error {
 
 // renameWriteThrough renames a file and writes the change through to disk, because Windows cannot sync a directory.
 func renameWriteThrough(oldname, newname string) error {
-	if replacesOtherKind(oldname, newname) {
+	if mixesFileAndDirectory(oldname, newname) {
 		return syscall.EEXIST
 	}
-	from, err := wideName(oldname)
+	from, err := toUTF16Path(oldname)
 	if err != nil {
 		return err
 	}
-	to, err := wideName(newname)
+	to, err := toUTF16Path(newname)
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func renameWriteThrough(oldname, newname string) error {
 
 // replacesOtherKind reports whether a rename would replace a file with a directory, which only Windows allows, or a
 // directory with a file.
-func replacesOtherKind(oldname, newname string) bool {
+func mixesFileAndDirectory(oldname, newname string) bool {
 	target, err := os.Lstat(newname)
 	if err != nil {
 		return false
@@ -129,7 +129,7 @@ func replacesOtherKind(oldname, newname string) bool {
 const longNameLength = 248
 
 // wideName converts name to UTF-16 for Windows system calls, adding the long-path prefix if necessary.
-func wideName(name string) (*uint16, error) {
+func toUTF16Path(name string) (*uint16, error) {
 	full, err := windows.FullPath(name)
 	switch {
 	case err != nil || len(full) < longNameLength || strings.HasPrefix(full, `\\?\`) || strings.HasPrefix(full, `\\.\`):

@@ -77,8 +77,8 @@ const noCopyOnWrite = 0x00800000
 // ext4 and XFS. Otherwise even a write to preallocated blocks needs free space. It returns false if it is too late
 // because the file already has data. Other failures are ignored and leave the file usable. The WAL detects this
 // optional method by type assertion.
-func (f *osFile) KeepInPlace() (inTime bool) {
-	inTime = true
+func (f *osFile) KeepInPlace() (notTooLate bool) {
+	notTooLate = true
 	_ = f.raw.Control(func(fd uintptr) {
 		var volume unix.Statfs_t
 		if unix.Fstatfs(int(fd), &volume) != nil || uint32(volume.Type) != unix.BTRFS_SUPER_MAGIC {
@@ -90,12 +90,12 @@ func (f *osFile) KeepInPlace() (inTime bool) {
 		}
 		var file unix.Stat_t
 		if unix.Fstat(int(fd), &file) == nil && file.Size > 0 {
-			inTime = false
+			notTooLate = false
 			return
 		}
 		_ = unix.IoctlSetPointerInt(int(fd), unix.FS_IOC_SETFLAGS, int(flags|noCopyOnWrite))
 	})
-	return inTime
+	return notTooLate
 }
 
 // availableBytes returns the free space of a volume. Blocks are counted in units of Frsize. Bsize is the preferred

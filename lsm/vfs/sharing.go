@@ -23,7 +23,7 @@ type windowsFS struct {
 	handles map[string]*atomic.Int64
 }
 
-func (w *windowsFS) handlesLocked(name string) *atomic.Int64 {
+func (w *windowsFS) handleCounterLocked(name string) *atomic.Int64 {
 	n := w.handles[path.Clean(name)]
 	if n == nil {
 		n = new(atomic.Int64)
@@ -38,14 +38,14 @@ func (w *windowsFS) moveUnlessOpen(op string, do func() error, names ...string) 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, name := range names {
-		if w.handlesLocked(name).Load() > 0 {
+		if w.handleCounterLocked(name).Load() > 0 {
 			return &fs.PathError{Op: op, Path: name, Err: ErrSharing}
 		}
 	}
 	if err := do(); err != nil {
 		return err
 	}
-	w.handles[path.Clean(names[len(names)-1])] = w.handlesLocked(names[0])
+	w.handles[path.Clean(names[len(names)-1])] = w.handleCounterLocked(names[0])
 	delete(w.handles, path.Clean(names[0]))
 	return nil
 }
@@ -63,7 +63,7 @@ func (w *windowsFS) Link(oldname, newname string) error {
 	defer w.mu.Unlock()
 	err := w.FS.Link(oldname, newname)
 	if err == nil {
-		w.handles[path.Clean(newname)] = w.handlesLocked(oldname)
+		w.handles[path.Clean(newname)] = w.handleCounterLocked(oldname)
 	}
 	return err
 }
@@ -75,7 +75,7 @@ func (w *windowsFS) open(name string, open func(string) (File, error)) (File, er
 	if err != nil {
 		return nil, err
 	}
-	n := w.handlesLocked(name)
+	n := w.handleCounterLocked(name)
 	n.Add(1)
 	return &windowsFile{File: f, handles: n}, nil
 }
@@ -91,7 +91,7 @@ func (w *windowsFS) Lock(name string) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := w.handlesLocked(name)
+	n := w.handleCounterLocked(name)
 	n.Add(1)
 	return &windowsLock{Closer: l, handles: n}, nil
 }

@@ -13,13 +13,13 @@ func TestTearTouchesNothingElse(t *testing.T) {
 	old := bytes.Repeat([]byte{0x55}, size)
 	seen := map[tearKind]int{}
 	for seed := range uint64(2000) {
-		var c content
+		var c fileContent
 		c.writeAt(old, 0)
 		disk := c.snapshot()
-		fate := hashRand(mix(0, seed))
+		fate := hashRand(mixHash(0, seed))
 		w := randomTearKind(&fate)
 		seen[w]++
-		applyTornWrite(&edit{off: off, data: data}, w, fate, &disk)
+		applyTornWrite(&fileEdit{off: off, data: data}, w, fate, &disk)
 		got := make([]byte, size)
 		require.Equal(t, size, disk.readAt(got, 0))
 		require.EqualValues(t, size, disk.size)
@@ -47,9 +47,9 @@ func TestSectors(t *testing.T) {
 
 // Contents that share pages never see each other's changes.
 func TestContentIsCopiedOnWrite(t *testing.T) {
-	var now, disk content
+	var now, disk fileContent
 	var want [][]byte
-	var images []content
+	var images []fileContent
 	r := hashRand(1)
 	buf := make([]byte, 3*pageBytes)
 	for range 300 {
@@ -65,7 +65,7 @@ func TestContentIsCopiedOnWrite(t *testing.T) {
 		}
 		live := all(&now)
 		if r.int64N(3) == 0 {
-			disk.syncFrom(&now)
+			disk.copyDirtyPagesFrom(&now)
 			images = append(images, disk.snapshot())
 			want = append(want, live)
 		}
@@ -84,7 +84,7 @@ func TestContentIsCopiedOnWrite(t *testing.T) {
 	}
 }
 
-func all(c *content) []byte {
+func all(c *fileContent) []byte {
 	p := make([]byte, c.size)
 	c.readAt(p, 0)
 	return p

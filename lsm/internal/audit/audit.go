@@ -193,7 +193,7 @@ func (f *auditedFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // AppendDirect records and forwards an O_DIRECT write, if the wrapped file supports it.
-func (f *auditedFile) AppendDirect(p []byte, off int64) (taken bool, err error) {
+func (f *auditedFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 	direct, ok := f.File.(interface {
 		AppendDirect(p []byte, off int64) (bool, error)
 	})
@@ -212,7 +212,7 @@ func (f *auditedFile) Uncache(off, n int64) {
 }
 
 // KeepInPlace forwards the request to disable copy-on-write, if the wrapped file supports it.
-func (f *auditedFile) KeepInPlace() (inTime bool) {
+func (f *auditedFile) KeepInPlace() (notTooLate bool) {
 	copied, ok := f.File.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
 }

@@ -33,10 +33,10 @@ func (e *CorruptError) Is(target error) bool { return target == ErrCorrupt }
 // Corrupt returns a *CorruptError. It formats expected and found with %v, except that a uint32 is printed as a
 // hexadecimal checksum.
 func Corrupt(file string, off int64, expected, found any) error {
-	return &CorruptError{File: file, Offset: off, Expected: describe(expected), Found: describe(found)}
+	return &CorruptError{File: file, Offset: off, Expected: formatErrorValue(expected), Found: formatErrorValue(found)}
 }
 
-func describe(v any) string {
+func formatErrorValue(v any) string {
 	if sum, ok := v.(uint32); ok {
 		return fmt.Sprintf("checksum %08x", sum)
 	}
@@ -44,6 +44,6 @@ func describe(v any) string {
 }
 
 // incompatible wraps ErrIncompatible with the file name and the unsupported feature.
-func incompatible(file, format string, args ...any) error {
+func incompatibleError(file, format string, args ...any) error {
 	return fmt.Errorf("%w: %s has %s", ErrIncompatible, file, fmt.Sprintf(format, args...))
 }

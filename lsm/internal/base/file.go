@@ -77,9 +77,9 @@ func DecodeHeader(b []byte, m Magic, newest uint16, file string) (Header, error)
 	case h.Version == 0:
 		return Header{}, Corrupt(file, 0, "a version of at least 1", 0)
 	case h.Version > newest:
-		return Header{}, incompatible(file, "format version %d, this library reads up to %d", h.Version, newest)
+		return Header{}, incompatibleError(file, "format version %d, this library reads up to %d", h.Version, newest)
 	case h.Cipher != 0 || h.KeyID != 0:
-		return Header{}, incompatible(file, "cipher %d, key %d", h.Cipher, h.KeyID)
+		return Header{}, incompatibleError(file, "cipher %d, key %d", h.Cipher, h.KeyID)
 	}
 	return h, nil
 }
@@ -140,12 +140,12 @@ func Checksum(file uint64, off int64, content []byte) uint32 {
 		off = 0
 	}
 	// Hash the integers byte by byte, because a slice passed to hash/crc32 would escape to the heap.
-	sum := extend64(extend64(0xffffffff, file), uint64(off))
+	sum := extendCRCWithUint64(extendCRCWithUint64(0xffffffff, file), uint64(off))
 	return Extend(^sum, content)
 }
 
 // extend64 updates the inverted CRC state sum with the little-endian bytes of v.
-func extend64(sum uint32, v uint64) uint32 {
+func extendCRCWithUint64(sum uint32, v uint64) uint32 {
 	for range 8 {
 		sum = castagnoli[byte(sum)^byte(v)] ^ sum>>8
 		v >>= 8

@@ -22,36 +22,36 @@ type segmentAllocator struct {
 		sync.Mutex     // acquired after a shard's lock
 		limit      int // maximum number of segments in all shards
 		parts      int // total number of parts in all chunks
-		free       []part
+		free       []segmentMemory
 	}
 }
 
 // A chunk is one off-heap allocation, divided into segment-sized parts.
-type chunk struct {
+type memoryChunk struct {
 	memory []byte // nil once freed
 	taken  int    // number of parts in use
 }
 
 // A part is the piece of a chunk that backs one segment.
-type part struct {
+type segmentMemory struct {
 	b         []byte
-	chunk     *chunk
+	chunk     *memoryChunk
 	discarded bool // set if the part is free and its pages were returned to the OS
 }
 
 // take returns uninitialized memory for one segment.
-func (s *segmentAllocator) take() part {
+func (s *segmentAllocator) take() segmentMemory {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.free) == 0 {
-		s.growLocked(max(s.nextChunkPartsLocked(), 1))
+		s.growLocked(max(s.segmentsInNextChunkLocked(), 1))
 	}
 	n := len(s.mu.free) - 1
 	p := s.mu.free[n]
 	s.mu.free = slices.Delete(s.mu.free, n, n+1)
 	p.discarded = false
 	p.chunk.taken++
-	if n > 0 && n == s.nextChunkPartsLocked()-1 {
+	if n > 0 && n == s.segmentsInNextChunkLocked()-1 {
 		s.needsRefill.Store(true)
 	}
 	return p
@@ -65,14 +65,14 @@ func (s *segmentAllocator) refill() {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n := s.nextChunkPartsLocked(); n > 0 {
+	if n := s.segmentsInNextChunkLocked(); n > 0 {
 		s.growLocked(n)
 	}
 }
 
 // nextChunkPartsLocked returns the number of parts that the next chunk should have. At the limit, the result is
 // zero or negative.
-func (s *segmentAllocator) nextChunkPartsLocked() int {
+func (s *segmentAllocator) segmentsInNextChunkLocked() int {
 	n := 1
 	if s.mu.limit >= minHugePageCacheBytes/s.size {
 		n = offheap.HugeBytes / s.size
@@ -84,19 +84,19 @@ func (s *segmentAllocator) nextChunkPartsLocked() int {
 func (s *segmentAllocator) growLocked(n int) {
 	s.mu.parts += n
 	s.mu.Unlock()
-	c := &chunk{memory: s.pool.DetachIdle(n * s.size)}
+	c := &memoryChunk{memory: s.pool.DetachIdle(n * s.size)}
 	if c.memory == nil {
 		c.memory = offheap.Alloc(n * s.size)
 		offheap.Populate(c.memory)
 	}
 	s.mu.Lock()
 	for b := range slices.Chunk(c.memory, s.size) {
-		s.mu.free = append(s.mu.free, part{b: b, chunk: c})
+		s.mu.free = append(s.mu.free, segmentMemory{b: b, chunk: c})
 	}
 }
 
 // put returns p to the free list.
-func (s *segmentAllocator) put(p part) {
+func (s *segmentAllocator) put(p segmentMemory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.chunk.taken--
@@ -109,7 +109,7 @@ func (s *segmentAllocator) setLimit(limit int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.limit = limit
-	s.mu.free = slices.DeleteFunc(s.mu.free, func(p part) bool {
+	s.mu.free = slices.DeleteFunc(s.mu.free, func(p segmentMemory) bool {
 		c := p.chunk
 		if c.taken == 0 && s.mu.parts > limit {
 			s.mu.parts -= len(c.memory) / s.size

@@ -105,14 +105,14 @@ func (c *Cache) Get(token uint64, key, dst []byte) (base.Record, bool) {
 
 // GetWithKnownValue is like Get, but avoids a copy if the cached value equals known. The record's Value then
 // aliases known.
-func (c *Cache) GetWithKnownValue(token uint64, key, dst, known []byte) (base.Record, bool) {
+func (c *Cache) GetWithKnownValue(token uint64, key, dst, knownValue []byte) (base.Record, bool) {
 	if c == nil {
 		return base.Record{}, false
 	}
 	hash := base.Mix(token)
 	s := c.shard(hash)
 	s.mu.RLock()
-	r, ok := s.get(hash, token, key, dst, known)
+	r, ok := s.get(hash, token, key, dst, knownValue)
 	s.mu.RUnlock()
 	if ok {
 		s.hits.Add(1)
@@ -202,7 +202,7 @@ func (c *Cache) Forget(token uint64) {
 	hash := base.Mix(token)
 	s := c.shard(hash)
 	s.mu.Lock()
-	s.forgetLocked(hash, token)
+	s.evictTokenLocked(hash, token)
 	s.mu.Unlock()
 }
 
@@ -224,7 +224,7 @@ func (c *Cache) ForgetSpans(spans base.Spans) {
 		for i := range c.shards {
 			s := &c.shards[i]
 			s.mu.Lock()
-			s.forgetSpansLocked(spans, lo, lo+tagsPerLockHold-1)
+			s.evictSpansLocked(spans, lo, lo+tagsPerLockHold-1)
 			s.mu.Unlock()
 		}
 	}

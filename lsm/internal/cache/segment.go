@@ -81,9 +81,9 @@ func allocatedBytes(b []byte) int { return recordAlign * int(binary.LittleEndian
 
 // A segment holds records one after another.
 type segment struct {
-	part    // zero if the segment has no memory
-	used    int
-	records int // includes records already removed from the index
+	segmentMemory // zero if the segment has no memory
+	used          int
+	records       int // includes records already removed from the index
 }
 
 // A segmentPool manages the memory segments that hold a shard's records.
@@ -123,7 +123,7 @@ func (g *segmentPool) grow() {
 	} else {
 		g.all = append(g.all, segment{})
 	}
-	g.all[i].part = g.allocator.take()
+	g.all[i].segmentMemory = g.allocator.take()
 	g.held++
 	g.free = append(g.free, i)
 }
@@ -140,7 +140,7 @@ func (g *segmentPool) put(i int) {
 func (g *segmentPool) trim() {
 	for ; g.held > g.limit; g.held-- {
 		i := g.take()
-		g.allocator.put(g.all[i].part)
+		g.allocator.put(g.all[i].segmentMemory)
 		g.all[i] = segment{}
 		g.vacant = append(g.vacant, i)
 	}

@@ -196,14 +196,14 @@ func (s *shard) isSparseLocked() bool {
 func (s *shard) compactOldestSegmentLocked() {
 	x := &s.mu.index
 	number := s.mu.small.pop()
-	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
+	s.forEachLiveRecordLocked(number, func(i int, hash uint64, b []byte) {
 		x.words[i] = makeIndexWord(hashTag(hash), useCount(x.words[i]), s.requeueLocked(&s.mu.small, b))
 	})
 	s.mu.segments.put(number)
 }
 
 // eachLiveLocked calls visit for each record of a segment that is still in the index, passing its index slot as i.
-func (s *shard) eachLiveLocked(number int, visit func(i int, hash uint64, b []byte)) {
+func (s *shard) forEachLiveRecordLocked(number int, visit func(i int, hash uint64, b []byte)) {
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {
 		b := g.b[off : off+allocatedBytes(g.b[off:])]
@@ -228,7 +228,7 @@ func (s *shard) evictSegmentLocked(evictAll bool) {
 		small = true
 	}
 	number := q.pop()
-	s.eachLiveLocked(number, func(i int, hash uint64, b []byte) {
+	s.forEachLiveRecordLocked(number, func(i int, hash uint64, b []byte) {
 		uses := useCount(x.words[i])
 		switch {
 		case evictAll, uses == 0:
@@ -267,7 +267,7 @@ func (s *shard) ghostSlot(hash uint64) *uint32 {
 func fingerprint(hash uint64) uint32 { return uint32(hash) | 1 }
 
 // forgetLocked removes the records of all keys with the token.
-func (s *shard) forgetLocked(hash, token uint64) {
+func (s *shard) evictTokenLocked(hash, token uint64) {
 	x := &s.mu.index
 	if x.used == 0 {
 		return
@@ -284,7 +284,7 @@ func (s *shard) forgetLocked(hash, token uint64) {
 
 // forgetSpansLocked removes the records in spans whose tags are in [lo, hi], and possibly other records in spans.
 // It scans from lo's home slot to the first empty slot at or after hi's home slot.
-func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
+func (s *shard) evictSpansLocked(spans base.Spans, lo, hi uint64) {
 	x := &s.mu.index
 	if x.used == 0 {
 		return
@@ -302,13 +302,13 @@ func (s *shard) forgetSpansLocked(spans base.Spans, lo, hi uint64) {
 
 // resizeLocked limits the shard to memory bytes of index and to limit segments, evicting records as needed.
 // Additional memory is allocated only as records arrive.
-func (s *shard) resizeLocked(memory, limit int) {
+func (s *shard) resizeLocked(indexBytes, maxSegments int) {
 	x := &s.mu.index
 	g := &s.mu.segments
-	words := indexWordsIn(memory)
-	s.mu.maxIndexBytes = memory
-	g.limit = limit
-	if limit == 0 {
+	words := indexSlotsThatFit(indexBytes)
+	s.mu.maxIndexBytes = indexBytes
+	g.limit = maxSegments
+	if maxSegments == 0 {
 		// Everything is evicted, so there is no need to look up each record.
 		g.free = append(g.free, append(s.mu.small.order, s.mu.main.order...)...)
 		s.mu.small = queue{}
@@ -316,22 +316,22 @@ func (s *shard) resizeLocked(memory, limit int) {
 		*x = index{}
 		g.records = 0
 	}
-	for n := len(s.mu.small.order) + len(s.mu.main.order); n > max(limit-1, 0) || x.used > words-words/8; n-- {
+	for n := len(s.mu.small.order) + len(s.mu.main.order); n > max(maxSegments-1, 0) || x.used > words-words/8; n-- {
 		s.evictSegmentLocked(true)
 	}
 	g.trim()
-	if memory < len(s.mu.memory) {
-		s.reindexLocked(memory)
+	if indexBytes < len(s.mu.memory) {
+		s.reindexLocked(indexBytes)
 	}
 }
 
 // reindexLocked rehashes the index into a new allocation of the given size and clears the ghost table.
-func (s *shard) reindexLocked(memory int) {
+func (s *shard) reindexLocked(indexBytes int) {
 	x := &s.mu.index
-	words := indexWordsIn(memory)
+	words := indexSlotsThatFit(indexBytes)
 	old := s.mu.memory
 	oldWords := x.words
-	s.mu.memory = offheap.Alloc(memory)
+	s.mu.memory = offheap.Alloc(indexBytes)
 	offheap.Populate(s.mu.memory)
 	*x = index{words: unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(s.mu.memory))), words)}
 	s.mu.ghosts = nil
@@ -349,16 +349,16 @@ func (s *shard) reindexLocked(memory int) {
 
 // splitShardBudget divides a shard's memory budget. It returns the bytes for the index and ghost table, and the
 // number of segments. Both are 0 if fewer than minSegments would fit.
-func splitShardBudget(bytes, segmentBytes int) (memory, limit int) {
+func splitShardBudget(bytes, segmentBytes int) (indexBytes, maxSegments int) {
 	const each = wordBytes + ghostBytes
 	bytes -= int(unsafe.Sizeof(shard{}))
-	memory = max(int(int64(bytes)*each/(each+segmentBytesPerWord))&^(minSegmentBytes-1), minSegmentBytes)
-	limit = int(min(int64((bytes-memory)/segmentBytes), maxRef/int64(segmentBytes/recordAlign)))
-	if limit < minSegments {
+	indexBytes = max(int(int64(bytes)*each/(each+segmentBytesPerWord))&^(minSegmentBytes-1), minSegmentBytes)
+	maxSegments = int(min(int64((bytes-indexBytes)/segmentBytes), maxRef/int64(segmentBytes/recordAlign)))
+	if maxSegments < minSegments {
 		return 0, 0
 	}
-	return memory, limit
+	return indexBytes, maxSegments
 }
 
 // indexWordsIn returns the number of index slots that fit in memory bytes, together with their ghost table.
-func indexWordsIn(memory int) int { return memory / (wordBytes + ghostBytes) &^ 1 }
+func indexSlotsThatFit(indexBytes int) int { return indexBytes / (wordBytes + ghostBytes) &^ 1 }

@@ -84,7 +84,7 @@ type PickOptions struct {
 }
 
 // upperShare returns the ratio of upper runs to bottom run at which a slice is compacted.
-func (c PickOptions) upperShare() float64 {
+func (c PickOptions) maxUpperRatio() float64 {
 	if c.Cold {
 		return ColdShare
 	}
@@ -92,7 +92,7 @@ func (c PickOptions) upperShare() float64 {
 }
 
 // limitScale returns the factor by which the Cold option shrinks the limits derived from Share.
-func (c PickOptions) limitScale() float64 { return c.upperShare() / Share }
+func (c PickOptions) coldScaleFactor() float64 { return c.maxUpperRatio() / Share }
 
 // Pick returns the most urgent compaction, or false if none is due.
 func Pick(slices [][]Run, c PickOptions) (Job, bool) {
@@ -110,13 +110,13 @@ func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 			}
 		}
 		if at >= 0 {
-			return bottomJob(at, slices[at], c), true
+			return newBottomCompaction(at, slices[at], c), true
 		}
 		if s, ok := pickBottomSlice(slices, c, isEligible); ok {
-			return bottomJob(s, slices[s], c), true
+			return newBottomCompaction(s, slices[s], c), true
 		}
 	}
-	return pickTier(slices, c, isEligible)
+	return pickTieredCompaction(slices, c, isEligible)
 }
 
 // Debt returns the total input size of all compactions that are currently due.
@@ -167,7 +167,7 @@ func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	soft := softRuns * float64(maxRuns)
 	p := (float64(runCount) - soft) / (float64(maxRuns) - soft)
 	if below > 0 {
-		waste := (above - float64(c.Slack)) / below / c.limitScale()
+		waste := (above - float64(c.Slack)) / below / c.coldScaleFactor()
 		p = max(p, (waste-softWaste)/(hardWaste-softWaste))
 	}
 	return min(p, 1)
@@ -194,9 +194,9 @@ func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 
 // bottomJob returns a job that compacts slice s into the bottom level. It omits busy runs and those excluded by
 // keptApartFunc.
-func bottomJob(s int, runs []Run, c PickOptions) Job {
+func newBottomCompaction(s int, runs []Run, c PickOptions) Job {
 	j := Job{Slice: s, Level: Bottom}
-	apart := keptApartFunc(runs, c)
+	apart := aboveGCHorizonPredicate(runs, c)
 	for i, r := range runs {
 		if !r.Busy && !apart(r) {
 			j.Runs = append(j.Runs, i)
@@ -207,8 +207,8 @@ func bottomJob(s int, runs []Run, c PickOptions) Job {
 
 // ToleratedGarbageShare returns the share of a slice's bytes that may be garbage under write load. It allows for
 // each byte in the upper runs having overwritten a byte in the bottom run, which is the price of compacting rarely.
-func ToleratedGarbageShare(all, bottom uint64) float64 {
-	return min(PurgeShare+float64(all-bottom)/float64(max(all, 1)), BusyShare)
+func ToleratedGarbageShare(totalBytes, bottomBytes uint64) float64 {
+	return min(PurgeShare+float64(totalBytes-bottomBytes)/float64(max(totalBytes, 1)), BusyShare)
 }
 
 // purgeableShare returns the share of a slice's bytes that can be purged, and whether that justifies a compaction.
@@ -216,7 +216,7 @@ func ToleratedGarbageShare(all, bottom uint64) float64 {
 func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 	var all, gone float64
 	wasteful := false
-	apart := keptApartFunc(runs, c)
+	apart := aboveGCHorizonPredicate(runs, c)
 	for _, r := range runs {
 		if r.Busy {
 			return 0, false
@@ -246,7 +246,7 @@ func summarizeSlice(runs []Run, c PickOptions) sliceSummary {
 		}
 	}
 	var s sliceSummary
-	apart := keptApartFunc(runs, c)
+	apart := aboveGCHorizonPredicate(runs, c)
 	for i, r := range runs {
 		switch {
 		case i == low:
@@ -296,15 +296,15 @@ func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (
 	switch {
 	case at < 0, few && above < float64(c.Slack) && !c.Resting:
 		return 0, false
-	case best >= c.limitScale() || (c.Resting && best >= IdleShare):
+	case best >= c.coldScaleFactor() || (c.Resting && best >= IdleShare):
 		return at, true
 	}
-	return at, n > 0 && above >= c.upperShare()*(n+1)/(2*n)*below && best >= c.upperShare()/4
+	return at, n > 0 && above >= c.maxUpperRatio()*(n+1)/(2*n)*below && best >= c.maxUpperRatio()/4
 }
 
 // isBottomDueSoon reports whether the slice's bottom compaction will be due before it grows by the size of the
 // chosen runs. Compacting those runs now would then be wasted work.
-func isBottomDueSoon(runs []Run, chosen []int, c PickOptions) bool {
+func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	var above, now, bottom uint64
 	for _, r := range runs {
 		if r.Level == Bottom {
@@ -316,12 +316,12 @@ func isBottomDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	for _, i := range chosen {
 		now += runs[i].Bytes
 	}
-	return bottom > 0 && float64(above+now) >= c.upperShare()*float64(bottom)
+	return bottom > 0 && float64(above+now) >= c.maxUpperRatio()*float64(bottom)
 }
 
 // pickTier picks runs of one upper level to compact into the next level. It prefers the slice with the most runs,
 // and there the first level that has Width runs.
-func pickTier(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
+func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
 	bestRunCount := 0
 	for s, runs := range slices {
@@ -338,8 +338,8 @@ func pickTier(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bo
 			if len(chosen) < Width {
 				continue
 			}
-			chosen = largerHorizonClass(runs, chosen, c)
-			if len(chosen) > 0 && (len(runs) > MaxWaitingRuns || !isBottomDueSoon(runs, chosen, c)) {
+			chosen = runsOnLargerSideOfGCHorizon(runs, chosen, c)
+			if len(chosen) > 0 && (len(runs) > MaxWaitingRuns || !isBottomCompactionDueSoon(runs, chosen, c)) {
 				best = Job{s, chosen, uint8(min(level+1, Bottom-1))}
 				bestRunCount = len(runs)
 				break
@@ -366,19 +366,19 @@ const (
 // keptApartFunc returns a predicate for the upper runs that must be compacted separately because they have records
 // above the GC horizon. No run is kept apart in a Wasteful slice, since those runs may be needed to remove its
 // garbage.
-func keptApartFunc(runs []Run, c PickOptions) func(Run) bool {
-	var unproven, bottom uint64
+func aboveGCHorizonPredicate(runs []Run, c PickOptions) func(Run) bool {
+	var aboveHorizon, bottom uint64
 	wasteful := false
 	for _, r := range runs {
 		wasteful = wasteful || r.Wasteful
 		if r.Level == Bottom {
-			unproven += r.Unproven
+			aboveHorizon += r.Unproven
 			bottom += r.Bytes
 		} else if r.Unproven > 0 {
-			unproven += r.Bytes
+			aboveHorizon += r.Bytes
 		}
 	}
-	if wasteful || float64(unproven) >= UnprovenShare*c.limitScale()*float64(bottom) {
+	if wasteful || float64(aboveHorizon) >= UnprovenShare*c.coldScaleFactor()*float64(bottom) {
 		return func(Run) bool { return false }
 	}
 	return func(r Run) bool { return r.Level != Bottom && r.Unproven > 0 }
@@ -386,8 +386,8 @@ func keptApartFunc(runs []Run, c PickOptions) func(Run) bool {
 
 // largerHorizonClass splits the chosen runs by keptApartFunc and returns the larger class. It returns nil if that
 // class has fewer than Width runs and the slice can afford to wait.
-func largerHorizonClass(runs []Run, chosen []int, c PickOptions) []int {
-	apart := keptApartFunc(runs, c)
+func runsOnLargerSideOfGCHorizon(runs []Run, chosen []int, c PickOptions) []int {
+	apart := aboveGCHorizonPredicate(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
 	if 2*len(class) < len(chosen) {
 		class = slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return !apart(runs[i]) })

@@ -36,7 +36,7 @@ func ReadCheckpoint(fs vfs.FS, dir string) (*State, error) {
 
 // decodeCheckpoint reads the content of a checkpoint file.
 func decodeCheckpoint(b []byte) (*State, error) {
-	d, _, err := decodeAs(b, base.CheckpointMagic, base.CheckpointName)
+	d, _, err := decodeWithMagic(b, base.CheckpointMagic, base.CheckpointName)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func decodeCheckpoint(b []byte) (*State, error) {
 
 // CreateFrom is like Create, but starts from the state s.
 func CreateFrom(fs vfs.FS, dir string, s *State) (*Manifest, error) {
-	p, e, err := decodeEdit(s.append(nil))
+	p, e, err := decodeEdit(s.appendAsEdit(nil))
 	if err != nil {
 		return nil, err
 	}

@@ -53,13 +53,13 @@ func appendEdit(dst []byte, p *Params, e Edit) []byte {
 		dst = binary.AppendUvarint(binary.AppendUvarint(dst, tagRemove), id)
 	}
 	for _, d := range e.Heal {
-		dst = appendPart(dst, tagHeal, d)
+		dst = appendFileSpan(dst, tagHeal, d)
 	}
 	for _, d := range e.Damage {
-		dst = base.AppendDot(appendPart(dst, tagDamage, d.Part), d.MaxDot)
+		dst = base.AppendDot(appendFileSpan(dst, tagDamage, d.Part), d.MaxDot)
 	}
 	for _, d := range e.Drop {
-		dst = appendPart(dst, tagDrop, d)
+		dst = appendFileSpan(dst, tagDrop, d)
 	}
 	for _, t := range e.Add {
 		dst = binary.AppendUvarint(dst, tagAdd)
@@ -75,13 +75,13 @@ func appendEdit(dst []byte, p *Params, e Edit) []byte {
 	return dst
 }
 
-func appendPart(dst []byte, tag uint64, p Part) []byte {
+func appendFileSpan(dst []byte, tag uint64, p Part) []byte {
 	dst = binary.AppendUvarint(binary.AppendUvarint(dst, tag), p.File)
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(dst, p.Lo), p.Hi)
 }
 
 // append encodes s as an edit that recreates it from an empty state.
-func (s *State) append(dst []byte) []byte {
+func (s *State) appendAsEdit(dst []byte) []byte {
 	e := Edit{Add: s.Tables, Damage: s.Damaged, NextFile: s.NextFile, LogFrom: s.LogFrom, LogEnd: s.LogEnd}
 	for _, id := range slices.Sorted(maps.Keys(s.Dropped)) {
 		for _, span := range s.Dropped[id] {
@@ -112,11 +112,11 @@ func decodeEdit(b []byte) (p *Params, e Edit, err error) {
 		case tagAdd:
 			e.Add = append(e.Add, d.table())
 		case tagDamage:
-			e.Damage = append(e.Damage, Damage{Part: d.part(), MaxDot: d.dot()})
+			e.Damage = append(e.Damage, Damage{Part: d.fileSpan(), MaxDot: d.dot()})
 		case tagHeal:
-			e.Heal = append(e.Heal, d.part())
+			e.Heal = append(e.Heal, d.fileSpan())
 		case tagDrop:
-			e.Drop = append(e.Drop, d.part())
+			e.Drop = append(e.Drop, d.fileSpan())
 		default:
 			d.bad = true
 		}
@@ -163,7 +163,7 @@ func (d *decoder) byte(limit byte) byte {
 	return b[0]
 }
 
-func (d *decoder) part() Part {
+func (d *decoder) fileSpan() Part {
 	p := Part{File: d.uvarint(math.MaxUint64)}
 	if b := d.bytes(16); !d.bad {
 		p.Span = base.Span{Lo: binary.LittleEndian.Uint64(b), Hi: binary.LittleEndian.Uint64(b[8:])}

@@ -28,19 +28,19 @@ const (
 const SyncMarkerBytes = frameHeadBytes
 
 // A position identifies where the next frame of a manifest is appended.
-type position struct {
+type framePosition struct {
 	generation uint64
 	end        int64  // offset after the last valid frame and its sync marker
 	last       uint32 // checksum of the last valid frame
 }
 
 // afterFrame returns the position that follows a frame written at p with the given payload and checksum.
-func (p position) afterFrame(payload []byte, sum uint32) position {
-	return position{p.generation, p.end + int64(frameHeadBytes+len(payload)+SyncMarkerBytes), sum}
+func (p framePosition) afterFrame(payload []byte, sum uint32) framePosition {
+	return framePosition{p.generation, p.end + int64(frameHeadBytes+len(payload)+SyncMarkerBytes), sum}
 }
 
 // syncMarker returns the sync marker for the frame before p, and the marker's file offset.
-func (p position) syncMarker() (marker []byte, off int64) {
+func (p framePosition) syncMarker() (marker []byte, off int64) {
 	p.end -= SyncMarkerBytes
 	return appendFrame(nil, p, nil), p.end
 }
@@ -49,7 +49,7 @@ func (p position) syncMarker() (marker []byte, off int64) {
 func frameChecksum(frame []byte) uint32 { return binary.LittleEndian.Uint32(frame[8:]) }
 
 // appendFrame appends a frame for payload to dst. The frame is valid only at the given position.
-func appendFrame(dst []byte, at position, payload []byte) []byte {
+func appendFrame(dst []byte, at framePosition, payload []byte) []byte {
 	start := len(dst)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(payload)))
 	dst = binary.LittleEndian.AppendUint32(dst, at.last)
@@ -75,19 +75,19 @@ func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, su
 }
 
 // decode decodes a whole manifest. Any bytes after the returned position are a torn write.
-func decode(b []byte) (*stateBuilder, position, error) {
-	return decodeAs(b, base.ManifestMagic, base.ManifestName)
+func decode(b []byte) (*stateBuilder, framePosition, error) {
+	return decodeWithMagic(b, base.ManifestMagic, base.ManifestName)
 }
 
-func decodeAs(b []byte, magic base.Magic, name string) (*stateBuilder, position, error) {
+func decodeWithMagic(b []byte, magic base.Magic, name string) (*stateBuilder, framePosition, error) {
 	h, err := base.DecodeHeader(b, magic, formatVersion, name)
 	if err != nil {
-		return nil, position{}, err
+		return nil, framePosition{}, err
 	}
 	var d *stateBuilder
-	at := position{h.Number, base.HeaderBytes, binary.LittleEndian.Uint32(b[base.HeaderBytes-4:])}
-	corrupt := func(expected, found any) (*stateBuilder, position, error) {
-		return nil, position{}, base.Corrupt(name, at.end, expected, found)
+	at := framePosition{h.Number, base.HeaderBytes, binary.LittleEndian.Uint32(b[base.HeaderBytes-4:])}
+	corrupt := func(expected, found any) (*stateBuilder, framePosition, error) {
+		return nil, framePosition{}, base.Corrupt(name, at.end, expected, found)
 	}
 	for d == nil || int(at.end) < len(b) {
 		payload, previous, sum, ok := frameAt(b, at.generation, int(at.end))

@@ -33,7 +33,7 @@ func FuzzManifest(f *testing.F) {
 		}
 		require.LessOrEqual(t, at.end, int64(len(b)+SyncMarkerBytes))
 		s := d.snapshot()
-		p, e, err := decodeEdit(s.append(nil))
+		p, e, err := decodeEdit(s.appendAsEdit(nil))
 		require.NoError(t, err)
 		again := newStateBuilder(*p)
 		require.NoError(t, again.validateEdit(e))

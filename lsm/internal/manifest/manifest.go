@@ -44,12 +44,12 @@ type Manifest struct {
 	builder *stateBuilder
 	state   atomic.Pointer[State] // latest snapshot of builder
 
-	at        position // where the next frame goes
-	rewriteAt int64    // length beyond which the file is rewritten
+	at        framePosition // where the next frame goes
+	rewriteAt int64         // length beyond which the file is rewritten
 
 	// nameUnsynced is set while the file's directory entry may not be durable. The directory must be synced before
 	// the next edit.
-	nameUnsynced bool
+	dirEntryUnsynced bool
 
 	// err is a permanent error. After a failed sync the contents of the disk are unknown, so no more edits are
 	// accepted.
@@ -87,7 +87,7 @@ func Open(fs vfs.FS, dir string) (*Manifest, error) {
 	}
 	m := &Manifest{fs: fs, dir: dir, f: f, builder: d, at: at}
 	m.state.Store(d.snapshot())
-	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*int64(len(m.State().append(nil))))
+	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*int64(len(m.State().appendAsEdit(nil))))
 	if !m.hasSyncMarker() && defences.ManifestSeal {
 		// The last edit's sync may have failed, leaving it only in clean cache pages that no later sync will write.
 		// Write the manifest again.
@@ -124,10 +124,10 @@ func Read(fs vfs.FS, dir string) (*State, error) {
 	return d.snapshot(), nil
 }
 
-func readManifest(f vfs.File) (d *stateBuilder, at position, size int64, err error) {
+func readManifest(f vfs.File) (d *stateBuilder, at framePosition, size int64, err error) {
 	b, err := readAll(f, base.ManifestName)
 	if err != nil {
-		return nil, position{}, 0, err
+		return nil, framePosition{}, 0, err
 	}
 	d, at, err = decode(b)
 	return d, at, int64(len(b)), err
@@ -196,8 +196,8 @@ func (m *Manifest) Apply(e Edit) error {
 	if err := m.reopen(); err != nil {
 		return err
 	}
-	if m.nameUnsynced {
-		if err := m.syncName(); err != nil {
+	if m.dirEntryUnsynced {
+		if err := m.syncDirEntry(); err != nil {
 			return err
 		}
 	}
@@ -249,8 +249,8 @@ func (m *Manifest) RaiseVersion(version uint16) error {
 			return err
 		}
 	}
-	if m.nameUnsynced {
-		if err := m.syncName(); err != nil {
+	if m.dirEntryUnsynced {
+		if err := m.syncDirEntry(); err != nil {
 			return err
 		}
 	}
@@ -291,8 +291,8 @@ func (m *Manifest) rewrite() error {
 	}
 	m.at = at
 	m.rewriteAt = max(MinRewriteBytes, rewriteFactor*at.end)
-	m.nameUnsynced = true
-	if err := m.syncName(); err != nil && !errors.Is(err, vfs.ErrExhausted) {
+	m.dirEntryUnsynced = true
+	if err := m.syncDirEntry(); err != nil && !errors.Is(err, vfs.ErrExhausted) {
 		return err
 	}
 	if err := m.reopen(); !errors.Is(err, vfs.ErrExhausted) {
@@ -348,16 +348,16 @@ func (m *Manifest) reopen() error {
 }
 
 // appendSnapshot appends a complete manifest file: the header, one frame that holds s, and its sync marker.
-func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) ([]byte, position) {
+func appendSnapshot(dst []byte, magic base.Magic, generation uint64, s *State) ([]byte, framePosition) {
 	h := base.Header{Version: s.Version(), Number: generation}
 	b := base.AppendHeader(dst, magic, h)
-	at := position{generation, base.HeaderBytes, binary.LittleEndian.Uint32(b[len(b)-4:])}
-	return appendFrameAndMarker(b, at, s.append(nil))
+	at := framePosition{generation, base.HeaderBytes, binary.LittleEndian.Uint32(b[len(b)-4:])}
+	return appendFrameAndMarker(b, at, s.appendAsEdit(nil))
 }
 
 // appendFrameAndMarker appends a frame for the given position and its sync marker. It returns the position after
 // them.
-func appendFrameAndMarker(dst []byte, at position, payload []byte) ([]byte, position) {
+func appendFrameAndMarker(dst []byte, at framePosition, payload []byte) ([]byte, framePosition) {
 	b := appendFrame(dst, at, payload)
 	at = at.afterFrame(payload, frameChecksum(b[len(dst):]))
 	marker, _ := at.syncMarker()
@@ -366,10 +366,10 @@ func appendFrameAndMarker(dst []byte, at position, payload []byte) ([]byte, posi
 
 // syncName makes the manifest's directory entry durable. If no file descriptor is available, no sync was attempted
 // and the next edit retries. Other errors are permanent.
-func (m *Manifest) syncName() error {
+func (m *Manifest) syncDirEntry() error {
 	err := m.fs.SyncDir(m.dir)
 	if err == nil {
-		m.nameUnsynced = false
+		m.dirEntryUnsynced = false
 		return nil
 	}
 	err = fmt.Errorf("manifest: sync the directory: %w", err)

@@ -640,7 +640,7 @@ func TestForgedTail(t *testing.T) {
 // TestLargeState: a state may be larger than an edit: that of very many tables is.
 func TestLargeState(t *testing.T) {
 	payload := make([]byte, maxEditBytes+1)
-	frame := appendFrame(nil, position{generation: 1}, payload)
+	frame := appendFrame(nil, framePosition{generation: 1}, payload)
 	got, _, _, ok := frameAt(frame, 1, 0)
 	require.True(t, ok)
 	require.Len(t, got, len(payload))

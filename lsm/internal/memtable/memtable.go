@@ -114,12 +114,12 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	}
 	s := t.shard(r.Token)
 	x := s.index.Load()
-	prefetch.ToWrite(&x.chains[x.chain(r.Token)])
+	prefetch.ToWrite(&x.chains[x.chainIndex(r.Token)])
 	base.Lock(&s.mu.Mutex)
 	if s.mu.maxDot.Less(r.Max) {
 		s.mu.maxDot = r.Max
 	}
-	for precopied := s.precopyLocked(r); ; precopied = false {
+	for precopied := s.copyRecordEarlyLocked(r); ; precopied = false {
 		m, p := s.find(r.Token, r.Key)
 		if p == 0 {
 			t.putLocked(s, r, precopied)

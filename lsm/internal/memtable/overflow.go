@@ -20,24 +20,24 @@ const (
 // a time. Readers need no lock, because a node is initialized before it is linked from the bottom up, and is never
 // removed.
 type overflowList struct {
-	head node
+	head skipListNode
 	n    uint64
 }
 
-type node struct {
+type skipListNode struct {
 	token uint64
 	key   []byte // points into a slab
 	ref   atomic.Uint64
-	next  []atomic.Pointer[node]
+	next  []atomic.Pointer[skipListNode]
 }
 
-func newOverflow() *overflowList {
+func newOverflowList() *overflowList {
 	o := &overflowList{}
-	o.head.next = make([]atomic.Pointer[node], maxHeight)
+	o.head.next = make([]atomic.Pointer[skipListNode], maxHeight)
 	return o
 }
 
-func (n *node) compare(token uint64, key []byte) int {
+func (n *skipListNode) compare(token uint64, key []byte) int {
 	if n.token != token {
 		return cmp.Compare(n.token, token)
 	}
@@ -46,9 +46,9 @@ func (n *node) compare(token uint64, key []byte) int {
 
 // find returns the node for a key, or nil. If before is not nil, find fills it with the key's predecessor on each
 // level.
-func (o *overflowList) find(token uint64, key []byte, before *[maxHeight]*node) *node {
+func (o *overflowList) find(token uint64, key []byte, before *[maxHeight]*skipListNode) *skipListNode {
 	at := &o.head
-	var found *node
+	var found *skipListNode
 	for level := maxHeight - 1; level >= 0; level-- {
 		for {
 			next := at.next[level].Load()
@@ -75,7 +75,7 @@ func (o *overflowList) find(token uint64, key []byte, before *[maxHeight]*node) 
 
 // set inserts or updates the key so that it refers to the record at p.
 func (o *overflowList) set(token uint64, key []byte, p recordRef) {
-	var before [maxHeight]*node
+	var before [maxHeight]*skipListNode
 	if n := o.find(token, key, &before); n != nil {
 		n.ref.Store(uint64(p))
 		return
@@ -83,7 +83,7 @@ func (o *overflowList) set(token uint64, key []byte, p recordRef) {
 	o.n++
 	// A quarter of the nodes reach each next level. The height does not depend on the key.
 	height := min(1+bits.TrailingZeros64(base.Mix(o.n))/2, maxHeight)
-	n := &node{token: token, key: key, next: make([]atomic.Pointer[node], height)}
+	n := &skipListNode{token: token, key: key, next: make([]atomic.Pointer[skipListNode], height)}
 	n.ref.Store(uint64(p))
 	for level := range height {
 		n.next[level].Store(before[level].next[level].Load())
@@ -96,7 +96,7 @@ func (o *overflowList) visitRange(lo, hi uint64, f func(token uint64, key []byte
 	if o.n == 0 {
 		return
 	}
-	var before [maxHeight]*node
+	var before [maxHeight]*skipListNode
 	o.find(lo, nil, &before)
 	for n := before[0].next[0].Load(); n != nil && n.token <= hi; n = n.next[0].Load() {
 		f(n.token, n.key, recordRef(n.ref.Load()))

@@ -52,7 +52,7 @@ type index struct {
 }
 
 // chain returns the index in chains for token.
-func (x *index) chain(token uint64) int { return int(token >> 32 * uint64(len(x.chains)) >> 32) }
+func (x *index) chainIndex(token uint64) int { return int(token >> 32 * uint64(len(x.chains)) >> 32) }
 
 type shard struct {
 	// Readers access index and slabs without the lock. Invariant: slabs contains every record that index refers to.
@@ -90,7 +90,7 @@ func (s *shard) free() {
 func newIndex(a *arena, slots int) *index {
 	b := a.alloc(slots * slotBytes)
 	clear(b)
-	x := &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflow()}
+	x := &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflowList()}
 	// The chains are on the Go heap, because their size would fragment the arena's blocks.
 	x.chains = make([]slotLink, slots/chainSlots)
 	a.addHeapBytes(4 * len(x.chains))
@@ -127,7 +127,7 @@ func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 
 // precopyLocked copies a plain record into the current slab's free space without reserving it, and reports whether
 // it did. Copying before the index lookup lets the CPU overlap the cache misses on the slab and the index.
-func (s *shard) precopyLocked(r *base.Record) bool {
+func (s *shard) copyRecordEarlyLocked(r *base.Record) bool {
 	if r.Kind == base.Causal || s.mu.slabFree < recordBytes(r) {
 		return false
 	}
@@ -192,7 +192,7 @@ func (x *index) set(m slabs, token uint64, p recordRef) bool {
 		old := t.ref()
 		if old == 0 {
 			t.token.Store(token)
-			first := &x.chains[x.chain(token)]
+			first := &x.chains[x.chainIndex(token)]
 			t.set(p, *first)
 			*first = slotLink(i&mask + 1)
 			return true

@@ -22,7 +22,7 @@ func (v *View) sort() {
 	case n <= fewItems:
 		v.insertionSort(v.items)
 	case n < manyItems:
-		var spare [manyItems]item
+		var spare [manyItems]sortItem
 		v.radixSort(v.items, spare[:])
 	default:
 		block, spare := v.t.allocItems(n)
@@ -33,7 +33,7 @@ func (v *View) sort() {
 
 // radixSort is an MSD radix sort that starts at the highest bit in which the tokens differ, so narrow token ranges
 // cost no extra passes. spare must be at least as long as items.
-func (v *View) radixSort(items, spare []item) {
+func (v *View) radixSort(items, spare []sortItem) {
 	var differing uint64
 	for _, it := range items {
 		differing |= it.token ^ items[0].token
@@ -74,7 +74,7 @@ func (v *View) radixSort(items, spare []item) {
 	}
 }
 
-func (v *View) insertionSort(items []item) {
+func (v *View) insertionSort(items []sortItem) {
 	for i, it := range items {
 		for ; i > 0; i-- {
 			before := items[i-1]
@@ -87,7 +87,7 @@ func (v *View) insertionSort(items []item) {
 	}
 }
 
-func (v *View) compareKeys(a, b item) int {
+func (v *View) compareKeys(a, b sortItem) int {
 	s, p := v.locate(a)
 	_, x := s.keyAt(p)
 	s, p = v.locate(b)

@@ -26,10 +26,10 @@ const (
 // A sortCache holds a sorted snapshot of a memtable's records, and lists of the records written since. It uses
 // itemBytes of Go heap per record.
 type sortCache struct {
-	items atomic.Pointer[[]item] // immutable; nil until sorting finishes
+	items atomic.Pointer[[]sortItem] // immutable; nil until sorting finishes
 	// newWrites lists each shard's writes since the snapshot, in write order. Each list is guarded by its shard's
 	// lock.
-	newWrites [][]item
+	newWrites [][]sortItem
 }
 
 // addToSortCacheLocked adds a newly published record to the sort cache, or drops the cache if it is too stale. The
@@ -44,7 +44,7 @@ func (t *Table) addToSortCacheLocked(token uint64, p recordRef) {
 		t.sortCache.Store(nil)
 		return
 	}
-	o.newWrites[i] = append(o.newWrites[i], item{token, i<<shardShift | uint64(p)})
+	o.newWrites[i] = append(o.newWrites[i], sortItem{token, i<<shardShift | uint64(p)})
 }
 
 func (t *Table) lockAll() {
@@ -55,8 +55,8 @@ func (t *Table) lockAll() {
 
 // buildSortCache replaces the sort cache. Like View, it blocks writers while it collects the records.
 func (t *Table) buildSortCache() {
-	o := &sortCache{newWrites: make([][]item, len(t.shards))}
-	v := &View{t: t, items: make([]item, 0, t.Count()+narrowItems)}
+	o := &sortCache{newWrites: make([][]sortItem, len(t.shards))}
+	v := &View{t: t, items: make([]sortItem, 0, t.Count()+narrowItems)}
 	t.lockAll()
 	t.sortCache.Store(o)
 	for i := range t.shards {
@@ -106,7 +106,7 @@ func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
 		return c, false
 	}
 	// The lists are only appended to, so writers need not wait while they are read.
-	var since [MaxShards][]item
+	var since [MaxShards][]sortItem
 	t.lockAll()
 	current := t.sortCache.Load() == o
 	for i := range t.shards {
@@ -127,13 +127,13 @@ func (t *Table) cursorFromSortCache(lo, hi uint64) (c Cursor, ok bool) {
 		}
 	}
 	c.fresh.sort()
-	c.fresh.keepNewest()
+	c.fresh.removeOlderDuplicates()
 	return c, true
 }
 
 // itemsInRange returns the subslice of the sorted items whose tokens are in [lo, hi].
-func itemsInRange(items []item, lo, hi uint64) []item {
-	byToken := func(it item, token uint64) int { return cmp.Compare(it.token, token) }
+func itemsInRange(items []sortItem, lo, hi uint64) []sortItem {
+	byToken := func(it sortItem, token uint64) int { return cmp.Compare(it.token, token) }
 	if hi < math.MaxUint64 {
 		end, _ := slices.BinarySearchFunc(items, hi+1, byToken)
 		items = items[:end]
@@ -144,7 +144,7 @@ func itemsInRange(items []item, lo, hi uint64) []item {
 
 // keepNewest removes duplicate keys from a sorted view. It keeps the item with the highest slab position, which was
 // written last.
-func (v *View) keepNewest() {
+func (v *View) removeOlderDuplicates() {
 	newest := v.items[:0]
 	for _, it := range v.items {
 		if last := len(newest) - 1; last >= 0 && v.compare(newest[last], it) == 0 {
@@ -156,7 +156,7 @@ func (v *View) keepNewest() {
 	v.items = newest
 }
 
-func (v *View) compare(a, b item) int {
+func (v *View) compare(a, b sortItem) int {
 	if a.token != b.token {
 		return cmp.Compare(a.token, b.token)
 	}

@@ -13,13 +13,13 @@ import (
 // A View is a snapshot of a memtable's records, sorted by (token, key).
 type View struct {
 	t     *Table
-	items []item
+	items []sortItem
 	block []byte // pool buffer that backs items, or nil if they are on the Go heap
 	pause func() // pacing callback from ImmutableView, or nil
 }
 
 // An item holds a record's token and its location, encoded as shard<<58 | ref.
-type item struct{ token, at uint64 }
+type sortItem struct{ token, at uint64 }
 
 const shardShift = 58
 
@@ -52,7 +52,7 @@ func (t *Table) View(lo, hi uint64) *View {
 	if lo >= base.FirstSystemToken && system >= manyItems {
 		v.reserve(system)
 	} else if lo < hi && lo>>32 == hi>>32 {
-		v.collectNarrowLocked(lo, hi)
+		v.collectNarrowRangeLocked(lo, hi)
 		for i := range t.shards {
 			t.shards[i].mu.Unlock()
 		}
@@ -93,13 +93,13 @@ func (v *View) reserve(n int) {
 // collectLocked adds the records of one shard.
 func (v *View) collectLocked(shard int, lo, hi uint64) {
 	v.t.shards[shard].collectLocked(lo, hi, func(token uint64, p recordRef) {
-		v.items = append(v.items, item{token, uint64(shard)<<shardShift | uint64(p)})
+		v.items = append(v.items, sortItem{token, uint64(shard)<<shardShift | uint64(p)})
 	})
 }
 
 // collectNarrowLocked collects a token range that lies within one chain of each shard, such as a key group. It
 // walks all the chains in lockstep, so that their CPU cache misses overlap.
-func (v *View) collectNarrowLocked(lo, hi uint64) {
+func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 	type walk struct {
 		x     *index
 		shard uint64
@@ -107,13 +107,13 @@ func (v *View) collectNarrowLocked(lo, hi uint64) {
 	}
 	var buf [MaxShards]walk
 	walks := buf[:0]
-	v.items = make([]item, 0, narrowItems)
+	v.items = make([]sortItem, 0, narrowItems)
 	for i := range uint64(len(v.t.shards)) {
 		x := v.t.shards[i].index.Load()
 		x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) {
-			v.items = append(v.items, item{token, i<<shardShift | uint64(p)})
+			v.items = append(v.items, sortItem{token, i<<shardShift | uint64(p)})
 		})
-		if first := x.chains[x.chain(lo)]; first != 0 {
+		if first := x.chains[x.chainIndex(lo)]; first != 0 {
 			prefetch.Word(&x.slots[first-1])
 			walks = append(walks, walk{x, i, first})
 		}
@@ -123,7 +123,7 @@ func (v *View) collectNarrowLocked(lo, hi uint64) {
 		for _, w := range walks {
 			s := &w.x.slots[w.at-1]
 			if token := s.token.Load(); token-lo <= hi-lo {
-				v.items = append(v.items, item{token, w.shard<<shardShift | uint64(s.ref())})
+				v.items = append(v.items, sortItem{token, w.shard<<shardShift | uint64(s.ref())})
 			}
 			w.at = s.next()
 			if w.at != 0 {
@@ -142,7 +142,7 @@ func (t *Table) viewToken(token uint64) *View {
 	s := &t.shards[i]
 	s.mu.Lock()
 	s.collectTokenLocked(token, func(p recordRef) {
-		v.items = append(v.items, item{token, uint64(i)<<shardShift | uint64(p)})
+		v.items = append(v.items, sortItem{token, uint64(i)<<shardShift | uint64(p)})
 	})
 	s.mu.Unlock()
 	v.sort()
@@ -163,13 +163,13 @@ func (t *Table) VisitToken(token uint64, visit func(r base.Record)) {
 
 // allocItems allocates n items from the pool. It also returns the backing buffer, which must be returned to the
 // pool.
-func (t *Table) allocItems(n int) ([]byte, []item) {
+func (t *Table) allocItems(n int) ([]byte, []sortItem) {
 	size := t.o.Pool.PieceBytes()
 	for size < n*itemBytes {
 		size *= 2
 	}
 	block := t.o.Pool.Get(size)
-	return block, unsafe.Slice((*item)(unsafe.Pointer(unsafe.SliceData(block))), n)
+	return block, unsafe.Slice((*sortItem)(unsafe.Pointer(unsafe.SliceData(block))), n)
 }
 
 // Close releases the view's memory, after which the view must not be used. Records returned by At belong to the
@@ -192,9 +192,9 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	x := s.index.Load()
 	x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) { f(token, p) })
 	slots := x.slots
-	chains := x.chains[x.chain(lo) : x.chain(hi)+1]
+	chains := x.chains[x.chainIndex(lo) : x.chainIndex(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
-	if x.chain(hi) == len(x.chains)-1 {
+	if x.chainIndex(hi) == len(x.chains)-1 {
 		// The last chain also holds all system tokens.
 		links += int64(s.mu.systemKeys)
 	}
@@ -241,7 +241,7 @@ func (v *View) Len() int { return len(v.items) }
 // Split returns two views that share v's records: those below token, and the rest. Each may be used by one
 // goroutine until v is closed.
 func (v *View) Split(token uint64) (below, rest *View) {
-	i, _ := slices.BinarySearchFunc(v.items, token, func(it item, token uint64) int { return cmp.Compare(it.token, token) })
+	i, _ := slices.BinarySearchFunc(v.items, token, func(it sortItem, token uint64) int { return cmp.Compare(it.token, token) })
 	return &View{t: v.t, items: v.items[:i:i]}, &View{t: v.t, items: v.items[i:]}
 }
 
@@ -266,11 +266,11 @@ func (v *View) At(i int) base.Record {
 // overlaps cache misses with the caller's work.
 const prefetchDistance = 8
 
-func (v *View) prefetch(it item) {
+func (v *View) prefetch(it sortItem) {
 	s, p := v.locate(it)
 	prefetch.Head(s[p.slab()][p.off():])
 }
 
-func (v *View) locate(it item) (slabs, recordRef) {
+func (v *View) locate(it sortItem) (slabs, recordRef) {
 	return *v.t.shards[it.at>>shardShift].slabs.Load(), recordRef(it.at & (1<<shardShift - 1))
 }

@@ -10,4 +10,4 @@ func free(b []byte) { poison(b) }
 
 func discard(part []byte) { poison(part) }
 
-func populate([]byte) {}
+func prefault([]byte) {}

@@ -80,4 +80,4 @@ var smallPageFaultTime = sync.OnceValue(func() time.Duration {
 func preferSmallPages(b []byte) { _ = unix.Madvise(b, unix.MADV_NOHUGEPAGE) }
 
 // populate prefaults b. It has no effect before Linux 5.14.
-func populate(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) }
+func prefault(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) }

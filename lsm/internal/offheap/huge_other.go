@@ -6,4 +6,4 @@ func preferHugePages([]byte, bool) {}
 
 func preferSmallPages([]byte) {}
 
-func populate([]byte) {}
+func prefault([]byte) {}

@@ -43,7 +43,7 @@ func Discard(part []byte) { discard(part) }
 // each page.
 func Populate(b []byte) {
 	if len(b) > 0 && !isOnHeap(b) {
-		populate(b)
+		prefault(b)
 	}
 }
 

@@ -34,8 +34,8 @@ const maxClasses = 16
 
 // NewPool returns a pool that holds up to limit bytes. Its smallest size class is pieceBytes, clamped to between a
 // page and a huge page and rounded down to a power of two. Each further class doubles the size.
-func NewPool(pieceBytes, limit int64) *Pool {
-	piece := min(max(pieceBytes, minPiece), HugeBytes)
+func NewPool(minBufferBytes, limit int64) *Pool {
+	piece := min(max(minBufferBytes, minPiece), HugeBytes)
 	p := &Pool{piece: 1 << (bits.Len64(uint64(piece)) - 1), limit: clampToInt(limit)}
 	p.mu.maxIdle = p.limit
 	return p

@@ -16,12 +16,12 @@ import (
 //
 // The file number and offset are needed to verify the blocks' checksums.
 const (
-	excerptHeadBytes  = 24
-	excerptEntryBytes = 12
+	exportHeaderBytes = 24
+	exportEntryBytes  = 12
 
 	// minExcerptBlocks is the smallest number of blocks worth sending in on-disk form. The first and last blocks
 	// usually contain tokens outside the range and must be re-encoded anyway.
-	minExcerptBlocks = 4
+	minExportedBlocks = 4
 )
 
 // ErrExcerpt is returned for a malformed or corrupt Excerpt.
@@ -59,9 +59,9 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 		to = after
 		it.next++
 	}
-	blocks := len(entries) / excerptEntryBytes
+	blocks := len(entries) / exportEntryBytes
 	size := int(to - from)
-	if it.err != nil || blocks < minExcerptBlocks || 8*len(r.actors) > size/4 {
+	if it.err != nil || blocks < minExportedBlocks || 8*len(r.actors) > size/4 {
 		return dst, hi, it.err
 	}
 
@@ -75,10 +75,10 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 	if err := ReadAt(r.f, r.name, stored, int64(from)); err != nil {
 		return dst, hi, err
 	}
-	for ; len(entries) > 0; entries = entries[excerptEntryBytes:] {
+	for ; len(entries) > 0; entries = entries[exportEntryBytes:] {
 		// Verify before sending, so that corruption is detected on the node that has it.
 		n := binary.LittleEndian.Uint32(entries[8:])
-		if want, found := checksums(r.meta.ID, from, stored[:n]); want != found {
+		if want, found := blockChecksums(r.meta.ID, from, stored[:n]); want != found {
 			return dst, hi, base.Corrupt(r.name, int64(from), want, found)
 		}
 		stored = stored[n:]
@@ -88,7 +88,7 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 }
 
 // checksums returns the computed and the stored checksum of an on-disk block.
-func checksums(file, offset uint64, stored []byte) (want, found uint32) {
+func blockChecksums(file, offset uint64, stored []byte) (want, found uint32) {
 	n := len(stored) - 4
 	return base.Checksum(file, int64(offset), stored[:n]), binary.LittleEndian.Uint32(stored[n:])
 }
@@ -103,14 +103,14 @@ type Excerpt struct {
 
 // CutExcerpt decodes the Excerpt at the start of b and returns the remaining bytes.
 func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
-	if len(b) < excerptHeadBytes {
+	if len(b) < exportHeaderBytes {
 		return nil, nil, ErrExcerpt
 	}
 	e = &Excerpt{file: binary.LittleEndian.Uint64(b), offset: binary.LittleEndian.Uint64(b[8:])}
 	actors := uint64(binary.LittleEndian.Uint32(b[16:]))
 	blocks := uint64(binary.LittleEndian.Uint32(b[20:]))
-	b = b[excerptHeadBytes:]
-	if actors > maxActors || 8*actors+excerptEntryBytes*blocks > uint64(len(b)) {
+	b = b[exportHeaderBytes:]
+	if actors > maxActors || 8*actors+exportEntryBytes*blocks > uint64(len(b)) {
 		return nil, nil, ErrExcerpt
 	}
 	e.actors = make([]uint64, actors)
@@ -118,10 +118,10 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 		e.actors[i] = binary.LittleEndian.Uint64(b)
 		b = b[8:]
 	}
-	e.entries = b[:excerptEntryBytes*blocks]
-	b = b[excerptEntryBytes*blocks:]
+	e.entries = b[:exportEntryBytes*blocks]
+	b = b[exportEntryBytes*blocks:]
 	size := uint64(0)
-	for entry := range slices.Chunk(e.entries, excerptEntryBytes) {
+	for entry := range slices.Chunk(e.entries, exportEntryBytes) {
 		n := uint64(binary.LittleEndian.Uint32(entry[8:]))
 		if n <= blockTrailerBytes || n > maxStoredBytes {
 			return nil, nil, ErrExcerpt
@@ -141,10 +141,10 @@ type Block struct {
 	// records.
 	Records []base.Record
 
-	excerpt *Excerpt
-	all     []base.Record
-	stored  []byte // on-disk bytes, without the checksum
-	memory  []byte // decompression buffer
+	source *Excerpt
+	all    []base.Record
+	stored []byte // on-disk bytes, without the checksum
+	memory []byte // decompression buffer
 }
 
 // Blocks returns an iterator that decodes each block in turn, reusing b.
@@ -152,12 +152,12 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 	return func(yield func(*Block, error) bool) {
 		stored := e.stored
 		offset := e.offset
-		for entry := range slices.Chunk(e.entries, excerptEntryBytes) {
+		for entry := range slices.Chunk(e.entries, exportEntryBytes) {
 			first := binary.LittleEndian.Uint64(entry)
 			n := binary.LittleEndian.Uint32(entry[8:])
-			b.excerpt = e
+			b.source = e
 			b.stored = stored[:n-4]
-			if want, found := checksums(e.file, offset, stored[:n]); want != found || !b.decode(first) {
+			if want, found := blockChecksums(e.file, offset, stored[:n]); want != found || !b.decode(first) {
 				yield(nil, ErrExcerpt)
 				return
 			}
@@ -171,34 +171,34 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 }
 
 // decode decodes b.stored and reports whether it is a valid block that starts with the token first.
-func (b *Block) decode(first uint64) bool {
+func (b *Block) decode(firstToken uint64) bool {
 	n := len(b.stored) - 1
 	content, memory, _, ok := decompress(b.stored[:n], b.stored[n], b.memory)
 	b.memory = memory
 	if !ok {
 		return false
 	}
-	parsed, ok := parseBlock(content, first)
+	parsed, ok := parseBlock(content, firstToken)
 	if !ok {
 		return false
 	}
 	b.all = slices.Grow(b.all[:0], parsed.n)[:parsed.n]
 	for p := (recordPos{}); p.i < parsed.n; p = parsed.next(p) {
 		r := &b.all[p.i]
-		if !parsed.decodeRecord(p, b.excerpt.actors, r) || (p.i > 0 && r.Compare(b.all[p.i-1].Token, b.all[p.i-1].Key) <= 0) {
+		if !parsed.decodeRecord(p, b.source.actors, r) || (p.i > 0 && r.Compare(b.all[p.i-1].Token, b.all[p.i-1].Key) <= 0) {
 			return false
 		}
 	}
 	b.Records = b.all
-	return b.all[0].Token == first
+	return b.all[0].Token == firstToken
 }
 
 // TryAdoptActors reports whether the blocks of e can be copied into the table without re-encoding. Blocks refer to
 // actors by dictionary index, so the table must number them as e does. TryAdoptActors extends the table's
 // dictionary to match where possible.
 func (w *Writer) TryAdoptActors(e *Excerpt) bool {
-	if w.lastExcerpt != e {
-		w.lastExcerpt = e
+	if w.lastSource != e {
+		w.lastSource = e
 		w.adopted = w.actors.adoptNumbering(e.actors)
 	}
 	return w.adopted
@@ -207,7 +207,7 @@ func (w *Writer) TryAdoptActors(e *Excerpt) bool {
 // AddBlock adds the records of b, which must not be empty. If b is untrimmed and its actor numbering matches, the
 // block is copied without re-encoding.
 func (w *Writer) AddBlock(b *Block) error {
-	if !w.TryAdoptActors(b.excerpt) || len(b.Records) < len(b.all) {
+	if !w.TryAdoptActors(b.source) || len(b.Records) < len(b.all) {
 		for i := range b.Records {
 			if err := w.Add(&b.Records[i]); err != nil {
 				return err

@@ -92,9 +92,9 @@ func FuzzExcerpt(f *testing.F) {
 		b = bytes.Clone(b)
 		if e, _, err := CutExcerpt(b); err == nil { // with right checksums
 			stored, offset := e.stored, e.offset
-			for entry := range slices.Chunk(e.entries, excerptEntryBytes) {
+			for entry := range slices.Chunk(e.entries, exportEntryBytes) {
 				n := binary.LittleEndian.Uint32(entry[8:])
-				want, _ := checksums(e.file, offset, stored[:n])
+				want, _ := blockChecksums(e.file, offset, stored[:n])
 				binary.LittleEndian.PutUint32(stored[n-4:], want)
 				stored, offset = stored[n:], offset+uint64(n)
 			}

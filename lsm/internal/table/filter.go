@@ -25,7 +25,7 @@ const (
 const WholeFilter = 16
 
 // residentWords returns the number of words that make up shares/WholeFilter of a filter.
-func residentWords(words, shares int) int { return int(int64(words) * int64(shares) / WholeFilter) }
+func filterWordsInMemory(words, parts int) int { return int(int64(words) * int64(parts) / WholeFilter) }
 
 // A Filter is a Bloom filter over tokens, built on the bits-and-blooms library. Tokens are already hashes, so bit
 // positions come from double hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance", 2006). Do not use
@@ -126,7 +126,7 @@ func appendFilter(dst []byte, f Filter) []byte {
 
 // decodeFilter decodes the output of appendFilter, keeping shares/WholeFilter of its bits. known is false for an
 // unknown filter scheme, and ok is false for malformed input. The caller must free the filter.
-func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
+func decodeFilter(b []byte, parts int) (f Filter, known, ok bool) {
 	if len(b) < filterHeadBytes {
 		return Filter{}, true, false
 	}
@@ -146,7 +146,7 @@ func decodeFilter(b []byte, shares int) (f Filter, known, ok bool) {
 	if badSize || k < 1 || k > maxLocations {
 		return Filter{}, true, false
 	}
-	kept := residentWords(int(words), shares)
+	kept := filterWordsInMemory(int(words), parts)
 	if kept == 0 {
 		return Filter{}, true, true
 	}

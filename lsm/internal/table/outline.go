@@ -86,13 +86,13 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 
 // ReadFilter reads and verifies the whole filter, but keeps only shares/WholeFilter of it in memory. The caller
 // must free the result.
-func (o *Outline) ReadFilter(f vfs.File, shares int) (*Filter, error) {
+func (o *Outline) ReadFilter(f vfs.File, parts int) (*Filter, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.filter, o.foot.index)
 	if err != nil {
 		return nil, err
 	}
 	defer offheap.Free(b)
-	switch filter, known, ok := decodeFilter(b, shares); {
+	switch filter, known, ok := decodeFilter(b, parts); {
 	case !known:
 		return nil, fmt.Errorf("%w: %s has filter scheme %d", base.ErrIncompatible, o.name, b[0])
 	case !ok:
@@ -125,17 +125,17 @@ func (o *Outline) malformedIndexError() error {
 func (o *Outline) Meta() Meta { return o.meta }
 
 // outlineBytes is the approximate heap size of an Outline, excluding its slices.
-const outlineBytes = 512
+const topIndexBaseBytes = 512
 
 // Bytes returns the approximate memory usage of o.
 func (o *Outline) Bytes() int64 {
-	return int64(outlineBytes + 8*len(o.actors) + pageEntryBytes*len(o.pages.offset))
+	return int64(topIndexBaseBytes + 8*len(o.actors) + pageEntryBytes*len(o.pages.offset))
 }
 
 // FilterBytes returns the memory needed for the result of ReadFilter.
-func (o *Outline) FilterBytes(shares int) int64 {
+func (o *Outline) FilterBytes(parts int) int64 {
 	words := max(int(o.foot.index-o.foot.filter)-filterHeadBytes-4, 0) / 8
-	return int64(offheap.Size(8 * residentWords(words, shares)))
+	return int64(offheap.Size(8 * filterWordsInMemory(words, parts)))
 }
 
 // IndexBytes returns the memory needed for the result of ReadIndex.

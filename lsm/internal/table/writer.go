@@ -72,17 +72,17 @@ type Writer struct {
 	writeBackOff uint64 // offset up to which writeback has been started
 	hash         *xxhash.Digest
 
-	block       blockWriter
-	compressor  compressor
-	lastKey     []byte // key of the last record, whose token is meta.MaxToken
-	tokens      tokenBuffer
-	blocks      uint64
-	first       uint64 // first token of the last block
-	index       []byte // encoded index entries
-	actors      actorDictionary
-	lastExcerpt *Excerpt // most recent argument of TryAdoptActors
-	adopted     bool     // cached result of TryAdoptActors for lastExcerpt
-	finished    bool
+	block      blockWriter
+	compressor compressor
+	lastKey    []byte // key of the last record, whose token is meta.MaxToken
+	tokens     tokenBuffer
+	blocks     uint64
+	first      uint64 // first token of the last block
+	index      []byte // encoded index entries
+	actors     actorDictionary
+	lastSource *Excerpt // most recent argument of TryAdoptActors
+	adopted    bool     // cached result of TryAdoptActors for lastExcerpt
+	finished   bool
 }
 
 var errFinished = errors.New("table: the writer is finished")

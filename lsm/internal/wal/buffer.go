@@ -264,7 +264,7 @@ func (b *Buffer) Unpark() {
 	parked := b.mu.parked
 	b.mu.parked = nil
 	b.mu.Unlock()
-	wakeParked(parked)
+	wakeWaiters(parked)
 }
 
 // Signal makes the current or next call to Wait return.
@@ -348,7 +348,7 @@ func (b *Buffer) Take() Group {
 	parked := b.mu.parked
 	b.mu.parked = nil
 	b.mu.Unlock()
-	wakeParked(parked)
+	wakeWaiters(parked)
 	return b.spare
 }
 
@@ -356,7 +356,7 @@ func (b *Buffer) Take() Group {
 func (b *Buffer) LastTaken() Group { return b.spare }
 
 // wakeParked wakes the parked writers. Each appears in the list only once, so the sends cannot block.
-func wakeParked(parked []*Parker) {
+func wakeWaiters(parked []*Parker) {
 	for _, p := range parked {
 		p.wake <- struct{}{}
 	}

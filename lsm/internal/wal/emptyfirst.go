@@ -38,7 +38,7 @@ type emptyFirstSegment struct {
 	// damage is the corruption error to return unless there is evidence that nothing was lost.
 	damage error
 	// header holds the unverified bytes where the first group header should be.
-	header group
+	header groupHeader
 	// torn is set if header contains the segment's salt.
 	torn bool
 }
@@ -52,18 +52,18 @@ func (u *emptyFirstSegment) errorWithAdvice() error {
 
 // checkEmptyFirstSegment returns damage if s, the log's first segment, shows signs of having had groups. Otherwise
 // it defers the decision to skipEmptyFirstSegment, or to finishWithEmptyLog if no segment has a group.
-func (r *replayer) checkEmptyFirstSegment(s *segmentFile, damage error) error {
+func (r *replayer) checkEmptyFirstSegment(s *segmentFile, corruptErr error) error {
 	closedWithGroups := r.closed.Segment == s.number
 	if s.size < s.length || closedWithGroups {
-		return damage
+		return corruptErr
 	}
-	u := &emptyFirstSegment{name: s.name, damage: damage}
+	u := &emptyFirstSegment{name: s.name, damage: corruptErr}
 	b, err := s.bytes(headBytes, GroupHeaderBytes)
 	if err != nil {
 		return s.readError(err)
 	}
 	if len(b) == GroupHeaderBytes {
-		u.header, _ = decodeGroup(b)
+		u.header, _ = decodeGroupHeader(b)
 		u.torn = u.header.salt == s.salt
 	}
 	salted, err := s.containsSalt(s.salt, headBytes+GroupHeaderBytes)
@@ -71,7 +71,7 @@ func (r *replayer) checkEmptyFirstSegment(s *segmentFile, damage error) error {
 		return s.readError(err)
 	}
 	if salted {
-		return damage
+		return corruptErr
 	}
 	r.emptyFirst = u
 	r.out.Live = append(r.out.Live, s.number)
@@ -80,7 +80,7 @@ func (r *replayer) checkEmptyFirstSegment(s *segmentFile, damage error) error {
 
 // skipEmptyFirstSegment lets the log begin with g, the first group of a later segment. It returns a corruption
 // error if groups before g may have been lost.
-func (r *replayer) skipEmptyFirstSegment(g group, segment uint64) error {
+func (r *replayer) skipEmptyFirstSegment(g groupHeader, segment uint64) error {
 	u := r.emptyFirst
 	if u.torn {
 		replaces := u.header.sequence == g.sequence && u.header.previous == g.previous
@@ -104,7 +104,7 @@ func (r *replayer) skipEmptyFirstSegment(g group, segment uint64) error {
 
 // noGroupMissingBefore reports whether there is evidence that no group was lost before g, the first group of the
 // given segment.
-func (r *replayer) noGroupMissingBefore(g group, segment uint64) (bool, error) {
+func (r *replayer) noGroupMissingBefore(g groupHeader, segment uint64) (bool, error) {
 	closed := r.extent.Closed
 	if closed.Segment != 0 && closed.Segment < r.extent.From && closed.Sequence+1 == g.sequence {
 		return true, nil
@@ -135,7 +135,7 @@ func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
 
 // followsReleasedSegment reports whether g was written directly after a group in a segment numbered below from.
 // That segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
-func followsReleasedSegment(fs vfs.FS, dir string, from uint64, g group) (bool, error) {
+func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g groupHeader) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {
 		return false, fmt.Errorf("lsm: listing the directory: %w", err)
@@ -149,7 +149,7 @@ func followsReleasedSegment(fs vfs.FS, dir string, from uint64, g group) (bool, 
 		if err != nil {
 			return false, err
 		}
-		found, err := s.hasReleasedPredecessor(g, from)
+		found, err := s.containsPreviousGroup(g, firstLiveSegment)
 		if err = errors.Join(err, s.f.Close()); err != nil {
 			return false, s.readError(err)
 		}
@@ -165,12 +165,12 @@ func followsReleasedSegment(fs vfs.FS, dir string, from uint64, g group) (bool, 
 //
 // The checksum cannot be verified, because a recycled file's former number is unknown. A segment's first group does
 // not count: recovery may have rewritten it in the now empty segment, where it ended at the same offset.
-func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error) {
+func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {
 		return false, err
 	}
-	salt, _, badHead := decodeHead(head, s.number, s.name)
+	salt, _, badHead := decodeSegmentHead(head, s.number, s.name)
 	if badHead != nil {
 		return false, nil
 	}
@@ -180,8 +180,8 @@ func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error)
 		if err != nil {
 			return false, err
 		}
-		before, _ := decodeGroup(b)
-		released := s.number < from || before.salt != salt
+		before, _ := decodeGroupHeader(b)
+		released := s.number < firstLiveSegment || before.salt != salt
 		inPlace := before.previous == uint64(off) && off+before.bytes() == end
 		if released && inPlace && before.sequence+1 == g.sequence {
 			return true, nil
@@ -191,7 +191,7 @@ func (s *segmentFile) hasReleasedPredecessor(g group, from uint64) (bool, error)
 }
 
 // containsSalt reports whether salt appears anywhere at or after off.
-func (w *window) containsSalt(salt uint64, off int64) (bool, error) {
+func (w *readWindow) containsSalt(salt uint64, off int64) (bool, error) {
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	for ; off < w.size; off += windowBytes - int64(len(mark)) {
 		b, err := w.bytes(off, windowBytes)

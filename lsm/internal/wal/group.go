@@ -20,19 +20,19 @@ const Version = 1
 const headBytes = base.HeaderBytes + 12
 
 // appendHeader appends the header of a segment that has at least length bytes.
-func appendHeader(dst []byte, number uint64, length int64) []byte {
+func appendFileHeader(dst []byte, number uint64, length int64) []byte {
 	return base.AppendHeader(dst, base.LogMagic, base.Header{Version: Version, Number: number, Length: uint32(length / base.LengthUnit)})
 }
 
 // appendHead appends the start of a segment: the file header, the salt and the salt's checksum.
-func appendHead(dst []byte, number, salt uint64, length int64) []byte {
-	dst = appendHeader(dst, number, length)
+func appendSegmentHead(dst []byte, number, salt uint64, length int64) []byte {
+	dst = appendFileHeader(dst, number, length)
 	dst = binary.LittleEndian.AppendUint64(dst, salt)
 	return binary.LittleEndian.AppendUint32(dst, base.Checksum(number, base.HeaderBytes, dst[len(dst)-8:]))
 }
 
 // decodeHead verifies the head of the given segment and returns its salt and the file's minimum length.
-func decodeHead(b []byte, number uint64, name string) (salt uint64, length int64, err error) {
+func decodeSegmentHead(b []byte, number uint64, name string) (salt uint64, length int64, err error) {
 	h, err := base.DecodeHeader(b, base.LogMagic, Version, name)
 	switch {
 	case err != nil:
@@ -60,7 +60,7 @@ func decodeHead(b []byte, number uint64, name string) (salt uint64, length int64
 const GroupHeaderBytes = 40
 
 // A group is the decoded header of one group commit.
-type group struct {
+type groupHeader struct {
 	length uint32
 	salt   uint64 // must match the segment's salt
 	// sequence numbers the groups of the whole log from 1, without gaps.
@@ -73,11 +73,11 @@ type group struct {
 	synced uint64
 }
 
-func (g *group) bytes() int64 { return GroupHeaderBytes + int64(g.length) }
+func (g *groupHeader) bytes() int64 { return GroupHeaderBytes + int64(g.length) }
 
 // encodeHeader writes g and the checksum to the start of b, which must already contain the records. The checksum is
 // valid only for the given segment and offset.
-func (g *group) encodeHeader(b []byte, segment uint64, off int64) {
+func (g *groupHeader) encodeHeader(b []byte, segment uint64, off int64) {
 	binary.LittleEndian.PutUint32(b[4:], g.length)
 	binary.LittleEndian.PutUint64(b[8:], g.salt)
 	binary.LittleEndian.PutUint64(b[16:], g.sequence)
@@ -87,8 +87,8 @@ func (g *group) encodeHeader(b []byte, segment uint64, off int64) {
 }
 
 // decodeGroup reads a header of GroupHeaderBytes; nothing is verified.
-func decodeGroup(b []byte) (g group, sum uint32) {
-	return group{
+func decodeGroupHeader(b []byte) (g groupHeader, sum uint32) {
+	return groupHeader{
 		length:   binary.LittleEndian.Uint32(b[4:]),
 		salt:     binary.LittleEndian.Uint64(b[8:]),
 		sequence: binary.LittleEndian.Uint64(b[16:]),

@@ -10,7 +10,7 @@ import (
 // and that it and all earlier groups would survive a power failure. It is used under the "invariants" build tag.
 func (w *Writer) CheckDurable(b []byte) {
 	if len(b) > GroupHeaderBytes {
-		g, _ := decodeGroup(b)
+		g, _ := decodeGroupHeader(b)
 		if g.sequence != w.at.Sequence || g.bytes() != int64(len(b)) {
 			invariants.Check(false, "group-chain", "a group of %d bytes counts as durable, but is not the last that was written", len(b))
 		}
@@ -26,10 +26,10 @@ func (w *Writer) checkDurableBeforeRotate(s *segment) {
 }
 
 // checkDurable checks that a segment has a durable name, and durable bytes up to end.
-func checkDurable(f vfs.File, number uint64, end int64, when string) {
+func checkDurable(f vfs.File, number uint64, end int64, occasion string) {
 	s, audited := audit.StateOf(f)
 	if audited && (!s.Named || s.AtRisk.Before(end)) {
-		invariants.Check(false, "group-chain", "segment %d must be durable up to %d when %s, but is %+v", number, end, when, s)
+		invariants.Check(false, "group-chain", "segment %d must be durable up to %d when %s, but is %+v", number, end, occasion, s)
 	}
 }
 

@@ -66,7 +66,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 	}
 	var damage error
 	for _, n := range numbers {
-		err := r.checkClosedEndReached(dir, n)
+		err := r.checkRecordedEndReached(dir, n)
 		if err == nil {
 			err = r.replaySegment(fs, dir, n, n == from)
 		}
@@ -89,7 +89,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		return r.finishWithEmptyLog(damage != nil)
 	}
 	if damage == nil {
-		damage = r.checkClosedEndReached(dir, math.MaxUint64)
+		damage = r.checkRecordedEndReached(dir, math.MaxUint64)
 		if damage != nil {
 			r.out.Damaged = r.closed.Segment
 		}
@@ -145,7 +145,7 @@ type replayer struct {
 // checkClosedEndReached returns a corruption error if replay is about to move past the segment in which the log was
 // closed without having reached the recorded end. next is the segment to be read next. Groups that an interrupted
 // Open wrote to later segments do not count towards that end.
-func (r *replayer) checkClosedEndReached(dir string, next uint64) error {
+func (r *replayer) checkRecordedEndReached(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
 	}
@@ -159,7 +159,7 @@ func (r *replayer) checkClosedEndReached(dir string, next uint64) error {
 
 // A segmentFile is a segment that is being replayed.
 type segmentFile struct {
-	*window
+	*readWindow
 	name   string
 	number uint64
 	salt   uint64
@@ -181,7 +181,7 @@ func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required 
 	if err != nil {
 		return s.readError(err)
 	}
-	salt, length, badHead := decodeHead(head, number, s.name)
+	salt, length, badHead := decodeSegmentHead(head, number, s.name)
 	if badHead != nil {
 		return s.classifyBadHead(badHead, required)
 	}
@@ -213,56 +213,56 @@ func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
 }
 
 // A chainEnd is where the valid groups of a segment end.
-type chainEnd struct {
+type validGroupsEnd struct {
 	off int64
 	// damage describes the invalid bytes at off. It is returned if a durable group turns out to be missing.
 	damage error
 }
 
 // replayGroups reads the groups of s for as long as they are valid and consecutive.
-func (r *replayer) replayGroups(s *segmentFile) (chainEnd, error) {
+func (r *replayer) replayGroups(s *segmentFile) (validGroupsEnd, error) {
 	off := int64(headBytes)
 	for {
 		g, ok, err := s.verifyGroup(s.number, s.salt, off)
 		if err != nil {
-			return chainEnd{}, s.readError(err)
+			return validGroupsEnd{}, s.readError(err)
 		}
 		if !ok {
-			return chainEnd{off, base.Corrupt(s.name, off, "a log group", "bytes that do not verify")}, nil
+			return validGroupsEnd{off, base.Corrupt(s.name, off, "a log group", "bytes that do not verify")}, nil
 		}
 		if g.synced >= g.sequence {
 			found := fmt.Sprintf("group %d with %d durable", g.sequence, g.synced)
-			return chainEnd{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
+			return validGroupsEnd{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
 		}
 		if r.emptyFirst != nil {
 			if err := r.skipEmptyFirstSegment(g, s.number); err != nil {
-				return chainEnd{}, err
+				return validGroupsEnd{}, err
 			}
 		}
 		if off == headBytes {
-			if err := r.linkFirstGroup(g, s.name, off); err != nil {
-				return chainEnd{}, err
+			if err := r.checkSegmentContinuesLog(g, s.name, off); err != nil {
+				return validGroupsEnd{}, err
 			}
 			r.out.Live = append(r.out.Live, s.number)
 		} else if !r.last.precedes(g) {
 			wanted := fmt.Sprintf("group %d", r.last.Sequence+1)
-			return chainEnd{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
+			return validGroupsEnd{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
 		}
 		if err := r.addGroup(g, s.number, off); err != nil {
-			return chainEnd{}, err
+			return validGroupsEnd{}, err
 		}
 		off += g.bytes()
 	}
 }
 
 // precedes reports whether g was written directly after the group that ends at p.
-func (p Position) precedes(g group) bool {
+func (p Position) precedes(g groupHeader) bool {
 	return g.sequence == p.Sequence+1 && int64(g.previous) == p.End
 }
 
 // checkSegmentEnd distinguishes the normal end of a segment from corruption. The bytes after the last valid group
 // are stale or torn, unless they contain a valid group that records the missing group as durable.
-func (r *replayer) checkSegmentEnd(s *segmentFile, end chainEnd, required bool) error {
+func (r *replayer) checkSegmentEnd(s *segmentFile, end validGroupsEnd, required bool) error {
 	used := end.off > headBytes
 	if !used && required {
 		return r.checkEmptyFirstSegment(s, end.damage)
@@ -306,7 +306,7 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 // linkFirstGroup checks that g, the first group of a segment, continues the chain, and drops any waiting groups
 // that g replaces. A segment written by recovery starts with a copy of the previous segment's possibly unsynced
 // records.
-func (r *replayer) linkFirstGroup(g group, name string, off int64) error {
+func (r *replayer) checkSegmentContinuesLog(g groupHeader, name string, off int64) error {
 	if !r.begun {
 		r.delivered = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
 		r.begun = true
@@ -351,7 +351,7 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 // addGroup queues the valid group g and delivers the groups that g records as durable. The others must wait. Their
 // sync may have failed, and an earlier recovery may have found them missing and continued without them, even though
 // they are readable now.
-func (r *replayer) addGroup(g group, segment uint64, off int64) error {
+func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
 		r.waiting[n-1].last = g.sequence
@@ -396,20 +396,20 @@ func (r *replayer) deliver(segment uint64, off int64, records []byte) error {
 const windowBytes = 1 << 20
 
 // A window is a sliding read buffer over a segment file.
-type window struct {
+type readWindow struct {
 	f     vfs.File
 	size  int64
 	start int64
 	buf   []byte
 }
 
-func newWindow(f vfs.File) (*window, error) {
+func newReadWindow(f vfs.File) (*readWindow, error) {
 	size, err := f.Size()
-	return &window{f: f, size: size}, err
+	return &readWindow{f: f, size: size}, err
 }
 
 // bytes returns the n bytes at off, or fewer at the end of the file. The result is valid until the next call.
-func (w *window) bytes(off, n int64) ([]byte, error) {
+func (w *readWindow) bytes(off, n int64) ([]byte, error) {
 	n = max(min(n, w.size-off), 0)
 	if off < w.start || off+n > w.start+int64(len(w.buf)) {
 		w.start = off
@@ -424,53 +424,53 @@ func (w *window) bytes(off, n int64) ([]byte, error) {
 }
 
 // A header is a group header together with the state of its checksum verification.
-type header struct {
-	group
+type checksummedHeader struct {
+	groupHeader
 	want uint32 // stored checksum
 	sum  uint32 // checksum of the bytes read so far
 }
 
 // readGroupHeader reads the group header at off. ok is false if the salt does not match or the group would extend
 // past the end of the file.
-func (w *window) readGroupHeader(segment, salt uint64, off int64) (h header, ok bool, err error) {
+func (w *readWindow) readGroupHeader(segment, salt uint64, off int64) (h checksummedHeader, ok bool, err error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
-		return header{}, false, err
+		return checksummedHeader{}, false, err
 	}
-	h.group, h.want = decodeGroup(b)
+	h.groupHeader, h.want = decodeGroupHeader(b)
 	h.sum = base.Checksum(segment, off, b[4:])
 	return h, h.salt == salt && h.bytes() <= w.size-off, nil
 }
 
 // verifyGroup reads the group at off and verifies its checksum. ok is false if there is no valid group.
-func (w *window) verifyGroup(segment, salt uint64, off int64) (g group, ok bool, err error) {
+func (w *readWindow) verifyGroup(segment, salt uint64, off int64) (g groupHeader, ok bool, err error) {
 	h, ok, err := w.readGroupHeader(segment, salt, off)
 	if !ok {
-		return group{}, false, err
+		return groupHeader{}, false, err
 	}
 	for at, end := off+GroupHeaderBytes, off+h.bytes(); at < end; at += windowBytes {
 		b, err := w.bytes(at, min(windowBytes, end-at))
 		if err != nil {
-			return group{}, false, err
+			return groupHeader{}, false, err
 		}
 		h.sum = base.Extend(h.sum, b)
 	}
-	return h.group, h.sum == h.want, nil
+	return h.groupHeader, h.sum == h.want, nil
 }
 
 // mayHaveTruncatedGroup reports whether a group may have started at off before the file was truncated. A complete
 // header without the segment's salt rules that out.
-func (w *window) mayHaveTruncatedGroup(salt uint64, off int64) (bool, error) {
+func (w *readWindow) mayHaveTruncatedGroup(salt uint64, off int64) (bool, error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
 		return true, err
 	}
-	g, _ := decodeGroup(b)
+	g, _ := decodeGroupHeader(b)
 	return g.salt == salt, nil
 }
 
 // hasNonZeroBytes reports whether the file has any non-zero byte at or after off.
-func (w *window) hasNonZeroBytes(off int64) (bool, error) {
+func (w *readWindow) hasNonZeroBytes(off int64) (bool, error) {
 	for ; off < w.size; off += windowBytes {
 		b, err := w.bytes(off, windowBytes)
 		if err != nil {
@@ -488,7 +488,7 @@ func (w *window) hasNonZeroBytes(off int64) (bool, error) {
 const searchFactor = 16
 
 // findProofOfSync reports whether any valid group at or after off records the sequence number next as durable.
-func (w *window) findProofOfSync(segment, salt uint64, off int64, next uint64) (bool, error) {
+func (w *readWindow) findProofOfSync(segment, salt uint64, off int64, sequence uint64) (bool, error) {
 	const saltAt = 8 // offset of the salt in a group header
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	budget := searchFactor * w.size
@@ -507,7 +507,7 @@ func (w *window) findProofOfSync(segment, salt uint64, off int64, next uint64) (
 		if err != nil || len(h) < GroupHeaderBytes {
 			return false, err
 		}
-		if g, _ := decodeGroup(h); g.synced >= next && g.sequence > next && g.bytes() <= w.size-off {
+		if g, _ := decodeGroupHeader(h); g.synced >= sequence && g.sequence > sequence && g.bytes() <= w.size-off {
 			budget -= g.bytes()
 			_, ok, err := w.verifyGroup(segment, salt, off)
 			if ok || err != nil || budget < 0 {

@@ -105,7 +105,7 @@ func TestDamage(t *testing.T) {
 		var ends []int64
 		f, err := fs.Open(name)
 		require.NoError(t, err)
-		w, err := newWindow(f)
+		w, err := newReadWindow(f)
 		require.NoError(t, err)
 		off := int64(headBytes)
 		for {
@@ -224,7 +224,7 @@ func TestLazyTail(t *testing.T) {
 // segment there if that has the given salt. It says that all before it was durable.
 func forged(segment, salt uint64, off int64) string {
 	b := group1("")
-	g := group{salt: salt, sequence: 900, previous: 0, synced: 899}
+	g := groupHeader{salt: salt, sequence: 900, previous: 0, synced: 899}
 	g.encodeHeader(b, segment, off)
 	return string(b)
 }
@@ -284,7 +284,7 @@ func TestSegmentInValue(t *testing.T) {
 	w := NewWriter(writerOptions(fs, &next), Position{}, nil, nil)
 	require.NoError(t, w.Rotate(group1("")))
 	head := group1("")
-	g := group{length: 8000, salt: 1 << 32, sequence: 9, previous: 9, synced: 9}
+	g := groupHeader{length: 8000, salt: 1 << 32, sequence: 9, previous: 9, synced: 9}
 	g.encodeHeader(head, 1, 0)
 	require.NoError(t, w.Write(group1(string(bytes.Repeat(head, 1000)))))
 	require.NoError(t, w.Sync())
@@ -353,9 +353,9 @@ func FuzzReplay(f *testing.F) {
 	f.Add(segments[0], segments[1], true)
 	// The second begins with what replaces the last group of the first.
 	var last int64
-	valid(segments[0], 1, func(_ group, off int64) { last = off })
+	valid(segments[0], 1, func(_ groupHeader, off int64) { last = off })
 	again := bytes.Clone(segments[1])
-	valid(segments[1], 2, func(g group, off int64) {
+	valid(segments[1], 2, func(g groupHeader, off int64) {
 		g.sequence, g.synced = g.sequence-1, g.synced-1
 		if off == headBytes {
 			g.previous = uint64(last)
@@ -373,7 +373,7 @@ func FuzzReplay(f *testing.F) {
 			off     int64
 		}
 		var places []place
-		groups := map[place]group{}
+		groups := map[place]groupHeader{}
 		for i, b := range [][]byte{a, b} {
 			segment := uint64(i + 1)
 			if right {
@@ -384,7 +384,7 @@ func FuzzReplay(f *testing.F) {
 			require.NoError(t, err)
 			_, err = file.WriteAt(b, 0)
 			require.NoError(t, err)
-			valid(b, segment, func(g group, off int64) {
+			valid(b, segment, func(g groupHeader, off int64) {
 				p := place{segment, off + GroupHeaderBytes}
 				places, groups[p] = append(places, p), g
 			})
@@ -420,11 +420,11 @@ func FuzzReplay(f *testing.F) {
 
 // valid calls do with the groups of a segment, up to one that does not verify or does not
 // follow.
-func valid(b []byte, segment uint64, do func(g group, off int64)) {
-	salt, _, err := decodeHead(b, segment, "")
-	var last group
+func valid(b []byte, segment uint64, do func(g groupHeader, off int64)) {
+	salt, _, err := decodeSegmentHead(b, segment, "")
+	var last groupHeader
 	for off := int64(headBytes); err == nil && off+GroupHeaderBytes <= int64(len(b)); {
-		g, sum := decodeGroup(b[off:])
+		g, sum := decodeGroupHeader(b[off:])
 		if g.salt != salt || off+g.bytes() > int64(len(b)) || base.Checksum(segment, off, b[off+4:off+g.bytes()]) != sum {
 			return
 		}
@@ -443,9 +443,9 @@ func repair(b []byte, segment uint64) {
 		return
 	}
 	salt := binary.LittleEndian.Uint64(b[base.HeaderBytes:])
-	copy(b, appendHead(nil, segment, salt, 0))
+	copy(b, appendSegmentHead(nil, segment, salt, 0))
 	for off := int64(headBytes); off+GroupHeaderBytes <= int64(len(b)); {
-		g, _ := decodeGroup(b[off:])
+		g, _ := decodeGroupHeader(b[off:])
 		if off+g.bytes() > int64(len(b)) {
 			return
 		}

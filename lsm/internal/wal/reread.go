@@ -99,7 +99,7 @@ func openSegment(fs vfs.FS, dir string, number uint64) (*segmentFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lsm: opening a log segment: %w", err)
 	}
-	s.window, err = newWindow(f)
+	s.readWindow, err = newReadWindow(f)
 	if err != nil {
 		f.Close()
 		return nil, s.readError(err)

@@ -239,7 +239,7 @@ func (w *Writer) Prepare() error {
 	}
 	s, err := w.createSegment(0, true)
 	if err == nil {
-		w.setNext(s)
+		w.setPreparedSegment(s)
 	}
 	return err
 }
@@ -250,7 +250,7 @@ func (w *Writer) takeNextSegment(capacity int64, allocate bool) (*segment, error
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
 	if s := w.next; s != nil {
-		w.setNext(nil)
+		w.setPreparedSegment(nil)
 		if s.capacity >= min(capacity, w.o.SegmentBytes) {
 			return s, nil
 		}
@@ -261,7 +261,7 @@ func (w *Writer) takeNextSegment(capacity int64, allocate bool) (*segment, error
 }
 
 // setNext sets or clears the prepared segment. The caller must hold createSem.
-func (w *Writer) setNext(s *segment) {
+func (w *Writer) setPreparedSegment(s *segment) {
 	w.next = s
 	w.free.Lock()
 	w.free.ahead = 0
@@ -281,7 +281,7 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	err := w.recycle(s, name, allocate)
 	if err == nil && s.file == nil {
 		if s.file, err = w.o.FS.Create(name); err == nil {
-			keepInPlace(s.file)
+			tryDisableCopyOnWrite(s.file)
 			err = w.initSegmentFile(s.file, s, allocate)
 		}
 	}
@@ -304,7 +304,7 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 
 // keepInPlace disables copy-on-write for f, so that its preallocated space stays writable when the volume is full.
 // It returns false if that is no longer possible because the file has data.
-func keepInPlace(f vfs.File) (inTime bool) {
+func tryDisableCopyOnWrite(f vfs.File) (notTooLate bool) {
 	copied, ok := f.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
 }
@@ -325,7 +325,7 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 		}
 	}
 	s.size = size
-	if _, err := f.WriteAt(appendHead(nil, s.number, s.salt, size), 0); err != nil {
+	if _, err := f.WriteAt(appendSegmentHead(nil, s.number, s.salt, size), 0); err != nil {
 		return err
 	}
 	return f.Sync()
@@ -370,7 +370,7 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		w.abandonRecycling(s, old)
 		return nil
 	}
-	inPlace := keepInPlace(f)
+	inPlace := tryDisableCopyOnWrite(f)
 	if !inPlace {
 		// Releases up to 0.5.0 created segments without disabling copy-on-write.
 		f.Close()
@@ -378,7 +378,7 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		return nil
 	}
 	if w.o.Ahead {
-		uncache(f, 0, 0)
+		dropFromPageCache(f, 0, 0)
 	}
 	if err := errors.Join(w.truncateOversized(f, s), w.initSegmentFile(f, s, allocate), f.Close()); err != nil {
 		w.o.Remove(old)
@@ -454,12 +454,12 @@ func (w *Writer) NextHasSpace(n int) bool {
 func (w *Writer) ExtendCapacity() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
 
 // nextGroupHeader returns the header that makes b the next group in the log.
-func (w *Writer) nextGroupHeader(b []byte, salt uint64) (group, error) {
+func (w *Writer) nextGroupHeader(b []byte, salt uint64) (groupHeader, error) {
 	n := len(b) - GroupHeaderBytes
 	if n > MaxGroupBytes {
-		return group{}, fmt.Errorf("lsm: a log group of %d bytes is above the limit of %d: submit smaller batches", n, MaxGroupBytes)
+		return groupHeader{}, fmt.Errorf("lsm: a log group of %d bytes is above the limit of %d: submit smaller batches", n, MaxGroupBytes)
 	}
-	return group{
+	return groupHeader{
 		length:   uint32(n),
 		salt:     salt,
 		sequence: w.at.Sequence + 1,
@@ -487,7 +487,7 @@ func (w *Writer) Sync() error {
 	}
 	w.synced = w.at.Sequence
 	w.writeBackOff = w.off
-	w.uncacheSynced()
+	w.dropSyncedPagesFromCache()
 	return nil
 }
 
@@ -529,7 +529,7 @@ func (w *Writer) DropNext() error {
 	if s == nil {
 		return nil
 	}
-	w.setNext(nil)
+	w.setPreparedSegment(nil)
 	if err := s.file.Close(); err != nil {
 		return err
 	}

@@ -89,20 +89,20 @@ func (w *Writer) writeZeros(from, to int64) error {
 
 // uncacheSynced runs after a sync. It drops newly zero-filled pages, and groups well before the write offset, from
 // the page cache.
-func (w *Writer) uncacheSynced() {
+func (w *Writer) dropSyncedPagesFromCache() {
 	if w.zeroed {
-		uncache(w.file, w.off, 0)
+		dropFromPageCache(w.file, w.off, 0)
 		w.zeroed = false
 	}
 	if behind := w.off - w.off%aheadBytes - aheadBytes; w.o.Ahead && behind > w.cachedFrom {
-		uncache(w.file, w.cachedFrom, behind-w.cachedFrom)
+		dropFromPageCache(w.file, w.cachedFrom, behind-w.cachedFrom)
 		w.cachedFrom = behind
 	}
 }
 
 // uncache drops n synced bytes at off from the page cache, if f supports that. If n is 0, the range extends to the
 // end of the file.
-func uncache(f vfs.File, off, n int64) {
+func dropFromPageCache(f vfs.File, off, n int64) {
 	if cached, ok := f.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)
 	}

@@ -62,7 +62,7 @@ func smallGroupsCostTheirPages(t *testing.T, fsys vfs.FS) {
 	}
 	check("new")
 
-	uncache(w.file, 0, 0)
+	dropFromPageCache(w.file, 0, 0)
 	_, err := w.file.WriteAt(make([]byte, 1<<20), 0)
 	require.NoError(t, err)
 	require.NoError(t, w.file.Sync())
