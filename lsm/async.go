@@ -36,8 +36,8 @@ func (t *Tree) applyAsync(batch []Record, w *writeWaiter) error {
 
 // appendAsync adds a batch to the WAL buffer and to the memtable, on the writer's goroutine.
 //
-// Invariant: the writer registers with the memtable before it buffers the batch. The batch therefore goes to that
-// memtable's WAL segments or later ones, never to earlier segments, which are released sooner.
+// Invariant: the writer registers with the memtable before it buffers the batch, so the batch is logged in that
+// memtable's WAL segments or later ones. An earlier segment could be deleted before the memtable is flushed.
 func (t *Tree) appendAsync(batch []Record) error {
 	m := t.beginMemtableWrite()
 	err := t.queue.Append(wal.Entry{Batch: batch, Applied: true})
@@ -129,23 +129,25 @@ func (t *Tree) commitAsync() (committed bool) {
 // for a sync.
 func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
-// prepareAsyncGroup rotates the memtable and grows the flush reserve as needed before a WAL write. It goes by the
-// size of the memtables, not of the group, because asynchronous writers insert their records before they are
-// logged.
+// prepareAsyncGroup prepares for a WAL write. It rotates the memtable if necessary, and reserves enough disk space
+// to flush the largest memtable. The commit group needs no extra space, because asynchronous writers have already
+// inserted their records into a memtable.
 func (t *Tree) prepareAsyncGroup() error {
 	err := t.prepareMemtable()
 	if err != nil || t.closing.Load() {
 		return err
 	}
-	// Cover the largest memtable, since writers may have overfilled one that is now immutable.
+	// Reserve space for the largest memtable, which may be an immutable one that writers overfilled.
 	err = t.ensureReserveCovers(t.largestMemtableSize())
 	if err != nil && !t.space.refusingPuts.Load() {
-		// A new check lowers the limit on buffered writes, and with it the required reserve.
+		// Check the free space again. On a nearly full volume, the check lowers the limit on buffered writes, so a
+		// smaller reservation may be enough.
 		t.awaitSpaceCheck()
 		err = t.ensureReserveCovers(t.largestMemtableSize())
 	}
 	if t.space.refusingPuts.Load() {
-		return nil // Puts are already refused, and the remaining writes free space.
+		// Ignore the shortage. Only writes such as deletes are still accepted, and they are needed to free space.
+		return nil
 	}
 	return err
 }
@@ -199,8 +201,8 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	for _, e := range append(g.DropUnacknowledged(), t.queue.DropUnacknowledged()...) {
 		completeEntry(&e, t.logFullError())
 	}
-	// Unpark on every wait, since a writer may have checked logBlocked just before it was set and parked
-	// afterwards.
+	// Wake the writers that wait for buffer space. This is repeated on every call, because a writer may have
+	// started to wait just after logBlocked was set.
 	t.queue.Unpark()
 	t.completeRotationRequests(nil, cause)
 	if t.o.GroupDone != nil {
@@ -224,16 +226,17 @@ func (t *Tree) syncBeforeWait() {
 	}
 }
 
-// Under an asynchronous sync policy, a writer inserts its records into the memtable itself, and logLoop may write
-// them only after that memtable was frozen. Such records, called strays, land in the WAL segment of a later
-// memtable. They outlive their own memtable's flush, and Open replays them. Replaying is normally harmless, but it
-// would resurrect a record whose tombstone was purged or whose range was dropped meanwhile.
+// Under an asynchronous sync policy, a writer inserts its records into the memtable itself. If that memtable is
+// frozen before logLoop writes the records, they land in the WAL segment of a later memtable. These stray WAL
+// copies remain after their own memtable is flushed, and Open replays them. That is normally harmless, but would
+// resurrect a record whose tombstone was purged or whose range was dropped meanwhile.
 //
-// Invariant I5: a key is not purged, nor a range dropped, while the WAL may hold strays of a table that contains
-// it.
+// Invariant I5: a key is not purged, nor a range dropped, while the WAL may still hold copies of its flushed
+// records.
 
-// lastMemtableWithWALCopies returns the number of the last memtable whose WAL segments may hold records of the memtables
-// that are immutable now. Those records are all buffered already, and logLoop writes them within one more rotation.
+// lastMemtableWithWALCopies returns the number of the last memtable whose WAL segments may hold records that are
+// now being flushed. An asynchronous WAL can lag behind the memtables, but writes its buffer before it rotates
+// twice.
 func (t *Tree) lastMemtableWithWALCopies() uint64 {
 	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0

@@ -39,9 +39,9 @@ const (
 	logBufferDivisor = 64
 	// Working memory for flushes and compactions gets 1/workMemoryDivisor of the memory budget.
 	workMemoryDivisor = 16
-	// Indexes and filters normally leave 1/normalCacheDivisor of Options.tableMemory to the record cache.
+	// Table indexes and filters normally leave 1/normalCacheDivisor of their shared memory to the record cache.
 	normalCacheDivisor = 4
-	// The record cache keeps at least 1/minCacheDivisor of Options.tableMemory, even if filters of upper runs need more.
+	// The record cache always keeps 1/minCacheDivisor of the memory that it shares with table indexes and filters.
 	minCacheDivisor = 16
 	metadataNoCache = 64 << 20
 
@@ -133,7 +133,8 @@ func (t *Tree) resizeCache() {
 	defer t.cacheSizer.mu.Unlock()
 	held, _, _ := t.metadata.usage()
 	want := min(t.o.CacheBytes, max(t.o.tableMemory-(held+step-1)/step*step, 0))
-	// Grow one step late, so that the capacity does not oscillate.
+	// Shrink the cache at once, but grow it only if it gains more than one step or reaches its full size. Otherwise
+	// its capacity would oscillate.
 	if want < t.cacheSizer.capacity || want > t.cacheSizer.capacity+step || (want == t.o.CacheBytes && want > t.cacheSizer.capacity) {
 		t.cacheSizer.capacity = want
 		t.cache.SetCapacity(want)
@@ -154,7 +155,7 @@ const (
 func DefaultMemory() int64 { return defaultMemoryFor(debug.SetMemoryLimit(-1), vfs.OS.Memory()) }
 
 // defaultMemoryFor computes DefaultMemory from the Go heap limit and the process's total memory (0 if unknown). A
-// tree allocates mostly outside the Go heap, so the budget shrinks if the heap limit leaves little memory over.
+// tree allocates mostly outside the Go heap, so the budget is smaller if the heap may use nearly all memory.
 func defaultMemoryFor(heapLimit, totalMemory int64) int64 {
 	budget := min(heapLimit/defaultMemoryDivisor, maxDefaultMemory)
 	if totalMemory > 0 {

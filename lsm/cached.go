@@ -97,7 +97,8 @@ func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
 	return edit()
 }
 
-// takeCacheFillTicket returns the ticket that lets a read fill the cache. Call it before the read acquires its version.
+// takeCacheFillTicket returns the ticket that a read needs to cache its result. A concurrent write invalidates the
+// ticket. Call it before acquireVersion, so that no such write is missed.
 func (t *Tree) takeCacheFillTicket(token uint64) cache.FillTicket { return t.cache.BeginRead(token) }
 
 // searchCache merges the key's cache entry into the result and reports whether there was one. After a hit, no table
@@ -105,7 +106,7 @@ func (t *Tree) takeCacheFillTicket(token uint64) cache.FillTicket { return t.cac
 func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool {
 	below, ok := v.maxDot(t.sliceIndex(token))
 	if !ok || l.supersedesDotsUpTo(below) {
-		// No table can change the result, so the cache cannot either.
+		// Skip the cache. It only saves table reads, and no table can change this result.
 		return false
 	}
 	r, ok := t.cache.GetWithKnownValue(token, key, l.copied[:0], l.r.Value)
@@ -113,7 +114,7 @@ func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool
 		return false
 	}
 	if !sameMemory(r.Value, l.r.Value) {
-		// Reuse the buffer next time, but never a value that aliases a memtable or the caller's record.
+		// Keep the buffer for the next lookup, unless it is memory of a memtable or of the caller.
 		l.copied = r.Value
 	}
 	l.mergeRecord(t, key, &r, false)
@@ -134,7 +135,7 @@ func (l *lookup) fillCache(t *Tree, ticket cache.FillTicket, token uint64, key [
 	t.cache.Fill(ticket, &r)
 }
 
-// maxDot returns the highest dot in the tables of a slice, or false if the slice has no tables.
+// maxDot returns the highest dot (write ID) in the tables of a slice, or false if the slice has no tables.
 func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 	if len(v.slices[slice]) == 0 {
 		return vclock.Dot{}, false
@@ -152,15 +153,15 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 // Both skip a record unless in-memory filters and dots prove that no other table can add to it.
 
 const (
-	// Cache warming starts once a table has had minWarmingReads reads and one read per recordsPerWarmingRead records. Occasional
-	// reads thus cache only their own records.
+	// Cache warming starts once a table has had minWarmingReads reads, and one read per recordsPerWarmingRead
+	// records. Until then, a read caches only the record that it asked for.
 	minWarmingReads       = 8
 	recordsPerWarmingRead = 256
-	// One in warmEvery reads of a frequently read table also caches the neighbouring records, which costs about as
-	// much as the other reads together. If every read did so, the first readers would occupy all cores for seconds.
-	// Records larger than smallRecordBytes bytes have fewer neighbours, so for them the interval falls as low as
-	// warmLargeEvery.
-	warmEvery        = 16
+	// One in warmEvery reads of a frequently read table also caches the neighbouring records. That costs about as
+	// much as the other reads together. Doing it on every read would occupy all cores for seconds.
+	warmEvery = 16
+	// warmLargeEvery is the lower limit of the cache warming interval. The interval shrinks for records larger than
+	// smallRecordBytes, because each warming read then caches fewer of them.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 
@@ -194,7 +195,7 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 		r := it.Record()
 		ticket := t.takeCacheFillTicket(r.Token)
 		if t.version.Load() != v {
-			// A fill is safe only if v was still current after the ticket was taken.
+			// The set of tables or memtables has changed, so the records in v may be too old to cache.
 			break
 		}
 		if v.isDropped(f, r.Token) {
@@ -242,9 +243,9 @@ func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits)
 	return n*cacheAllDivisor >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
 }
 
-// cacheFlushedRecords caches the records in view that are likely to be read again. Their memtable m is being
-// flushed and is still in the tree. The work is spread over half of the flush time, and the result is the time
-// spent pausing.
+// cacheFlushedRecords caches the records that are likely to be read again after memtable m is flushed. It must run
+// while m is still in the tree. It spreads its work over half of the target flush duration, and returns how long it
+// paused.
 func (t *Tree) cacheFlushedRecords(m *memTable, view *memtable.View) (paused time.Duration) {
 	read := m.readBits.Load()
 	if read == nil || t.cache == nil {

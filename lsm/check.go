@@ -75,10 +75,11 @@ func CheckFS(fsys vfs.FS, dir string, cold ...string) (Report, error) {
 type dirChecker struct {
 	fsys vfs.FS
 	dir  string
-	// coldRoot is Options.ColdDir. The field cold is this tree's subdirectory in it.
+	// coldRoot is Options.ColdDir.
 	coldRoot string
-	cold     string
-	report   Report
+	// cold is this tree's subdirectory of coldRoot.
+	cold   string
+	report Report
 }
 
 func (c *dirChecker) addProblem(err error) { c.report.Problems = append(c.report.Problems, err) }
@@ -137,7 +138,7 @@ func (c *dirChecker) run() error {
 	return c.checkLog(expectedLogBounds(state, names), logs)
 }
 
-// findColdOrphans looks for orphans in the cold directory.
+// findColdOrphans adds to the report the table files in the cold directory that the manifest does not list as cold.
 func (c *dirChecker) findColdOrphans(state *manifest.State) error {
 	needed := slices.ContainsFunc(state.Tables, func(m manifest.Table) bool { return m.Cold })
 	if c.coldRoot == "" {

@@ -335,9 +335,9 @@ type Sharing struct {
 	Damage error
 }
 
-// BackupBeside is an incremental Backup. Tables that already exist in the backup directory named by earlier are
-// verified and hard-linked, and only the other tables are copied. Each backup can still be opened, copied and
-// removed independently. The earlier backup is not changed. If earlier is "", all tables are copied.
+// BackupBeside is an incremental Backup. Tables that already exist in the backup in earlierDir are verified and
+// hard-linked, and only the other tables are copied. Each backup can still be opened, copied and removed
+// independently. The earlier backup is not changed. If earlierDir is "", all tables are copied.
 func (t *Tree) BackupBeside(ctx context.Context, dir, earlierDir string) (Sharing, error) {
 	dir = vfs.Abs(t.unauditedFS(), dir)
 	earlierDir = vfs.Abs(t.unauditedFS(), earlierDir)

@@ -226,7 +226,8 @@ func (r *recovery) listColdTables() error {
 // warnOfOtherColdDirs logs the subdirectories of ColdDir that belong to other trees. It is called for an empty
 // tree, which may be the replacement of a lost tree whose cold tables nobody will delete.
 func (t *Tree) warnOfOtherColdDirs() {
-	names, _ := t.o.FS.List(t.o.ColdDir) // The first move of a table reports any error.
+	// The error can be ignored here, since moving a table to the directory will report it.
+	names, _ := t.o.FS.List(t.o.ColdDir)
 	names = slices.DeleteFunc(names, func(name string) bool {
 		id, err := hex.DecodeString(name)
 		return err != nil || len(id) != len(t.o.Identity) || name == path.Base(t.cold)
@@ -271,7 +272,8 @@ func (t *Tree) writesBottomToCold() bool {
 	return t.o.ColdBottom && !t.coldState.writeFailed.Load() && !t.coldState.unreachable.Load()
 }
 
-// compactionPickOptions returns the options for the compaction picker. The caller sets Idle and Held.
+// compactionPickOptions returns the compaction picker's options that depend on free space and on the state of the
+// cold volume.
 func (t *Tree) compactionPickOptions(availableBytes int64) compaction.PickOptions {
 	if t.writesBottomToCold() {
 		return compaction.PickOptions{Cold: true}

@@ -53,8 +53,8 @@ func (t *Tree) logLoop() {
 	t.closeLog()
 }
 
-// commitYielders lets logLoop yield to other goroutines and to other threads before a commit. Each kind of yield is
-// skipped while it takes too long.
+// commitYielders lets logLoop yield the CPU before a commit, so that more writers can join the commit group.
+// Yielding is suspended while it takes too long.
 type commitYielders struct{ goroutines, threads work.Courtesy }
 
 // awaitSyncedGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
@@ -79,8 +79,8 @@ func (t *Tree) closeLog() {
 	if t.failure() == nil {
 		t.beginLastFlush()
 	}
-	// Nothing is appended any more, since Close and fail shut the queue first.
-	// Only a failure leaves entries in it.
+	// Take the last entries from the queue, which Close or fail has already closed. It is empty unless the tree has
+	// failed.
 	t.queue.Take()
 	t.completeRemainingWrites(t.failure())
 	if t.sync.timer != nil {
@@ -164,7 +164,7 @@ func (t *Tree) takeCommitGroup() wal.Group {
 func (t *Tree) growReserveForGroup(g *wal.Group) error {
 	err := t.ensureReserveCovers(t.activeMemtableSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
-		// While puts are refused, checkHeadroom has already filtered the group's batches.
+		// On a nearly full volume, checkHeadroom has already rejected the batches that must not be written.
 		return nil
 	}
 	wake(t.space.checkSignal)
@@ -211,8 +211,8 @@ func (t *Tree) persistGroup(g wal.Group) error {
 	return t.syncLog()
 }
 
-// writeGroup writes a non-empty group to the WAL. On a full volume it borrows space from the compaction headroom,
-// and then from the flush reserve.
+// writeGroup writes a non-empty commit group to the WAL. On a full volume it borrows from the disk space reserved
+// for compactions, and then from the space reserved for flushes.
 func (t *Tree) writeGroup(g wal.Group) error {
 	err := t.appendToLog(g.Bytes)
 	if errors.Is(err, ErrNoSpace) {
@@ -221,7 +221,8 @@ func (t *Tree) writeGroup(g wal.Group) error {
 			err = t.appendToLog(g.Bytes)
 		}
 	}
-	// Puts may use the reserve only if they were already acknowledged, as under an asynchronous sync policy.
+	// Puts may use the space reserved for flushes only if they were already acknowledged, as under an asynchronous
+	// sync policy.
 	if errors.Is(err, ErrNoSpace) && (t.o.Sync.async || !storesUserValue(&g)) {
 		lent := t.shrinkReserveForWAL(int64(len(g.Bytes)))
 		if lent {
@@ -314,7 +315,8 @@ func (t *Tree) publishDurableEntries(g wal.Group, chosen func(*wal.Entry) bool) 
 // Record.Newer. It reads keys and values from the WAL buffer, since a caller of Submit may have reused its own
 // buffers.
 func (t *Tree) publishEntries(g wal.Group, chosen func(*wal.Entry) bool) {
-	// Avoid decoding trailing entries that are not chosen. Asynchronous writers usually publish their own records.
+	// Skip trailing entries that need no publishing, to avoid decoding them. Asynchronous writers usually insert
+	// their own records into the memtable.
 	entries := g.Entries
 	for len(entries) > 0 && !chosen(&entries[len(entries)-1]) {
 		entries = entries[:len(entries)-1]

@@ -116,7 +116,8 @@ type compactionJob struct {
 	level uint8
 	// span is the token range to compact: all tokens, one chunk of a large compaction, or one key group.
 	span base.Span
-	// targetRun is the ID of the input run that receives the output of a chunk. Zero means a new run.
+	// targetRun is the ID of the existing run to which the output tables are added, when a large compaction is done
+	// in chunks. Zero means that they form a new run.
 	targetRun uint64
 	// coversAllRuns is set if the job reads every run of the slice.
 	coversAllRuns bool
@@ -124,7 +125,8 @@ type compactionJob struct {
 	group bool
 	// cold is set if the output goes to the cold directory.
 	cold bool
-	// reclaimsSpace is set if the job's purpose is to free disk space. Such a job may use the compaction headroom.
+	// reclaimsSpace is set if the job's purpose is to free disk space. Such a job may use the space preallocated
+	// for compactions on a nearly full volume.
 	reclaimsSpace bool
 	// claimedBytes is the disk space that the job has added to spaceState.claimed.
 	claimedBytes int64
@@ -170,7 +172,8 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	j, err := t.beginCompaction()
 	if j == nil {
-		t.completeManualCompactions() // A Compact call may have needed no compaction.
+		// A pending Compact call may be finished, because its slices were already fully compacted.
+		t.completeManualCompactions()
 		return false, err
 	}
 	wake(t.compactSignal) // Let another goroutine look for more work.
@@ -194,7 +197,8 @@ func (t *Tree) compactNext() (again bool, err error) {
 	return true, err
 }
 
-// beginCompaction chooses a compaction and marks its runs.
+// beginCompaction chooses the next compaction, marks its input runs busy and pins their tables. It returns nil if
+// no compaction can start.
 func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 	for t.failure() == nil {
 		v := t.acquireVersion(0)
@@ -226,12 +230,13 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 	return nil, nil
 }
 
-// updateCompactionBacklog updates the compaction debt, which paces compactions, and the pressure, which throttles writers.
+// updateCompactionBacklog records how far compactions are behind. The backlog determines how fast compactions run
+// and how much writers are throttled.
 func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compaction.PickOptions) {
 	due := compaction.Debt(runsBySlice, c)
 	t.pacing.pending.Store(int64(due))
 	t.pacing.waiting.update(t.elapsed(), t.stats.readBytes.Load(), due)
-	// Tolerate about one flush more than the picker does before writers are throttled.
+	// Start throttling writers about one flush after a compaction becomes due.
 	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2
 	if c.Cold {
 		c.Slack = uint64(t.o.MemtableBytes / 4)
@@ -244,22 +249,24 @@ func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compact
 func (t *Tree) spaceForCompaction() int64 {
 	free := t.freeBytes()
 	if t.isReserveAwaitingRetry() {
-		return 0 // The free space belongs to the released flush reserve.
+		// The free space was released for a flush, so compactions must not use it.
+		return 0
 	}
 	return free - t.pacing.reading.Load()
 }
 
-// upperRunAllowance returns how many bytes may accumulate above the bottom runs of a small tree: two memtables, or less
-// if space is short.
+// upperRunAllowance returns how many bytes a small tree may hold above its bottom level before they are compacted
+// into it. The result is the size of two memtables, or less if disk space is short.
 func (t *Tree) upperRunAllowance(availableBytes int64) uint64 {
 	return uint64(min(2*t.o.MemtableBytes, max(availableBytes/8, 0)))
 }
 
 // beginCompactionLocked chooses the next job and marks its runs busy. The order of priority is:
 //
-//   - compactions requested by Compact, whose slices the picker skips;
-//   - the picker's choice;
-//   - a trim, which starts only while nothing else runs, and precedes the picker's choice on a nearly full volume;
+//   - manual compactions, requested by Compact;
+//   - the automatic compaction that the picker chooses;
+//   - trim, a rewrite of one table without its dropped ranges, if no other job is running (on a nearly full volume
+//     it comes before automatic compactions);
 //   - the compaction of a key group.
 func (t *Tree) beginCompactionLocked(
 	v *version, runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64, trim *compactionJob,
@@ -276,7 +283,8 @@ func (t *Tree) beginCompactionLocked(
 		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.refusingPuts.Load()):
 			j = trim
 		case trim != nil && t.space.refusingPuts.Load():
-			return nil, nil // Save the free space for the running job and the trim.
+			// Start nothing. The little free space is needed by the running job, and then for trimming a table.
+			return nil, nil
 		case err != nil:
 			return nil, err
 		case len(chosen.Runs) == 0:
@@ -324,8 +332,8 @@ func (t *Tree) pickCompactionLocked(runsBySlice [][]compaction.Run, c compaction
 	c.Held = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(runsBySlice, c)
 	if ok && j.Level == compaction.Bottom && t.needsChunking(sumRunBytes(runsBySlice[j.Slice], j.Runs)) {
-		// Compact the slice's upper runs first if they are due. A long series of bottom chunks would otherwise
-		// starve them.
+		// This bottom compaction will run as a long series of chunks. Let any due compaction of the upper levels go
+		// first, so that it is not starved.
 		others := func(s int) bool { return s != j.Slice }
 		if tier, due := t.o.pick(runsBySlice, compaction.PickOptions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
 			j = tier
@@ -372,8 +380,8 @@ func sumRunBytes(slice []compaction.Run, chosen []int) (n uint64) {
 	return n
 }
 
-// reclaimsSpace reports whether j compacts a slice in which sampling found much garbage. Such a job may use the
-// compaction headroom.
+// reclaimsSpace reports whether j is a bottom compaction of a slice in which sampling found much garbage. Such a
+// job may use the disk space preallocated for compactions.
 func reclaimsSpace(runsBySlice [][]compaction.Run, j compaction.Job) bool {
 	return j.Level == compaction.Bottom && runsBySlice[j.Slice][0].Wasteful
 }
@@ -419,8 +427,9 @@ func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	}
 }
 
-// inputs returns the runs that the job changes. For a key group, these are only the runs with records in its range.
-// Otherwise a bottom run would collect a dropped range for every group that was ever compacted.
+// inputs returns the runs that the job changes. A job for one key group skips runs that have no records of the
+// group. Each input gets a dropped range in the manifest, and those ranges would otherwise pile up on the bottom
+// run.
 func (j *compactionJob) inputs() ([]*run, error) {
 	if !j.group {
 		return j.runs, nil
@@ -592,8 +601,8 @@ func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkByte
 func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 	start := j.startOfOldestTable()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
-		// A run that is not an input qualifies only if it has a gap at start. Rewriting its tables would turn
-		// tiered compaction into the more expensive levelled kind.
+		// A run that is not an input can receive the output only if none of its tables contains the start token.
+		// Otherwise those tables would have to be rewritten too, which increases write amplification.
 		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
@@ -613,7 +622,7 @@ func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 	j.span = t.chunkContaining(j, start, &run{})
 }
 
-// startOfOldestTable returns the first token of the job's oldest table that has not been dropped.
+// startOfOldestTable returns the first token of the job's oldest input table, ignoring dropped ranges.
 func (j *compactionJob) startOfOldestTable() uint64 {
 	oldest := j.runs[0].files[0]
 	for _, r := range j.runs {
@@ -629,8 +638,9 @@ func (j *compactionJob) startOfOldestTable() uint64 {
 	return oldest.MinToken
 }
 
-// chunkContaining returns the token range of a chunk that includes start. The chunk splits no table of target, and
-// absorbs a small remainder before it or at the end of the slice.
+// chunkContaining returns the token range for the next chunk of a large compaction. The range includes the start
+// token and splits no table of the target run. It is extended if only a little data would remain before or after
+// it.
 func (t *Tree) chunkContaining(j *compactionJob, start uint64, target *run) base.Span {
 	whole := t.sliceSpan(j.slice)
 	size := t.o.chunkBytes

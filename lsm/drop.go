@@ -24,8 +24,8 @@ func (t *Tree) DropRange(lo, hi uint64) error {
 	return t.DropRanges(func(yield func(lo, hi uint64) bool) { yield(lo, hi) })
 }
 
-// DropRanges is DropRange for up to 32,768 ascending, disjoint ranges; anything else is
-// ErrInvalid. All are dropped or none, for about the cost of one.
+// DropRanges is like DropRange for up to 32,768 ranges, at about the cost of a single range. It drops all of them
+// or none. It returns ErrInvalid if there are more, or if they are not ascending and disjoint.
 func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 	set, err := collectSpans(spans)
 	if err != nil {
@@ -122,8 +122,8 @@ func (t *Tree) planDrop(set base.Spans) *dropPlan {
 	return d
 }
 
-// dropFromTable plans the removal of spans from f, whose remaining ranges are given by left. If nothing remains,
-// the whole table is removed.
+// dropFromTable plans the removal of spans from table f. The remaining argument lists the ranges that f still has.
+// If spans covers them all, the whole table is removed.
 func (d *dropPlan) dropFromTable(f *tableFile, remaining, spans base.Spans) {
 	if len(remaining.Without(spans...)) == 0 {
 		d.removed = append(d.removed, f)
@@ -173,12 +173,13 @@ func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
 // A trim rewrites one table without its dropped ranges. The output replaces the table within its run. This frees
 // space even if the volume is too full to compact the whole slice.
 
-// minTrimFraction is the share of a table's bytes that must be dropped for an idle tree to trim it.
+// minTrimFraction is the fraction of a table's bytes that must lie in dropped ranges before an idle tree rewrites
+// the table.
 const minTrimFraction = 0.01
 
-// pickTableToTrim returns a job that rewrites the table with the most dropped bytes, or nil if none is due or fits. Output
-// sizes are only estimates, so tables that fit at their full size come first. Otherwise one trim that keeps running
-// out of space would block the others.
+// pickTableToTrim returns a job that rewrites the table with the most dropped bytes, or nil. It prefers tables
+// whose full size fits into the free space. The size after trimming is only an estimate, and a job that keeps
+// running out of space would block all other trims.
 func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
 	availableBytes += t.space.fileBytes.Load()
 	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })

@@ -5,8 +5,8 @@ import (
 	"example.com/kvstore/lsm/internal/table"
 )
 
-// The width of a token range says little about its size: all keys of a group lie within 2³² tokens,
-// and so do the system keys. The estimates in this file use the indexes of the tables instead.
+// The width of a token range says little about how much data it holds. For example, all keys of a key group lie
+// within 2³² tokens. The estimates in this file therefore use the indexes of the tables.
 
 // EstimatedBytes estimates the uncompressed size of the records with tokens from lo to hi, inclusive.
 // Overwritten and deleted records count until they are compacted. It does no I/O, so it assumes
@@ -54,7 +54,7 @@ func (v *version) bytesIn(runs []*run, span base.Span) uint64 {
 	return uint64(bytes)
 }
 
-// visibleFraction estimates the share of a table's bytes that lies in span and has not been dropped.
+// visibleFraction estimates the fraction of a table's bytes that lies in span and has not been dropped.
 func (v *version) visibleFraction(f *tableFile, span base.Span) (share float64) {
 	for _, x := range (base.Spans{span}).Without(v.dropped[f.ID].Overlapping(span)...) {
 		share += f.fractionInSpan(x)
@@ -62,7 +62,7 @@ func (v *version) visibleFraction(f *tableFile, span base.Span) (share float64) 
 	return share
 }
 
-// droppedFraction estimates the share of a table's bytes that has been dropped.
+// droppedFraction estimates the fraction of a table's bytes that lies in dropped ranges.
 func (v *version) droppedFraction(f *tableFile) (share float64) {
 	for _, x := range v.dropped[f.ID].Overlapping(f.span()) {
 		share += f.fractionInSpan(x)
@@ -70,16 +70,17 @@ func (v *version) droppedFraction(f *tableFile) (share float64) {
 	return share
 }
 
-// sizeWeightedTombstoneCount returns the size of the table's tombstones as a number of average records, which is the
-// unit of the compaction picker. Beside large values, tombstones are a far smaller share of the bytes
-// than of the records.
+// sizeWeightedTombstoneCount returns the table's tombstone count, scaled down if its other records are much larger.
+// The compaction picker assumes records of equal size, and would otherwise overestimate the space that tombstones
+// take.
 func (f *tableFile) sizeWeightedTombstoneCount() uint64 {
-	const maxTombstoneBytes = 256 // Sampling finds the garbage if keys are longer.
+	// Tombstones with longer keys are underestimated here, but garbage sampling still finds them.
+	const maxTombstoneBytes = 256
 	meanRecord := f.RawBytes / max(f.Count, 1)
 	return f.Tombstones * maxTombstoneBytes / max(meanRecord, maxTombstoneBytes)
 }
 
-// fractionInSpan estimates the share of the table's bytes that lies in span.
+// fractionInSpan estimates the fraction of the table's bytes that lies in span.
 func (f *tableFile) fractionInSpan(span base.Span) float64 {
 	if span.Lo <= f.MinToken {
 		return f.fractionUpToToken(span.Hi)
@@ -88,8 +89,8 @@ func (f *tableFile) fractionInSpan(span base.Span) float64 {
 	return max(f.fractionUpToToken(span.Hi)-f.fractionUpToToken(span.Lo-1), 0)
 }
 
-// fractionUpToToken estimates the share of the table's bytes whose tokens are at most token. It uses whatever
-// metadata is in memory and never blocks.
+// fractionUpToToken estimates the fraction of the table's bytes at or below the given token. It uses only metadata
+// that is in memory and never blocks.
 func (f *tableFile) fractionUpToToken(token uint64) float64 {
 	topIndex := f.topIndex.Load()
 	if topIndex == nil {

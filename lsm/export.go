@@ -73,7 +73,8 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
-			// Add a margin. With an exact share, about half of the excerpts would end before the range does.
+			// The first table has fixed the token range, and blocks from this table are used only if they cover all
+			// of it. Allow extra bytes, or about half of the tables would fall short.
 			share += share / 2
 		case len(files) > 1:
 			hi = files[1].MinToken - 1

@@ -61,14 +61,15 @@ func (t *Tree) awaitRunningFlush() error {
 	t.mu.Unlock()
 	m := t.newestImmutable()
 	if m == nil || t.flushBlocked.Load() {
-		// If flushes are blocked, do not wait. The rotation request reports at once whether it can proceed.
+		// Do not wait for a flush that lacks disk space. The caller's rotation request will report that error.
 		return nil
 	}
 	m.flushWanted.Store(true)
 	return t.awaitFlush(m, refused)
 }
 
-// awaitFlush waits until m is flushed. It returns an error if the refused channel is closed first.
+// awaitFlush waits until m is flushed. It returns an error if noSpace is closed first, or if the tree fails or
+// closes.
 func (t *Tree) awaitFlush(m *memTable, noSpace <-chan struct{}) error {
 	wake(t.flushSignal) // flushLoop may be waiting for space.
 	select {
@@ -112,8 +113,8 @@ func (t *Tree) flushLoop() {
 			t.flushBlocked.Store(false)
 			wake(t.flushEnded)
 			if t.space.refusingPuts.Load() {
-				// Compactions need the space of the released WAL segments now. samplingLoop would remove them only
-				// after it stops finding garbage, which does not happen while deletes continue.
+				// Delete the spare WAL segments now, because compactions need their space. samplingLoop also
+				// deletes them, but does not get to it while deletes keep producing garbage.
 				t.log.RemoveIdleSegments()
 				wake(t.space.samplingSignal)
 			}
@@ -122,8 +123,8 @@ func (t *Tree) flushLoop() {
 	}
 }
 
-// replenishReserve creates the flush reserve if it does not exist, and updates t.flushBlocked. After a failure it
-// arms the retry timer.
+// replenishReserve recreates the file that reserves disk space for flushes, if it is missing, and updates
+// t.flushBlocked. After a failure it arms the retry timer.
 func (t *Tree) replenishReserve(retry *time.Timer) {
 	if t.reserve.covers.Load() > 0 {
 		if !t.hasTooManyRuns() && t.flushBlocked.Swap(false) {
@@ -220,9 +221,9 @@ func (t *Tree) releaseLog(first uint64) {
 	t.log.Release(first)
 }
 
-// commitEdit makes a manifest edit durable, then installs the version that change builds. t.editLock covers both
-// steps, so any other holder of the lock sees manifest and version agree. After an error the edit did not happen,
-// unless the tree has failed.
+// commitEdit makes a manifest edit durable, and then installs a new version modified by the change function. It
+// holds t.editLock for both steps, so other holders of the lock see a manifest and a version that agree. After an
+// error the edit did not happen, unless the tree has failed.
 func (t *Tree) commitEdit(e manifest.Edit, change func(*version)) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
@@ -278,9 +279,9 @@ func (t *Tree) allocFileNumber() uint64 { return t.nextFile.Add(1) - 1 }
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
-// A runWriter waits at most slowSyncThreshold for the previous slice's table to sync, and then continues with up to
-// maxConcurrentSyncs syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one while writers
-// wait.
+// If the previous slice's table takes longer than slowSyncThreshold to sync, a runWriter continues without it, with
+// up to maxConcurrentSyncs syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one
+// while writers wait.
 const (
 	slowSyncThreshold  = 250 * time.Millisecond
 	maxConcurrentSyncs = defaultSlices
@@ -313,8 +314,8 @@ type pendingTable struct {
 	// firstUnpurged is the table's first record that may become purgeable when the GC horizon advances.
 	firstUnpurged     unpurgedRecord
 	hasCausalOrSystem bool
-	// The fields below are set by finish before it closes done.
-	// table does not own the open file until runWriter.awaitPendingTables hands it over.
+	// table and err are the result of finish, and are valid once done is closed. The table takes ownership of the
+	// open file later, in awaitPendingTables.
 	table *tableFile
 	err   error
 	done  chan struct{}
@@ -359,8 +360,8 @@ func (o *runWriter) write(r *Record) error {
 	return o.current.writer.Add(r)
 }
 
-// addBlock adds the records of block b of excerpt e. If the current table cannot take the block without re-encoding
-// it, that table is ended at a smaller size.
+// addBlock adds a block that another tree has exported. If the current table cannot store the block without
+// re-encoding it, addBlock starts a new table, unless the current table is still small.
 func (o *runWriter) addBlock(e *table.Excerpt, b *table.Block) error {
 	first := b.Records[0].Token
 	last := b.Records[len(b.Records)-1].Token
@@ -465,9 +466,9 @@ const parallelFlushBytes = 4 << 20
 // runWriters are the writers that flush one memtable in parallel.
 type runWriters []*runWriter
 
-// writeMemtable writes m to tables. The bytes argument is the expected size per slice. A large memtable is split
-// between two goroutines, since writers may be waiting for its memory. After an error, the caller must abandon the
-// returned writers.
+// writeMemtable writes m to tables. bytesPerSlice is the expected output size for each slice. A large memtable is
+// split between two goroutines, since writers may be waiting for its memory. After an error, the caller must call
+// abandon on the returned writers.
 func (t *Tree) writeMemtable(m *memTable, bytesPerSlice uint64) (runWriters, []*tableFile, error) {
 	sorting := t.newSortPacer(m)
 	view := m.ImmutableView(sorting.MaybePause)
@@ -509,8 +510,8 @@ func (os runWriters) maxPauseTime() (longest time.Duration) {
 	return longest
 }
 
-// writeView writes the records in a view of m to tables. The size argument is the mean memory per record, used to
-// track progress.
+// writeView writes the records in a view of m to tables. bytesPerRecord is their mean size in memory, which is used
+// to track progress.
 func (o *runWriter) writeView(m *memTable, view *memtable.View, bytesPerRecord int64) ([]*tableFile, error) {
 	began := o.t.elapsed()
 	for i := range view.Len() {
@@ -554,8 +555,8 @@ func (o *runWriter) endTable() error {
 	return nil
 }
 
-// awaitPendingTables waits for the tables being finished and returns the first error. It returns nil early if the until
-// channel, which may be nil, fires.
+// awaitPendingTables waits until the tables being finished in the background are synced, and returns the first
+// error. It returns nil early if timeout fires. A nil timeout never fires.
 func (o *runWriter) awaitPendingTables(timeout <-chan time.Time) error {
 	for len(o.finishing) > 0 {
 		b := o.finishing[0]

@@ -22,12 +22,12 @@ const (
 	// order a simulation could not reproduce.
 	samplingInterval = 10*time.Second + 37*time.Nanosecond
 	// maxSamplesPerState is how many times an idle, unchanged tree is sampled, since one sample may miss a few
-	// large values. Under load, one sample is taken per change of the tables, because they change often and more
-	// garbage is tolerated.
+	// large values. A busy tree tolerates more garbage, and is sampled only once after each change of its tables.
 	maxSamplesPerState = 16
 	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
-	// expirySteps is the number of steps in which Tree.Expired advances while all data of a tree expires.
+	// expirySteps limits how often sampling advances Tree.Expired: about once for each 1/expirySteps of the data
+	// that expires.
 	expirySteps = 32
 )
 
@@ -41,18 +41,20 @@ type sliceGarbage struct {
 // samplerState is the state of garbage sampling. It is owned by samplingLoop.
 type samplerState struct {
 	n int // number of sampling passes so far
-	// slices, batches and moves identify the state of the tree that was last sampled. An unchanged tree is not
-	// sampled further until enough of its data has expired.
+	// The next three fields detect whether the tree has changed since it was last sampled. They hold its runs, its
+	// count of committed batches, and its count of HorizonMoved calls.
 	slices         [][]*run
 	batches        uint64
 	moves          uint64
 	samplesOfState int
-	// resampleAfter is the time, in Unix milliseconds, after which enough data is dead that an advance of the GC
-	// horizon restarts sampling.
+	// resampleAfter is the time, in Unix milliseconds, by which a significant amount of data will have expired.
+	// From then on, the tree is sampled again whenever the tombstone GC horizon advances.
 	resampleAfter int64
-	// stripFrom is the time, in Unix milliseconds, at which enough values will have expired to be worth stripping.
+	// stripFrom is the time, in Unix milliseconds, at which enough values will have expired to justify a compaction
+	// that drops them.
 	stripFrom int64
-	// expiries are the times at which further large amounts of data expire, from all samples of this state.
+	// expiries lists the times at which large amounts of data expire, according to the samples taken since the tree
+	// last changed.
 	expiries []int64
 	// pacer paces the current sample across all of its token ranges.
 	pacer *work.Pacer
@@ -81,7 +83,7 @@ func lastExpiryTime(r *Record) (ms int64, ok bool) {
 	return ms, err == nil
 }
 
-// expiryStepTimes sorts the entries by time, and returns each time at which another step bytes have expired.
+// expiryStepTimes sorts the entries by time, and returns each time at which another stepSize bytes have expired.
 func expiryStepTimes(all []expiringBytes, stepSize float64) (times []int64) {
 	slices.SortFunc(all, func(a, b expiringBytes) int { return cmp.Compare(a.from, b.from) })
 	bytes := 0.0
@@ -219,9 +221,9 @@ func (t *Tree) sampleGarbageAndSchedule() (again bool) {
 	return again
 }
 
-// garbageThreshold returns the share of garbage at which a slice is compacted when the tree is idle or low on
-// space. While puts are refused, it is the share of all data that must be freed to accept them again. Once deletes
-// use the space reserved for compactions, it falls to the minimum.
+// garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a slice. While
+// puts are refused, the threshold is the fraction of all data that must be freed to accept puts again. It falls to
+// the minimum once deletes start to use the space reserved for compactions.
 func (t *Tree) garbageThreshold() float64 {
 	if !t.space.refusingPuts.Load() {
 		return compaction.PurgeShare
@@ -235,11 +237,13 @@ func (t *Tree) garbageThreshold() float64 {
 
 // A garbageEstimate is the result of sampling all slices. Sizes are in bytes.
 type garbageEstimate struct {
-	slices            []sliceGarbage // indexed by slice; zero for slices not worth compacting
-	mayHaveWALCopies  bool           // the WAL may still hold records of a slice worth compacting
-	read              float64        // bytes that compacting everything would read
-	garbage           float64        // bytes that flushing and compacting everything would drop
-	garbageAfterFlush float64        // the part of garbage that only a flush makes reclaimable
+	slices []sliceGarbage // indexed by slice; zero for slices not worth compacting
+	// mayHaveWALCopies is set if the WAL must be flushed before some of the garbage can be purged.
+	mayHaveWALCopies bool
+	read             float64 // bytes that compacting everything would read
+	garbage          float64 // bytes that flushing and compacting everything would drop
+	// garbageAfterFlush is the garbage that can be reclaimed only after the memtables are flushed.
+	garbageAfterFlush float64
 	expiring          []expiringBytes
 	strippable        []expiringBytes // values that can be stripped once they expire
 }
@@ -301,10 +305,13 @@ type sampleStats struct {
 	read, written float64
 	expiring      []expiringBytes // output that will become purgeable later
 	strippable    []expiringBytes // values in the output that can be stripped once they expire
-	// records is the number of input records, and alive the number of live user keys among them. Neither is scaled.
+	// records is the number of records in the sample, and alive is the number of live user keys in it. Unlike the
+	// byte counts, they are not extrapolated.
 	records, alive int
-	stored         int     // user records read from tables, not scaled
-	added          float64 // estimated keys that the memtables add to the whole slice
+	// stored is the number of sampled user records that came from tables.
+	stored int
+	// added estimates how many keys the memtables add to the whole slice.
+	added float64
 }
 
 func (m *sampleStats) garbageBytes() float64 { return m.read - m.written }
@@ -328,8 +335,9 @@ func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}
 	t.sampler.pacer = t.newSamplingPacer(v)
 	if s == len(v.slices)-1 && t.space.refusingPuts.Load() {
-		// Delivered hints may be most of the garbage. Many system records can share one token, which a
-		// sample cannot divide, so they are all read while space is short.
+		// While space is short, read all system records instead of sampling them. They include delivered hints,
+		// which may be most of the garbage. Sampling by token would misjudge them, because many share a single
+		// token.
 		all, tables, err = t.sampleSpan(v, s, base.Span{Lo: FirstSystemToken, Hi: math.MaxUint64}, 1, thorough)
 		if err != nil {
 			return all, tables, err
@@ -357,7 +365,8 @@ func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (
 	return all, tables, nil
 }
 
-// sampleSpan measures one token range of a sample, which represents scale times as much data.
+// sampleSpan simulates the compaction of one sampled token range, with and without the memtables. It multiplies the
+// byte counts by scale to extrapolate them.
 func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	if v.isGarbageFree(runs) {
@@ -403,8 +412,9 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// isGarbageFree reports whether the runs of a slice are known to contain no garbage. Table properties do not count
-// dead causal records or system keys, so a table that may have those qualifies only after enough clean samples.
+// isGarbageFree reports whether the runs of a slice are known to contain no garbage. A table's metadata does not
+// reveal deleted causal records or system keys. A table that may have those counts as garbage-free only after many
+// samples have found no garbage.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
 		needsSamples := !f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState

@@ -15,8 +15,8 @@ import (
 // range is compacted. The cost depends on the size of the group, not on the data around it.
 
 const (
-	// A scan reports garbage only if it skipped at least minSkippedBytes of purgeable records, and these were at
-	// least 1/rewritePerSkippedByte of what it read.
+	// minSkippedBytes is how many bytes of purgeable records a scan must skip before it reports them as garbage.
+	// They must also be at least 1/rewritePerSkippedByte of the bytes read.
 	minSkippedBytes = 16 << 10
 	// rewritePerSkippedByte is how many bytes a compaction may rewrite for each byte of garbage that scans have
 	// skipped.
@@ -39,7 +39,8 @@ type keyGroupGarbage struct {
 type groupScanStats struct {
 	reached uint64 // the last token that the scan has covered
 	bytes   int64
-	skipped int64 // the part of bytes that is purgeable
+	// skipped is the size of the purgeable records that the scan read.
+	skipped int64
 }
 
 func (s *groupScanStats) add(r *Record, purgeable bool) {

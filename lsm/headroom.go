@@ -34,12 +34,13 @@ type spaceState struct {
 	shortfall atomic.Int64
 	// bytesToDelete estimates how many bytes of keys and values must be deleted before puts are accepted again.
 	bytesToDelete atomic.Int64
-	// owedCredit is how many bytes of records marked Record.Owed are still accepted while other puts are refused.
+	// owedCredit is how many more bytes a nearly full volume accepts from records that have Record.Owed set.
 	owedCredit atomic.Int64
 	// nextCheckAt is the total of logged bytes at which free space is checked again.
 	nextCheckAt atomic.Int64
-	// mustCheckAt is the total of logged bytes at which the spare space may be used up, so that the WAL must wait
-	// for a check. It allows for each byte also taking space in the flush reserve and in a table.
+	// mustCheckAt is the total of logged bytes at which the volume may have filled up. Beyond it, WAL writes wait
+	// until free space has been checked. It allows for each byte also taking space in the flush reserve and in a
+	// table.
 	mustCheckAt atomic.Int64
 	// maxBuffered limits the acknowledged bytes that an asynchronous WAL has not written yet. See limitWALToSpareSpace.
 	maxBuffered    atomic.Int64
@@ -66,9 +67,10 @@ const (
 	// compactionWaitPause is how long the WAL pauses each time it has used minCheckBytes or more of the space
 	// reserved for compactions.
 	compactionWaitPause = 250 * time.Millisecond
-	// Free space is checked again after 1/spareDivisor of the spare space was written. That amount is at least
-	// minCheckBytes. Since other programs use the volume too, it is at most 1/spareDivisor of a memtable.
-	spareDivisor  = 4
+	// Free space is checked again after 1/spareDivisor of the spare space has been written. Other programs use the
+	// volume too, so the interval is capped at 1/spareDivisor of a memtable.
+	spareDivisor = 4
+	// minCheckBytes is the usual minimum of WAL bytes between two checks of the free space.
 	minCheckBytes = 64 << 10
 	// An asynchronous WAL may buffer 1/bufferedDivisor of the spare disk space. The share is small because a second
 	// buffer is being written, and each byte takes space in the WAL, the flush reserve and a table.
@@ -161,8 +163,8 @@ func (t *Tree) headroomLoop() {
 	}
 }
 
-// freeBytes returns the volume's free bytes. If that is unknown it assumes plenty, and
-// leaves it to the file system to refuse.
+// freeBytes returns the volume's free bytes. If the query fails, it returns a huge number, so that writes continue
+// until the file system rejects them.
 func (t *Tree) freeBytes() int64 {
 	const unknown = math.MaxInt64 / 2 // halved so that adding to it cannot overflow
 	free, err := t.o.FS.Free(t.dir)
@@ -194,8 +196,8 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
-	// Records marked Owed may use only the hysteresis margin, so that deletes and compactions keep their space. The
-	// divisor allows for each byte being stored several times.
+	// Records with Owed set may still use the margin that was added above, but not the space for flushes and
+	// compactions. Divide the margin because each byte is stored several times.
 	t.space.owedCredit.Store((free - forFlush - forCompaction) / spareDivisor)
 	spare := slack
 	if refusingPuts {
@@ -265,8 +267,8 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Load()
 	availableBytes := forCompaction + slack
-	// The file must not take the space that running compactions need, or a compaction that outlasts the check
-	// interval would always fail. Recreating the flush reserve also has priority.
+	// The headroom file must not take the space that running compactions need, or long compactions would always run
+	// out of space. It must not take the space of a released flush reserve either.
 	unclaimed := availableBytes - t.space.claimed.Load()
 	if t.isReserveAwaitingRetry() {
 		unclaimed = 0
@@ -278,7 +280,7 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 		nearlyRight = false
 	}
 	if t.space.lent.Load() && want == min(forCompaction, availableBytes) && want != held {
-		// Restore the lent space now, because releasePartOfHeadroom refuses further loans until then.
+		// Restore the file's full size now. Until then, the WAL and flushes cannot borrow from it again.
 		nearlyRight = false
 	}
 	if want < minCheckBytes || nearlyRight {
@@ -327,9 +329,9 @@ func (t *Tree) releaseHeadroom() {
 	}
 }
 
-// releaseHeadroomForFlush deletes the headroom file if that frees enough space to flush m, and reports whether it
-// did. The flush returns the space by releasing its WAL segments, and compactions cannot process its deletes before
-// then anyway.
+// releaseHeadroomForFlush gives up the space reserved for compactions if that lets m be flushed, and reports
+// whether it did. The space comes back when the flush releases its WAL segments. Compactions lose nothing, since
+// they cannot process the deletes in m before the flush.
 func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	held := t.space.fileBytes.Load()
 	if held == 0 || t.freeBytes()+held < m.size() {
@@ -339,8 +341,8 @@ func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	return true
 }
 
-// releasePartOfHeadroom releases part of the headroom file for the WAL or a flush, and reports whether it did. Only one loan
-// can be outstanding.
+// releasePartOfHeadroom lends some of the space reserved for compactions to the WAL or a flush, and reports whether
+// it did. It fails if an earlier loan has not been restored.
 func (t *Tree) releasePartOfHeadroom() bool {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()

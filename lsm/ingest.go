@@ -93,10 +93,11 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	})
 }
 
-// assignRun sets the level and run of newly ingested tables, which belong to one slice and layer. It returns the
-// existing run that they extend, or nil. Small ingests stay in level 0, like flushes. Others extend a run of their
-// level that they do not overlap. A tree that is filled range by range thus ends up with the same runs as its
-// source and needs no compaction. The caller holds t.editLock.
+// assignRun sets the level and run of newly ingested tables, which must be sorted and belong to one slice. It
+// returns the existing run that they extend, or nil. The caller holds t.editLock.
+//
+// Small ingests stay in level 0, like flushes. Other tables join a run of their level that they do not overlap. A
+// tree that is copied range by range thus gets the same runs as its source and needs no compaction.
 func (t *Tree) assignRun(tables []*tableFile, taken []*run) *run {
 	first := tables[0]
 	last := tables[len(tables)-1]
@@ -171,16 +172,17 @@ func (t *Tree) unblockClose() { t.closeBlockers.Done() }
 // An Intake receives the data of a [Tree.Import]. Records and blocks must each arrive in (token, key) order.
 // Neither is retained after the call. After any error, the Import fails.
 type Intake struct {
-	t              *Tree
-	records        ingestStream
-	blocks         [maxLayers]ingestStream // indexed by the excerpt's position in Blocks.Encoded
+	t       *Tree
+	records ingestStream
+	// blocks has one stream for each source table in Blocks.Encoded, in the same order.
+	blocks         [maxLayers]ingestStream
 	block          table.Block
 	one            [1]Record // scratch space that saves Add an allocation
 	uncheckedBytes int       // bytes added since the last check of free space
 	err            error
 }
 
-// An ingestStream is one sorted stream of an Intake. It becomes one run in each slice.
+// An ingestStream writes one sorted sequence of imported records. It produces one run in each slice.
 type ingestStream struct {
 	runWriter
 	token uint64 // token of the last record added
@@ -235,8 +237,8 @@ func (in *Intake) add(r Record) error {
 	return in.records.add(&in.one[0])
 }
 
-// checkOrderAndAdvance checks that the sorted records come after the last record of layer l, and advances the layer's
-// position.
+// checkOrderAndAdvance checks that the sorted records come after the last record of stream l, and advances the
+// stream's position past them.
 func (in *Intake) checkOrderAndAdvance(l *ingestStream, records []Record, size int) error {
 	if in.t.closing.Load() {
 		return ErrClosed
@@ -324,7 +326,7 @@ func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int,
 	return size, t.checkHeadroom(records)
 }
 
-// finish makes the tables durable and returns them, grouped by layer.
+// finish makes the imported tables durable and returns them, grouped by the stream that wrote them.
 func (in *Intake) finish() (layers [][]*tableFile, err error) {
 	for _, l := range in.layers() {
 		tables, err := l.finish()

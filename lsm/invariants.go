@@ -28,7 +28,7 @@ type invariantState struct {
 	undecided atomic.Pointer[manifest.Edit]
 }
 
-// installAuditFS makes all of the tree's file operations pass through the audit.
+// installAuditFS wraps the tree's file system in one that tracks which writes are durable.
 func (t *Tree) installAuditFS() {
 	t.ghost.disk = audit.New(t.o.FS, t.checkFileUnreferenced)
 	t.o.FS = t.ghost.disk
@@ -56,7 +56,8 @@ func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 // is durable afterwards.
 func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	t.checkEditFilesDurable(e)
-	// After a failed sync the manifest refuses e, and the earlier edit stays undecided.
+	// After a failed sync, the manifest rejects all edits. Keep tracking the failed edit, which may still be on
+	// disk.
 	failedBefore := t.ghost.undecided.Load() != nil
 	if failedBefore {
 		return t.manifest.Apply(e)
@@ -64,7 +65,8 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	t.ghost.undecided.Store(&e)
 	err := t.manifest.Apply(e)
 	if err == nil {
-		// Only the sync marker may be unsynced, since files are deleted as soon as the edit returns.
+		// The edit must be durable, because the caller may now delete the files that it replaced. Only the marker
+		// written after the sync may be unsynced.
 		s := t.ghost.disk.State(path.Join(t.dir, base.ManifestName))
 		invariants.Check(s.AtRisk.Len() <= manifest.SyncMarkerBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
 	}
@@ -100,8 +102,8 @@ func (t *Tree) checkFileUnreferenced(name string) {
 	if t.manifest == nil {
 		return
 	}
-	// Load undecided first. An edit enters the manifest state before undecided is cleared, so this order misses no
-	// edit.
+	// Load the edit in progress before the manifest state. In the other order, an edit that completes between the
+	// two loads would be missed.
 	undecided := t.ghost.undecided.Load()
 	state := t.manifest.State()
 	isFirstSegment := state.LogFrom != 0 && name == path.Join(t.dir, base.LogName(state.LogFrom))
@@ -119,7 +121,7 @@ func (t *Tree) checkFileUnreferenced(name string) {
 	}
 }
 
-// checkSegmentsReleasable checks that the next Open will read none of the segments below first.
+// checkSegmentsReleasable checks that the next Open needs no WAL segment with a number lower than the given one.
 func (t *Tree) checkSegmentsReleasable(first uint64) {
 	from := t.manifest.State().LogFrom
 	invariants.Check(first <= from, "log-with-memtable", "the segments below %d are released, but the log begins with %d", first, from)

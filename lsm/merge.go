@@ -253,7 +253,8 @@ func (t *Tree) isDeadBehindGCHorizon(r *Record) bool {
 		return false
 	}
 	if t.o.Horizon == nil {
-		// Put and Delete get their timestamps in the order in which they start, so no older local write can follow.
+		// Without Options.Horizon, only tombstones from Delete can be purged. Local writes get increasing
+		// timestamps, so no older value can arrive later.
 		return r.Kind == Tombstone && r.Max.Actor == LocalActor
 	}
 	h := t.o.Horizon(r.Token)

@@ -15,9 +15,11 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An evictionRank orders filters and indexes by how many reads they save per byte. Lower ranks get memory first.
-// The order is static, because tokens are hashes and all tables of a run are read equally often. The filter of an
-// upper run has its level as its rank: it saves two reads per get, and smaller runs need fewer bytes for that.
+// An evictionRank is the priority of a filter or index in the metadata cache. Lower ranks save more reads per byte
+// and get memory first. Ranks need not adapt to the workload, because hashing spreads reads evenly over a run.
+//
+// Filters above the bottom level come first, since each saves two reads per get. Their rank is their level, because
+// the filters of smaller runs take less memory.
 type evictionRank int
 
 const (
@@ -79,9 +81,9 @@ func (p *tableResource) release() error {
 
 // A metadataCache limits the memory of table indexes and filters, and the number of open table files.
 //
-// A table's outline (top-level index) stays in memory once it is read. Filters and indexes are loaded only if they
-// fit, and are evicted only for outlines or resources of a lower rank, so reads cannot thrash the cache. Files are
-// closed by the CLOCK algorithm and reopened on demand.
+// A table's top-level index stays in memory once it is read. Filters and full indexes are loaded only if they fit.
+// They are evicted only for top-level indexes or resources of a lower rank, so reads cannot thrash the cache. Files
+// are closed by the CLOCK algorithm and reopened on demand.
 //
 // Readers query a filter inside an RCU read section, without pinning it. I/O and other long uses need a pin. An
 // evicted resource is freed once a grace period has passed and its last pin is gone.
@@ -89,27 +91,30 @@ func (p *tableResource) release() error {
 // The limits can be exceeded by one pinned table per concurrent read, and by maxRetired resources that wait for
 // their grace period.
 type metadataCache struct {
-	limit  int64 // memory limit in bytes
-	extra  int64 // bytes beyond limit, only for the filters of upper runs
+	limit int64 // memory limit in bytes
+	// extra is memory beyond the limit that only filters above the bottom level may use.
+	extra  int64
 	files  int
 	rcu    rcuState
 	shared table.Shared
-	// available[r] is the memory left after the outlines and all resources up to rank r. It is set only from
-	// indexRank on.
+	// available[r] is the memory that remains for loading a resource of rank r, after the top-level indexes and all
+	// resources of equal or higher priority. It is not maintained for ranks below indexRank.
 	available [fileRank]atomic.Int64
-	// shares[level] is how many sixteenths of each filter of that level are loaded.
+	// filterParts[level] is how many sixteenths of each filter of that level are loaded.
 	filterParts [indexRank]atomic.Int32
 
 	opens, evictions atomic.Uint64
 
 	mu struct {
 		sync.Mutex
-		parts         [fileRank + 1][]*tableResource
-		bytes         [fileRank + 1]int64
-		upper         [indexRank]filterSizes // total filter sizes per level, of tables with a loaded outline
-		topIndexBytes int64                  // total size of the loaded outlines
-		hand          int                    // position of the CLOCK hand among the open files
-		retired       []*tableResource       // evicted, waiting for an RCU grace period
+		parts [fileRank + 1][]*tableResource
+		bytes [fileRank + 1]int64
+		// upper holds the total filter size of each level above the bottom. It counts only tables whose top-level
+		// index is loaded.
+		upper         [indexRank]filterSizes
+		topIndexBytes int64
+		hand          int              // position of the CLOCK hand among the open files
+		retired       []*tableResource // evicted, waiting for an RCU grace period
 	}
 }
 
@@ -144,8 +149,7 @@ func (m *metadataCache) add(p *tableResource) (free []*tableResource, ok bool) {
 	return m.unlockAndReclaim(), true
 }
 
-// addTopIndex installs a table's outline (top-level index). It returns evicted resources that the caller must
-// release.
+// addTopIndex installs a table's top-level index. It returns evicted resources that the caller must release.
 func (m *metadataCache) addTopIndex(f *tableFile, o *table.Outline) (free []*tableResource) {
 	m.mu.Lock()
 	if f.topIndex.CompareAndSwap(nil, o) {
@@ -258,7 +262,7 @@ func (m *metadataCache) close() (free []*tableResource) {
 	return free
 }
 
-// usage returns the total bytes in memory, the part of that used by outlines, and the number of open files.
+// usage returns the cache's total memory, the memory of the top-level indexes alone, and the number of open files.
 func (m *metadataCache) usage() (bytes, topIndexBytes int64, files int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -405,8 +409,8 @@ func (f *tableFile) hasMetadataToLoad() bool {
 	return o == nil || f.filterPartsToLoad(o) > 0 || f.shouldLoadIndex(o)
 }
 
-// unloadedBytes returns how many bytes of the table's filter and index are not in memory. It includes parts that
-// would fit, since the same free memory cannot serve every table.
+// unloadedBytes returns how many bytes of the table's filter and index are not in memory. It counts them even if
+// they would fit, because other tables compete for the same free memory.
 func (f *tableFile) unloadedBytes() (bytes int64) {
 	o := f.topIndex.Load()
 	if o == nil {
@@ -423,8 +427,8 @@ func (f *tableFile) unloadedBytes() (bytes int64) {
 	return bytes
 }
 
-// loadMetadata reads the table's missing metadata. Callers never wait for each other. Each reads the outline if it
-// is missing, and proceeds without filter and index while another caller loads them.
+// loadMetadata reads the table's missing metadata. Concurrent callers never wait for each other. Each reads the
+// top-level index if it is missing, but only one loads the filter and the full index.
 func (f *tableFile) loadMetadata(file vfs.File) error {
 	defer f.t.resizeCache()
 	if m := &f.t.metadata; f.topIndex.Load() == nil {
@@ -514,7 +518,7 @@ func (f *tableFile) removeOrQuarantine() {
 	}
 }
 
-// If the filters of an upper level do not all fit in memory, each table loads the same number of shares
+// If the filters of an upper level do not all fit in memory, each table loads the same number of parts
 // (sixteenths) of its filter. Loading half of every filter yields about 10 % false positives, whereas loading every
 // second filter would yield 50 %.
 
@@ -565,7 +569,8 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 	for _, p := range m.mu.parts[r] {
 		if p.filterParts <= parts-minFilterRegrowth || (p.filterParts < parts && ample) {
 			m.evictLocked(p)
-			// Regrow one filter at a time, so that gets never run without many filters.
+			// Evict only one undersized filter per call, because reads of its table are slower until it is
+			// reloaded.
 			break
 		}
 	}
@@ -619,9 +624,9 @@ func (g *rcuState) generation() uint64 { return g.flips.Load() }
 // hasGracePeriodPassed reports whether all readers that were active in the given generation have left. It advances
 // the phase if it can, and never blocks. It must not be called concurrently.
 func (g *rcuState) hasGracePeriodPassed(generation uint64) bool {
-	// A flip requires the other phase to have no readers. Two flips are needed, because a reader may load the phase
-	// before the first flip and register after it. A reader that registers even later cannot see the unpublished
-	// pointer.
+	// Wait for two phase changes, each of which requires that the inactive phase has no readers. One change is not
+	// enough: a reader may load the phase before the change and increment its counter afterwards. A reader that
+	// increments even later cannot see the unpublished pointer.
 	for g.flips.Load() < generation+2 {
 		other := (g.flips.Load() + 1) % 2
 		for i := range g.slots {

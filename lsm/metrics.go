@@ -270,9 +270,9 @@ func (v *version) liveKeyDelta() (keys int64) {
 	return keys
 }
 
-// correctKeyCount records by how much the memtables overcount new keys. The balance argument is their liveKeyDelta,
-// and added is the number that sampling measured. Overwrites and deletes of absent keys cause the difference. The
-// correction applies until the oldest memtable is flushed.
+// correctKeyCount records the error in the memtables' count of new keys, by comparing it with the result of
+// sampling. Overwrites, and deletes of absent keys, cause the error. EstimatedKeys subtracts it until the oldest
+// memtable is flushed.
 func (v *version) correctKeyCount(countedKeys int64, sampledKeys float64) {
 	v.mems[len(v.mems)-1].keyOvercount.Store(countedKeys - int64(math.Round(sampledKeys)))
 }

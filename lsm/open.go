@@ -178,10 +178,11 @@ type recovery struct {
 	hasUnfinishedCheckpoint bool
 	mems                    []*memTable // oldest first
 	replayQueue             replayQueue
-	lastSegment             uint64        // the WAL segment replayed most recently
-	maxStamp                uint64        // the highest timestamp found
-	loss                    manifest.Edit // records missing tables and lost token ranges
-	spills                  spillState
+	lastSegment             uint64 // the WAL segment replayed most recently
+	maxStamp                uint64 // the highest timestamp found
+	// loss is the manifest edit that will record missing tables and lost token ranges.
+	loss   manifest.Edit
+	spills spillState
 }
 
 func (r *recovery) run() error {
@@ -199,12 +200,13 @@ func (r *recovery) run() error {
 	coldByFile := state.ColdByFile()
 	made := r.tables
 	if !r.hasCheckpoint {
-		// Ignore cold tables when restoring a checkpoint. If it reuses its old identity, they belong to the previous
-		// tree.
+		// Count the cold tables too, except when restoring a checkpoint. A checkpoint has none, so they would be
+		// leftovers of an earlier tree with the same identity.
 		made = slices.Concat(r.tables, r.cold)
 	}
 	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := coldByFile[n]; return !ok }) {
-		// The manifest names a WAL segment before any table is written, so this manifest must have lost edits.
+		// A tree records its first WAL segment before it writes any table. Unlisted tables without that record mean
+		// that the manifest has lost edits.
 		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0, "the edits that made the tables", "none")
 	}
 	t.sliceShift = uint(64 - bits.TrailingZeros32(state.Slices))
@@ -313,7 +315,7 @@ func (r *recovery) openManifest() error {
 	return err
 }
 
-// logExtent returns the expected start and end of the WAL, according to the manifest and the directory's file
+// expectedLogBounds returns the expected start and end of the WAL, according to the manifest and the directory's file
 // names.
 func expectedLogBounds(state *manifest.State, names []string) wal.Extent {
 	extent := wal.Extent{
@@ -385,8 +387,8 @@ func (r *recovery) replay(extent wal.Extent) error {
 // The possibly unsynced tail of the old WAL is copied into the new segment before readers can see it. A short WAL
 // is copied entirely, so that frequent restarts do not accumulate segments.
 //
-// Invariant: a memtable's first segment always has a first group that is known to be durable, since a flush records
-// that segment in the manifest as the start of the WAL.
+// Invariant: the first commit group in a memtable's first segment is known to be durable. A flush records that
+// segment as the start of the WAL, and recovery treats an empty first segment as corruption.
 func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
 	t := r.t
 	if len(r.mems) == 0 {
@@ -406,7 +408,8 @@ func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
 	last := r.mems[len(r.mems)-1]
 	last.segments++
 	if last.firstSegment > found.At.Segment {
-		last.firstSegment = t.log.Segment() // All of the memtable's records were just copied there.
+		// The memtable has only records from the old WAL's tail, which were just copied to the new segment.
+		last.firstSegment = t.log.Segment()
 	}
 	if short {
 		r.mems[0].segments = 1
@@ -760,9 +763,9 @@ func (r *recovery) startWithoutSegment(from uint64, found wal.Recovered, cause e
 	return nil
 }
 
-// applyRecoveredTail inserts t.recoveredTail, which was just copied to a new WAL segment, into that segment's
-// memtable. This keeps compactions from purging the tombstones of those records while the WAL could still replay
-// them.
+// applyRecoveredTail inserts the last recovered WAL records into m, after they were copied to m's WAL segment.
+// Compactions check the memtables before they purge a tombstone. Without this step, they could purge the tombstone
+// of a record that the next Open would replay.
 func (t *Tree) applyRecoveredTail(m *memTable) {
 	for b := t.recoveredTail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)

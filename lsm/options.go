@@ -200,8 +200,8 @@ type Options struct {
 	// volumeFull makes recovery proceed without allocating disk space. See openOnFullVolume.
 	volumeFull bool
 
-	// tableMemory is the memory shared by indexes, filters and the record cache. Indexes and filters may use
-	// metadataBytes of it, and filters of upper runs extraFilterBytes more.
+	// tableMemory is the memory shared by indexes, filters and the record cache. metadataBytes is the part that
+	// indexes and filters may use. Filters above the bottom level may exceed that by extraFilterBytes.
 	tableMemory, metadataBytes, extraFilterBytes int64
 
 	// The next three fields let tests override the compaction picker and the sizes of tables and compaction chunks.

@@ -33,10 +33,10 @@ const (
 	// maxPause is the longest that throttling delays one write. If that is not enough, writes eventually stall.
 	maxPause = 10 * time.Millisecond
 
-	// Asynchronous writers may run asyncPause ahead of their rate before they pause. Their writes take
-	// microseconds, so with minPause one write in ten would sleep.
+	// asyncPause is the delay that throttled asynchronous writers may accumulate before they sleep. Their writes
+	// take only microseconds, so with a threshold of minPause one write in ten would sleep.
 	asyncPause = maxPause
-	// maxBacklog bounds how far writers can be ahead of their rate. What they write beyond it is not charged.
+	// maxBacklog limits the accumulated throttling delay. Writes beyond it add no further delay.
 	maxBacklog = asyncPause + maxPause
 
 	// recordBytes is the approximate WAL overhead of a record, excluding key and value.
@@ -45,13 +45,15 @@ const (
 	// The write rate is recomputed after every rateUpdateBytes written to the WAL.
 	rateUpdateBytes = 256 << 10
 
-	// With active writers and no pressure, background work is spread out to avoid latency spikes. Compactions aim
-	// to read their backlog, or minPacedBytes bytes if that is more, in a time between minPaceTime and maxPaceTime. A
-	// flush is spread over at most maxFlushTime.
-	minPaceTime   = 500 * time.Millisecond
-	maxPaceTime   = 20 * time.Second
+	// minPaceTime and maxPaceTime limit the time over which the compaction backlog is spread, to avoid latency
+	// spikes for writers. Pacing stops once compactions fall behind.
+	minPaceTime = 500 * time.Millisecond
+	maxPaceTime = 20 * time.Second
+	// minPacedBytes is the smallest backlog used to compute the compaction rate, so that small compactions finish
+	// quickly.
 	minPacedBytes = 64 << 20
-	maxFlushTime  = 2 * time.Second
+	// maxFlushTime limits the time over which a flush is spread.
+	maxFlushTime = 2 * time.Second
 	// A flush that is spread over at least minFlushTimeToPaceSort also pauses while it sorts.
 	minFlushTimeToPaceSort = 200 * time.Millisecond
 
@@ -64,7 +66,7 @@ const (
 	// Writers still count as busy for writerBusyGrace after their last burst.
 	writerBusyGrace = 500 * time.Millisecond
 
-	// A flush should finish by the time the next memtable is filled to the fraction flushDeadlineFraction.
+	// flushDeadlineFraction is how full the next memtable may be when a flush finishes on schedule.
 	flushDeadlineFraction = 0.5
 )
 
@@ -239,8 +241,8 @@ func (t *Tree) memtableFillTime(projectedFill time.Duration) time.Duration {
 }
 
 // isFlushLagging reports whether the flush of m, at the given progress from 0 to 1, is falling behind the writers.
-// A lagging flush stops yielding, since it would rarely be scheduled among many busy goroutines. The result is
-// false while writers are throttled: they then leave enough CPU, and the flush would only take it from compactions.
+// A lagging flush stops yielding the CPU, because busy writers would starve it. A flush never counts as lagging
+// while writers are throttled, since it would then only take CPU from compactions.
 func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	if t.pacing.writers.rate.Load() != 0 {
 		return false
@@ -293,9 +295,9 @@ func (t *Tree) isFlushUrgent(m *memTable) bool {
 	return t.space.refusingPuts.Load() || (!t.hasWriters() && t.projectedFillTime() == 0)
 }
 
-// hasWriters reports whether there were writes since the last rotation, or heavy writes just before it. An empty
-// memtable alone does not prove that writers have stopped: the end of a partition move briefly blocks writes and
-// then calls DropRanges. A flush at full speed would starve the resuming writers.
+// hasWriters reports whether there were writes since the last memtable rotation, or heavy writes just before it. An
+// empty memtable alone does not prove that writers have stopped. For example, rebalancing briefly blocks writes
+// before it calls DropRanges, and a flush at full speed would slow them down when they resume.
 func (t *Tree) hasWriters() bool {
 	return t.active.Load().Count() > 0 || t.elapsed() < time.Duration(t.activity.busyUntil.Load())
 }
@@ -331,8 +333,8 @@ func (t *Tree) newSortPacer(m *memTable) *work.Pacer {
 }
 
 const (
-	// A compaction reads its first paceBytes unpaced. Pacing for writers also stops once it has read paceBytes
-	// without seeing a write.
+	// paceBytes is how much a compaction reads before its first pause. If it later reads this much without any
+	// concurrent write, it stops pausing for writers.
 	paceBytes = 512 << 10
 	// stepBytes is how much a compaction reads between chances to pause, which takes about 100 µs. A request may
 	// wait that long each time it needs a processor.
@@ -345,14 +347,15 @@ const (
 
 // A compactionPacer limits the rate of one compaction.
 type compactionPacer struct {
-	t               *Tree
-	bytes           int           // bytes read since the last pacing decision
-	step            int           // bytes between pacing decisions
-	left            int64         // this compaction's share of pacingState.reading
-	raw             int64         // uncompressed bytes that remain to be read
-	due             time.Duration // the time by which the bytes read so far are within the rate
-	logged          uint64        // total WAL bytes at the last pacing decision
-	bytesSinceWrite int           // bytes read since the WAL last grew, up to paceBytes
+	t     *Tree
+	bytes int   // bytes read since the last pacing decision
+	step  int   // bytes between pacing decisions
+	left  int64 // this compaction's share of pacingState.reading
+	raw   int64 // uncompressed bytes that remain to be read
+	// due is when the compaction would reach its current position at the target rate.
+	due             time.Duration
+	logged          uint64 // total WAL bytes at the last pacing decision
+	bytesSinceWrite int    // bytes read since the WAL last grew, up to paceBytes
 	nextYieldAt     time.Duration
 	// yieldsToReaders makes the compaction slow down for busy readers too. It is not set for manual or
 	// space-reclaiming compactions.
@@ -370,8 +373,8 @@ func (t *Tree) newCompactionPacer(bytes uint64) *compactionPacer {
 // done removes the compaction's unread bytes from the backlog. It must be called even if the compaction failed.
 func (p *compactionPacer) done() { p.t.pacing.reading.Add(-p.left) }
 
-// yield lets other goroutines run, but only after the compaction has worked for half as long as its previous yield
-// took. Otherwise asynchronous writers would starve it until they had to be throttled hard.
+// yield lets other goroutines run. After a slow yield, it does nothing for half as long as that yield took.
+// Otherwise busy writers would starve the compaction, and would later have to be throttled severely.
 func (p *compactionPacer) yield() {
 	if began := p.t.elapsed(); began >= p.nextYieldAt {
 		p.t.pacing.yielder.Yield()
@@ -396,7 +399,8 @@ func (p *compactionPacer) noteRead(bytes int) {
 		projectedFill = t.projectedFillTime()
 	}
 	if projectedFill > 0 {
-		// The debt is a compressed size but is reduced by uncompressed bytes, so it reaches zero too early.
+		// The backlog is counted in compressed bytes but decremented by uncompressed bytes, so it reaches zero too
+		// early. Use at least this compaction's remaining input.
 		debt = max(debt, p.raw)
 	}
 	rate := float64(max(debt, minPacedBytes)) / t.targetCompactionDuration(projectedFill).Seconds()
@@ -418,9 +422,9 @@ func (p *compactionPacer) noteRead(bytes int) {
 	}
 }
 
-// Flushes and compactions are paced by how long the last memtable took to fill. After a burst of writes that time
-// is short, although no more work is coming. While readers are busy, the pace therefore follows the current write
-// rate.
+// Flushes and compactions normally run faster if the last memtable filled quickly. After a burst of writes has
+// ended, that speed would slow down readers for no reason. While readers are busy, the pace therefore follows the
+// current write rate.
 const (
 	// rateWindow is the minimum interval over which read and write rates are measured.
 	rateWindow = 50 * time.Millisecond
@@ -477,14 +481,15 @@ func (t *Tree) areCompactionsUrgent() bool {
 
 // An idle tree runs compactions that are not worthwhile under load, and releases memory and WAL segments.
 const (
-	// The tree becomes idle idleAfter after the last flush or burst of writes. After Open it waits only
-	// idleAfterOpen, to clean up after the previous process.
-	idleAfter     = 5 * time.Second
+	// idleAfter is the time without flushes or heavy writes after which the tree counts as idle.
+	idleAfter = 5 * time.Second
+	// idleAfterOpen replaces idleAfter at startup, so that the tree soon cleans up after the previous process.
 	idleAfterOpen = time.Second
-	// Writers count as busy above busyBytes per second. They postpone the idle state by at most maxBusy per
-	// memtable, since only an idle tree looks for garbage in memtables.
+	// busyBytes is the write rate, in bytes per second, above which writers count as busy.
 	busyBytes = 256 << 10
-	maxBusy   = 30 * time.Second
+	// maxBusy limits how long writes to one memtable keep the tree from becoming idle. Only an idle tree looks for
+	// garbage in memtables.
+	maxBusy = 30 * time.Second
 )
 
 // idleState tracks whether writers have gone quiet.
@@ -535,8 +540,10 @@ func (t *Tree) postponeIdle() {
 type backlogAgeTracker struct {
 	mu struct {
 		sync.Mutex
-		since  time.Duration // when the snapshot of the backlog was taken
-		paidAt uint64        // total of started bytes that clears the snapshot; 0 if nothing is due
+		since time.Duration // when the snapshot of the backlog was taken
+		// paidAt is the total input of started compactions, in bytes, at which the backlog in the snapshot is
+		// cleared. It is 0 if no compaction is due.
+		paidAt uint64
 	}
 }
 

@@ -29,7 +29,8 @@ type lookup struct {
 	foundInTable bool
 }
 
-// holdLargeReadSlots releases any large-read slots and sets HoldLargeReadSlot on both scratch buffers.
+// holdLargeReadSlots sets whether the lookup keeps its slot in the semaphore for large block reads after a read
+// returns. It first releases any slots that it holds.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
@@ -40,7 +41,8 @@ func (l *lookup) releaseLargeReadSlots() {
 	l.scratch[1].ReleaseLargeReadSlot()
 }
 
-// mergeRecord merges r into the lookup's result. inScratch means that r aliases the free scratch buffer.
+// mergeRecord merges r into the lookup's result. inScratch means that r points into the scratch buffer of the
+// latest table read.
 func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	switch {
 	case !l.found:
@@ -64,7 +66,8 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	}
 }
 
-// switchScratchIfUsed switches to the other scratch buffer if the result now aliases the free one.
+// switchScratchIfUsed makes the next table read use the other scratch buffer if the result points into the current
+// buffer.
 func (l *lookup) switchScratchIfUsed(inScratch bool) {
 	if inScratch {
 		l.freeScratch = 1 - l.freeScratch
@@ -74,8 +77,9 @@ func (l *lookup) switchScratchIfUsed(inScratch bool) {
 // sameMemory reports whether a and b are the same non-empty slice.
 func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-// supersedesDotsUpTo reports whether the result so far overrides every record with dots up to d. Only a plain record
-// newer than d does, since a causal record may still have older siblings.
+// supersedesDotsUpTo reports whether the result so far overrides all writes up to dot d, so that they need not be
+// read. That requires a last-writer-wins record newer than d. A causal record may have concurrent siblings of any
+// age.
 func (l *lookup) supersedesDotsUpTo(d vclock.Dot) bool {
 	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
@@ -267,7 +271,7 @@ func (t *Tree) Visit(token uint64, key []byte, visit func(r Record, found bool))
 }
 
 // isComplete reports, without I/O, whether no table or damaged range can change the lookup's result. It ignores the
-// table given as read, which may be nil.
+// table alreadyRead, which may be nil.
 func (l *lookup) isComplete(t *Tree, v *version, token uint64, alreadyRead *tableFile) bool {
 	in := t.metadata.rcu.enter(l.slot)
 	defer leaveRCU(in)
@@ -282,7 +286,7 @@ func (l *lookup) isComplete(t *Tree, v *version, token uint64, alreadyRead *tabl
 	return v.checkNotLost(token, l) == nil
 }
 
-// ReadMemory is like ReadToken, but never touches the disk or blocks. The result certain is false if a table may
+// ReadMemory is like ReadToken, but never touches the disk or blocks. It returns certain == false if a table may
 // hold more data for the key, or if the tree is closed. The record's value is appended to dst, and its key aliases
 // the argument.
 func (t *Tree) ReadMemory(token uint64, key, dst []byte) (r Record, found, certain bool) {

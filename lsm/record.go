@@ -17,6 +17,8 @@ import (
 //	Kind     Kind       // Value, Tombstone or Causal
 //	Exact    bool       // requests that Newer be set only if a write to this key supersedes
 //	                    // the record, even if that requires a table read; not stored
+//	Owed     bool       // Options.Horizon cannot advance without this record, so a nearly
+//	                    // full volume still accepts it, up to a limit; not stored
 //	Deadline int64      // when it expires, in Unix milliseconds; 0 is never;
 //	                    // negated once Options.ExpiredBefore had the value stripped
 //	Value    []byte     // at most MaxValueBytes; empty for a tombstone

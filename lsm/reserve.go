@@ -43,8 +43,8 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// minReserveCapacity returns the memtable size to reserve space for when a memtable has n bytes. Under an
-// asynchronous sync policy, the memtable can grow before logLoop checks again.
+// minReserveCapacity returns the memtable size that the flush reserve must be able to flush, given the current
+// size. It includes the bytes that asynchronous writers can add before the next check.
 func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
 		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))
@@ -139,8 +139,9 @@ func (t *Tree) isReserveLow(n int64) bool {
 	return c > 0 && t.minReserveCapacity(min(2*n, t.o.MemtableBytes)) > c
 }
 
-// prepareSegment preallocates the next WAL segment. It does nothing while there is no reserve, since flushes and
-// manifest edits then depend on the remaining free space. flushLoop signals prepareLoop when the reserve is back.
+// prepareSegment preallocates the next WAL segment. It does nothing while the flush reserve is missing, because
+// flushes and manifest edits then need the remaining free space. flushLoop wakes prepareLoop after it recreates the
+// reserve.
 func (t *Tree) prepareSegment() error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
@@ -219,9 +220,9 @@ func (t *Tree) deleteReserveLocked() bool {
 	return t.o.FS.Remove(t.reserveName()) == nil
 }
 
-// shrinkReserveForWAL frees half of the reserve's surplus for a WAL write of the given size, and reports whether it did.
-// The surplus is the space not needed for the memtables and buffered writes. A recreated reserve may otherwise take
-// all free space, so that not even a delete can be logged.
+// shrinkReserveForWAL frees disk space for a WAL write by shrinking the flush reserve, and reports whether it did.
+// It frees half of the space that the memtables and buffered writes do not need. Otherwise the reserve could hold
+// all free space, and not even a delete could be logged.
 func (t *Tree) shrinkReserveForWAL(writeBytes int64) bool {
 	r := &t.reserve
 	r.lock <- struct{}{}
@@ -244,7 +245,7 @@ func (t *Tree) shrinkReserve() error {
 		return nil
 	}
 	r.covers.Store(n)
-	// logLoop may have just admitted a group based on the old size, so make it check again.
+	// logLoop may have just accepted writes that need the larger reserve. Wake it so that it checks again.
 	t.queue.Signal()
 	return r.file.Truncate(reserveBytes(n))
 }

@@ -171,7 +171,7 @@ func (t *Tree) rotate(memtableFull bool) error {
 		// The buffered records are in the old memtable, although they will be logged in the new segment.
 		old.logBytes.Add(t.queue.Bytes())
 	}
-	// Mark the waiters before the flush can start, or it would start at its slow pace.
+	// Mark the flush as awaited before it can start. Otherwise it would start at the slow background pace.
 	t.mu.Lock()
 	for _, r := range t.mu.rotations {
 		r.markFlushAwaited(old)

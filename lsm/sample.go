@@ -12,8 +12,8 @@ import (
 //
 //	| . . x . | x . . . | . . . x | . x . . |
 //
-// The cells cover the slice without overlap, so every record is equally likely to be read. The strata
-// ensure that a large group appears in each sample, in proportion to its size.
+// The cells cover the slice without overlap, so every record is equally likely to be read. The strata ensure that a
+// large key group appears in each sample, in proportion to its size.
 
 const (
 	// A sample reads about sampleBytes of tables, or sampleRecords records if that is more, up to
@@ -23,8 +23,8 @@ const (
 	maxSampleBytes = 4 << 20
 	// busySampleBytes replaces sampleBytes under load, where a rough estimate is good enough.
 	busySampleBytes = sampleBytes / 4
-	// Each stratum costs a read of at least minReadBytes in every run, so a slice with many runs or
-	// large records gets fewer strata.
+	// minStrata and maxStrata limit the number of token ranges in one sample. Each range costs a read of at least
+	// minReadBytes in every run, so a slice with many runs or large records gets fewer ranges.
 	minStrata    = 4
 	maxStrata    = 16
 	minReadBytes = 8 << 10
@@ -108,8 +108,8 @@ func (d *tokenDistribution) quantile(q, tolerance float64) uint64 {
 	return rest.Lo
 }
 
-// quantileSpan returns the tokens of the i-th of n equal parts of the data. It reports false if that part lies
-// within one large record, which belongs to a single cell.
+// quantileSpan divides the data into n equal parts and returns the token range of part i. It returns false if the
+// range is empty, which happens when one large record spans several parts.
 func (d *tokenDistribution) quantileSpan(i, n uint64) (base.Span, bool) {
 	width := 1 / float64(n)
 	tolerance := width / 64
@@ -141,7 +141,8 @@ func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Spa
 	strata := min(max(size/stratumCost, minStrata), maxStrata)
 	cells := (bytes + size - 1) / size // cells per stratum
 	for i := range strata {
-		// Irrational steps spread successive samples evenly, and keep the strata out of step.
+		// Multiples of irrational numbers make the chosen position vary evenly, both from sample to sample and from
+		// stratum to stratum.
 		_, place := math.Modf(float64(n)*math.Phi + float64(i)*math.Sqrt2)
 		if span, ok := d.quantileSpan(i*cells+uint64(place*float64(cells)), strata*cells); ok {
 			spans = append(spans, span)

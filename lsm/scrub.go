@@ -24,7 +24,7 @@ func (t *Tree) Scrub(ctx context.Context) error {
 	return t.scrub(ctx, t.newScrubProgress(), func(uint64) {})
 }
 
-// scrub verifies the tables in the range given by left, and calls done with each table's number afterwards.
+// scrub verifies the tables that remain to be scrubbed. After each table, it calls done with the table's number.
 func (t *Tree) scrub(ctx context.Context, remaining scrubProgress, done func(id uint64)) error {
 	if !t.tryBlockClose() {
 		return ErrClosed

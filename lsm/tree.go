@@ -59,7 +59,7 @@ type Tree struct {
 
 	queue *wal.Buffer
 	// The next five fields are owned by logLoop, or by a writer in commitAsLeader. Other goroutines may call only
-	// the methods of log that manage spare segments, such as Prepare, Release and Segments.
+	// the methods of log that manage spare segments, such as PrepareNextSegment and ReleaseSegmentsBefore.
 	log            *wal.Writer
 	recoveredTail  []byte // records to copy into the next WAL segment; see startWithoutSegment
 	sync           syncTimer
@@ -113,13 +113,14 @@ type Tree struct {
 		expiries          []int64                    // times at which much sampled data expires; see Expired
 		groupGarbage      map[uint64]keyGroupGarbage // keyed by the first token of each key group
 		dueGroups         []keyGroupGarbage          // key groups scheduled for compaction
-		unusedTables      []*tableFile
-		corrupt           []*tableFile      // tables waiting to be quarantined
-		unreadable        []unreadableTable // tables waiting to be reread after an I/O error
-		versions          int               // number of live versions and table pins
-		logDone           bool              // logLoop has ended
-		closed            bool
-		err               error // the first failure, which made the tree read-only
+		// unusedTables lists the tables that no version references and that are waiting to be discarded.
+		unusedTables []*tableFile
+		corrupt      []*tableFile      // tables waiting to be quarantined
+		unreadable   []unreadableTable // tables waiting to be reread after an I/O error
+		versions     int               // number of live versions and table pins
+		logDone      bool              // logLoop has ended
+		closed       bool
+		err          error // the first failure, which made the tree read-only
 	}
 	closeDone     chan struct{} // closed when Close has finished; closeErr is set before
 	closeErr      error
@@ -242,8 +243,8 @@ func (t *Tree) shutDown() error {
 func (t *Tree) recordLogEnd() error {
 	at := t.log.At()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
-	// Never record an end before the first WAL segment. Recovery would take that as proof that the segment was
-	// always empty.
+	// Never record an end of the WAL that lies before its first segment. Recovery would conclude that the segment
+	// never held data, and could overlook lost writes.
 	state := t.manifest.State()
 	if t.failure() != nil || t.log.Unsynced() || state.LogEnd == end || end.Segment < state.LogFrom {
 		return nil

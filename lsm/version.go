@@ -80,7 +80,7 @@ type tableFile struct {
 
 	topIndex            atomic.Pointer[table.Outline]
 	file, filter, index atomic.Pointer[tableResource]
-	topIndexBytes       int64        // size charged for the outline; guarded by metadataCache.mu
+	topIndexBytes       int64        // guarded by metadataCache.mu
 	countedRank         evictionRank // rank under which the filter is accounted; guarded by metadataCache.mu
 	loading             atomic.Bool  // a goroutine is loading the filter or the index
 
@@ -91,15 +91,15 @@ type tableFile struct {
 	corrupt     atomic.Bool
 	unreadable  atomic.Bool // had an I/O error and is scheduled for a reread
 	quarantined atomic.Bool // removed from the manifest as corrupt; the file is kept
-	// walCopiesUntil is the number of the last memtable whose WAL may hold copies of this table's records.
+	// walCopiesUntil is the number of the last memtable whose WAL segments may hold copies of this table's records.
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
-	// purged is set if a compaction of the whole slice wrote the table when the GC horizon seemed to be past all of
-	// its records. Another compaction would then purge nothing more.
+	// purged is set if the compaction that wrote this table purged everything possible: it read the whole slice,
+	// and the tombstone GC horizon seemed to be past all records. Compacting the table again would gain nothing.
 	purged bool
-	// firstUnpurged is a record that was kept because it was above the GC horizon. Once the horizon passes it, the
-	// purged flag is ignored.
+	// firstUnpurged is the first record that was too new to purge when the table was written. Once the tombstone GC
+	// horizon passes this record, the table may be worth compacting again.
 	firstUnpurged unpurgedRecord
 }
 
@@ -132,7 +132,7 @@ type version struct {
 	mems     []*memTable // newest first; the first one is active
 	// bytes, rawBytes and records are totals over all tables: size on disk, uncompressed size, and record count.
 	bytes, rawBytes, records uint64
-	// slices are the runs of each token slice, highest max dot first.
+	// slices holds the runs of each slice of the token space. The run with the newest write comes first.
 	slices [][]*run
 	// damaged lists the token ranges that may have lost records.
 	damaged []Range
@@ -445,9 +445,9 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 // horizonSamples is the number of tokens at which sliceGCHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceGCHorizon estimates the lowest GC horizon in a slice by sampling tokens. It ignores tokens without a horizon,
-// which belong to other nodes. It returns the maximum dot if the picker should not treat runs above the horizon
-// separately, as on a nearly full volume.
+// sliceGCHorizon estimates the lowest tombstone GC horizon in a slice by sampling tokens. It ignores tokens that
+// have no horizon because they belong to other nodes. It returns the maximum dot when the horizon should not
+// influence the choice of compactions, as on a nearly full volume.
 func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {
@@ -463,8 +463,8 @@ func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 }
 
 // estimatePurgeable estimates how many records of f a compaction of its whole slice would drop. It returns 0 until
-// the GC horizon has passed the table. For a table that such a compaction wrote, it returns 0 until the horizon
-// passes f.firstUnpurged, so that the compaction is not repeated in vain.
+// the tombstone GC horizon has passed all records of f. It also returns 0 if f is the output of such a compaction
+// and repeating that would purge nothing more.
 func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
 	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveWALCopies() {
 		return 0
@@ -483,7 +483,7 @@ func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
 	return min(n, f.Count)
 }
 
-// hasGCHorizonPassed reports whether the GC horizon has reached the record a.
+// hasGCHorizonPassed reports whether the tombstone GC horizon has reached the given record.
 func (t *Tree) hasGCHorizonPassed(a unpurgedRecord) bool {
 	return !a.dot.IsZero() && !t.o.Horizon(a.token).Less(a.dot)
 }

@@ -53,7 +53,8 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
-			// The earlier attempt was stored and may be visible, since Newer can be a false positive.
+			// The outcome is unknown. The first attempt was stored, and is visible if the newer timestamp belonged
+			// to another key.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -62,7 +63,8 @@ func (t *Tree) write(r Record) error {
 	return err
 }
 
-// writeWithNewTimestamp applies r with a new timestamp greater than above, and returns the resulting Record.Newer.
+// writeWithNewTimestamp applies r with a new timestamp greater than minStamp, and returns the resulting
+// Record.Newer.
 func (t *Tree) writeWithNewTimestamp(minStamp uint64, r *Record, w *writeWaiter) (newer vclock.Dot, err error) {
 	stamp, err := t.clock.Next(minStamp)
 	if err != nil {
@@ -367,9 +369,9 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	return dotIfNewer(l.r.Max, r)
 }
 
-// supersedingDot returns the dot that supersedes the newest write of the causal record r, or zero. That is either
-// the floor of the key's version vector or a later dot of the same actor. Writes of other actors are concurrent and
-// do not count. It returns bound if the key cannot be read.
+// supersedingDot returns the ID of a stored write that overrides the causal record r, or zero if there is none. The
+// result is a later dot of the same actor, or the floor of the key's version vector. Writes of other actors are
+// concurrent and do not override r. If the key cannot be read, it returns the bound argument.
 func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)

@@ -11,7 +11,7 @@ const (
 	maxFileBytes = 1 << 34
 )
 
-// A page is one block of an in-memory file. A frozen page is immutable, so snapshots can share it, even across file
+// A filePage is one block of an in-memory file. A frozen page is immutable, so snapshots can share it, even across file
 // systems.
 type filePage struct {
 	frozen bool
@@ -21,7 +21,7 @@ type filePage struct {
 // zeroPage stands for space that is allocated and never written.
 var zeroPage = &filePage{frozen: true}
 
-// A content holds the bytes of an in-memory file. It is copy-on-write: a snapshot costs at most one copy of the
+// A fileContent holds the bytes of an in-memory file. It is copy-on-write: a snapshot costs at most one copy of the
 // page table, which is deferred until the next change.
 //
 // Invariant: bytes past size are zero, in every page.
@@ -29,7 +29,7 @@ type fileContent struct {
 	pages  []*filePage // A nil page is a hole.
 	size   int64
 	blocks int64 // number of non-nil pages
-	// shared is set if another content uses the same page table, which must then be copied before a change.
+	// shared is set if a snapshot uses the same page table, which must then be copied before a change.
 	shared bool
 	lo, hi int // pages [lo, hi) may have changed since the last freeze
 }
@@ -65,7 +65,7 @@ func (c *fileContent) setPage(i int, p *filePage) {
 	c.pages[i] = p
 }
 
-// extend grows the page table to n pages.
+// growPageTable grows the page table to n pages.
 func (c *fileContent) growPageTable(n int) {
 	c.unsharePageTable()
 	for len(c.pages) < n {
@@ -123,7 +123,7 @@ func (c *fileContent) writeAt(p []byte, off int64) {
 	c.size = max(c.size, end)
 }
 
-// writableBytes returns how many of the n bytes at off can be written without allocating more than free pages.
+// writableBytes returns how many of the n bytes at off can be written if at most freePages pages can be allocated.
 func (c *fileContent) writableBytes(off, n, freePages int64) int64 {
 	for i := off / pageBytes; i*pageBytes < off+n; i++ {
 		if i < int64(len(c.pages)) && c.pages[i] != nil {
@@ -182,8 +182,8 @@ func (c *fileContent) snapshot() fileContent {
 	return *c
 }
 
-// syncFrom updates c with the size of from and the pages that changed since from was last frozen. The two are then
-// equal, provided that c lacked only those changes.
+// copyDirtyPagesFrom simulates a sync: it copies the size and the dirty pages of src to c, and marks those pages
+// clean.
 func (c *fileContent) copyDirtyPagesFrom(src *fileContent) {
 	lo := src.lo
 	hi := min(src.hi, len(src.pages))

@@ -23,7 +23,8 @@ func (m *Mem) Crash(seed uint64) *Mem {
 // Tears is the number of ways in which CrashTorn can tear a write.
 const Tears = int(numTearKinds - cutByte)
 
-// CrashTorn is like Crash, but tears every unsynced write in the given way, which must be in [0, Tears).
+// CrashTorn is like Crash, but applies the same pattern of partial loss to every unsynced write. tearPattern must
+// be in [0, Tears).
 func (m *Mem) CrashTorn(seed uint64, tearPattern int) *Mem {
 	return m.crash(mixHash(m.seed, seed), tearUnsynced, cutByte+tearKind(tearPattern))
 }
@@ -73,8 +74,8 @@ func (m *Mem) crash(seed uint64, mode crashMode, tear tearKind) *Mem {
 	return c.to
 }
 
-// collectUnsyncedDirs appends the directories with unsynced operations to dirs. A removed directory may reappear in
-// the crash, but never has any such operations.
+// collectUnsyncedDirs appends the directories with unsynced operations to dirs. It need not visit removed
+// directories, because Remove makes the operations inside them durable.
 func (c *crashBuilder) collectUnsyncedDirs(d *inode, dirs *[]*inode) {
 	if len(d.undo) > 0 {
 		*dirs = append(*dirs, d)
@@ -246,8 +247,8 @@ func applyTornWrite(e *fileEdit, kind tearKind, rng hashRand, disk *fileContent)
 	}
 }
 
-// corruptTail returns a copy of data in which the bytes from cut onwards are replaced according to w. For allZeros
-// and allGarbage, it replaces every byte.
+// corruptTail returns a copy of data in which the bytes from offset cut onwards are replaced as kind specifies. For
+// allZeros and allGarbage, it replaces every byte.
 func corruptTail(kind tearKind, data []byte, cut int, rng *hashRand, disk *fileContent) []byte {
 	if kind == allZeros || kind == allGarbage {
 		cut = 0
@@ -278,7 +279,7 @@ func eachSector(off int64, n int, do func(lo, hi int)) {
 	}
 }
 
-// mix folds v into h: a multiplication and the finalizer of splitmix64 (Steele,
+// mixHash folds v into h: a multiplication and the finalizer of splitmix64 (Steele,
 // Lea, Flood: Fast Splittable Pseudorandom Number Generators, OOPSLA 2014).
 func mixHash(h, v uint64) uint64 {
 	h = (bits.RotateLeft64(h, 25) ^ v) + 0x9e3779b97f4a7c15

@@ -60,8 +60,8 @@ func (m *Mem) Corrupt(name string, off int64, mask byte) error {
 	})
 }
 
-// Stale simulates lost writes by reverting the n bytes at off to their contents in old, both in the cache and on
-// disk. old should be an earlier result of Crash, CrashSynced or Strict. Bytes that old lacks become zeros.
+// Stale simulates lost writes by reverting the n bytes at off to their contents in revertTo, both in the cache and
+// on disk. revertTo should be an earlier result of Crash, CrashSynced or Strict. Bytes that it lacks become zeros.
 func (m *Mem) Stale(revertTo *Mem, name string, off, n int64) error {
 	f, err := revertTo.Open(name)
 	if err != nil {
@@ -77,8 +77,8 @@ func (m *Mem) Stale(revertTo *Mem, name string, off, n int64) error {
 	})
 }
 
-// corruptRange applies do to a file's cached content, and to its durable content if that includes the n bytes at
-// off.
+// corruptRange calls the given function to corrupt a file's cached content. It also corrupts the durable content,
+// if that includes the n bytes at off.
 func (m *Mem) corruptRange(op, name string, off, n int64, do func(*fileContent)) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -29,7 +29,7 @@ type directWriter struct {
 }
 
 // AppendDirect writes p at off, padded with zeros to the next multiple of 4 KiB. The data is durable only after a
-// sync. If taken is false, the caller must use WriteAt instead. The WAL detects this optional method by type
+// sync. If it returns false, the caller must use WriteAt instead. The WAL detects this optional method by type
 // assertion.
 //
 // The caller must be the file's only writer, and after a successful call must never write before the end of p.
@@ -62,9 +62,9 @@ func (f *osFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 		d.file = nil
 		return false, nil
 	}
-	// The device may have run out of resources after writing some pages, so the caller must not assume that nothing
-	// was written. Fall back to buffered I/O, where the write reports a clean rejection and the sync reports a
-	// device failure.
+	// A direct write that runs out of resources may have written some pages, but callers take that error to mean
+	// that nothing was written. Retry with buffered I/O, which reports a shortage from the write and a device
+	// failure from the sync.
 	if Lacking(osError(err)) {
 		return false, nil
 	}
@@ -75,7 +75,7 @@ func (f *osFile) AppendDirect(p []byte, off int64) (handled bool, err error) {
 	return true, osError(err)
 }
 
-// reserve returns a page-aligned buffer of n bytes, rounded up to whole pages. The buffer keeps its previous
+// alignedBuffer returns a page-aligned buffer of n bytes, rounded up to whole pages. The buffer keeps its previous
 // contents.
 func (d *directWriter) alignedBuffer(n int) []byte {
 	n = (n + directPage - 1) / directPage * directPage

@@ -361,7 +361,7 @@ func (m *Mem) findDirLocked(op, name string) (*inode, error) {
 	return n, err
 }
 
-// parentLocked returns the directory that contains name, and the last element of name.
+// findParentDirLocked returns the directory that contains name, and the last element of name.
 func (m *Mem) findParentDirLocked(op, name string) (*inode, string, error) {
 	dir, base := path.Split(cleanPath(name))
 	if base == "" {
@@ -371,7 +371,7 @@ func (m *Mem) findParentDirLocked(op, name string) (*inode, string, error) {
 	return n, base, err
 }
 
-// clean returns the canonical form of name, without a leading slash. The root is the empty string.
+// cleanPath returns the canonical form of name, without a leading slash. The root is the empty string.
 func cleanPath(name string) string { return path.Clean("/" + name)[1:] }
 
 func splitPath(name string) []string {

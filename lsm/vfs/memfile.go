@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// A memFile is an open file in a Mem. All handles to the same file share one node.
+// A memFile is an open file in a Mem. All handles to the same file share one inode.
 type memFile struct {
 	fs       *Mem
 	node     *inode
@@ -131,7 +131,7 @@ func (f *memFile) checkAccessLocked(op string, off, n int64, write bool) error {
 	return nil
 }
 
-// editLocked changes the content of a file and notes the change as pending.
+// applyEditLocked changes the content of a file and notes the change as pending.
 func (m *Mem) applyEditLocked(n *inode, e fileEdit) {
 	before := n.cached.blocks
 	e.ordinal = n.ordinal

@@ -2,10 +2,10 @@ package vfs
 
 import "slices"
 
-// A node is an in-memory file or directory, like an inode.
+// An inode is an in-memory file or directory.
 type inode struct {
-	// originalName is the name under which the node was created. Together with a change's ordinal, it seeds the
-	// choice of whether the change survives a crash.
+	// originalName is the name under which the inode was created. It seeds the pseudo-random choice of which
+	// changes survive a crash.
 	originalName string
 	ordinal      uint64 // number of changes so far
 	links        int    // number of directory entries that refer to the node
@@ -25,7 +25,7 @@ type inode struct {
 
 func (n *inode) isDir() bool { return n.entries != nil }
 
-// An edit is a change of a file that is not durable yet.
+// A fileEdit is a change of a file that is not durable yet.
 type fileEdit struct {
 	kind    editKind
 	off     int64  // file offset, or the new size for editResize
@@ -68,7 +68,7 @@ func (n *inode) applyDirOp(changes ...entryChange) *dirOp {
 	return op
 }
 
-// commit makes the directory's operations with sequence numbers below seq durable. As in a journal, committing an
+// markOpsDurable makes the directory's operations with sequence numbers below seq durable. As in a journal, committing an
 // operation also commits all earlier operations in its directory.
 func (n *inode) markOpsDurable(seq uint64) {
 	if !n.isDir() || seq <= n.synced {

@@ -69,8 +69,8 @@ func openHandle(name string, flag int) (handle windows.Handle, err error) {
 	if flag&os.O_CREATE != 0 {
 		disposition = windows.OPEN_ALWAYS // CREATE_ALWAYS would refuse a hidden file.
 	}
-	// Retrying does not help if the file is read-only or belongs to another user. A file whose deletion is pending
-	// can be told apart, because reading its attributes fails too.
+	// "Access denied" is worth retrying only if the file is about to be deleted, not if it is read-only or belongs
+	// to another user. In the first case, reading its attributes fails too.
 	isBusy := func(err error) bool {
 		if errors.Is(err, windows.ERROR_ACCESS_DENIED) {
 			_, err = windows.GetFileAttributes(wide)
@@ -114,7 +114,7 @@ func renameWriteThrough(oldname, newname string) error {
 	})
 }
 
-// replacesOtherKind reports whether a rename would replace a file with a directory, which only Windows allows, or a
+// mixesFileAndDirectory reports whether a rename would replace a file with a directory, which only Windows allows, or a
 // directory with a file.
 func mixesFileAndDirectory(oldname, newname string) bool {
 	target, err := os.Lstat(newname)
@@ -128,7 +128,7 @@ func mixesFileAndDirectory(oldname, newname string) bool {
 // longNameLength is the length at which Windows may start rejecting names without the \\?\ prefix.
 const longNameLength = 248
 
-// wideName converts name to UTF-16 for Windows system calls, adding the long-path prefix if necessary.
+// toUTF16Path converts name to UTF-16 for Windows system calls, adding the long-path prefix if necessary.
 func toUTF16Path(name string) (*uint16, error) {
 	full, err := windows.FullPath(name)
 	switch {

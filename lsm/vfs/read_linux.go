@@ -17,7 +17,8 @@ import (
 // the OS reads ahead.
 const maxSmallReadBytes = 12 << 10
 
-// missedReads limits yielding after a page cache miss, so that a read does not wait behind CPU-bound goroutines.
+// missedReads yields the processor after a page cache miss. It suspends yielding while that is slow, so that reads
+// do not wait behind CPU-bound goroutines.
 var missedReads run.Courtesy
 
 // A cachedRead holds the state of one non-blocking read from the page cache. Instances are pooled together with

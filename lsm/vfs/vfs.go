@@ -103,8 +103,8 @@ func makeDir(fsys FS, dir string) error {
 	}
 	_, missing := fsys.Stat(dir)
 	if errors.Is(missing, fs.ErrNotExist) {
-		// An existing parent's entry may be in a directory that this process cannot read. Someone else created the
-		// parent in that case, so ignore permission errors.
+		// Ignore permission errors from syncing the ancestors. If this process cannot read their directory, someone
+		// else created them.
 		if err := makeDir(fsys, parent); err != nil && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}

@@ -41,7 +41,7 @@ type fileHistory struct {
 	synced bool
 }
 
-// An Extent is the byte range [From, To) of a file. The zero value is empty.
+// A ByteRange is the byte range [From, To) of a file. The zero value is empty.
 type Extent struct{ From, To int64 }
 
 // Len returns the number of bytes in e.

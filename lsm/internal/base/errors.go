@@ -43,7 +43,7 @@ func formatErrorValue(v any) string {
 	return fmt.Sprint(v)
 }
 
-// incompatible wraps ErrIncompatible with the file name and the unsupported feature.
+// incompatibleError wraps ErrIncompatible with the file name and the unsupported feature.
 func incompatibleError(file, format string, args ...any) error {
 	return fmt.Errorf("%w: %s has %s", ErrIncompatible, file, fmt.Sprintf(format, args...))
 }

@@ -144,7 +144,7 @@ func Checksum(file uint64, off int64, content []byte) uint32 {
 	return Extend(^sum, content)
 }
 
-// extend64 updates the inverted CRC state sum with the little-endian bytes of v.
+// extendCRCWithUint64 updates the inverted CRC state sum with the little-endian bytes of v.
 func extendCRCWithUint64(sum uint32, v uint64) uint32 {
 	for range 8 {
 		sum = castagnoli[byte(sum)^byte(v)] ^ sum>>8

@@ -18,7 +18,7 @@ import (
 type Kind uint8
 
 const (
-	// Value is a last-writer-wins value with a single dot.
+	// Value is a last-writer-wins value. It has a single dot (write ID).
 	Value Kind = 1
 	// Tombstone is a last-writer-wins delete.
 	Tombstone Kind = 2
@@ -42,8 +42,9 @@ type Record struct {
 	// Exact requests that Newer be set only if the key really has a newer version, with no false positives. It is
 	// not stored.
 	Exact bool
-	// Owed marks a record that must be stored before Options.Horizon can advance. A volume that is too full for
-	// other values still accepts a limited amount of such records. The flag is not stored.
+	// Owed marks a record that must be stored before tombstones can be purged, because Options.Horizon waits for
+	// it. A volume that is too full for other values still accepts a limited amount of such records. The flag is
+	// not stored.
 	Owed bool
 	// Deadline is when the value expires, in Unix milliseconds; 0 is never.
 	Deadline int64

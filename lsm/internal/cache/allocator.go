@@ -11,8 +11,8 @@ import (
 // minHugePageCacheBytes is the smallest cache size that allocates its memory in huge pages.
 const minHugePageCacheBytes = 32 * offheap.HugeBytes
 
-// A segmentAllocator provides segment memory for all shards. If each shard had its own huge pages, a few hundred
-// records would make 128 MiB resident.
+// A segmentAllocator provides segment memory for all shards. It is shared because a separate huge page for each of
+// 64 shards would take 128 MiB, even in a nearly empty cache.
 type segmentAllocator struct {
 	size        int           // bytes per segment
 	pool        *offheap.Pool // optional source of idle memory, tried before allocating
@@ -21,22 +21,22 @@ type segmentAllocator struct {
 	mu struct {
 		sync.Mutex     // acquired after a shard's lock
 		limit      int // maximum number of segments in all shards
-		parts      int // total number of parts in all chunks
+		parts      int // total number of segments in all chunks
 		free       []segmentMemory
 	}
 }
 
-// A chunk is one off-heap allocation, divided into segment-sized parts.
+// A memoryChunk is one off-heap allocation, divided into segment-sized parts.
 type memoryChunk struct {
 	memory []byte // nil once freed
-	taken  int    // number of parts in use
+	taken  int    // number of segments in use
 }
 
-// A part is the piece of a chunk that backs one segment.
+// A segmentMemory is the piece of a chunk that backs one segment.
 type segmentMemory struct {
 	b         []byte
 	chunk     *memoryChunk
-	discarded bool // set if the part is free and its pages were returned to the OS
+	discarded bool // set if the memory is free and its pages were returned to the OS
 }
 
 // take returns uninitialized memory for one segment.
@@ -70,8 +70,8 @@ func (s *segmentAllocator) refill() {
 	}
 }
 
-// nextChunkPartsLocked returns the number of parts that the next chunk should have. At the limit, the result is
-// zero or negative.
+// segmentsInNextChunkLocked returns how many segments the next allocation should hold. The result is zero or
+// negative if the cache is at its capacity.
 func (s *segmentAllocator) segmentsInNextChunkLocked() int {
 	n := 1
 	if s.mu.limit >= minHugePageCacheBytes/s.size {
@@ -80,7 +80,7 @@ func (s *segmentAllocator) segmentsInNextChunkLocked() int {
 	return min(n, s.mu.limit-s.mu.parts)
 }
 
-// growLocked adds a chunk of n parts. It releases s.mu while it allocates.
+// growLocked allocates a chunk of memory for n segments. It releases s.mu while it allocates.
 func (s *segmentAllocator) growLocked(n int) {
 	s.mu.parts += n
 	s.mu.Unlock()

@@ -18,7 +18,8 @@ type Cache struct {
 	capacity     atomic.Int64
 	// fillBlockers counts the BlockFills calls that have no matching UnblockFills yet.
 	fillBlockers atomic.Int32
-	// changes is incremented by both BlockFills and UnblockFills, which invalidates older tickets.
+	// changes counts the calls of BlockFills and UnblockFills. Fill rejects the result of a read during which the
+	// count changed.
 	changes   atomic.Uint32
 	allocator segmentAllocator
 }
@@ -103,8 +104,8 @@ func (c *Cache) Get(token uint64, key, dst []byte) (base.Record, bool) {
 	return c.GetWithKnownValue(token, key, dst, nil)
 }
 
-// GetWithKnownValue is like Get, but avoids a copy if the cached value equals known. The record's Value then
-// aliases known.
+// GetWithKnownValue is like Get, but avoids a copy if the cached value equals knownValue. The record's Value then
+// aliases knownValue.
 func (c *Cache) GetWithKnownValue(token uint64, key, dst, knownValue []byte) (base.Record, bool) {
 	if c == nil {
 		return base.Record{}, false
@@ -130,8 +131,8 @@ func (c *Cache) Update(r *base.Record) {
 	}
 	hash := base.Mix(r.Token)
 	s := c.shard(hash)
-	// Increment the generation before the lookup. A later Fill then sees the new generation, and the lookup finds
-	// the record of an earlier Fill.
+	// Increment the generation before looking for the record. A concurrent Fill then either sees the new generation
+	// and gives up, or has already added its record, which is updated below.
 	s.generation(hash).Add(1)
 	if !s.filled.Load() {
 		return
@@ -163,7 +164,8 @@ func (c *Cache) Fill(t FillTicket, r *base.Record) {
 	s := c.shard(hash)
 	s.mu.Lock()
 	if !s.filled.Load() {
-		// Set filled before checking the generation. Update accesses them in the opposite order.
+		// Set the flag before checking the generation. Update uses the opposite order, so either it sees the flag
+		// or this call sees its new generation.
 		s.filled.Store(true)
 	}
 	fresh := c.fillBlockers.Load() == 0 && c.changes.Load() == t.changes && s.generation(hash).Load() == t.generation

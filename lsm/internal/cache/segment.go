@@ -93,7 +93,7 @@ type segmentPool struct {
 	all       []segment
 	allocator *segmentAllocator
 	size      int   // bytes per segment
-	limit     int   // maximum value of held
+	limit     int   // maximum number of segments that may have memory
 	held      int   // number of segments that have memory
 	records   int   // total records in all segments
 	free      []int // segments that have memory but are in no queue

@@ -15,8 +15,9 @@ const (
 	// generations is the number of update counters per shard. Tokens share counters, so a write to one token can
 	// needlessly drop a concurrent fill for another.
 	generations = 512
-	// A shard's memory is divided in these proportions between the index, the ghost table and the segments. If
-	// records average less than segmentBytesPerWord, the index fills up first and some segments stay unused.
+	// For each index slot, a shard budgets this many bytes for the slot itself, the S3-FIFO ghost table, and record
+	// storage. If records average less than segmentBytesPerWord, the index fills up first and some storage stays
+	// unused.
 	wordBytes           = 8
 	ghostBytes          = 2
 	segmentBytesPerWord = 80
@@ -149,8 +150,8 @@ func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	}
 }
 
-// supersedes reports whether merging the causal record r with old yields r. That is the case for each update of a
-// counter or set, which is worth keeping cached because the next update reads it.
+// supersedes reports whether the causal record r already includes all of old, so that r can replace it in the
+// cache. This keeps counters and sets cached across their read-modify-write updates.
 func supersedes(r, old *base.Record) bool {
 	joined, err := vclock.JoinEncoded(r.Value, old.Value)
 	return err == nil && bytes.Equal(joined, r.Value)
@@ -202,7 +203,7 @@ func (s *shard) compactOldestSegmentLocked() {
 	s.mu.segments.put(number)
 }
 
-// eachLiveLocked calls visit for each record of a segment that is still in the index, passing its index slot as i.
+// forEachLiveRecordLocked calls visit for each record of a segment that is still in the index, passing its index slot as i.
 func (s *shard) forEachLiveRecordLocked(number int, visit func(i int, hash uint64, b []byte)) {
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {
@@ -266,7 +267,7 @@ func (s *shard) ghostSlot(hash uint64) *uint32 {
 
 func fingerprint(hash uint64) uint32 { return uint32(hash) | 1 }
 
-// forgetLocked removes the records of all keys with the token.
+// evictTokenLocked removes the records of all keys with the token.
 func (s *shard) evictTokenLocked(hash, token uint64) {
 	x := &s.mu.index
 	if x.used == 0 {
@@ -282,7 +283,7 @@ func (s *shard) evictTokenLocked(hash, token uint64) {
 	}
 }
 
-// forgetSpansLocked removes the records in spans whose tags are in [lo, hi], and possibly other records in spans.
+// evictSpansLocked removes the records in spans whose tags are in [lo, hi], and possibly other records in spans.
 // It scans from lo's home slot to the first empty slot at or after hi's home slot.
 func (s *shard) evictSpansLocked(spans base.Spans, lo, hi uint64) {
 	x := &s.mu.index
@@ -300,8 +301,8 @@ func (s *shard) evictSpansLocked(spans base.Spans, lo, hi uint64) {
 	}
 }
 
-// resizeLocked limits the shard to memory bytes of index and to limit segments, evicting records as needed.
-// Additional memory is allocated only as records arrive.
+// resizeLocked sets the shard's limits for its index and its segments, evicting records as needed. Additional
+// memory is allocated only as records arrive.
 func (s *shard) resizeLocked(indexBytes, maxSegments int) {
 	x := &s.mu.index
 	g := &s.mu.segments
@@ -360,5 +361,6 @@ func splitShardBudget(bytes, segmentBytes int) (indexBytes, maxSegments int) {
 	return indexBytes, maxSegments
 }
 
-// indexWordsIn returns the number of index slots that fit in memory bytes, together with their ghost table.
+// indexSlotsThatFit returns how many index slots, with their share of the ghost table, fit into the given number of
+// bytes.
 func indexSlotsThatFit(indexBytes int) int { return indexBytes / (wordBytes + ghostBytes) &^ 1 }

@@ -1,13 +1,13 @@
 // Package compaction chooses which runs of tables to compact. It implements lazy levelling within each slice (token
 // range), as a pure function of the runs' sizes.
 //
-//	level 0   [] [] []      flushed, one run each          \
-//	level 1   [==] [==]     merged from Width of level 0    > tiered
-//	level 2   [========]    merged from Width of level 1   /
+//	level 0   [] [] []      flushed, one run each                \
+//	level 1   [==] [==]     merged from RunsPerTier of level 0    > tiered
+//	level 2   [========]    merged from RunsPerTier of level 1   /
 //	Bottom    [===================================]          one run
 //
-// A run is a sequence of non-overlapping tables in one slice. Each byte is rewritten log_Width(bottom size / flush
-// size) times in the tiered levels. The bottom run is rewritten whenever the upper runs reach the fraction Share of
+// A run is a sequence of non-overlapping tables in one slice. Each byte is rewritten log_RunsPerTier(bottom size / flush
+// size) times in the tiered levels. The bottom run is rewritten whenever the upper runs reach the fraction MaxUpperRatio of
 // its size. Overwritten data is thus limited by the size of the upper runs.
 //
 // Merging records is commutative, so any runs of a slice may be compacted together, even while its other runs are
@@ -22,20 +22,20 @@ import (
 )
 
 const (
-	// Width is the number of runs of one level that are compacted into one run of the next level.
+	// RunsPerTier is the number of runs of one level that are compacted into one run of the next level.
 	Width = 6
-	// MaxWaitingRuns is how many runs a slice may have while its upper levels are left uncompacted because a bottom
-	// compaction is imminent.
+	// MaxWaitingRuns limits the runs that a slice may accumulate while it skips small compactions because a
+	// compaction into the bottom level is due soon.
 	MaxWaitingRuns = 3 * Width
 	// MaxLevel0Inputs limits the level 0 runs in one compaction, since each needs a read buffer. Only the recovery
 	// of a WAL that did not fit in memory creates that many.
 	MaxLevel0Inputs = 48
 	// FirstRuns is the number of runs at which a slice gets its first bottom run.
 	FirstRuns = 4
-	// Share is the size of a slice's upper runs, relative to its bottom run, at which they are compacted into it.
+	// MaxUpperRatio is the size of a slice's upper runs, relative to its bottom run, at which they are compacted into it.
 	// It assumes evenly filled slices (see pickBottomSlice).
 	Share = 0.8
-	// ColdShare replaces Share if bottom runs are written to the cold volume. It keeps about a tenth of all bytes
+	// ColdShare replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all bytes
 	// in upper runs.
 	ColdShare = 0.15
 	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a slice.
@@ -43,7 +43,8 @@ const (
 	// BusyShare is the largest share of garbage tolerated under write load.
 	BusyShare = 0.5
 
-	// IdleShare replaces Share while there are no writes, when compacting early slows nobody down.
+	// IdleUpperRatio is the ratio of upper to bottom bytes at which an idle tree compacts a slice. It is low
+	// because compacting early then slows nobody down.
 	IdleShare = 0.1
 
 	// Bottom is the lowest level. A slice has one bottom run, or two after an Import.
@@ -74,16 +75,16 @@ type PickOptions struct {
 	Resting bool
 	// NoBottoms excludes bottom compactions, which are long and must not hold up small ones.
 	NoBottoms bool
-	// Held, if not nil, reports whether a slice must be skipped.
+	// SkipSlice, if not nil, reports whether a slice must be skipped.
 	Held func(slice int) bool
-	// Slack is how many bytes may accumulate in a few upper runs, however small the bottom runs are. Without it, a
-	// small tree would be rewritten after every flush or two.
+	// SlackBytes is how many bytes may accumulate above the bottom level, however small that level is. Without it,
+	// a small tree would be rewritten after every flush or two.
 	Slack uint64
 	// Cold is set if bottom runs are written to the cold volume. The upper runs are then kept smaller.
 	Cold bool
 }
 
-// upperShare returns the ratio of upper runs to bottom run at which a slice is compacted.
+// maxUpperRatio returns the ratio of upper runs to bottom run at which a slice is compacted.
 func (c PickOptions) maxUpperRatio() float64 {
 	if c.Cold {
 		return ColdShare
@@ -91,7 +92,8 @@ func (c PickOptions) maxUpperRatio() float64 {
 	return Share
 }
 
-// limitScale returns the factor by which the Cold option shrinks the limits derived from Share.
+// coldScaleFactor returns the factor that scales the size limits of the upper levels. It is less than 1 if the
+// bottom level is on the cold volume, and 1 otherwise.
 func (c PickOptions) coldScaleFactor() float64 { return c.maxUpperRatio() / Share }
 
 // Pick returns the most urgent compaction, or false if none is due.
@@ -138,15 +140,15 @@ func Debt(slices [][]Run, c PickOptions) uint64 {
 	}
 }
 
-// These thresholds define the range over which Pressure rises from 0 to 1.
+// These thresholds define the range over which WritePressure rises from 0 to 1.
 const (
 	softRuns  = 0.4 // fraction of maxRuns at which pressure starts
 	softWaste = 0.7 // ratio of upper to bottom bytes at which pressure starts
 	hardWaste = 1.1
 )
 
-// Pressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1 (maximum). It
-// reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.Slack, are too large relative to the
+// WritePressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1 (maximum). It
+// reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are too large relative to the
 // bottom runs.
 func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
@@ -192,8 +194,8 @@ func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	return Job{}, false
 }
 
-// bottomJob returns a job that compacts slice s into the bottom level. It omits busy runs and those excluded by
-// keptApartFunc.
+// newBottomCompaction returns a job that compacts slice s into the bottom level. It omits busy runs, and recent
+// runs that must stay separate (see aboveGCHorizonPredicate).
 func newBottomCompaction(s int, runs []Run, c PickOptions) Job {
 	j := Job{Slice: s, Level: Bottom}
 	apart := aboveGCHorizonPredicate(runs, c)
@@ -205,8 +207,8 @@ func newBottomCompaction(s int, runs []Run, c PickOptions) Job {
 	return j
 }
 
-// ToleratedGarbageShare returns the share of a slice's bytes that may be garbage under write load. It allows for
-// each byte in the upper runs having overwritten a byte in the bottom run, which is the price of compacting rarely.
+// ToleratedGarbageShare returns the fraction of a slice's bytes that may be garbage under write load. It grows with
+// the size of the upper levels, since each byte there may have overwritten a byte in the bottom level.
 func ToleratedGarbageShare(totalBytes, bottomBytes uint64) float64 {
 	return min(PurgeShare+float64(totalBytes-bottomBytes)/float64(max(totalBytes, 1)), BusyShare)
 }
@@ -235,7 +237,8 @@ func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 type sliceSummary struct {
 	above, bottom uint64 // bytes in the eligible upper runs, and in the bottom run
 	runs          int    // number of eligible upper runs
-	busy          bool   // the bottom run is busy, or any run if there is no bottom
+	// busy is set if the bottom run is being compacted. In a slice without a bottom run, it is set if any run is.
+	busy bool
 }
 
 func summarizeSlice(runs []Run, c PickOptions) sliceSummary {
@@ -270,8 +273,8 @@ func (s sliceSummary) upperToBottomRatio() float64 {
 //
 // The total over all slices decides when to compact, and each slice's ratio of upper to bottom bytes decides which.
 // The slices thus take turns at equal intervals, and the tree's space overhead hardly varies. With n slices, the
-// ratios settle at Share/n, 2*Share/n, ..., Share, with a mean of Share*(n+1)/(2n). A slice that fills faster than
-// the others is compacted at a ratio of 1, once c.Slack is used up.
+// ratios settle at R/n, 2R/n, ..., R, with a mean of R*(n+1)/(2n), where R is MaxUpperRatio. A slice that fills faster than
+// the others is compacted at a ratio of 1, once c.SlackBytes is used up.
 func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
 	best := 0.0
@@ -302,7 +305,7 @@ func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (
 	return at, n > 0 && above >= c.maxUpperRatio()*(n+1)/(2*n)*below && best >= c.maxUpperRatio()/4
 }
 
-// isBottomDueSoon reports whether the slice's bottom compaction will be due before it grows by the size of the
+// isBottomCompactionDueSoon reports whether the slice's bottom compaction will be due before it grows by the size of the
 // chosen runs. Compacting those runs now would then be wasted work.
 func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	var above, now, bottom uint64
@@ -319,8 +322,8 @@ func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	return bottom > 0 && float64(above+now) >= c.maxUpperRatio()*float64(bottom)
 }
 
-// pickTier picks runs of one upper level to compact into the next level. It prefers the slice with the most runs,
-// and there the first level that has Width runs.
+// pickTieredCompaction picks runs of one upper level to compact into the next level. It prefers the slice with the most runs,
+// and there the first level that has RunsPerTier runs.
 func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
 	bestRunCount := 0
@@ -349,23 +352,23 @@ func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bo
 	return best, bestRunCount > 0
 }
 
-// Anti-entropy compares the records above the GC horizon, called unproven here, and can skip only tables that have
-// none. A compaction spreads a few such records over all of its output. If the horizon then stalls because a
-// replica is down, the next comparison must read all stored data instead of only recent writes. Runs with unproven
-// records are therefore compacted only with each other, until the horizon passes them or they grow large.
+// Anti-entropy compares only records newer than the tombstone GC horizon, and skips tables that have none.
+// Compacting new records with old data spreads them over all output tables. If the horizon then stalls because a
+// replica is down, anti-entropy must read all stored data instead of only recent writes. Runs with records above
+// the horizon are therefore compacted only with each other, until the horizon passes them or they grow large.
 
 const (
 	// Runs with records above the GC horizon are compacted separately until they reach UnprovenShare of the bottom
 	// run's size. The value is low enough that these extra runs do not cause write throttling.
 	UnprovenShare = 0.25
-	// A slice with at most fewRuns runs postpones a tiered compaction until Width runs are on the same side of the
-	// GC horizon.
+	// fewRuns is the number of runs up to which a slice can afford to postpone a tiered compaction. It then waits
+	// until it has enough runs that are all older, or all newer, than the tombstone GC horizon.
 	fewRuns = 2 * Width
 )
 
-// keptApartFunc returns a predicate for the upper runs that must be compacted separately because they have records
-// above the GC horizon. No run is kept apart in a Wasteful slice, since those runs may be needed to remove its
-// garbage.
+// aboveGCHorizonPredicate returns a predicate for the upper runs that must be compacted separately because they
+// have records newer than the tombstone GC horizon. It matches nothing if those runs are large, or if the slice has
+// much garbage, since removing the garbage may require all runs.
 func aboveGCHorizonPredicate(runs []Run, c PickOptions) func(Run) bool {
 	var aboveHorizon, bottom uint64
 	wasteful := false
@@ -384,8 +387,9 @@ func aboveGCHorizonPredicate(runs []Run, c PickOptions) func(Run) bool {
 	return func(r Run) bool { return r.Level != Bottom && r.Unproven > 0 }
 }
 
-// largerHorizonClass splits the chosen runs by keptApartFunc and returns the larger class. It returns nil if that
-// class has fewer than Width runs and the slice can afford to wait.
+// runsOnLargerSideOfGCHorizon splits the chosen runs into those with and without records newer than the tombstone
+// GC horizon, and returns the larger set. It returns nil if that set is too small for a tiered compaction and the
+// slice can afford to wait.
 func runsOnLargerSideOfGCHorizon(runs []Run, chosen []int, c PickOptions) []int {
 	apart := aboveGCHorizonPredicate(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
@@ -399,7 +403,7 @@ func runsOnLargerSideOfGCHorizon(runs []Run, chosen []int, c PickOptions) []int 
 }
 
 const (
-	// bottomBits is the bottom run's filter bits per key, as a fraction of the mean.
+	// bottomBits is the Bloom filter bits per key of the bottom level, as a fraction of the configured mean.
 	bottomBits = 0.87
 	// bitsPerHalving is the extra bits per key for each halving of a run's size. It halves the false positive rate
 	// as well.

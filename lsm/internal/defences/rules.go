@@ -42,7 +42,8 @@ const (
 
 // These rules ensure that reads see the latest write.
 const (
-	// EndPlain keeps a read going after it finds a causal record, because other tables may hold siblings.
+	// EndPlain lets a read stop early only at a last-writer-wins record. A causal record may have concurrent
+	// versions in older tables.
 	EndPlain = true
 	// EndStrict ends a read early only if the record found is strictly newer than all data not yet searched.
 	EndStrict = true
@@ -54,9 +55,11 @@ const (
 
 // These rules keep compactions from purging tombstones and expired values too early.
 const (
-	// PurgeHorizon purges only records at or below the horizon, up to which all replicas have every write.
+	// PurgeHorizon purges only records at or below the tombstone GC horizon, up to which all replicas have every
+	// write.
 	PurgeHorizon = true
-	// PurgeInOrder reads the horizon before checking whether other tables or memtables hold the key.
+	// PurgeInOrder reads the tombstone GC horizon before it checks other tables and memtables for the key. In the
+	// other order, an older write could arrive unnoticed between the two steps.
 	PurgeInOrder = true
 	// PurgeTables keeps a record while another table may hold an older version of its key.
 	PurgeTables = true

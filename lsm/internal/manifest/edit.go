@@ -80,7 +80,7 @@ func appendFileSpan(dst []byte, tag uint64, p Part) []byte {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(dst, p.Lo), p.Hi)
 }
 
-// append encodes s as an edit that recreates it from an empty state.
+// appendAsEdit encodes s as an edit that recreates it from an empty state.
 func (s *State) appendAsEdit(dst []byte) []byte {
 	e := Edit{Add: s.Tables, Damage: s.Damaged, NextFile: s.NextFile, LogFrom: s.LogFrom, LogEnd: s.LogEnd}
 	for _, id := range slices.Sorted(maps.Keys(s.Dropped)) {

@@ -27,7 +27,7 @@ const (
 // leaves unsynced.
 const SyncMarkerBytes = frameHeadBytes
 
-// A position identifies where the next frame of a manifest is appended.
+// A framePosition identifies where the next frame of a manifest is appended.
 type framePosition struct {
 	generation uint64
 	end        int64  // offset after the last valid frame and its sync marker

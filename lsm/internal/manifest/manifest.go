@@ -47,7 +47,7 @@ type Manifest struct {
 	at        framePosition // where the next frame goes
 	rewriteAt int64         // length beyond which the file is rewritten
 
-	// nameUnsynced is set while the file's directory entry may not be durable. The directory must be synced before
+	// dirEntryUnsynced is set while the file's directory entry may not be durable. The directory must be synced before
 	// the next edit.
 	dirEntryUnsynced bool
 
@@ -245,7 +245,9 @@ func (m *Manifest) RaiseVersion(version uint16) error {
 		}
 		m.builder.Raised = version
 		if err := m.rewrite(); err != nil {
-			m.builder.Raised = before // Either the old file is still in place or the error is permanent.
+			// Undo the change in memory. Either the old file is still in place, or the manifest has failed
+			// permanently.
+			m.builder.Raised = before
 			return err
 		}
 	}
@@ -271,7 +273,8 @@ func (m *Manifest) compact() {
 func (m *Manifest) rewrite() error {
 	b, at := appendSnapshot(nil, base.ManifestMagic, m.at.generation+1, m.builder.snapshot())
 	if m.builder.EndedBeforeFrom {
-		// EndedBeforeFrom is derived from the order of edits, so preserving it takes a separate edit.
+		// The EndedBeforeFrom flag is not stored. Readers derive it from an edit that sets LogEnd after LogFrom, so
+		// append such an edit.
 		b, at = appendFrameAndMarker(b, at, appendEdit(nil, nil, Edit{LogEnd: m.builder.LogEnd}))
 	}
 	tmp := path.Join(m.dir, base.ManifestTmpName)
@@ -364,7 +367,7 @@ func appendFrameAndMarker(dst []byte, at framePosition, payload []byte) ([]byte,
 	return append(b, marker...), at
 }
 
-// syncName makes the manifest's directory entry durable. If no file descriptor is available, no sync was attempted
+// syncDirEntry makes the manifest's directory entry durable. If no file descriptor is available, no sync was attempted
 // and the next edit retries. Other errors are permanent.
 func (m *Manifest) syncDirEntry() error {
 	err := m.fs.SyncDir(m.dir)

@@ -55,10 +55,11 @@ type State struct {
 	// LogFrom is the first WAL segment whose records may be missing from the tables, or 0 if there is no segment
 	// yet.
 	LogFrom uint64
-	// LogEnd is where the WAL ended at the last Close. It applies unless its segment is below LogFrom.
+	// LogEnd is where the WAL ended at the last Close. Recovery ignores it if its segment is older than LogFrom.
 	LogEnd base.LogEnd
-	// EndedBeforeFrom is set if LogEnd was already below the current LogFrom when it was recorded. It is not
-	// stored, but derived from the order of the edits.
+	// EndedBeforeFrom is set if Close recorded an end of the WAL that was already before its first segment,
+	// LogFrom. This indicates that the segment was always empty. The flag is not stored, but derived from the order
+	// of the edits.
 	EndedBeforeFrom bool
 	// Tables are ordered by slice, level, run (newest first) and first token.
 	Tables []Table
@@ -74,7 +75,7 @@ type Edit struct {
 	Add      []Table
 	Remove   []uint64    // file numbers
 	Heal     []Part      // ranges to remove from State.Damaged, if present
-	Damage   []Damage    // ranges to add to State.Damaged, applied after Heal
+	Damage   []Damage    // ranges to add to State.Damaged, applied after ClearDamage
 	Drop     []Part      // ranges to delete from tables that are live after the edit
 	NextFile uint64      // ignored if 0 or below the current value
 	LogFrom  uint64      // ignored if 0 or below the current value
@@ -90,7 +91,7 @@ func (s *State) ColdByFile() map[uint64]bool {
 	return cold
 }
 
-// A stateBuilder accumulates edits. It keeps the tables in live instead of State.Tables.
+// A stateBuilder computes a State by applying edits. It keeps the tables in a map until snapshot is called.
 type stateBuilder struct {
 	State
 	live    map[uint64]Table

@@ -15,7 +15,7 @@ const firstBlockBytes = 128 << 10
 // readers may be using any part of it.
 type arena struct {
 	pool  *offheap.Pool
-	bytes atomic.Int64 // total size of the blocks, plus addHeapBytes
+	bytes atomic.Int64 // total size of the blocks and of the memtable's Go heap memory
 
 	mu struct {
 		sync.Mutex

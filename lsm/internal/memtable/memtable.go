@@ -29,7 +29,7 @@ const initialIndexDivisor = 4
 type Options struct {
 	// Shards is the number of locks, a power of two up to MaxShards.
 	Shards int
-	// Bytes is the size at which Full returns true.
+	// Bytes is the size at which IsFull returns true.
 	Bytes int64
 	// Keys is the expected number of keys, such as the previous memtable's count, or 0 if it is unknown. It is used
 	// to presize the index.
@@ -106,8 +106,8 @@ func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
 	return m.recordAt(p), true
 }
 
-// Apply merges a copy of r into the memtable. If the memtable already held a higher dot for the key, Apply returns
-// that dot.
+// Apply merges a copy of r into the memtable. If the memtable already held a newer write for the key, Apply returns
+// that write's dot (its ID).
 func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	if !t.nonEmpty.Load() {
 		t.nonEmpty.Store(true)
@@ -169,7 +169,7 @@ func sameRecord(a, b *base.Record) bool {
 // Bytes returns the memtable's memory usage.
 func (t *Table) Bytes() int64 { return t.arena.bytes.Load() }
 
-// Full reports whether the memtable has reached Options.Bytes.
+// IsFull reports whether the memtable has reached Options.Bytes.
 func (t *Table) Full() bool { return t.arena.bytes.Load() >= t.o.Bytes }
 
 // Count returns the number of keys.

@@ -18,7 +18,7 @@ const (
 	// maxProbe limits the number of slots that a lookup examines. At a load factor of 60%, most lookups need at
 	// most four, and 32 consecutive slots are rarely all taken.
 	maxProbe = 32
-	// chainSlots is the number of slots per entry of index.chains.
+	// chainSlots is the number of hash slots for each of the linked lists that range scans use.
 	chainSlots = 16
 	// maxSlots is the largest index size for which a slotLink and a recordRef fit in one word. Such an index takes
 	// 512 MiB.
@@ -51,7 +51,7 @@ type index struct {
 	chains []slotLink
 }
 
-// chain returns the index in chains for token.
+// chainIndex returns the index of the linked list in x.chains that covers token.
 func (x *index) chainIndex(token uint64) int { return int(token >> 32 * uint64(len(x.chains)) >> 32) }
 
 type shard struct {
@@ -91,7 +91,7 @@ func newIndex(a *arena, slots int) *index {
 	b := a.alloc(slots * slotBytes)
 	clear(b)
 	x := &index{slots: unsafe.Slice((*slot)(unsafe.Pointer(unsafe.SliceData(b))), slots), over: newOverflowList()}
-	// The chains are on the Go heap, because their size would fragment the arena's blocks.
+	// Allocate the list heads on the Go heap, because their size would fragment the arena's blocks.
 	x.chains = make([]slotLink, slots/chainSlots)
 	a.addHeapBytes(4 * len(x.chains))
 	return x
@@ -125,7 +125,7 @@ func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	return nil, 0
 }
 
-// precopyLocked copies a plain record into the current slab's free space without reserving it, and reports whether
+// copyRecordEarlyLocked copies a plain record into the current slab's free space without reserving it, and reports whether
 // it did. Copying before the index lookup lets the CPU overlap the cache misses on the slab and the index.
 func (s *shard) copyRecordEarlyLocked(r *base.Record) bool {
 	if r.Kind == base.Causal || s.mu.slabFree < recordBytes(r) {
@@ -137,7 +137,7 @@ func (s *shard) copyRecordEarlyLocked(r *base.Record) bool {
 	return true
 }
 
-// writeLocked reserves slab space for r and copies r there, unless precopyLocked has just done so.
+// writeLocked reserves slab space for r and copies r there, unless copyRecordEarlyLocked has just done so.
 func (s *shard) writeLocked(r *base.Record, precopied bool) recordRef {
 	n := recordBytes(r)
 	all := *s.slabs.Load()

@@ -11,8 +11,8 @@ const (
 	radixBits = 8
 	// fewItems is the largest number of items sorted by insertion sort.
 	fewItems = 12
-	// manyItems is the length at which item lists are allocated from the pool and the sort calls View.pause after
-	// each pass.
+	// manyItems is the size from which a sort counts as large. Large sorts use pooled memory and may pause between
+	// passes.
 	manyItems = 256
 )
 

@@ -69,8 +69,8 @@ func (t *Table) buildSortCache() {
 
 // A Cursor iterates over a snapshot of a token range in (token, key) order.
 type Cursor struct {
-	// fresh holds the records sorted for this cursor. They override records with the same key in cached, which is
-	// part of the memtable's sort cache.
+	// fresh holds the records that were sorted for this cursor. They override records with the same key from the
+	// sort cache.
 	fresh                 *View
 	cached                View
 	nextFresh, nextCached int
@@ -142,7 +142,7 @@ func itemsInRange(items []sortItem, lo, hi uint64) []sortItem {
 	return items[first:]
 }
 
-// keepNewest removes duplicate keys from a sorted view. It keeps the item with the highest slab position, which was
+// removeOlderDuplicates removes duplicate keys from a sorted view. It keeps the item with the highest slab position, which was
 // written last.
 func (v *View) removeOlderDuplicates() {
 	newest := v.items[:0]

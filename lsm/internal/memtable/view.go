@@ -18,7 +18,7 @@ type View struct {
 	pause func() // pacing callback from ImmutableView, or nil
 }
 
-// An item holds a record's token and its location, encoded as shard<<58 | ref.
+// A sortItem holds a record's token and its location, encoded as shard<<58 | ref.
 type sortItem struct{ token, at uint64 }
 
 const shardShift = 58
@@ -26,7 +26,8 @@ const shardShift = 58
 // narrowItems is the initial capacity of a view over a narrow token range.
 const narrowItems = 64
 
-// wideTokens is the range width at which a view preallocates for its estimated number of records.
+// wideTokens is the width of a token range from which a view preallocates memory for its estimated number of
+// records.
 const wideTokens = 1 << 59
 
 // itemBytes is the size of an item.
@@ -97,8 +98,8 @@ func (v *View) collectLocked(shard int, lo, hi uint64) {
 	})
 }
 
-// collectNarrowLocked collects a token range that lies within one chain of each shard, such as a key group. It
-// walks all the chains in lockstep, so that their CPU cache misses overlap.
+// collectNarrowRangeLocked adds the records of a token range so narrow that each shard has them in one linked list,
+// as for a key group. It walks the lists of all shards in lockstep, so that their CPU cache misses overlap.
 func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 	type walk struct {
 		x     *index
@@ -182,7 +183,8 @@ func (v *View) Close() {
 	}
 }
 
-// linkCost is the number of slots that can be scanned sequentially in the time it takes to follow one link.
+// linkCost is the number of hash slots that can be scanned sequentially in the time of one step through a linked
+// list.
 const linkCost = 12
 
 func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) {
@@ -195,7 +197,7 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	chains := x.chains[x.chainIndex(lo) : x.chainIndex(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
 	if x.chainIndex(hi) == len(x.chains)-1 {
-		// The last chain also holds all system tokens.
+		// System keys have the highest tokens, so they are all in the last list.
 		links += int64(s.mu.systemKeys)
 	}
 	if links*linkCost < int64(len(slots)) {

@@ -79,5 +79,5 @@ var smallPageFaultTime = sync.OnceValue(func() time.Duration {
 // preferSmallPages keeps the kernel from merging b back into a huge page, which would make all of it resident.
 func preferSmallPages(b []byte) { _ = unix.Madvise(b, unix.MADV_NOHUGEPAGE) }
 
-// populate prefaults b. It has no effect before Linux 5.14.
+// prefault prefaults b. It has no effect before Linux 5.14.
 func prefault(b []byte) { _ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) }

@@ -22,7 +22,7 @@ type Pool struct {
 		sync.Mutex
 		idle    [maxClasses][][]byte // free lists; class c holds buffers of piece << c bytes
 		bytes   int                  // total size of the idle buffers
-		maxIdle int                  // limit on bytes
+		maxIdle int                  // limit on the total size of the idle buffers
 		used    int                  // total size of the buffers in use
 		// closed makes Put free buffers immediately. A reader may return its buffers after the tree is closed.
 		closed bool
@@ -32,8 +32,8 @@ type Pool struct {
 // maxClasses is the number of size classes. The largest pooled buffers have piece << 15 bytes.
 const maxClasses = 16
 
-// NewPool returns a pool that holds up to limit bytes. Its smallest size class is pieceBytes, clamped to between a
-// page and a huge page and rounded down to a power of two. Each further class doubles the size.
+// NewPool returns a pool that holds up to limit bytes. Its smallest size class is minBufferBytes, clamped to
+// between a page and a huge page and rounded down to a power of two. Each further class doubles the size.
 func NewPool(minBufferBytes, limit int64) *Pool {
 	piece := min(max(minBufferBytes, minPiece), HugeBytes)
 	p := &Pool{piece: 1 << (bits.Len64(uint64(piece)) - 1), limit: clampToInt(limit)}

@@ -83,9 +83,9 @@ func (p *compressor) compress(c Compression, content []byte) (stored []byte, kin
 	return stored, kind
 }
 
-// decompress reverses compress. The content aliases either stored or memory, and next is the buffer to pass to the
-// next call. No input makes it allocate more than maxBlockBytes. known is false for an unknown compression type,
-// and ok is false for malformed data.
+// decompress decompresses a block, using memory as the buffer if it is large enough. It returns the content, which
+// may alias the input, and the buffer for the next call. It never allocates more than maxBlockBytes. If the
+// compression type is unknown, known is false. If the data is malformed, ok is false.
 func decompress(stored []byte, kind byte, memory []byte) (content, next []byte, known, ok bool) {
 	var size int
 	var err error

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// An excerpt is a run of a table's blocks in their on-disk form, with the metadata that another node needs to read
-// them:
+// Consecutive blocks of a table can be exported in their on-disk form, with the metadata that another node needs to
+// read them. The encoding is:
 //
 //	file u64 | offset u64 | actors u32 | blocks u32 | actor u64[] | (first token u64 | size u32)[] | stored blocks
 //
@@ -19,12 +19,12 @@ const (
 	exportHeaderBytes = 24
 	exportEntryBytes  = 12
 
-	// minExcerptBlocks is the smallest number of blocks worth sending in on-disk form. The first and last blocks
+	// minExportedBlocks is the smallest number of blocks worth sending in on-disk form. The first and last blocks
 	// usually contain tokens outside the range and must be re-encoded anyway.
 	minExportedBlocks = 4
 )
 
-// ErrExcerpt is returned for a malformed or corrupt Excerpt.
+// ErrMalformedBlocks is returned if exported blocks are malformed or corrupt.
 var ErrExcerpt = errors.New("table: malformed blocks")
 
 // AppendExcerpt appends the on-disk blocks that cover the tokens in [lo, end]. The returned end is hi, or lower if
@@ -87,21 +87,22 @@ func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, 
 	return b[:len(b)+size], end, nil
 }
 
-// checksums returns the computed and the stored checksum of an on-disk block.
+// blockChecksums returns the computed and the stored checksum of an on-disk block.
 func blockChecksums(file, offset uint64, stored []byte) (want, found uint32) {
 	n := len(stored) - 4
 	return base.Checksum(file, int64(offset), stored[:n]), binary.LittleEndian.Uint32(stored[n:])
 }
 
-// An Excerpt is a run of on-disk blocks copied from another table by AppendExcerpt. It aliases the bytes it was
-// decoded from.
+// ExportedBlocks holds consecutive on-disk blocks that ExportBlocks copied from another table. It aliases the bytes
+// that it was decoded from.
 type Excerpt struct {
 	file, offset    uint64
 	actors          []uint64
 	entries, stored []byte
 }
 
-// CutExcerpt decodes the Excerpt at the start of b and returns the remaining bytes.
+// DecodeExportedBlocks decodes the output of one ExportBlocks call at the start of b, and returns the remaining
+// bytes.
 func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	if len(b) < exportHeaderBytes {
 		return nil, nil, ErrExcerpt
@@ -135,7 +136,7 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	return e, b[size:], nil
 }
 
-// A Block is a verified and decoded block of an Excerpt.
+// A Block is an exported table block that has been verified and decoded.
 type Block struct {
 	// Records is sorted by token and key. The caller may trim the slice at either end, but must not modify the
 	// records.
@@ -170,7 +171,7 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 	}
 }
 
-// decode decodes b.stored and reports whether it is a valid block that starts with the token first.
+// decode decodes b.stored and reports whether it is a valid block that starts with firstToken.
 func (b *Block) decode(firstToken uint64) bool {
 	n := len(b.stored) - 1
 	content, memory, _, ok := decompress(b.stored[:n], b.stored[n], b.memory)
@@ -204,8 +205,8 @@ func (w *Writer) TryAdoptActors(e *Excerpt) bool {
 	return w.adopted
 }
 
-// AddBlock adds the records of b, which must not be empty. If b is untrimmed and its actor numbering matches, the
-// block is copied without re-encoding.
+// AddBlock adds the records of b, which must not be empty. It copies the block without re-encoding if the caller
+// has removed no records and the actor dictionaries of both tables match.
 func (w *Writer) AddBlock(b *Block) error {
 	if !w.TryAdoptActors(b.source) || len(b.Records) < len(b.all) {
 		for i := range b.Records {

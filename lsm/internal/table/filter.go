@@ -20,11 +20,12 @@ const (
 	maxLocations    = 16
 )
 
-// WholeFilter is the number of equal shares into which a filter is divided. Any number of leading shares can be
-// kept in memory.
+// FilterParts is the number of equal parts into which a Bloom filter is divided. When memory is short, only the
+// leading parts are loaded.
 const WholeFilter = 16
 
-// residentWords returns the number of words that make up shares/WholeFilter of a filter.
+// filterWordsInMemory returns how many of a filter's 64-bit words are in memory when the given number of parts is
+// loaded.
 func filterWordsInMemory(words, parts int) int { return int(int64(words) * int64(parts) / WholeFilter) }
 
 // A Filter is a Bloom filter over tokens, built on the bits-and-blooms library. Tokens are already hashes, so bit
@@ -124,8 +125,9 @@ func appendFilter(dst []byte, f Filter) []byte {
 	return dst
 }
 
-// decodeFilter decodes the output of appendFilter, keeping shares/WholeFilter of its bits. known is false for an
-// unknown filter scheme, and ok is false for malformed input. The caller must free the filter.
+// decodeFilter decodes the output of appendFilter, keeping only the given number of leading parts (see
+// FilterParts). If the filter scheme is unknown, known is false. If the input is malformed, ok is false. The caller
+// must free the filter.
 func decodeFilter(b []byte, parts int) (f Filter, known, ok bool) {
 	if len(b) < filterHeadBytes {
 		return Filter{}, true, false

@@ -40,8 +40,8 @@ type Iter struct {
 	readWindow func(window []byte, off int64) error
 }
 
-// A blockEnd caches the last token of a block, which the index does not record. Without it, a scan of each empty
-// range after a large record would read that record again.
+// A blockEnd caches the last token of a large block. The index records only first tokens, so each scan that starts
+// in the gap after the block would otherwise read the block again.
 type blockEnd struct {
 	offset, token uint64
 }

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An Outline is the minimum that must be in memory to read a table: its section offsets and a top-level index over
+// A TopIndex is the minimum that must be in memory to read a table: its section offsets and a top-level index over
 // the pages of its block index. It holds no open file and is safe for concurrent use.
 type Outline struct {
 	name           string
@@ -26,8 +26,8 @@ type Outline struct {
 
 // Shared holds the settings and counters that all tables of a tree share.
 type Shared struct {
-	// Around reports whether the first Get in a region of a file should load the whole region into the page cache.
-	// If Around is nil, that never happens.
+	// AllowReadahead reports whether the first Get in a region of a file should load the whole region into the page
+	// cache. A nil function disables readahead.
 	Around func() bool
 	// Large is a semaphore that limits the number of Gets reading large blocks at once. Nil means no limit.
 	Large chan struct{}
@@ -84,8 +84,8 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 	return m, actors, foot, nil
 }
 
-// ReadFilter reads and verifies the whole filter, but keeps only shares/WholeFilter of it in memory. The caller
-// must free the result.
+// ReadFilter reads and verifies the whole Bloom filter, but keeps only the given number of leading parts in memory
+// (see FilterParts). The caller must free the result.
 func (o *Outline) ReadFilter(f vfs.File, parts int) (*Filter, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.filter, o.foot.index)
 	if err != nil {
@@ -124,7 +124,7 @@ func (o *Outline) malformedIndexError() error {
 // Meta returns the table's metadata.
 func (o *Outline) Meta() Meta { return o.meta }
 
-// outlineBytes is the approximate heap size of an Outline, excluding its slices.
+// topIndexBaseBytes is the approximate heap size of a TopIndex, excluding its slices.
 const topIndexBaseBytes = 512
 
 // Bytes returns the approximate memory usage of o.

@@ -6,9 +6,8 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// ShareUpTo estimates the share of the table's data, from 0 to 1, whose tokens are at most token.
-// It does no I/O. The result is accurate to one block if index is the table's index, and to one
-// page of the index if index is nil.
+// FractionUpTo estimates the fraction of the table's data at or below the given token. It does no I/O. The result
+// is accurate to one block if the table's full index is passed, and to one index page if that argument is nil.
 func (o *Outline) ShareUpTo(index *Index, token uint64) float64 {
 	if token >= o.meta.MaxToken {
 		return 1

@@ -58,9 +58,9 @@ type Scratch struct {
 	stored, content []byte
 	index           Index // most recently read index pages
 
-	// HoldLargeReadSlot makes Get keep its slot in the Shared.Large semaphore until ReleaseLargeReadSlot. It is for
-	// callers that copy the value afterwards. Otherwise many of them could be delayed at once, each holding a large
-	// buffer.
+	// HoldLargeReadSlot makes Get keep its slot in the semaphore for large reads until ReleaseLargeReadSlot is
+	// called. Set it if the value is copied after Get returns. Otherwise any number of goroutines could be
+	// preempted before the copy, each holding a large buffer.
 	HoldLargeReadSlot bool
 	heldSlot          chan struct{} // semaphore in which a slot is held, or nil
 }
@@ -138,7 +138,7 @@ func (r *Reader) Get(token uint64, key []byte, s *Scratch) (base.Record, bool, e
 	return rec, found, nil
 }
 
-// largeReadBytes is the on-disk block size at which a read must acquire the Shared.Large semaphore.
+// largeReadBytes is the on-disk block size from which a read must acquire the LargeReadSlots semaphore.
 const largeReadBytes = 64 << 10
 
 // loadBlock reads and decodes block i, using the buffers in s.

@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// verifyBytes is the read size for data that is only hashed and not decoded. pace is called before each read.
+// verifyBytes is the read size for the parts of a table that verification only hashes and does not decode.
 const verifyBytes = 256 << 10
 
 // A verifier reads a file from its beginning, and hashes it.

@@ -81,7 +81,7 @@ type Writer struct {
 	index      []byte // encoded index entries
 	actors     actorDictionary
 	lastSource *Excerpt // most recent argument of TryAdoptActors
-	adopted    bool     // cached result of TryAdoptActors for lastExcerpt
+	adopted    bool     // cached result of TryAdoptActors for lastSource
 	finished   bool
 }
 

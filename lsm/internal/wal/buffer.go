@@ -28,8 +28,8 @@ type Entry struct {
 	Applied bool
 }
 
-// A Group is the set of batches in one group commit, as returned by Take. The log goroutine owns it until the next
-// Take.
+// A Group is the set of batches in one group commit, as returned by TakeGroup. The log goroutine owns it until the next
+// TakeGroup.
 type Group struct {
 	// Bytes holds space for the group header, followed by the entries' encoded records. It is allocated off the Go
 	// heap.
@@ -72,13 +72,13 @@ func (g *Group) DropUnacknowledged() (dropped []Entry) {
 // A Parker is what a writer waits on while the buffer is full. It can be reused, but only by one writer at a time.
 type Parker struct{ wake chan struct{} } // capacity 1, never closed
 
-// NewParker returns a parker.
+// NewSpaceWaiter returns a waiter for use with Buffer.WaitNotFull.
 func NewParker() *Parker { return &Parker{wake: make(chan struct{}, 1)} }
 
 // A Buffer is a double buffer that collects batches for the log goroutine. If that goroutine is asleep, a writer
 // may lead the commit itself; see AppendAndTryLead.
 //
-// Wait, WaitForBatch, Take, LastTaken and EndLead are reserved for the log goroutine or the leading writer. The
+// Wait, WaitForBatch, TakeGroup, LastTaken and EndLead are reserved for the log goroutine or the leading writer. The
 // other methods are safe for concurrent use. Nothing blocks while holding the lock.
 type Buffer struct {
 	limit int
@@ -95,7 +95,7 @@ type Buffer struct {
 		asleep bool
 		// writerMayLead lets a writer commit the group instead of waking the log goroutine.
 		writerMayLead bool
-		// batching keeps the log goroutine asleep until urgent is set.
+		// batching lets writes accumulate: the log goroutine is not woken until the urgent flag is set.
 		batching bool
 		// urgent is set once a writer waits for the group, or the group is large enough to write.
 		urgent bool
@@ -175,7 +175,7 @@ func (b *Buffer) Append(e Entry) error {
 }
 
 // AppendAndTryLead is like Append, for a writer that will wait for its batch anyway. If it returns true, the log
-// goroutine stays asleep and the caller must do its job: call Take, commit the group, and call EndLead. This saves
+// goroutine stays asleep and the caller must do its job: call TakeGroup, commit the group, and call EndLead. This saves
 // two goroutine switches.
 func (b *Buffer) AppendAndTryLead(e Entry) (bool, error) { return b.append(e, true) }
 
@@ -217,7 +217,7 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	return leads, nil
 }
 
-// WaitNotFull blocks on p until the buffer is emptied or closed, or Unpark is called. Other writers may have filled
+// WaitNotFull blocks on p until the buffer is emptied or closed, or WakeSpaceWaiters is called. Other writers may have filled
 // it again by the time it returns.
 func (b *Buffer) WaitNotFull(p *Parker) {
 	b.mu.Lock()
@@ -258,7 +258,7 @@ func (b *Buffer) DropUnacknowledged() []Entry {
 	return b.mu.group.DropUnacknowledged()
 }
 
-// Unpark wakes all writers that are blocked in WaitNotFull.
+// WakeSpaceWaiters wakes all writers that are blocked in WaitNotFull.
 func (b *Buffer) Unpark() {
 	b.mu.Lock()
 	parked := b.mu.parked
@@ -298,8 +298,8 @@ func (b *Buffer) Wait(writerMayLead bool) { b.wait(writerMayLead, false) }
 // batchTargetBytes is the amount of buffered data at which WaitForBatch stops waiting for more.
 const batchTargetBytes = 128 << 10
 
-// WaitForBatch is like Wait, but lets entries accumulate as long as they are all Applied, so no writer is waiting
-// for them. The caller must arrange a Signal to limit the delay.
+// WaitForBatch is like Wait, but lets entries accumulate while no writer is waiting for their commit. The caller
+// must arrange a call to Signal to limit the delay.
 func (b *Buffer) WaitForBatch() { b.wait(false, true) }
 
 func (b *Buffer) wait(writerMayLead, batching bool) {
@@ -338,7 +338,7 @@ func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 	return idle
 }
 
-// Take returns everything appended since the last Take and empties the buffer. It reuses the memory of the
+// TakeGroup returns everything appended since the last TakeGroup and empties the buffer. It reuses the memory of the
 // previously returned group.
 func (b *Buffer) Take() Group {
 	b.reset(&b.spare)
@@ -352,10 +352,10 @@ func (b *Buffer) Take() Group {
 	return b.spare
 }
 
-// LastTaken returns the result of the most recent Take.
+// LastTaken returns the result of the most recent TakeGroup.
 func (b *Buffer) LastTaken() Group { return b.spare }
 
-// wakeParked wakes the parked writers. Each appears in the list only once, so the sends cannot block.
+// wakeWaiters wakes the parked writers. Each appears in the list only once, so the sends cannot block.
 func wakeWaiters(parked []*Parker) {
 	for _, p := range parked {
 		p.wake <- struct{}{}

@@ -1,7 +1,7 @@
 // Package wal implements the write-ahead log. Writers append to a buffer, and a single log goroutine writes the
 // buffer to a chain of segment files.
 //
-//	writers --Append--> Buffer --Take--> Writer: one write, one sync --> segment
+//	writers -Append-> Buffer -TakeGroup-> Writer: one write, one sync --> segment
 //	                    (two halves, swapped whole)      |
 //	                                                 completions
 //

@@ -39,7 +39,7 @@ type emptyFirstSegment struct {
 	damage error
 	// header holds the unverified bytes where the first group header should be.
 	header groupHeader
-	// torn is set if header contains the segment's salt.
+	// torn is set if the header contains the segment's salt, which shows that a group was partly written.
 	torn bool
 }
 
@@ -50,8 +50,9 @@ func (u *emptyFirstSegment) errorWithAdvice() error {
 		"nothing is lost: create the empty file %s, and start again", u.damage, u.name+base.EmptySuffix)
 }
 
-// checkEmptyFirstSegment returns damage if s, the log's first segment, shows signs of having had groups. Otherwise
-// it defers the decision to skipEmptyFirstSegment, or to finishWithEmptyLog if no segment has a group.
+// checkEmptyFirstSegment handles a first segment that has no valid commit group. It returns corruptErr if the
+// segment shows signs of having had groups. Otherwise replay continues, and decides later whether the segment may
+// be skipped.
 func (r *replayer) checkEmptyFirstSegment(s *segmentFile, corruptErr error) error {
 	closedWithGroups := r.closed.Segment == s.number
 	if s.size < s.length || closedWithGroups {
@@ -128,13 +129,13 @@ func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
 	if !r.extent.ClosedBeforeFrom && !r.extent.DeclaredEmpty {
 		return Recovered{Damaged: from}, u.errorWithAdvice()
 	}
-	// Continue from the sequence number that Close recorded. If a crash leaves the empty segment first, the next
-	// group then proves that nothing is missing.
+	// Continue from the sequence number that Close recorded. If the process crashes before the empty segment is
+	// released, the next recovery sees no gap in the numbers and knows that nothing was lost.
 	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, SkippedEmptyFirst: true}, nil
 }
 
-// followsReleasedSegment reports whether g was written directly after a group in a segment numbered below from.
-// That segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
+// followsReleasedSegment reports whether g was written directly after a group in an already flushed segment. That
+// segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
 func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g groupHeader) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {
@@ -160,11 +161,12 @@ func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g gr
 	return false, nil
 }
 
-// hasReleasedPredecessor reports whether the file contains the header of the group before g, written while the file
-// was a segment numbered below from.
+// containsPreviousGroup reports whether the file contains the header of the commit group before g, left over from a
+// segment older than firstLiveSegment.
 //
 // The checksum cannot be verified, because a recycled file's former number is unknown. A segment's first group does
-// not count: recovery may have rewritten it in the now empty segment, where it ended at the same offset.
+// not count. Recovery may have copied it to the same offset of the now empty segment, and g may follow that lost
+// copy.
 func (s *segmentFile) containsPreviousGroup(g groupHeader, firstLiveSegment uint64) (bool, error) {
 	head, err := s.bytes(0, headBytes)
 	if err != nil {

@@ -19,19 +19,19 @@ const Version = 1
 // contain it.
 const headBytes = base.HeaderBytes + 12
 
-// appendHeader appends the header of a segment that has at least length bytes.
+// appendFileHeader appends the header of a segment that has at least length bytes.
 func appendFileHeader(dst []byte, number uint64, length int64) []byte {
 	return base.AppendHeader(dst, base.LogMagic, base.Header{Version: Version, Number: number, Length: uint32(length / base.LengthUnit)})
 }
 
-// appendHead appends the start of a segment: the file header, the salt and the salt's checksum.
+// appendSegmentHead appends the start of a segment: the file header, the salt and the salt's checksum.
 func appendSegmentHead(dst []byte, number, salt uint64, length int64) []byte {
 	dst = appendFileHeader(dst, number, length)
 	dst = binary.LittleEndian.AppendUint64(dst, salt)
 	return binary.LittleEndian.AppendUint32(dst, base.Checksum(number, base.HeaderBytes, dst[len(dst)-8:]))
 }
 
-// decodeHead verifies the head of the given segment and returns its salt and the file's minimum length.
+// decodeSegmentHead verifies the head of the given segment and returns its salt and the file's minimum length.
 func decodeSegmentHead(b []byte, number uint64, name string) (salt uint64, length int64, err error) {
 	h, err := base.DecodeHeader(b, base.LogMagic, Version, name)
 	switch {
@@ -59,17 +59,16 @@ func decodeSegmentHead(b []byte, number uint64, name string) (salt uint64, lengt
 // records' bytes.
 const GroupHeaderBytes = 40
 
-// A group is the decoded header of one group commit.
+// A groupHeader is the decoded header of one group commit.
 type groupHeader struct {
 	length uint32
 	salt   uint64 // must match the segment's salt
 	// sequence numbers the groups of the whole log from 1, without gaps.
 	sequence uint64
-	// previous is the offset where the group before this one ends, in the same
-	// segment or, for the first group, in an earlier one.
+	// previous is the offset at which the preceding group ends. For a segment's first group, that offset is in an
+	// earlier segment.
 	previous uint64
-	// synced is the highest sequence known to be durable when this group was
-	// written: sequence-1 when every group is synced.
+	// synced is the sequence number of the last group that was known to be durable when this group was written.
 	synced uint64
 }
 
@@ -86,7 +85,7 @@ func (g *groupHeader) encodeHeader(b []byte, segment uint64, off int64) {
 	binary.LittleEndian.PutUint32(b, base.Checksum(segment, off, b[4:]))
 }
 
-// decodeGroup reads a header of GroupHeaderBytes; nothing is verified.
+// decodeGroupHeader reads a header of GroupHeaderBytes; nothing is verified.
 func decodeGroupHeader(b []byte) (g groupHeader, sum uint32) {
 	return groupHeader{
 		length:   binary.LittleEndian.Uint32(b[4:]),

@@ -33,8 +33,8 @@ func checkDurable(f vfs.File, number uint64, end int64, occasion string) {
 	}
 }
 
-// checkResumesAtDurableGroup asserts that the log resumes after a group that is known to be on disk. Later groups
-// may have been read from pages that a failed sync left in the page cache.
+// checkResumesAtDurableGroup asserts that new writes will follow a commit group that is known to be on disk. A
+// readable group is not enough, since after a failed sync it may exist only in the page cache.
 func (r *replayer) checkResumesAtDurableGroup(at Position) {
 	proven := max(r.maxSynced, r.closed.Sequence)
 	inSegment := at.Segment != 0 // Otherwise the log resumes at the start of the chain.

@@ -19,9 +19,9 @@ import (
 type Recovered struct {
 	// At is the end of the last group known to be durable. Writing resumes from there.
 	At Position
-	// Tail holds the groups after At, which may never have been synced.
+	// Tail holds the commit groups at the end of the log that may never have been synced.
 	Tail Tail
-	// Live are the numbers of the segments that hold groups.
+	// Live lists the numbers of the segments that contain commit groups.
 	Live []uint64
 	// Groups and Bytes count what was replayed.
 	Groups, Bytes uint64
@@ -33,17 +33,20 @@ type Recovered struct {
 	SkippedEmptyFirst bool
 }
 
-// An Extent holds what the manifest and the directory record about the start and end of the log.
+// ExpectedBounds describes where the log should start and end, according to the manifest and the directory.
 type Extent struct {
 	// From is the segment in which the log must begin, or 0 if the log may be absent.
 	From uint64
-	// Closed is where the log ended when it was closed. It applies unless it lies before From.
+	// Closed is the end of the log as recorded by the last clean shutdown. Replay must reach it, unless it lies
+	// before the first segment.
 	Closed base.LogEnd
 	// NewestTable is the highest file number of a table.
 	NewestTable uint64
-	// ClosedBeforeFrom is set if Closed was already before From when it was recorded.
+	// ClosedBeforeFrom is set if the last clean shutdown recorded an end that was already before the first segment.
+	// This indicates that the first segment was always empty.
 	ClosedBeforeFrom bool
-	// DeclaredEmpty is set if an operator has declared that segment From never held a group.
+	// DeclaredEmpty is set if an operator has created a marker file to confirm that the first segment never held
+	// data.
 	DeclaredEmpty bool
 }
 
@@ -129,7 +132,8 @@ type replayer struct {
 	last, delivered Position
 	// begun is set once a valid group has been found.
 	begun bool
-	// waiting holds the valid groups that are not yet known to be durable. The next segment may replace them.
+	// waiting holds the valid groups that are not yet known to be durable. They are discarded if an earlier
+	// recovery replaced them with the first group of the next segment.
 	waiting  []groupRange
 	rereader rereader
 	// truncationErr is set if the latest segment is shorter than its recorded length and may have lost groups. It
@@ -142,9 +146,9 @@ type replayer struct {
 	maxSynced uint64
 }
 
-// checkClosedEndReached returns a corruption error if replay is about to move past the segment in which the log was
-// closed without having reached the recorded end. next is the segment to be read next. Groups that an interrupted
-// Open wrote to later segments do not count towards that end.
+// checkRecordedEndReached returns a corruption error if the log stops short of the end that Close recorded. It does
+// nothing until next, the segment about to be read, is past the segment with that end. Groups that an interrupted
+// Open wrote to later segments do not count.
 func (r *replayer) checkRecordedEndReached(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
@@ -212,7 +216,7 @@ func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
 	return nil
 }
 
-// A chainEnd is where the valid groups of a segment end.
+// A validGroupsEnd is where the valid groups of a segment end.
 type validGroupsEnd struct {
 	off int64
 	// damage describes the invalid bytes at off. It is returned if a durable group turns out to be missing.
@@ -303,9 +307,9 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	return nil
 }
 
-// linkFirstGroup checks that g, the first group of a segment, continues the chain, and drops any waiting groups
-// that g replaces. A segment written by recovery starts with a copy of the previous segment's possibly unsynced
-// records.
+// checkSegmentContinuesLog checks that g, the first group of a segment, directly follows an earlier group. A
+// segment written by recovery starts with a copy of the previous segment's possibly unsynced records. The originals
+// are then removed from r.waiting.
 func (r *replayer) checkSegmentContinuesLog(g groupHeader, name string, off int64) error {
 	if !r.begun {
 		r.delivered = Position{Sequence: g.sequence - 1, End: int64(g.previous)}
@@ -348,9 +352,9 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	return at, nil
 }
 
-// addGroup queues the valid group g and delivers the groups that g records as durable. The others must wait. Their
-// sync may have failed, and an earlier recovery may have found them missing and continued without them, even though
-// they are readable now.
+// addGroup queues the valid group g, and passes the groups that g's header records as durable to the visitor. Later
+// groups stay queued. Their sync may have failed, so an earlier recovery may have missed them and continued the log
+// without them.
 func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
@@ -395,7 +399,7 @@ func (r *replayer) deliver(segment uint64, off int64, records []byte) error {
 // windowBytes is how much of a segment is read at once.
 const windowBytes = 1 << 20
 
-// A window is a sliding read buffer over a segment file.
+// A readWindow is a sliding read buffer over a segment file.
 type readWindow struct {
 	f     vfs.File
 	size  int64
@@ -423,7 +427,7 @@ func (w *readWindow) bytes(off, n int64) ([]byte, error) {
 	return w.buf[off-w.start:][:n], nil
 }
 
-// A header is a group header together with the state of its checksum verification.
+// A checksummedHeader is a group header together with the state of its checksum verification.
 type checksummedHeader struct {
 	groupHeader
 	want uint32 // stored checksum
@@ -483,11 +487,11 @@ func (w *readWindow) hasNonZeroBytes(off int64) (bool, error) {
 	return false, nil
 }
 
-// searchFactor limits the bytes that findProofOfSync checksums to this multiple of the segment size. Only values
-// that contain copies of the segment itself can reach the limit, which is then treated as corruption.
+// searchFactor limits the bytes that findProofOfSync checksums to this multiple of the segment size. Reaching the
+// limit is reported as corruption. It can only happen if stored values contain copies of the segment itself.
 const searchFactor = 16
 
-// findProofOfSync reports whether any valid group at or after off records the sequence number next as durable.
+// findProofOfSync reports whether any valid group at or after off records the given sequence number as durable.
 func (w *readWindow) findProofOfSync(segment, salt uint64, off int64, sequence uint64) (bool, error) {
 	const saltAt = 8 // offset of the salt in a group header
 	mark := binary.LittleEndian.AppendUint64(nil, salt)

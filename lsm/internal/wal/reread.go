@@ -21,12 +21,13 @@ type groupRange struct {
 	first, last   uint64 // sequence numbers, inclusive
 }
 
-// start returns the end of the group before s. It is valid only after a group has been consumed from s.
+// start returns the log position just before the first group of s. It is valid only after readNextGroup has
+// advanced s.
 func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }
 
-// A Tail refers to the groups at the end of the log that may never have been synced. The caller must write their
+// An UnsyncedTail refers to the groups at the end of the log that may never have been synced. The caller must write their
 // records again before making them visible, because after a failed sync they may exist only in the page cache.
 type Tail struct {
 	// Bytes is the size of the records.

@@ -40,8 +40,8 @@ type WriterOptions struct {
 	// Ahead enables zero-filling ahead of the write offset. It speeds up a log that syncs every group. See
 	// zerofill.go.
 	Ahead bool
-	// Segments limits recycling: released segments are kept only while the total number of segments is at most
-	// this. More may be in use.
+	// Segments limits how many segment files are kept for recycling. Released segments are deleted while the total,
+	// including those in use, exceeds it.
 	Segments int
 }
 
@@ -52,7 +52,7 @@ type Position struct {
 	End      int64  // offset at which the preceding group ends
 }
 
-// A Writer appends groups to the log. Prepare, Release, Segments and DropNext may be called from another goroutine.
+// A Writer appends groups to the log. PrepareNextSegment, ReleaseSegmentsBefore, SegmentCounts and RemovePreparedSegment may be called from another goroutine.
 // Other methods are reserved for the log goroutine unless they state otherwise.
 //
 // Invariant: nothing more is written after a Write error other than a resource shortage (vfs.Lacking), after any
@@ -76,7 +76,7 @@ type Writer struct {
 
 	// createSem is a semaphore of capacity 1 that serializes the creation of segments.
 	createSem chan struct{}
-	// next is the segment that Prepare created in advance, or nil. It is guarded by createSem.
+	// next is the segment that PrepareNextSegment created in advance, or nil. It is guarded by createSem.
 	next *segment
 	free struct {
 		sync.Mutex
@@ -85,7 +85,7 @@ type Writer struct {
 		ahead         int      // 1 if Writer.next is set, otherwise 0
 		capacity      int64    // target size of new segments
 		preallocLimit int64    // set by SetPreallocLimit
-		largest       int64    // size of the largest segment since the last Shrink
+		largest       int64    // size of the largest segment since the last ShrinkSegments
 
 		// filled records how much of each earlier segment this Writer has written, so that a recycled file is not
 		// zero-filled again.
@@ -95,8 +95,8 @@ type Writer struct {
 
 // A segment is a log file that is ready for use. Its head and name are durable, and it has no groups yet.
 //
-// Invariant: its number is greater than the current segment's. That is why only one is created at a time, and used
-// before the next is created.
+// Invariant: a new segment has a higher number than the current segment. To ensure that, each segment is used or
+// deleted before the next is created.
 type segment struct {
 	file     vfs.File
 	number   uint64
@@ -134,7 +134,7 @@ func (w *Writer) Unsynced() bool { return w.synced < w.at.Sequence }
 
 // Rotate syncs the current segment and starts a new one with the group b (see Write), which may have no records. On
 // success, the group and the new segment's name are durable. If Rotate fails with a resource shortage (vfs.Lacking)
-// and Err is nil, the current segment remains usable. After Prepare, starting the segment costs one small write and
+// and Err is nil, the current segment remains usable. After PrepareNextSegment, starting the segment costs one small write and
 // a sync.
 //
 // Invariant: a segment in use begins with a valid group, so that recovery knows
@@ -229,7 +229,7 @@ func (w *Writer) switchTo(s *segment, at Position) {
 	w.synced = at.Sequence
 }
 
-// Prepare creates the next segment in advance, if there is none yet, so that Rotate does not have to. It may be
+// PrepareNextSegment creates the next segment in advance, if there is none yet, so that Rotate does not have to. It may be
 // called by any one goroutine at a time. After an error other than vfs.ErrNoSpace, the log must not be used.
 func (w *Writer) Prepare() error {
 	w.createSem <- struct{}{}
@@ -260,7 +260,7 @@ func (w *Writer) takeNextSegment(capacity int64, allocate bool) (*segment, error
 	return w.createSegment(capacity, allocate)
 }
 
-// setNext sets or clears the prepared segment. The caller must hold createSem.
+// setPreparedSegment sets or clears the prepared segment. The caller must hold createSem.
 func (w *Writer) setPreparedSegment(s *segment) {
 	w.next = s
 	w.free.Lock()
@@ -302,7 +302,7 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	return s, nil
 }
 
-// keepInPlace disables copy-on-write for f, so that its preallocated space stays writable when the volume is full.
+// tryDisableCopyOnWrite disables copy-on-write for f, so that its preallocated space stays writable when the volume is full.
 // It returns false if that is no longer possible because the file has data.
 func tryDisableCopyOnWrite(f vfs.File) (notTooLate bool) {
 	copied, ok := f.(interface{ KeepInPlace() bool })
@@ -343,8 +343,8 @@ func (w *Writer) name(number uint64) string { return path.Join(w.o.Dir, base.Log
 // recycle reuses a released file for s and renames it to name. It leaves s.file nil if there is no such file, or if
 // the file cannot be opened or renamed, as on Windows while another program has it open.
 //
-// Invariant: the new head is durable before the rename. So data after an invalid head never comes from an earlier
-// use of the file.
+// Invariant: the new segment head is durable before the rename. Otherwise a crash could leave an invalid head
+// followed by old data, which recovery would report as corruption.
 func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	w.free.Lock()
 	n := len(w.free.idle)
@@ -491,7 +491,7 @@ func (w *Writer) Sync() error {
 	return nil
 }
 
-// Release recycles or removes all segments below number. Their records must be in tables that the manifest durably
+// ReleaseSegmentsBefore recycles or removes all segments below number. Their records must be in tables that the manifest durably
 // lists. It may be called by any one goroutine at a time.
 func (w *Writer) Release(number uint64) {
 	var remove []uint64
@@ -521,7 +521,7 @@ func (w *Writer) Segments() (live, idle int) {
 	return len(w.free.live), len(w.free.idle) + w.free.ahead
 }
 
-// DropNext removes the segment that Prepare created, if any.
+// RemovePreparedSegment removes the segment that PrepareNextSegment created, if any.
 func (w *Writer) DropNext() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -579,7 +579,7 @@ func (w *Writer) RemoveIdleSegments() {
 	}
 }
 
-// Shrink removes all unused segments and resets the size of new segments to FirstCapacity. It may be called by any
+// ShrinkSegments removes all unused segments and resets the size of new segments to FirstCapacity. It may be called by any
 // goroutine.
 func (w *Writer) Shrink() error {
 	w.free.Lock()
@@ -598,7 +598,7 @@ func (w *Writer) SetPreallocLimit(n int64) {
 	w.free.preallocLimit = n
 }
 
-// LargestSegmentBytes returns the size of the largest segment created since the last Shrink. It may be called by
+// LargestSegmentBytes returns the size of the largest segment created since the last ShrinkSegments. It may be called by
 // any goroutine.
 func (w *Writer) LargestSegmentBytes() int64 {
 	w.free.Lock()
