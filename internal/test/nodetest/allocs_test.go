@@ -23,7 +23,7 @@ var backgroundWork = []string{
 	"internal/coord.(*Coordinator).runWatchdog",
 	"lsm.(*Tree).flushLoop",
 	"lsm.(*Tree).compactLoop",
-	"lsm.(*Tree).surveyLoop",
+	"lsm.(*Tree).samplingLoop",
 }
 
 // An allocCounter counts the allocations of all goroutines, except those that the heap profile attributes to
