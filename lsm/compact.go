@@ -327,7 +327,9 @@ func (t *Tree) beginCompactionLocked(
 // pickCompactionLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction does not
 // fit, it tries a smaller one. If none fits but flushes are stalled, it picks one anyway, since the output is often
 // much smaller than the input. A job without runs means that there is nothing to do.
-func (t *Tree) pickCompactionLocked(runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64) (compaction.Job, error) {
+func (t *Tree) pickCompactionLocked(
+	runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64,
+) (compaction.Job, error) {
 	c.Resting = t.activity.idle.Load()
 	c.Held = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(runsBySlice, c)

@@ -293,7 +293,7 @@ func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.Damage) {
 // maxQuarantined. The files are kept only for analysis, so errors are not returned.
 func (t *Tree) quarantineFile(name string) {
 	if err := t.o.FS.Rename(name, name+base.DamagedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.o.Logger.Warn("lsm: cannot rename a corrupt file to keep it for analysis", "file", name, "error", err)
+		t.o.Logger.Warn("lsm: cannot rename a damaged file to keep it for analysis", "file", name, "error", err)
 	}
 	aside := func(name string) bool { return path.Ext(name) == base.DamagedSuffix }
 	names, err := t.o.FS.List(path.Dir(name))
@@ -349,7 +349,7 @@ func (t *Tree) maintenanceLoop() {
 				retry.Reset(wait)
 			}
 			if err := t.quarantineCorruptTables(); err != nil {
-				t.o.Logger.Warn("lsm: cannot quarantine a corrupt table; will retry", "error", err)
+				t.o.Logger.Warn("lsm: cannot quarantine a damaged table; will retry", "error", err)
 				retry.Reset(retryAfter)
 			}
 			if err := t.maintainColdTier(); err != nil && !errors.Is(err, ErrClosed) {

@@ -79,7 +79,7 @@ func (t *Tree) logFullError() error {
 }
 
 // Refuses reports whether puts are currently refused, because the volume is full or the tree has failed.
-func (t *Tree) Refuses() bool {
+func (t *Tree) Refuses() (refusingPuts bool) {
 	return t.space.refusingPuts.Load() || t.logBlocked.Load() || t.failure() != nil
 }
 

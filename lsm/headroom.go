@@ -209,7 +209,8 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	t.limitWALToSpareSpace(logged, max(spare, 0))
 	was := t.space.refusingPuts.Swap(refusingPuts)
 	if was != refusingPuts {
-		t.o.Logger.Warn("lsm: free space crossed the threshold for accepting puts", "values are refused", refusingPuts, "free", free, "set aside", required)
+		t.o.Logger.Warn("lsm: the volume is nearly full, or has just recovered",
+			"values are refused", refusingPuts, "free", free, "set aside", required)
 		wake(t.space.samplingSignal)
 	}
 	return forCompaction, slack
@@ -398,7 +399,7 @@ func (t *Tree) tryChargeSpaceCredit(r *Record) bool {
 }
 
 // Full returns an ErrNoSpace while the volume is too full to accept puts, and nil otherwise.
-func (t *Tree) Full() error {
+func (t *Tree) Full() (noSpaceErr error) {
 	if !t.space.refusingPuts.Load() || t.failure() != nil {
 		return nil
 	}

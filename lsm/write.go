@@ -150,7 +150,7 @@ func (t *Tree) TryApply(batch []Record) (tried bool, err error) {
 }
 
 // Spare reports whether the buffer of the write-ahead log is less than half full.
-func (t *Tree) Spare() bool { return t.queue.IsUnderHalfFull() }
+func (t *Tree) Spare() (logBufferUnderHalfFull bool) { return t.queue.IsUnderHalfFull() }
 
 // apply validates, throttles and writes a batch. It waits for durability if the sync argument or the sync policy
 // requires it.

@@ -34,7 +34,7 @@ func (m *Mem) CrashTorn(seed uint64, tearPattern int) *Mem {
 func (m *Mem) CrashSynced() *Mem { return m.crash(m.seed, keepUnsynced, writeIntact) }
 
 // Strict returns the worst-case result of a power failure. Only synced data survives.
-func (m *Mem) Strict() *Mem { return m.crash(m.seed, dropUnsynced, writeIntact) }
+func (m *Mem) Strict() (syncedDataOnly *Mem) { return m.crash(m.seed, dropUnsynced, writeIntact) }
 
 type crashMode uint8
 

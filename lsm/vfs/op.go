@@ -70,7 +70,7 @@ func (k Kind) String() string {
 }
 
 // Changes reports whether an operation of this kind can affect the state of the disk after a power failure.
-func (k Kind) Changes() bool {
+func (k Kind) Changes() (modifiesDisk bool) {
 	switch k {
 	case OpCreate, OpRemove, OpRename, OpLink, OpMkdirAll, OpLock, OpWrite, OpTruncate, OpAllocate:
 		return true

@@ -131,7 +131,9 @@ var ErrExhausted = errors.New("vfs: no file descriptor or memory left")
 
 // Lacking reports whether err is ErrNoSpace or ErrExhausted, a resource shortage that may be temporary. A write,
 // open or create that fails this way may be retried. A failed sync is always final.
-func Lacking(err error) bool { return errors.Is(err, ErrNoSpace) || errors.Is(err, ErrExhausted) }
+func Lacking(err error) (isResourceShortage bool) {
+	return errors.Is(err, ErrNoSpace) || errors.Is(err, ErrExhausted)
+}
 
 // An exhaustedError is an ErrExhausted with its cause.
 type exhaustedError struct {
