@@ -13,8 +13,8 @@ import (
 // and in the memtable. logLoop writes it to disk later. An acknowledged write cannot be refused, so on a full
 // volume logLoop waits for space. Among writers, only ApplySync waits for the disk.
 
-// asyncBatchDelay is how long a busy asynchronous WAL collects records before writing them, to save system calls. The odd
-// nanoseconds avoid ties with other timers in simulations.
+// asyncBatchDelay is how long a busy asynchronous WAL collects records before writing them, to save system calls.
+// The odd nanoseconds avoid ties with other timers in simulations.
 const asyncBatchDelay = 2*time.Millisecond + 13*time.Nanosecond
 
 // applyAsync returns when the batch is in the buffer and visible. It waits only while the buffer is full.

@@ -182,8 +182,8 @@ func (t *Tree) installColdCopy(r *run, f, cold *tableFile) error {
 	return err
 }
 
-// listColdTables lists the tables in the cold directory. If the directory is needed but missing, it fails without marking
-// data as lost, since the volume may just not be mounted.
+// listColdTables lists the tables in the cold directory. If the directory is needed but missing, it fails without
+// marking data as lost, since the volume may just not be mounted.
 func (r *recovery) listColdTables() error {
 	t := r.t
 	state := t.manifest.State()

@@ -302,8 +302,8 @@ func (t *Tree) failGroup(cause error, attempted bool) error {
 
 func matchAllEntries(*wal.Entry) bool { return true }
 
-// publishDurableEntries is publishEntries for entries that must already be durable. Builds with invariants check that they
-// are.
+// publishDurableEntries is publishEntries for entries that must already be durable. Builds with invariants check
+// that they are.
 func (t *Tree) publishDurableEntries(g wal.Group, chosen func(*wal.Entry) bool) {
 	if invariants.Enabled {
 		t.checkDurable(g, chosen)

@@ -324,9 +324,9 @@ func (t *Tree) beginCompactionLocked(
 	return j, nil
 }
 
-// pickCompactionLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction does not
-// fit, it tries a smaller one. If none fits but flushes are stalled, it picks one anyway, since the output is often
-// much smaller than the input. A job without runs means that there is nothing to do.
+// pickCompactionLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction
+// does not fit, it tries a smaller one. If none fits but flushes are stalled, it picks one anyway, since the output
+// is often much smaller than the input. A job without runs means that there is nothing to do.
 func (t *Tree) pickCompactionLocked(
 	runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64,
 ) (compaction.Job, error) {
@@ -360,9 +360,9 @@ func (t *Tree) pickCompactionLocked(
 		errCompactionDeferred, availableBytes, j.Slice)
 }
 
-// mustDeferBottomCompactionLocked reports whether a new bottom compaction must wait for running ones. Normally one goroutine
-// is kept free for short compactions. A nearly full volume has headroom for only one bottom compaction: two would
-// each count on all of it and leave no space for the WAL.
+// mustDeferBottomCompactionLocked reports whether a new bottom compaction must wait for running ones. Normally one
+// goroutine is kept free for short compactions. A nearly full volume has headroom for only one bottom compaction:
+// two would each count on all of it and leave no space for the WAL.
 func (t *Tree) mustDeferBottomCompactionLocked(slice []compaction.Run, chosen []int) bool {
 	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
@@ -388,8 +388,8 @@ func reclaimsSpace(runsBySlice [][]compaction.Run, j compaction.Job) bool {
 	return j.Level == compaction.Bottom && runsBySlice[j.Slice][0].Wasteful
 }
 
-// compactionFitsOnDisk reports whether the estimated output of a compaction, or of its next chunk, fits into the available
-// bytes.
+// compactionFitsOnDisk reports whether the estimated output of a compaction, or of its next chunk, fits into the
+// available bytes.
 func (t *Tree) compactionFitsOnDisk(runsBySlice [][]compaction.Run, j compaction.Job, availableBytes int64) bool {
 	if reclaimsSpace(runsBySlice, j) {
 		availableBytes += t.space.fileBytes.Load()

@@ -189,8 +189,8 @@ func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob 
 	return t.bestTableToTrim(v, func(bytes, freedBytes int64) bool { return bytes-freedBytes <= availableBytes })
 }
 
-// bestTableToTrim returns the job that frees the most dropped bytes by rewriting a single table, or nil. It considers only
-// tables that the fits function accepts.
+// bestTableToTrim returns the job that frees the most dropped bytes by rewriting a single table, or nil. It
+// considers only tables that the fits function accepts.
 func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bool) (j *compactionJob) {
 	refusingPuts := t.space.refusingPuts.Load()
 	if len(v.dropped) == 0 || (!refusingPuts && !t.activity.idle.Load()) {

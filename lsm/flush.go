@@ -311,7 +311,7 @@ type pendingTable struct {
 	file   vfs.File
 	writer *table.Writer
 	manifest.Table
-	// firstUnpurged is the table's first record that may become purgeable when the GC horizon advances.
+	// firstUnpurged is the table's first record that may become purgeable when the tombstone GC horizon advances.
 	firstUnpurged     unpurgedRecord
 	hasCausalOrSystem bool
 	// table and err are the result of finish, and are valid once done is closed. The table takes ownership of the

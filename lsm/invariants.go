@@ -52,8 +52,8 @@ func (t *Tree) checkDurable(g wal.Group, chosen func(*wal.Entry) bool) {
 	}
 }
 
-// applyEditWithChecks applies a manifest edit. It checks that the edit's files are durable beforehand, and that the edit
-// is durable afterwards.
+// applyEditWithChecks applies a manifest edit. It checks that the edit's files are durable beforehand, and that the
+// edit is durable afterwards.
 func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	t.checkEditFilesDurable(e)
 	// After a failed sync, the manifest rejects all edits. Keep tracking the failed edit, which may still be on
@@ -82,7 +82,7 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 //
 //  1. A process begins segment 7, and the sync of its first group fails. The group stays in the system's cache.
 //  2. The next process reads that group, and begins a memtable with segment 7.
-//  3. A flush names segment 7 as the first. After a power cut it has no group, which is damage.
+//  3. A flush names segment 7 as the first. After a power cut it has no group, which counts as corruption.
 //
 // TestFailedFirstGroup reproduces this sequence.
 func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
@@ -97,7 +97,8 @@ func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 	}
 }
 
-// checkFileUnreferenced checks that the next Open cannot need a file which is about to be removed, renamed or overwritten.
+// checkFileUnreferenced checks that the next Open cannot need a file which is about to be removed, renamed or
+// overwritten.
 func (t *Tree) checkFileUnreferenced(name string) {
 	if t.manifest == nil {
 		return

@@ -241,8 +241,8 @@ func (t *Tree) canPurge(r *Record, inputs []*run, ignoreWAL bool) bool {
 	return defences.PurgeInOrder || t.isDeadBehindGCHorizon(r)
 }
 
-// awaitsGCHorizon reports whether r is still above the GC horizon and may become purgeable when the horizon passes
-// it.
+// awaitsGCHorizon reports whether r is still above the tombstone GC horizon and may become purgeable when the
+// horizon passes it.
 func (t *Tree) awaitsGCHorizon(r *Record) bool {
 	return (r.Kind != Value || r.Deadline != 0) && t.o.Horizon != nil && t.o.Horizon(r.Token).Less(r.Max)
 }
@@ -279,9 +279,9 @@ func (t *Tree) isDeadBehindGCHorizon(r *Record) bool {
 	return true
 }
 
-// isExpiredEverywhere reports whether a deadline lies before both the GC horizon h and the local clock. The horizon
-// shows that all replicas agree on the expiry. The clock is checked too, because the horizon can run ahead of real
-// time.
+// isExpiredEverywhere reports whether a deadline lies before both the tombstone GC horizon h and the local clock.
+// The horizon shows that all replicas agree on the expiry. The clock is checked too, because the horizon can run
+// ahead of real time.
 func (t *Tree) isExpiredEverywhere(deadline int64, h vclock.Dot) bool {
 	deadline = vclock.Expiry(deadline)
 	return deadline > 0 && uint64(deadline) < h.Stamp>>stampShift && deadline < t.o.Now().UnixMilli()
@@ -302,10 +302,10 @@ func (t *Tree) tableGCHorizon(f *manifest.Table) vclock.Dot {
 // stampShift is the right shift that converts a hybrid clock timestamp to Unix milliseconds.
 const stampShift = 16
 
-// An expired record hides older writes, so it must stay until the GC horizon has passed its deadline. Its value is
-// not needed, though. A compaction therefore strips the record: it drops the value and negates the deadline. A
-// negative deadline is in the past on every clock, so no reader mistakes the record for an empty value. When merged
-// with an unstripped copy of the same write, the stripped record loses.
+// An expired record hides older writes, so it must stay until the tombstone GC horizon has passed its deadline. Its
+// value is not needed, though. A compaction therefore strips the record: it drops the value and negates the
+// deadline. A negative deadline is in the past on every clock, so no reader mistakes the record for an empty value.
+// When merged with an unstripped copy of the same write, the stripped record loses.
 //
 // Causal records stay whole, because replicas compare them by their bytes.
 

@@ -224,8 +224,8 @@ func (t *Tree) noteFlushRate(n int64, took time.Duration) {
 	t.pacing.flushRate.Store(now)
 }
 
-// targetCompactionDuration returns the time over which the compaction backlog is spread. It is longer under SyncAlways, where
-// a compaction delays every step of a write.
+// targetCompactionDuration returns the time over which the compaction backlog is spread. It is longer under
+// SyncAlways, where a compaction delays every step of a write.
 func (t *Tree) targetCompactionDuration(projectedFill time.Duration) time.Duration {
 	over := t.memtableFillTime(projectedFill) * 3 / 4
 	if !t.o.Sync.async {
@@ -234,8 +234,8 @@ func (t *Tree) targetCompactionDuration(projectedFill time.Duration) time.Durati
 	return min(max(over, minPaceTime), maxPaceTime)
 }
 
-// memtableFillTime estimates how long a memtable takes to fill: the previous memtable's time or projectedFill, whichever is
-// longer.
+// memtableFillTime estimates how long a memtable takes to fill: the previous memtable's time or projectedFill,
+// whichever is longer.
 func (t *Tree) memtableFillTime(projectedFill time.Duration) time.Duration {
 	return max(time.Duration(t.pacing.lastFillTime.Load()), projectedFill)
 }
@@ -251,8 +251,8 @@ func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 	return next == nil || next.number > m.number+1 || float64(next.size()) > progress*flushDeadlineFraction*float64(t.o.MemtableBytes)
 }
 
-// targetFlushDuration returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs queue
-// behind the flush's disk writes.
+// targetFlushDuration returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs
+// queue behind the flush's disk writes.
 func (t *Tree) targetFlushDuration() time.Duration {
 	fill := t.memtableFillTime(t.projectedFillTime())
 	if t.o.Sync.async {

@@ -64,7 +64,7 @@ func (t *Tree) createReserve() error {
 	defer func() { <-r.lock }()
 	n := t.preferredReserveCapacity(t.largestMemtableSize())
 	if claimed := t.space.claimed.Load(); claimed > 0 && r.released.Load() && t.freeBytes()-claimed < reserveBytes(n) {
-		// The reserve would take the space of a running compaction, which may be about to free more.
+		// The flush reserve would take the space of a running compaction, which may be about to free more.
 		return ErrNoSpace
 	}
 	f, err := t.o.FS.Create(t.reserveName())
@@ -82,7 +82,7 @@ func (t *Tree) createReserve() error {
 	return nil
 }
 
-// reserveGrowthStep is the extra space added when the reserve has to grow on the write path.
+// reserveGrowthStep is the extra space added when the flush reserve has to grow on the write path.
 const reserveGrowthStep = 64 << 10
 
 // ensureReserveCovers grows the reserve, if it exists, to suffice for flushing a memtable of n bytes. It returns
@@ -91,8 +91,8 @@ func (t *Tree) ensureReserveCovers(n int64) error {
 	return t.extendReserve(n, max(t.minReserveCapacity(n), min(t.minReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
 }
 
-// extendReserve grows the reserve if it is too small for a memtable of n bytes. It tries the wanted size first, and
-// then the required minimum.
+// extendReserve grows the flush reserve if it is too small for a memtable of n bytes. It tries the wanted size
+// first, and then the required minimum.
 func (t *Tree) extendReserve(n, wanted int64) error {
 	r := &t.reserve
 	if c := r.covers.Load(); c == 0 || t.minReserveCapacity(n) <= c {
@@ -119,7 +119,7 @@ func (t *Tree) extendReserve(n, wanted int64) error {
 	return nil
 }
 
-// growReserveAhead grows the reserve in the background, before writers have to wait for it. It does nothing on a
+// growReserveAhead grows the flush reserve in the background, before writers have to wait for it. It does nothing on a
 // nearly full volume, where compactions need the space and a failed allocation may still take all of it.
 func (t *Tree) growReserveAhead() {
 	n := t.active.Load().size()
@@ -151,9 +151,9 @@ func (t *Tree) prepareSegment() error {
 	return t.log.Prepare()
 }
 
-// beginSegment rotates the WAL. While the reserve is released, the new segment is not preallocated, since it would
-// take most of the released space. beginSegment does not take the reserve's lock, so that commits never wait for
-// I/O on the reserve file.
+// beginSegment rotates the WAL. While the flush reserve is released, the new segment is not preallocated, since it
+// would take most of the released space. beginSegment does not take the reserve's lock, so that commits never wait
+// for I/O on the reserve file.
 func (t *Tree) beginSegment(group []byte) error {
 	if t.reserve.released.Load() {
 		return t.log.RotateWithoutPrealloc(group)
@@ -181,7 +181,7 @@ func (t *Tree) isReserveAwaitingRetry() bool {
 	return t.reserve.released.Load() && !t.flushBlocked.Load()
 }
 
-// releaseReserve deletes the reserve file to free its space, and reports whether there was one.
+// releaseReserve deletes the flush reserve file to free its space, and reports whether there was one.
 func (t *Tree) releaseReserve() bool {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
@@ -235,7 +235,7 @@ func (t *Tree) shrinkReserveForWAL(writeBytes int64) bool {
 	return r.file.Truncate(reserveBytes(covers)) == nil
 }
 
-// shrinkReserve shrinks the reserve to suit the current memtables.
+// shrinkReserve shrinks the flush reserve to suit the current memtables.
 func (t *Tree) shrinkReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
@@ -250,7 +250,7 @@ func (t *Tree) shrinkReserve() error {
 	return r.file.Truncate(reserveBytes(n))
 }
 
-// closeReserve shrinks the reserve to the size that the next Open needs. All background
+// closeReserve shrinks the flush reserve to the size that the next Open needs. All background
 // work has stopped.
 func (t *Tree) closeReserve() {
 	r := &t.reserve
@@ -263,7 +263,7 @@ func (t *Tree) closeReserve() {
 	r.file.Close()
 }
 
-// WAL segments, the reserve and the memtable grow with the volume of writes, even if little live data remains. An
+// WAL segments, the flush reserve and the memtable grow with the volume of writes, even if little live data remains. An
 // idle tree shrinks them again, so that its disk and memory usage follow the live data.
 
 const (
@@ -273,8 +273,8 @@ const (
 	idleLogDivisor = 16
 )
 
-// shrinkLogAndReserve flushes the memtable if the WAL is oversized, and resets new segments and the reserve to a
-// small size. samplingLoop calls it while the tree is idle.
+// shrinkLogAndReserve flushes the memtable if the WAL is oversized, and reduces the disk space that is
+// preallocated for new WAL segments and for flushes. samplingLoop calls it while the tree is idle.
 func (t *Tree) shrinkLogAndReserve() error {
 	if !t.isLogOversized() {
 		return nil

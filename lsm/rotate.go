@@ -222,8 +222,8 @@ func (t *Tree) newestImmutable() *memTable {
 	return v.mems[1]
 }
 
-// completeRotationRequests completes all pending rotation requests with err and with m, the memtable whose flush they must
-// wait for.
+// completeRotationRequests completes all pending rotation requests with err and with m, the memtable whose flush
+// they must wait for.
 func (t *Tree) completeRotationRequests(m *memTable, err error) {
 	t.mu.Lock()
 	rotations := t.mu.rotations

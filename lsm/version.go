@@ -103,8 +103,8 @@ type tableFile struct {
 	firstUnpurged unpurgedRecord
 }
 
-// An unpurgedRecord identifies a record that a compaction kept because the GC horizon had not passed it. The zero
-// value means no record.
+// An unpurgedRecord identifies a record that a compaction kept because the tombstone GC horizon had not passed it.
+// The zero value means no record.
 type unpurgedRecord struct {
 	token uint64
 	dot   vclock.Dot

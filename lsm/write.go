@@ -309,7 +309,8 @@ func (v *version) newerDotInImmutableMemtables(r *Record) (newer vclock.Dot) {
 	return newer
 }
 
-// maxNewerDotInDamagedRanges returns the highest dot above r.Max that a damaged range may have held for r's key, or zero.
+// maxNewerDotInDamagedRanges returns the highest dot above r.Max that a damaged range may have held for r's key, or
+// zero.
 func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
 		d := &v.damaged[i]

@@ -21,7 +21,8 @@ type faultyFS struct {
 	n    atomic.Uint64
 }
 
-// callHook numbers op and passes it to the hook. It wraps system errors in the same way as OS.
+// callHook gives op a sequence number and passes it to the hook. It wraps system errors in the same way as the real
+// file system.
 func (f *faultyFS) callHook(op Op) error {
 	op.N = f.n.Add(1) - 1
 	return osError(f.hook(op))

@@ -68,8 +68,8 @@ func (n *inode) applyDirOp(changes ...entryChange) *dirOp {
 	return op
 }
 
-// markOpsDurable makes the directory's operations with sequence numbers below seq durable. As in a journal, committing an
-// operation also commits all earlier operations in its directory.
+// markOpsDurable makes the directory's operations with sequence numbers below seq durable. As in a journal,
+// committing an operation also commits all earlier operations in its directory.
 func (n *inode) markOpsDurable(seq uint64) {
 	if !n.isDir() || seq <= n.synced {
 		return

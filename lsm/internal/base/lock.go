@@ -2,13 +2,13 @@ package base
 
 import "sync"
 
-// spins is the number of attempts that SpinThenLock makes before blocking. They take about as long as a writer holds the
-// lock.
+// spins is the number of attempts that SpinThenLock makes before blocking. They take about as long as a writer
+// holds the lock.
 const spins = 1000
 
-// SpinThenLock locks mu, spinning first. Use it for mutexes that are held only while a record is copied. A sync.Mutex does
-// not spin while other goroutines are runnable, so a contending writer would queue behind all of them, for a
-// thousand times longer than the lock is held.
+// SpinThenLock locks mu, spinning first. Use it for mutexes that are held only while a record is copied. A
+// sync.Mutex does not spin while other goroutines are runnable, so a contending writer would queue behind all of
+// them, for a thousand times longer than the lock is held.
 func Lock(mu *sync.Mutex) {
 	for range spins {
 		if mu.TryLock() {

@@ -57,8 +57,8 @@ func (s *segmentAllocator) take() segmentMemory {
 	return p
 }
 
-// refill allocates the next chunk once the last free chunk is in use. The caller must not hold a shard lock:
-// faulting in a huge page can take milliseconds, and readers would pile up on that shard.
+// refill allocates another chunk of memory in advance if few free segments remain. The caller must not hold a shard
+// lock: faulting in a huge page can take milliseconds, and readers would pile up on that shard.
 func (s *segmentAllocator) refill() {
 	if !s.needsRefill.Load() || !s.needsRefill.Swap(false) {
 		return

@@ -203,7 +203,8 @@ func (s *shard) compactOldestSegmentLocked() {
 	s.mu.segments.put(number)
 }
 
-// forEachLiveRecordLocked calls visit for each record of a segment that is still in the index, passing its index slot as i.
+// forEachLiveRecordLocked calls visit for each record of a segment that is still in the index, passing its index
+// slot as i.
 func (s *shard) forEachLiveRecordLocked(number int, visit func(i int, hash uint64, b []byte)) {
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {

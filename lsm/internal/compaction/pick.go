@@ -6,9 +6,9 @@
 //	level 2   [========]    merged from RunsPerTier of level 1   /
 //	Bottom    [===================================]          one run
 //
-// A run is a sequence of non-overlapping tables in one slice. Each byte is rewritten log_RunsPerTier(bottom size / flush
-// size) times in the tiered levels. The bottom run is rewritten whenever the upper runs reach the fraction MaxUpperRatio of
-// its size. Overwritten data is thus limited by the size of the upper runs.
+// A run is a sequence of non-overlapping tables in one slice. Each byte is rewritten log_RunsPerTier(bottom size /
+// flush size) times in the tiered levels. The bottom run is rewritten whenever the upper runs reach the fraction
+// MaxUpperRatio of its size. Overwritten data is thus limited by the size of the upper runs.
 //
 // Merging records is commutative, so any runs of a slice may be compacted together, even while its other runs are
 // being compacted.
@@ -32,11 +32,11 @@ const (
 	MaxLevel0Inputs = 48
 	// FirstRuns is the number of runs at which a slice gets its first bottom run.
 	FirstRuns = 4
-	// MaxUpperRatio is the size of a slice's upper runs, relative to its bottom run, at which they are compacted into it.
-	// It assumes evenly filled slices (see pickBottomSlice).
+	// MaxUpperRatio is the size of a slice's upper runs, relative to its bottom run, at which they are compacted
+	// into it. It assumes evenly filled slices (see pickBottomSlice).
 	Share = 0.8
-	// ColdShare replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all bytes
-	// in upper runs.
+	// ColdShare replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all
+	// bytes in upper runs.
 	ColdShare = 0.15
 	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a slice.
 	PurgeShare = 0.25
@@ -147,9 +147,9 @@ const (
 	hardWaste = 1.1
 )
 
-// WritePressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1 (maximum). It
-// reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are too large relative to the
-// bottom runs.
+// WritePressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1
+// (maximum). It reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are too large
+// relative to the bottom runs.
 func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
 	runCount := 0
@@ -273,8 +273,8 @@ func (s sliceSummary) upperToBottomRatio() float64 {
 //
 // The total over all slices decides when to compact, and each slice's ratio of upper to bottom bytes decides which.
 // The slices thus take turns at equal intervals, and the tree's space overhead hardly varies. With n slices, the
-// ratios settle at R/n, 2R/n, ..., R, with a mean of R*(n+1)/(2n), where R is MaxUpperRatio. A slice that fills faster than
-// the others is compacted at a ratio of 1, once c.SlackBytes is used up.
+// ratios settle at R/n, 2R/n, ..., R, with a mean of R*(n+1)/(2n), where R is MaxUpperRatio. A slice that fills
+// faster than the others is compacted at a ratio of 1, once c.SlackBytes is used up.
 func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
 	best := 0.0
@@ -305,8 +305,8 @@ func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (
 	return at, n > 0 && above >= c.maxUpperRatio()*(n+1)/(2*n)*below && best >= c.maxUpperRatio()/4
 }
 
-// isBottomCompactionDueSoon reports whether the slice's bottom compaction will be due before it grows by the size of the
-// chosen runs. Compacting those runs now would then be wasted work.
+// isBottomCompactionDueSoon reports whether the slice's bottom compaction will be due before it grows by the size
+// of the chosen runs. Compacting those runs now would then be wasted work.
 func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	var above, now, bottom uint64
 	for _, r := range runs {
@@ -322,8 +322,8 @@ func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	return bottom > 0 && float64(above+now) >= c.maxUpperRatio()*float64(bottom)
 }
 
-// pickTieredCompaction picks runs of one upper level to compact into the next level. It prefers the slice with the most runs,
-// and there the first level that has RunsPerTier runs.
+// pickTieredCompaction picks runs of one upper level to compact into the next level. It prefers the slice with the
+// most runs, and there the first level that has RunsPerTier runs.
 func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
 	bestRunCount := 0
@@ -358,8 +358,8 @@ func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bo
 // the horizon are therefore compacted only with each other, until the horizon passes them or they grow large.
 
 const (
-	// Runs with records above the GC horizon are compacted separately until they reach UnprovenShare of the bottom
-	// run's size. The value is low enough that these extra runs do not cause write throttling.
+	// Runs with records above the tombstone GC horizon are compacted separately until they reach UnprovenShare of
+	// the bottom run's size. The value is low enough that these extra runs do not cause write throttling.
 	UnprovenShare = 0.25
 	// fewRuns is the number of runs up to which a slice can afford to postpone a tiered compaction. It then waits
 	// until it has enough runs that are all older, or all newer, than the tombstone GC horizon.

@@ -125,8 +125,8 @@ func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	return nil, 0
 }
 
-// copyRecordEarlyLocked copies a plain record into the current slab's free space without reserving it, and reports whether
-// it did. Copying before the index lookup lets the CPU overlap the cache misses on the slab and the index.
+// copyRecordEarlyLocked copies a plain record into the current slab's free space without reserving it, and reports
+// whether it did. Copying before the index lookup lets the CPU overlap the cache misses on the slab and the index.
 func (s *shard) copyRecordEarlyLocked(r *base.Record) bool {
 	if r.Kind == base.Causal || s.mu.slabFree < recordBytes(r) {
 		return false

@@ -142,8 +142,8 @@ func itemsInRange(items []sortItem, lo, hi uint64) []sortItem {
 	return items[first:]
 }
 
-// removeOlderDuplicates removes duplicate keys from a sorted view. It keeps the item with the highest slab position, which was
-// written last.
+// removeOlderDuplicates removes duplicate keys from a sorted view. It keeps the item with the highest slab
+// position, which was written last.
 func (v *View) removeOlderDuplicates() {
 	newest := v.items[:0]
 	for _, it := range v.items {

@@ -47,8 +47,9 @@ func Populate(b []byte) {
 	}
 }
 
-// Alloc returns n zeroed bytes with a usable capacity of at least AllocationSize(n). It uses the Go heap for small sizes, and
-// when the OS refuses a mapping because of a resource limit. n must not be negative. Alloc(0) returns nil.
+// Alloc returns n zeroed bytes with a usable capacity of at least AllocationSize(n). It uses the Go heap for small
+// sizes, and when the OS refuses a mapping because of a resource limit. n must not be negative. Alloc(0) returns
+// nil.
 func Alloc(n int) []byte { return allocTracked(n, false) }
 
 // AllocationSize returns the number of bytes that Alloc(n) actually uses.

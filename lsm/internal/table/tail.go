@@ -2,8 +2,8 @@ package table
 
 import "example.com/kvstore/lsm/vfs"
 
-// tailReadBytes is how much of the end of a table is read at once. That is its footer and properties, and for a table of
-// up to a few thousand records also its index and filter.
+// tailReadBytes is how much of the end of a table is read at once. That is its footer and properties, and for a
+// table of up to a few thousand records also its index and filter.
 const tailReadBytes = 16 << 10
 
 // A tailCachedFile is a file whose last bytes are cached in memory.

@@ -217,8 +217,8 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	return leads, nil
 }
 
-// WaitNotFull blocks on p until the buffer is emptied or closed, or WakeSpaceWaiters is called. Other writers may have filled
-// it again by the time it returns.
+// WaitNotFull blocks on p until the buffer is emptied or closed, or WakeSpaceWaiters is called. Other writers may
+// have filled it again by the time it returns.
 func (b *Buffer) WaitNotFull(p *Parker) {
 	b.mu.Lock()
 	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.softLimit {

@@ -27,8 +27,9 @@ func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }
 
-// An UnsyncedTail refers to the groups at the end of the log that may never have been synced. The caller must write their
-// records again before making them visible, because after a failed sync they may exist only in the page cache.
+// An UnsyncedTail refers to the groups at the end of the log that may never have been synced. The caller must write
+// their records again before making them visible, because after a failed sync they may exist only in the page
+// cache.
 type Tail struct {
 	// Bytes is the size of the records.
 	Bytes int64

@@ -52,8 +52,9 @@ type Position struct {
 	End      int64  // offset at which the preceding group ends
 }
 
-// A Writer appends groups to the log. PrepareNextSegment, ReleaseSegmentsBefore, SegmentCounts and RemovePreparedSegment may be called from another goroutine.
-// Other methods are reserved for the log goroutine unless they state otherwise.
+// A Writer appends groups to the log. PrepareNextSegment, ReleaseSegmentsBefore, SegmentCounts and
+// RemovePreparedSegment may be called from another goroutine. Other methods are reserved for the log goroutine
+// unless they state otherwise.
 //
 // Invariant: nothing more is written after a Write error other than a resource shortage (vfs.Lacking), after any
 // Sync error, or after a Rotate error that could not be rolled back. The kernel may have dropped the dirty pages,
@@ -134,8 +135,8 @@ func (w *Writer) Unsynced() bool { return w.synced < w.at.Sequence }
 
 // Rotate syncs the current segment and starts a new one with the group b (see Write), which may have no records. On
 // success, the group and the new segment's name are durable. If Rotate fails with a resource shortage (vfs.Lacking)
-// and Err is nil, the current segment remains usable. After PrepareNextSegment, starting the segment costs one small write and
-// a sync.
+// and Err is nil, the current segment remains usable. After PrepareNextSegment, starting the segment costs one
+// small write and a sync.
 //
 // Invariant: a segment in use begins with a valid group, so that recovery knows
 // the sequence from there.
@@ -229,8 +230,8 @@ func (w *Writer) switchTo(s *segment, at Position) {
 	w.synced = at.Sequence
 }
 
-// PrepareNextSegment creates the next segment in advance, if there is none yet, so that Rotate does not have to. It may be
-// called by any one goroutine at a time. After an error other than vfs.ErrNoSpace, the log must not be used.
+// PrepareNextSegment creates the next segment in advance, if there is none yet, so that Rotate does not have to. It
+// may be called by any one goroutine at a time. After an error other than vfs.ErrNoSpace, the log must not be used.
 func (w *Writer) Prepare() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -302,8 +303,8 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 	return s, nil
 }
 
-// tryDisableCopyOnWrite disables copy-on-write for f, so that its preallocated space stays writable when the volume is full.
-// It returns false if that is no longer possible because the file has data.
+// tryDisableCopyOnWrite disables copy-on-write for f, so that its preallocated space stays writable when the volume
+// is full. It returns false if that is no longer possible because the file has data.
 func tryDisableCopyOnWrite(f vfs.File) (notTooLate bool) {
 	copied, ok := f.(interface{ KeepInPlace() bool })
 	return !ok || copied.KeepInPlace()
@@ -491,8 +492,8 @@ func (w *Writer) Sync() error {
 	return nil
 }
 
-// ReleaseSegmentsBefore recycles or removes all segments below number. Their records must be in tables that the manifest durably
-// lists. It may be called by any one goroutine at a time.
+// ReleaseSegmentsBefore recycles or removes all segments below number. Their records must be in tables that the
+// manifest durably lists. It may be called by any one goroutine at a time.
 func (w *Writer) Release(number uint64) {
 	var remove []uint64
 	w.free.Lock()
@@ -579,8 +580,8 @@ func (w *Writer) RemoveIdleSegments() {
 	}
 }
 
-// ShrinkSegments removes all unused segments and resets the size of new segments to FirstCapacity. It may be called by any
-// goroutine.
+// ShrinkSegments removes all unused segments and resets the size of new segments to FirstCapacity. It may be called
+// by any goroutine.
 func (w *Writer) Shrink() error {
 	w.free.Lock()
 	w.free.capacity = 0
@@ -598,8 +599,8 @@ func (w *Writer) SetPreallocLimit(n int64) {
 	w.free.preallocLimit = n
 }
 
-// LargestSegmentBytes returns the size of the largest segment created since the last ShrinkSegments. It may be called by
-// any goroutine.
+// LargestSegmentBytes returns the size of the largest segment created since the last ShrinkSegments. It may be
+// called by any goroutine.
 func (w *Writer) LargestSegmentBytes() int64 {
 	w.free.Lock()
 	defer w.free.Unlock()

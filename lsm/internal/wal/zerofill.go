@@ -87,8 +87,8 @@ func (w *Writer) writeZeros(from, to int64) error {
 	return nil
 }
 
-// dropSyncedPagesFromCache runs after a sync. It drops newly zero-filled pages, and groups well before the write offset, from
-// the page cache.
+// dropSyncedPagesFromCache runs after a sync. It drops newly zero-filled pages, and groups well before the write
+// offset, from the page cache.
 func (w *Writer) dropSyncedPagesFromCache() {
 	if w.zeroed {
 		dropFromPageCache(w.file, w.off, 0)
@@ -100,8 +100,8 @@ func (w *Writer) dropSyncedPagesFromCache() {
 	}
 }
 
-// dropFromPageCache drops n synced bytes at off from the page cache, if f supports that. If n is 0, the range extends to the
-// end of the file.
+// dropFromPageCache drops n synced bytes at off from the page cache, if f supports that. If n is 0, the range
+// extends to the end of the file.
 func dropFromPageCache(f vfs.File, off, n int64) {
 	if cached, ok := f.(interface{ Uncache(off, n int64) }); ok {
 		cached.Uncache(off, n)
