@@ -24,13 +24,13 @@ import (
 
 // keyDetails describes where a key is stored and what each of its owners holds.
 type keyDetails struct {
-	Time   int64        `json:"time"`
-	Place  keyPlacement `json:"place"`
-	Copies []ownerCopy  `json:"copies"`
+	Time   int64            `json:"time"`
+	Place  keyPlacement     `json:"place"`
+	Copies []replicaDetails `json:"copies"`
 }
 
-// An ownerCopy describes one owner's replica of a key.
-type ownerCopy struct {
+// An replicaDetails describes one owner's replica of a key.
+type replicaDetails struct {
 	Node  string       `json:"node"`
 	State string       `json:"state"` // as in kvstore.ReplicaState
 	Error string       `json:"error,omitempty"`
@@ -127,7 +127,7 @@ func (h *handler) readKeyDetails(r *http.Request) (j keyDetails, err error) {
 	}
 	j.Time = run.Now().UnixMilli()
 	for _, s := range e.Replicas {
-		c := ownerCopy{
+		c := replicaDetails{
 			Node:        s.Node,
 			State:       s.State,
 			Item:        newItemPreview(s.Item, maxDetailValueBytes),

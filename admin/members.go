@@ -66,12 +66,12 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 }
 
 // isSlowOutlier reports whether d is much longer than the lower median of all. It sorts all in place.
-func isSlowOutlier(d time.Duration, all []time.Duration) bool {
-	if d < minSlowLatency || len(all) == 0 {
+func isSlowOutlier(d time.Duration, latencies []time.Duration) bool {
+	if d < minSlowLatency || len(latencies) == 0 {
 		return false
 	}
-	slices.Sort(all)
-	return d >= slowFactor*all[(len(all)-1)/2]
+	slices.Sort(latencies)
+	return d >= slowFactor*latencies[(len(latencies)-1)/2]
 }
 
 func (m *memberView) stateLabel() (string, severity) {

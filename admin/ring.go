@@ -26,8 +26,8 @@ type ringSegment struct {
 	Count  int     `json:"count"`
 }
 
-// drawingOrder returns the partitions sorted by their owners.
-func drawingOrder(r *ring.Ring) []int {
+// partitionsInDrawingOrder returns the partitions sorted by their owners.
+func partitionsInDrawingOrder(r *ring.Ring) []int {
 	order := make([]int, r.Partitions())
 	for p := range order {
 		order[p] = p
@@ -44,7 +44,7 @@ func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
 		for _, n := range r.Nodes() {
 			l.Members = append(l.Members, n.ID)
 		}
-		for _, p := range drawingOrder(r) {
+		for _, p := range partitionsInDrawingOrder(r) {
 			if len(l.Runs) == 0 || !slices.Equal(l.Runs[len(l.Runs)-1].Owners, r.Owners(p)) {
 				l.Runs = append(l.Runs, ringSegment{Owners: r.Owners(p)})
 			}
@@ -59,7 +59,7 @@ func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
 type keyPlacement struct {
 	Token     string   `json:"token"`
 	Partition int      `json:"partition"`
-	Position  int      `json:"position"` // index of the partition in drawingOrder
+	Position  int      `json:"position"` // index of the partition in partitionsInDrawingOrder
 	Owners    []string `json:"owners"`
 }
 

@@ -149,7 +149,7 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 }
 
 func (s *ndjsonStream) readItems(keys []string) ([]kvstore.Item, error) {
-	if s.storeAccountsForReads() {
+	if s.storeChargesReadMemory() {
 		return s.handler.kv.GetMany(&s.readClaim, keys, s.level)
 	}
 	s.readClaim.Hurry(false)
@@ -181,7 +181,7 @@ func (c *call) handleScan() error {
 	if c.isBudgetExhausted() {
 		return room.ErrFull
 	}
-	if !c.storeAccountsForReads() {
+	if !c.storeChargesReadMemory() {
 		if err := c.reserveMemory(assumedScanBytes); err != nil {
 			return err
 		}

@@ -81,9 +81,9 @@ func (c *call) releaseAllMemory() {
 	c.readClaim.Release()
 }
 
-// accountForRead ensures that n bytes read from the store are charged to the memory budget. A local node has
+// chargeReadBytes ensures that n bytes read from the store are charged to the memory budget. A local node has
 // already charged them while reading.
-func (c *call) accountForRead(n int) error {
+func (c *call) chargeReadBytes(n int) error {
 	if n > unmeteredBytes && (c.isBudgetExhausted() || !c.readClaim.Cover(n)) {
 		return room.ErrFull
 	}
@@ -95,9 +95,9 @@ func (c *call) isBudgetExhausted() bool {
 	return c.handler.buffered.Beside()-c.reservedBytes > c.handler.opts.MaxBufferedBytes
 }
 
-// storeAccountsForReads reports whether the store is a local node, which charges values to the memory budget before
+// storeChargesReadMemory reports whether the store is a local node, which charges values to the memory budget before
 // it reads them.
-func (c *call) storeAccountsForReads() bool {
+func (c *call) storeChargesReadMemory() bool {
 	_, node := bridge.Observed(c.handler.kv).(*kvstore.DB)
 	return node
 }
@@ -161,7 +161,7 @@ func (c *call) setWriteDeadline(t time.Time) {
 
 // send writes a complete response.
 func (c *call) send(status int, mediaType string, body []byte) error {
-	if err := c.accountForRead(len(body)); err != nil {
+	if err := c.chargeReadBytes(len(body)); err != nil {
 		return err
 	}
 	if c.sendHeader(status, mediaType, len(body)) {
@@ -191,7 +191,7 @@ func (c *call) sendItem(status int, it kvstore.Item) error {
 		_ = line.write(&b) // writing to a bytes.Buffer cannot fail
 		return c.send(status, web.JSON, b.Bytes())
 	}
-	if err := c.accountForRead(size); err != nil {
+	if err := c.chargeReadBytes(size); err != nil {
 		return err
 	}
 	var n countingWriter

@@ -14,9 +14,9 @@ import (
 
 // An entityTag is one member of If-Match or If-None-Match.
 type entityTag struct {
-	text      string // the tag without its expiryETagSuffix
-	whole     string
-	weak, any bool
+	text           string // the tag without its expiryETagSuffix
+	fullText       string
+	weak, wildcard bool
 }
 
 // parseETags parses the values of an If-Match or If-None-Match header. It also accepts unquoted tags, because
@@ -31,10 +31,10 @@ func parseETags(lines []string) (tags []entityTag) {
 			} else {
 				tag.text, rest, _ = strings.Cut(rest, ",")
 				tag.text = strings.TrimSpace(tag.text)
-				tag.any = tag.text == "*"
+				tag.wildcard = tag.text == "*"
 			}
-			tag.whole = tag.text
-			tag.text, _, _ = strings.Cut(tag.whole, expiryHashSeparator)
+			tag.fullText = tag.text
+			tag.text, _, _ = strings.Cut(tag.fullText, expiryHashSeparator)
 			tags = append(tags, tag)
 		}
 	}
@@ -54,7 +54,7 @@ func (t entityTag) version() (v kvstore.Version, ok bool) {
 func (t entityTag) matchesItem(it kvstore.Item) bool {
 	v, isVersion := t.version()
 	switch {
-	case t.any:
+	case t.wildcard:
 		return it.Found()
 	case !it.Found() && !it.Expires.IsZero():
 		return false
@@ -82,7 +82,7 @@ func (c *call) satisfiesIfNoneMatch(it kvstore.Item) bool {
 // clientHasCached reports whether the If-None-Match header of a read contains exactly this tag. An equal version is
 // not enough, because the client may have cached a sibling that has since expired.
 func (c *call) clientHasCached(tag string) bool {
-	return slices.ContainsFunc(parseETags(c.r.Header["If-None-Match"]), func(t entityTag) bool { return t.any || t.whole == tag })
+	return slices.ContainsFunc(parseETags(c.r.Header["If-None-Match"]), func(t entityTag) bool { return t.wildcard || t.fullText == tag })
 }
 
 // isConditional reports whether the request has an If-Match or If-None-Match header.
@@ -106,7 +106,7 @@ func (c *call) validatePreconditions(r *route) error {
 		return invalidf("a write with If-Match or If-None-Match replaces all values and needs a majority; leave replaces and sloppy out")
 	}
 	none := parseETags(h["If-None-Match"])
-	if (h["If-None-Match"] != nil && len(none) == 0) || slices.Contains(none, entityTag{text: "*", whole: "*"}) {
+	if (h["If-None-Match"] != nil && len(none) == 0) || slices.Contains(none, entityTag{text: "*", fullText: "*"}) {
 		return invalidf("this If-None-Match would let any write pass; to create a key send If-None-Match: * without quotes")
 	}
 	return nil
@@ -118,7 +118,7 @@ func (c *call) preconditionOption() kvstore.WriteOption {
 	match := parseETags(c.r.Header["If-Match"])
 	none := parseETags(c.r.Header["If-None-Match"])
 	switch {
-	case c.r.Header["If-Match"] == nil && len(none) == 1 && none[0].any:
+	case c.r.Header["If-Match"] == nil && len(none) == 1 && none[0].wildcard:
 		return kvstore.IfAbsent
 	case len(match) != 1 || match[0].weak || len(none) > 0:
 		return nil

@@ -126,7 +126,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)
-	if route == nil && h.opts.Next != nil && !cleansToRoute(r.URL) {
+	if route == nil && h.opts.Next != nil && !isRouteAfterCleaning(r.URL) {
 		if _, refusal := h.guard.Check(r); conn != nil && refusal == nil {
 			// Try to protect the connection from eviction, but serve the request either way.
 			h.conns.markInUse(conn)

@@ -52,7 +52,7 @@ func (p *params) expiryOption() (kvstore.ChangeOption, error) {
 	return nil, nil
 }
 
-func (c *call) readCounter(m kvstore.Mergeable) error {
+func (c *call) handleCounterGet(m kvstore.Mergeable) error {
 	n, err := m.Counter(c.key).Value(&c.readClaim, c.level)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ type counterChange struct {
 	ID  jsonBytes `json:"id"`
 }
 
-func (c *call) changeCounter(m kvstore.Mergeable) error {
+func (c *call) handleCounterAdd(m kvstore.Mergeable) error {
 	var change counterChange
 	if err := c.readJSON(&change, `{"add":1}`); err != nil {
 		return err
@@ -101,7 +101,7 @@ func (c *call) changeCounter(m kvstore.Mergeable) error {
 	return c.acknowledgeWrite(err)
 }
 
-func (c *call) readSet(m kvstore.Mergeable) error {
+func (c *call) handleSetGet(m kvstore.Mergeable) error {
 	elements, err := m.Set(c.key).Elements(&c.readClaim, c.level)
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ type setChange struct {
 	Remove boundedList[jsonBytes] `json:"remove"`
 }
 
-func (c *call) changeSet(m kvstore.Mergeable) error {
+func (c *call) handleSetUpdate(m kvstore.Mergeable) error {
 	var change setChange
 	if err := c.readJSON(&change, `{"add":["a"],"remove":["b"]}`); err != nil {
 		return err

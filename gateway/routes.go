@@ -19,46 +19,46 @@ import (
 // the rest of the request's path is the key.
 type route struct {
 	path    string
-	methods map[string]operation
+	methods map[string]methodHandler
 }
 
-type operation struct {
+type methodHandler struct {
 	class  access.Class
 	serve  func(*call) error
 	params []string // the allowed query parameters
 }
 
-// storeOperation returns an operation that calls the store, and so also accepts the "level" and "timeout"
+// storeMethodHandler returns an operation that calls the store, and so also accepts the "level" and "timeout"
 // parameters.
-func storeOperation(class access.Class, serve func(*call) error, params ...string) operation {
-	return operation{class, serve, append(params, "level", "timeout")}
+func storeMethodHandler(class access.Class, serve func(*call) error, params ...string) methodHandler {
+	return methodHandler{class, serve, append(params, "level", "timeout")}
 }
 
 var routes = []route{
-	{"/kv/", map[string]operation{
-		"GET":    storeOperation(access.Read, (*call).handleGet, "key", "group", "format"),
-		"HEAD":   storeOperation(access.Read, (*call).handleGet, "key", "group", "format"),
-		"PUT":    storeOperation(access.Write, (*call).handlePut, "key", "group", "ttl", "keep_ttl", "replaces", "sloppy"),
-		"DELETE": storeOperation(access.Write, (*call).handleDelete, "key", "group", "replaces", "sloppy"),
+	{"/kv/", map[string]methodHandler{
+		"GET":    storeMethodHandler(access.Read, (*call).handleGet, "key", "group", "format"),
+		"HEAD":   storeMethodHandler(access.Read, (*call).handleGet, "key", "group", "format"),
+		"PUT":    storeMethodHandler(access.Write, (*call).handlePut, "key", "group", "ttl", "keep_ttl", "replaces", "sloppy"),
+		"DELETE": storeMethodHandler(access.Write, (*call).handleDelete, "key", "group", "replaces", "sloppy"),
 	}},
-	{"/touch/", map[string]operation{"POST": {access.ReadWrite, (*call).handleTouch, []string{"key", "group", "ttl", "timeout"}}}},
-	{"/counters/", map[string]operation{
-		"GET":  storeOperation(access.Read, requireMergeable((*call).readCounter), "key", "group"),
-		"POST": storeOperation(access.Write, requireMergeable((*call).changeCounter), "key", "group", "ttl", "ttl_if_none", "get"),
+	{"/touch/", map[string]methodHandler{"POST": {access.ReadWrite, (*call).handleTouch, []string{"key", "group", "ttl", "timeout"}}}},
+	{"/counters/", map[string]methodHandler{
+		"GET":  storeMethodHandler(access.Read, requireMergeable((*call).handleCounterGet), "key", "group"),
+		"POST": storeMethodHandler(access.Write, requireMergeable((*call).handleCounterAdd), "key", "group", "ttl", "ttl_if_none", "get"),
 	}},
-	{"/sets/", map[string]operation{
-		"GET":  storeOperation(access.Read, requireMergeable((*call).readSet), "key", "group"),
-		"POST": storeOperation(access.Write, requireMergeable((*call).changeSet), "key", "group", "ttl", "ttl_if_none"),
+	{"/sets/", map[string]methodHandler{
+		"GET":  storeMethodHandler(access.Read, requireMergeable((*call).handleSetGet), "key", "group"),
+		"POST": storeMethodHandler(access.Write, requireMergeable((*call).handleSetUpdate), "key", "group", "ttl", "ttl_if_none"),
 	}},
-	{"/batch", map[string]operation{"POST": storeOperation(access.Write, (*call).handleBatchWrite, "group", "sloppy")}},
-	{"/batch/get", map[string]operation{"POST": storeOperation(access.Read, (*call).handleBatchGet, "group")}},
-	{"/scan", map[string]operation{
-		"GET": storeOperation(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit"),
+	{"/batch", map[string]methodHandler{"POST": storeMethodHandler(access.Write, (*call).handleBatchWrite, "group", "sloppy")}},
+	{"/batch/get", map[string]methodHandler{"POST": storeMethodHandler(access.Read, (*call).handleBatchGet, "group")}},
+	{"/scan", map[string]methodHandler{
+		"GET": storeMethodHandler(access.List, (*call).handleScan, "group", "prefix", "cursor", "cursor_group", "limit"),
 	}},
-	{"/watch", map[string]operation{
-		"GET": storeOperation(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat"),
+	{"/watch", map[string]methodHandler{
+		"GET": storeMethodHandler(access.Follow, (*call).handleWatch, "key", "group", "prefix", "cursor", "heartbeat"),
 	}},
-	{"/openapi.json", map[string]operation{"GET": {class: access.Status, serve: (*call).handleOpenAPI}}},
+	{"/openapi.json", map[string]methodHandler{"GET": {class: access.Status, serve: (*call).handleOpenAPI}}},
 }
 
 // findRoute returns the route and key for path, or a nil route. It does not clean the path, because that could
@@ -72,9 +72,9 @@ func findRoute(path string) (_ *route, key string) {
 	return nil, ""
 }
 
-// cleansToRoute reports whether an http.ServeMux would redirect u to a route, and so perhaps to
+// isRouteAfterCleaning reports whether an http.ServeMux would redirect u to a route, and so perhaps to
 // another key.
-func cleansToRoute(u *url.URL) bool {
+func isRouteAfterCleaning(u *url.URL) bool {
 	clean := path.Clean(u.EscapedPath())
 	if strings.HasSuffix(u.EscapedPath(), "/") {
 		clean += "/"

@@ -77,12 +77,12 @@ func Listen(addr string, kv kvstore.KV, o *Options) (*Server, error) {
 	return s, nil
 }
 
-func listen(addr string, o *Options, grants bool) (net.Listener, error) {
+func listen(addr string, o *Options, hasGrants bool) (net.Listener, error) {
 	at, err := net.ResolveTCPAddr("tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", kvstore.ErrListen, err)
 	}
-	if err := o.validateListenSecurity(at, grants); err != nil {
+	if err := o.validateListenSecurity(at, hasGrants); err != nil {
 		return nil, err
 	}
 	l, err := net.ListenTCP("tcp", at)
@@ -96,14 +96,14 @@ var errPublicClients = invalidf("TLS for HTTP would accept the client certificat
 
 // perConnTLSConfig returns a callback that selects the TLS configuration for each connection. A result of the
 // user's GetConfigForClient must follow the same rules as a static configuration.
-func perConnTLSConfig(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
+func perConnTLSConfig(userConfig *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {
-		if given.GetConfigForClient != nil {
-			if c, err = given.GetConfigForClient(hello); err != nil {
+		if userConfig.GetConfigForClient != nil {
+			if c, err = userConfig.GetConfigForClient(hello); err != nil {
 				return nil, err
 			}
 		}
-		c = cmp.Or(c, given).Clone()
+		c = cmp.Or(c, userConfig).Clone()
 		if web.TrustsPublicCAs(c) {
 			return nil, errPublicClients
 		}
@@ -112,12 +112,12 @@ func perConnTLSConfig(given *tls.Config) func(*tls.ClientHelloInfo) (*tls.Config
 	}
 }
 
-func (o *Options) validateListenSecurity(at *net.TCPAddr, grants bool) error {
+func (o *Options) validateListenSecurity(at *net.TCPAddr, hasGrants bool) error {
 	t := o.TLS
 	fixed := t != nil && t.GetConfigForClient == nil
 	verifies := t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
 	hasToken := o.Token != "" || o.SecondToken != ""
-	authenticates := grants || hasToken || verifies || o.RequireCertificate || o.Authenticated
+	authenticates := hasGrants || hasToken || verifies || o.RequireCertificate || o.Authenticated
 	switch {
 	case o.RequireCertificate && (t == nil || (fixed && t.ClientAuth < tls.VerifyClientCertIfGiven)):
 		return invalidf("RequireCertificate would let nobody in; set TLS, with ClientCAs and tls.VerifyClientCertIfGiven")

@@ -87,7 +87,7 @@ func (s *ndjsonStream) runUntilDisconnect(produce func(*ndjsonStream) error) err
 	stop := context.AfterFunc(s.r.Context(), func() {
 		defer close(ended)
 		defer cancel()
-		for run.Pause(ctx, disconnectProbeInterval) == nil && s.probeClient() == nil {
+		for run.Pause(ctx, disconnectProbeInterval) == nil && s.checkClientConnected() == nil {
 		}
 	})
 	defer func() {
@@ -99,7 +99,7 @@ func (s *ndjsonStream) runUntilDisconnect(produce func(*ndjsonStream) error) err
 	return produce(s)
 }
 
-func (s *ndjsonStream) probeClient() error {
+func (s *ndjsonStream) checkClientConnected() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.wroteSinceProbe {

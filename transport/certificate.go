@@ -34,10 +34,10 @@ func candidateCertificates(c *tls.Config, hello *tls.ClientHelloInfo) ([]tls.Cer
 // chooseCertificate returns the first candidate that is currently valid, allows usage and is supported by the peer.
 // A renewed certificate thus wins over an expired one, and each direction may have its own certificate. If no
 // candidate qualifies, it returns the first one, so that the peer reports what is wrong with it.
-func chooseCertificate(candidates []tls.Certificate, supports func(*tls.Certificate) error, usage x509.ExtKeyUsage) *tls.Certificate {
+func chooseCertificate(candidates []tls.Certificate, checkPeerSupports func(*tls.Certificate) error, usage x509.ExtKeyUsage) *tls.Certificate {
 	for i := range candidates {
 		leaf := leafCertificate(&candidates[i])
-		if leaf != nil && isValidAt(leaf, now()) && allowsKeyUsage(leaf, usage) && supports(&candidates[i]) == nil {
+		if leaf != nil && isValidAt(leaf, now()) && allowsKeyUsage(leaf, usage) && checkPeerSupports(&candidates[i]) == nil {
 			return &candidates[i]
 		}
 	}
@@ -83,10 +83,10 @@ func verificationTime(c *tls.Config) time.Time {
 
 // advertisedAddr returns the address that other nodes should dial. That is normally bound. The host name in listen
 // is used instead if the certificate covers the name but not the bound IP address.
-func (s *tlsSettings) advertisedAddr(listen string, bound net.Addr) string {
-	addr := bound.String()
+func (s *tlsSettings) advertisedAddr(listenAddr string, boundAddr net.Addr) string {
+	addr := boundAddr.String()
 	ip, port, err := net.SplitHostPort(addr)
-	name := hostOf(listen)
+	name := hostOf(listenAddr)
 	_, ipErr := netip.ParseAddr(name)
 	isHostName := name != "" && ipErr != nil
 	if s == nil || err != nil || !isHostName ||
@@ -96,7 +96,7 @@ func (s *tlsSettings) advertisedAddr(listen string, bound net.Addr) string {
 	ctx, cancel := context.WithTimeout(context.Background(), (&Limits{}).handshakeTimeout())
 	defer cancel()
 	covers := func(sni, host string) (ok bool) {
-		s.withSimulatedClientHello(ctx, bound, bound, sni, func(hello *tls.ClientHelloInfo) {
+		s.withSimulatedClientHello(ctx, boundAddr, boundAddr, sni, func(hello *tls.ClientHelloInfo) {
 			c := s.userConfig
 			if c.GetConfigForClient != nil {
 				if fresh, err := c.GetConfigForClient(hello); fresh != nil && err == nil {

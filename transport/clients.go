@@ -94,11 +94,11 @@ const (
 )
 
 // admit decides whether to accept a client. It sets v.Token and v.Role, and returns the client's Identity.Pass.
-func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, err error) {
+func (c *Clients) admit(v *Visitor, peerKnows func(token string) bool) (pass any, err error) {
 	if c.atCapacity {
 		return nil, errTooManyConns
 	}
-	v.Token, v.Role, err = c.matchToken(v.Certificate != nil, knows)
+	v.Token, v.Role, err = c.matchToken(v.Certificate != nil, peerKnows)
 	if c.Keeper == nil {
 		return nil, err
 	}
@@ -114,7 +114,7 @@ func (c *Clients) admit(v *Visitor, knows func(token string) bool) (pass any, er
 
 // matchToken returns the configured token that the client knows, and the role that it grants. The token is empty
 // for a client that needs none.
-func (c *Clients) matchToken(certified bool, knows func(token string) bool) (token string, role Role, err error) {
+func (c *Clients) matchToken(hasCertificate bool, peerKnows func(token string) bool) (token string, role Role, err error) {
 	role = RoleClient
 	if c.AllAdmins {
 		role = RoleAdmin
@@ -127,20 +127,20 @@ func (c *Clients) matchToken(certified bool, knows func(token string) bool) (tok
 		if t.token == "" {
 			continue
 		}
-		if variant, found := findSecretVariant(t.token, knows); found {
+		if variant, found := findSecretVariant(t.token, peerKnows); found {
 			return variant, t.role, nil
 		}
 		closed = false
 	}
 	if c.Keeper != nil {
 		tokens := c.Keeper.Tokens()
-		if i := slices.IndexFunc(tokens, knows); i >= 0 {
+		if i := slices.IndexFunc(tokens, peerKnows); i >= 0 {
 			return tokens[i], RoleGrantee, nil
 		}
 		closed = closed && tokens == nil
 	}
 	switch {
-	case (c.Open || certified) && knows(""):
+	case (c.Open || hasCertificate) && peerKnows(""):
 		return "", role, nil
 	case closed:
 		return "", 0, ErrNoClients
@@ -235,7 +235,7 @@ func (e *streamEndpoint) handshakeConfig(host string) *Config {
 	cfg := e.cfg
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	cfg.Clients.atCapacity = 2*e.mu.accepted >= cfg.Limits.accepted() || 2*e.mu.perHost[host] >= cfg.Limits.acceptedPerHost() ||
+	cfg.Clients.atCapacity = 2*e.mu.accepted >= cfg.Limits.maxAccepted() || 2*e.mu.perHost[host] >= cfg.Limits.maxAcceptedPerHost() ||
 		(cfg.Clients.Most > 0 && e.mu.clients >= cfg.Clients.Most)
 	return &cfg
 }
@@ -254,7 +254,7 @@ func (r Responder) TryReply(head, body []byte) bool {
 		return true
 	}
 	s := newScratch()
-	s.b = append(appendReply(s.b, r.id), head...)
+	s.b = append(appendReplyHeader(s.b, r.id), head...)
 	var err error
 	if c, ok := r.c.(*streamConn); ok {
 		err = c.withCloseReason(c.out.trySend(s.b, body))

@@ -53,7 +53,7 @@ func (m *Mux) Hold() {
 // Release ends one Hold.
 func (m *Mux) Release() {
 	if m != nil && m.coalescer != nil {
-		m.coalescer.release()
+		m.coalescer.releaseHold()
 	}
 }
 
@@ -71,7 +71,7 @@ func (wc *writeCoalescer) yieldToSenders() {
 	}
 }
 
-func (wc *writeCoalescer) release() {
+func (wc *writeCoalescer) releaseHold() {
 	if wc.holds.Add(-1) > 0 && wc.releases.Add(1) < maxCoalesceReleases {
 		return
 	}
@@ -83,12 +83,12 @@ func (wc *writeCoalescer) release() {
 	wc.mu.writers = wc.mu.writers[:0]
 	wc.mu.Unlock()
 	for _, o := range writers {
-		o.resume()
+		o.resumeDelayedWrite()
 	}
 }
 
-// deferIfHeld reports whether a Mux.Hold is outstanding. If so, a later release calls o.resume.
-func (wc *writeCoalescer) deferIfHeld(o *frameWriter) bool {
+// delayWriteIfHeld reports whether a Mux.Hold is outstanding. If so, a later release calls o.resume.
+func (wc *writeCoalescer) delayWriteIfHeld(o *frameWriter) bool {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()
 	if wc.holds.Load() == 0 {

@@ -64,7 +64,7 @@ func TestHoldIsBounded(t *testing.T) {
 }
 
 func FuzzPreview(f *testing.F) {
-	msg := append(appendCall(nil, 1, time.Second, 1), "key"...)
+	msg := append(appendCallHeader(nil, 1, time.Second, 1), "key"...)
 	f.Add(bytes.Repeat(appendFrame(nil, checksum(msg, nil), msg, nil), 2*previewFrames))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		in := inboundHandler{m: &Mux{cfg: MuxConfig{Preview: func(calls []Preview) { require.LessOrEqual(t, len(calls), previewFrames) }}}}

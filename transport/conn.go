@@ -333,7 +333,7 @@ func (r *frameReader) readLargeFrame(size int) error {
 		*memory = b
 	}
 	n := copy(b, r.buf[:r.n])
-	if err := r.readRest(b[n:]); err != nil {
+	if err := r.readRestOfFrame(b[n:]); err != nil {
 		return err
 	}
 	r.n = 0
@@ -354,10 +354,10 @@ func (r *frameReader) readLargeFrame(size int) error {
 	return err
 }
 
-// readRest reads the rest of a large frame. A node gets FrameTimeout for each chunk, because a record cannot be
+// readRestOfFrame reads the rest of a large frame. A node gets FrameTimeout for each chunk, because a record cannot be
 // split and might otherwise never cross a slow link. A client gets FrameTimeout for the whole frame, so that it
 // cannot hold the memory budget for long.
-func (r *frameReader) readRest(rest []byte) error {
+func (r *frameReader) readRestOfFrame(rest []byte) error {
 	partBytes := len(rest)
 	if r.c.Remote().Role == RoleNode {
 		partBytes = nodeChunkBytes
@@ -376,9 +376,9 @@ func (r *frameReader) readRest(rest []byte) error {
 // A memoryBudget limits the memory used by large messages that are being received. A reader acquires all the units
 // for its message before it allocates.
 type memoryBudget struct {
-	// turn is a lock that is held while acquiring units. It prevents a deadlock between readers that each hold part
+	// acquireLock is a lock that is held while acquiring units. It prevents a deadlock between readers that each hold part
 	// of what they need.
-	turn chan struct{}
+	acquireLock chan struct{}
 	// units is a semaphore with one element per unit in use. Its capacity is the budget.
 	units chan struct{}
 }
@@ -386,7 +386,7 @@ type memoryBudget struct {
 const budgetUnit = 64 << 10
 
 func newMemoryBudget(bytes int) *memoryBudget {
-	return &memoryBudget{turn: make(chan struct{}, 1), units: make(chan struct{}, (bytes+budgetUnit-1)/budgetUnit)}
+	return &memoryBudget{acquireLock: make(chan struct{}, 1), units: make(chan struct{}, (bytes+budgetUnit-1)/budgetUnit)}
 }
 
 func budgetUnitsFor(bytes int) int { return (bytes + budgetUnit - 1) / budgetUnit }
@@ -395,11 +395,11 @@ func budgetUnitsFor(bytes int) int { return (bytes + budgetUnit - 1) / budgetUni
 // is finite, because readers that hold units make progress or fail within FrameTimeout.
 func (b *memoryBudget) acquire(bytes int, done <-chan struct{}) bool {
 	select {
-	case b.turn <- struct{}{}:
+	case b.acquireLock <- struct{}{}:
 	case <-done:
 		return false
 	}
-	defer func() { <-b.turn }()
+	defer func() { <-b.acquireLock }()
 	for i := range min(budgetUnitsFor(bytes), cap(b.units)) {
 		select {
 		case b.units <- struct{}{}:

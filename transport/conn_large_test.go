@@ -27,7 +27,7 @@ func TestLargeFrameOnThinLink(t *testing.T) {
 			}()
 			r := &frameReader{c: &streamConn{e: new(streamEndpoint)}, nc: near}
 			r.c.remote.Store(&Identity{Role: role})
-			err := r.readRest(make([]byte, 1<<20))
+			err := r.readRestOfFrame(make([]byte, 1<<20))
 			near.Close()
 			<-sent
 			require.ErrorIs(t, err, want)

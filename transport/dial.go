@@ -33,7 +33,7 @@ func (c *streamConn) dial(addr string) (net.Conn, error) {
 // dialParallel dials addrs with staggered starts, returns the first connection and closes the others. Each dial
 // starts pause after the previous one, or as soon as all earlier dials have failed.
 func dialParallel(
-	ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, pause time.Duration,
+	ctx context.Context, dial func(context.Context, string) (net.Conn, error), addrs []string, stagger time.Duration,
 ) (net.Conn, error) {
 	type result struct {
 		nc  net.Conn
@@ -55,7 +55,7 @@ func dialParallel(
 			addr := addrs[begun]
 			begun++
 			running++
-			next.Reset(pause)
+			next.Reset(stagger)
 			go func() {
 				nc, err := dial(ctx, addr)
 				select {

@@ -125,8 +125,8 @@ func badMagicError(b []byte) error {
 
 // handshake runs the handshake of PROTOCOL.md on a new connection and returns the peer's identity. The caller must
 // set a deadline, and close the connection on failure.
-func handshake(nc net.Conn, cfg *Config, dialer bool) (Identity, error) {
-	if dialer {
+func handshake(nc net.Conn, cfg *Config, isDialer bool) (Identity, error) {
+	if isDialer {
 		return handshakeAsDialer(nc, cfg)
 	}
 	return handshakeAsAcceptor(nc, cfg)
@@ -160,7 +160,7 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 
 	transcript := handshakeTranscript{key: []byte(secretForPeer(cfg, theirs)), dialer: sent, acceptor: received, binding: binding}
 	if cfg.AsClient {
-		return theirs.identity, markIfVariantMayMatch(authenticateAsClient(nc, mine, theirs, transcript), theirs)
+		return theirs.identity, wrapIfSecretVariantMayMatch(authenticateAsClient(nc, mine, theirs, transcript), theirs)
 	}
 	if err := checkNodeConnection(nc); err != nil {
 		return Identity{}, err
@@ -168,7 +168,7 @@ func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	if err := sendProof(nc, checkHellosCompatible(mine, theirs), transcript.proof(dialerRole)); err != nil {
 		return theirs.identity, err
 	}
-	return theirs.identity, markIfVariantMayMatch(readProof(nc, transcript.proof(acceptorRole)), theirs)
+	return theirs.identity, wrapIfSecretVariantMayMatch(readProof(nc, transcript.proof(acceptorRole)), theirs)
 }
 
 // handshakeAsAcceptor runs the acceptor's side of the handshake. It reads before it writes, so a peer that speaks
@@ -208,7 +208,7 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	if err := checkNodeConnection(nc); err != nil {
 		return Identity{}, err
 	}
-	return theirs.identity, answerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
+	return theirs.identity, verifyAndAnswerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
 }
 
 // newLocalHello returns this side's hello. The caller adds flagClient, whose meaning depends on the side.
@@ -237,9 +237,9 @@ func checkNodeConnection(nc net.Conn) error {
 	return nil
 }
 
-// answerProof verifies the dialing node's proof of the cluster key, and replies with the acceptor's proof or with a
+// verifyAndAnswerProof verifies the dialing node's proof of the cluster key, and replies with the acceptor's proof or with a
 // refusal. refusal is the error from comparing the two hellos, or nil.
-func answerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
+func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
 	var got [proofBytes]byte
 	_, err := io.ReadFull(nc, got[:])
 	if err == nil {
@@ -307,8 +307,8 @@ func (t handshakeTranscript) withKey(key string) handshakeTranscript {
 }
 
 // keyMatcher returns a function that reports whether the proof got was computed with a given key.
-func (t handshakeTranscript) keyMatcher(got []byte, role string) func(key string) bool {
-	return func(key string) bool { return hmac.Equal(got, t.withKey(key).proof(role)) }
+func (t handshakeTranscript) keyMatcher(peerProof []byte, role string) func(key string) bool {
+	return func(key string) bool { return hmac.Equal(peerProof, t.withKey(key).proof(role)) }
 }
 
 // sendProof sends proof if err is nil. Otherwise it sends the status code for err, if there is one, and returns

@@ -36,16 +36,16 @@ type silenceState struct {
 
 // closeIfUnresponsive closes a connection that has died without an error. A silent connection counts as dead if a
 // new connection to the peer succeeds, or if calls expire and nothing has arrived for StallTimeout.
-func (pc *peerConn) closeIfUnresponsive(expired int, remain bool) {
+func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
 	heard := pc.receivedSinceSweep.Swap(false)
-	if !remain {
-		pc.longestCall.Store(0)
+	if !callsRemain {
+		pc.longestBulkTimeout.Store(0)
 	}
 	switch {
 	case heard:
 		pc.silence = silenceState{}
 		return
-	case expired == 0 && !remain, !pc.open.Load():
+	case expired == 0 && !callsRemain, !pc.open.Load():
 		return
 	}
 	s := &pc.silence
@@ -66,9 +66,9 @@ func (pc *peerConn) closeIfUnresponsive(expired int, remain bool) {
 // Bulk calls extend the main connection's timeout too. A large message may starve the main connection, and closing
 // that would close both.
 func (pc *peerConn) stallTimeout() time.Duration {
-	longest := pc.longestCall.Load()
+	longest := pc.longestBulkTimeout.Load()
 	if second := pc.bulk.currentConn(); second != nil {
-		longest = max(longest, second.longestCall.Load())
+		longest = max(longest, second.longestBulkTimeout.Load())
 	}
 	return max(pc.p.m.cfg.Limits.stallTimeout(), time.Duration(longest)-2*sweepInterval)
 }
@@ -77,8 +77,8 @@ func (pc *peerConn) stallTimeout() time.Duration {
 // time, so calls that expire behind it must not close the connection.
 func (pc *peerConn) noteBulkCall(remaining time.Duration) {
 	for {
-		longest := pc.longestCall.Load()
-		noted := pc.longestCall.CompareAndSwap(longest, max(longest, int64(remaining)))
+		longest := pc.longestBulkTimeout.Load()
+		noted := pc.longestBulkTimeout.CompareAndSwap(longest, max(longest, int64(remaining)))
 		if noted {
 			return
 		}

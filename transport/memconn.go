@@ -39,7 +39,7 @@ func (n *Network) newConn(e *memEndpoint, h Handler) *memConn {
 	return &memConn{e: e, h: h, volume: byteCountersFor(h), number: n.conns.Add(1)}
 }
 
-func sortByNumber(cs []*memConn) {
+func sortByCreationOrder(cs []*memConn) {
 	slices.SortFunc(cs, func(a, b *memConn) int { return cmp.Compare(a.number, b.number) })
 }
 
@@ -216,5 +216,5 @@ func (c *memConn) notifyClosed() {
 		reason = wrapErrDown(reason)
 	}
 	c.h.Closed(c, reason)
-	c.e.remove(c)
+	c.e.unregisterConn(c)
 }

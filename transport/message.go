@@ -28,8 +28,8 @@ const (
 // maxFailText is the maximum length of a failure's text. Longer texts are truncated.
 const maxFailText = 1 << 10
 
-// maxRemaining is the longest timeout that is transmitted with a call.
-const maxRemaining = time.Hour
+// maxCallTimeout is the longest timeout that is transmitted with a call.
+const maxCallTimeout = time.Hour
 
 // message is a decoded message. Body aliases what was decoded.
 //
@@ -47,21 +47,21 @@ type message struct {
 	body      []byte
 }
 
-func appendLeave(dst []byte) []byte { return append(dst, kindLeave, 0) }
+func appendLeaveMessage(dst []byte) []byte { return append(dst, kindLeave, 0) }
 
-func appendOneWay(dst []byte, op uint8) []byte { return append(dst, kindOneWay, op) }
+func appendOneWayHeader(dst []byte, op uint8) []byte { return append(dst, kindOneWay, op) }
 
-func appendCall(dst []byte, op uint8, remaining time.Duration, id uint64) []byte {
+func appendCallHeader(dst []byte, op uint8, remaining time.Duration, id uint64) []byte {
 	dst = append(dst, kindCall, op)
-	dst = binary.LittleEndian.AppendUint32(dst, uint32(min(remaining, maxRemaining)/time.Microsecond))
+	dst = binary.LittleEndian.AppendUint32(dst, uint32(min(remaining, maxCallTimeout)/time.Microsecond))
 	return binary.LittleEndian.AppendUint64(dst, id)
 }
 
-func appendReply(dst []byte, id uint64) []byte {
+func appendReplyHeader(dst []byte, id uint64) []byte {
 	return binary.LittleEndian.AppendUint64(append(dst, kindReply), id)
 }
 
-func appendFail(dst []byte, id uint64, code uint8, text string) []byte {
+func appendFailureMessage(dst []byte, id uint64, code uint8, text string) []byte {
 	dst = binary.LittleEndian.AppendUint64(append(dst, kindFail), id)
 	return append(append(dst, code), text[:min(len(text), maxFailText)]...)
 }

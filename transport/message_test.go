@@ -12,15 +12,15 @@ import (
 func encodeMessage(m message) []byte {
 	switch m.kind {
 	case kindOneWay:
-		return append(appendOneWay(nil, m.op), m.body...)
+		return append(appendOneWayHeader(nil, m.op), m.body...)
 	case kindCall:
-		return append(appendCall(nil, m.op, m.remaining, m.id), m.body...)
+		return append(appendCallHeader(nil, m.op, m.remaining, m.id), m.body...)
 	case kindReply:
-		return append(appendReply(nil, m.id), m.body...)
+		return append(appendReplyHeader(nil, m.id), m.body...)
 	case kindLeave:
-		return appendLeave(nil)
+		return appendLeaveMessage(nil)
 	default:
-		return appendFail(nil, m.id, m.op, string(m.body))
+		return appendFailureMessage(nil, m.id, m.op, string(m.body))
 	}
 }
 
@@ -41,10 +41,10 @@ func TestMessage(t *testing.T) {
 			require.ErrorIs(t, err, ErrCorrupt)
 		}
 	}
-	got, err := decodeMessage(appendCall(nil, 1, 1000*time.Hour, 1))
+	got, err := decodeMessage(appendCallHeader(nil, 1, 1000*time.Hour, 1))
 	require.NoError(t, err)
-	require.Equal(t, maxRemaining, got.remaining)
-	require.Len(t, appendFail(nil, 1, 1, strings.Repeat("x", 5000)), failHeader+maxFailText)
+	require.Equal(t, maxCallTimeout, got.remaining)
+	require.Len(t, appendFailureMessage(nil, 1, 1, strings.Repeat("x", 5000)), failHeader+maxFailText)
 	_, err = decodeMessage([]byte{99, 0, 0})
 	require.ErrorIs(t, err, ErrCorrupt)
 }
@@ -57,7 +57,7 @@ func FuzzMessage(f *testing.F) {
 	f.Add(encodeMessage(message{kind: kindFail, id: 4, op: 5, body: []byte("no")}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := decodeMessage(b)
-		if err != nil || m.kind == kindFail && len(m.body) > maxFailText || m.remaining > maxRemaining {
+		if err != nil || m.kind == kindFail && len(m.body) > maxFailText || m.remaining > maxCallTimeout {
 			return
 		}
 		if again := encodeMessage(m); !bytes.Equal(again, b) {

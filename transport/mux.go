@@ -128,7 +128,7 @@ func (m *Mux) newBulkPeer(main *Peer) *Peer {
 }
 
 func (m *Mux) newPeerLocked(addr string) *Peer {
-	p := &Peer{m: m, addr: addr, volume: new(byteCounters), calls: newPendingCalls(m.cfg.Limits.calls())}
+	p := &Peer{m: m, addr: addr, volume: new(byteCounters), calls: newPendingCalls(m.cfg.Limits.maxCalls())}
 	p.mu.closed = m.mu.closed
 	m.mu.order = append(m.mu.order, p)
 	return p
@@ -156,7 +156,7 @@ func (m *Mux) addInbound(c Conn) {
 	m.mu.Lock()
 	m.mu.inbound = append(m.mu.inbound, c)
 	if m.mu.leaving {
-		_ = c.Send(appendLeave(nil), nil)
+		_ = c.Send(appendLeaveMessage(nil), nil)
 	}
 	m.mu.Unlock()
 	// Arrived is called after the connection is registered, because the callback may call HangUp immediately.
@@ -183,12 +183,12 @@ func (m *Mux) removeInbound(c Conn) {
 }
 
 // HangUp closes every inbound connection for whose remote identity unwanted returns true.
-func (m *Mux) HangUp(unwanted func(Identity) bool) {
+func (m *Mux) HangUp(shouldClose func(Identity) bool) {
 	m.mu.Lock()
 	all := slices.Clone(m.mu.inbound)
 	m.mu.Unlock()
 	for _, c := range all {
-		if unwanted(c.Remote()) {
+		if shouldClose(c.Remote()) {
 			c.Close()
 		}
 	}
@@ -200,7 +200,7 @@ func (m *Mux) HangUp(unwanted func(Identity) bool) {
 // returns when all have disconnected or the time is up. Peers that connect meanwhile
 // are told the same, but a request sent just before Close may still be lost. Leave must
 // not be called concurrently.
-func (m *Mux) Leave(within time.Duration) {
+func (m *Mux) Leave(timeout time.Duration) {
 	gone := make(chan struct{})
 	m.mu.Lock()
 	m.mu.leaving = true
@@ -214,9 +214,9 @@ func (m *Mux) Leave(within time.Duration) {
 	}
 	for _, c := range all {
 		// Send fails only if the peer has disconnected or is not reading, and such a peer needs no notice.
-		_ = c.Send(appendLeave(nil), nil)
+		_ = c.Send(appendLeaveMessage(nil), nil)
 	}
-	timer := time.NewTimer(within)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-gone:
@@ -279,20 +279,20 @@ func (m *Mux) sweepExpiredCalls() {
 		return
 	}
 	t := now()
-	remain := false
+	callsRemain := false
 	for _, p := range peers {
-		remain = p.sweepExpiredCalls(t) || remain
+		callsRemain = p.sweepExpiredCalls(t) || callsRemain
 	}
-	if !remain {
+	if !callsRemain {
 		m.sweeperArmed.Store(false)
 		m.mu.Lock()
 		// A peer may have been added during the sweep.
 		peers = m.mu.order
 		m.mu.Unlock()
 		for _, p := range peers {
-			remain = remain || !p.calls.isIdle()
+			callsRemain = callsRemain || !p.calls.isIdle()
 		}
-		if remain {
+		if callsRemain {
 			m.armSweeper()
 		}
 		return

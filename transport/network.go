@@ -130,10 +130,12 @@ func (n *Network) isLinkCut(l Link) bool {
 
 // transmit simulates one message on l. It calls arrive for each delivery, which may be never or several times. It
 // calls done, if not nil, once no further delivery can follow.
-func (n *Network) transmit(l Link, arrive, done func()) { n.transmitBytes(l, 0, arrive, done) }
+func (n *Network) transmit(l Link, onDelivery, onDone func()) {
+	n.transmitBytes(l, 0, onDelivery, onDone)
+}
 
 // transmitBytes is like transmit, for a message of the given size.
-func (n *Network) transmitBytes(l Link, size int, arrive, done func()) {
+func (n *Network) transmitBytes(l Link, size int, onDelivery, onDone func()) {
 	n.mu.Lock()
 	number := n.mu.sent[l]
 	n.mu.sent[l]++
@@ -147,8 +149,8 @@ func (n *Network) transmitBytes(l Link, size int, arrive, done func()) {
 		t = t.Add(n.o.Queue(l, size))
 	}
 	if f.Drop || n.isLinkCut(l) {
-		if done != nil {
-			n.o.Schedule(t.Add(f.Delay), done)
+		if onDone != nil {
+			n.o.Schedule(t.Add(f.Delay), onDone)
 		}
 		return
 	}
@@ -157,10 +159,10 @@ func (n *Network) transmitBytes(l Link, size int, arrive, done func()) {
 		last := i == f.Copies
 		n.o.Schedule(t.Add(f.Delay+time.Duration(i)*step), func() {
 			if !n.isLinkCut(l) {
-				arrive()
+				onDelivery()
 			}
-			if last && done != nil {
-				done()
+			if last && onDone != nil {
+				onDone()
 			}
 		})
 	}
@@ -219,7 +221,7 @@ func (e *memEndpoint) Close() error {
 		conns = append(conns, c)
 	}
 	e.mu.Unlock()
-	sortByNumber(conns)
+	sortByCreationOrder(conns)
 	for _, c := range conns {
 		c.closeWithError(ErrShutdown, true)
 		c.runSerially(func() { c.notifyClosed() })
@@ -228,8 +230,8 @@ func (e *memEndpoint) Close() error {
 	return nil
 }
 
-// add registers a connection. It returns false if the endpoint is closed.
-func (e *memEndpoint) add(c *memConn) bool {
+// registerConn registers a connection. It returns false if the endpoint is closed.
+func (e *memEndpoint) registerConn(c *memConn) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.closed {
@@ -240,7 +242,7 @@ func (e *memEndpoint) add(c *memConn) bool {
 	return true
 }
 
-func (e *memEndpoint) remove(c *memConn) {
+func (e *memEndpoint) unregisterConn(c *memConn) {
 	e.mu.Lock()
 	delete(e.conns, c)
 	e.mu.Unlock()
@@ -252,7 +254,7 @@ func (e *memEndpoint) remove(c *memConn) {
 func (e *memEndpoint) Dial(addr string, h Handler) Conn {
 	n := e.n
 	c := n.newConn(e, h)
-	if !e.add(c) {
+	if !e.registerConn(c) {
 		c.closeErr = ErrShutdown
 		n.o.Schedule(n.o.Now(), func() { h.Closed(c, wrapErrDown(ErrShutdown)) })
 		return c
@@ -311,7 +313,7 @@ func (e *memEndpoint) accept(from *memConn, theirs Identity) {
 	}
 	c := e.n.newConn(e, e.cfg.Accept())
 	c.peer = from
-	if !e.add(c) {
+	if !e.registerConn(c) {
 		refuse(errRefused)
 		return
 	}

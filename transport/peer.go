@@ -76,7 +76,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		return err
 	}
 	if deadline.IsZero() {
-		deadline = now().Add(maxRemaining)
+		deadline = now().Add(maxCallTimeout)
 	}
 	remaining := until(deadline)
 	if remaining <= 0 {
@@ -88,7 +88,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		// dedupWindow.
 		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
-	id, ok := p.calls.claim(c, tag, int64(deadline.Sub(p.m.start)), distance)
+	id, ok := p.calls.addCall(c, tag, int64(deadline.Sub(p.m.start)), distance)
 	if !ok {
 		p.m.count.busy.Add(1)
 		return ErrBusy
@@ -96,7 +96,7 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	p.m.armSweeper()
 	if l.peerLeaving.Load() {
 		// The peer is shutting down, and the connection may close without waiting for this call. See handleLeave.
-		if _, _, ours := p.calls.take(id); ours {
+		if _, _, ours := p.calls.takeCall(id); ours {
 			return wrapErrDown(ErrLeaving)
 		}
 		return nil
@@ -108,13 +108,13 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 		l.noteBulkCall(remaining)
 	}
 	s := newScratch()
-	s.b = append(appendCall(s.b, op, remaining, id), head...)
+	s.b = append(appendCallHeader(s.b, op, remaining, id), head...)
 	err = l.c.Send(s.b, body)
 	s.free()
 	if err == nil {
 		return nil
 	}
-	if _, _, ours := p.calls.take(id); !ours {
+	if _, _, ours := p.calls.takeCall(id); !ours {
 		// A timeout or the closing connection has already completed the call.
 		return nil
 	}
@@ -129,7 +129,7 @@ func (p *Peer) Send(op uint8, head, body []byte) error {
 		return err
 	}
 	s := newScratch()
-	s.b = append(appendOneWay(s.b, op), head...)
+	s.b = append(appendOneWayHeader(s.b, op), head...)
 	err = l.c.Send(s.b, body)
 	s.free()
 	return p.countIfBusy(err)
@@ -204,21 +204,21 @@ func (p *Peer) redial() {
 }
 
 // sweepExpiredCalls fails the expired calls and reports whether any calls are still pending.
-func (p *Peer) sweepExpiredCalls(t time.Time) (remain bool) {
+func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
-	expired, remain := p.calls.expire(int64(t.Sub(p.m.start)), ErrDeadline)
+	expired, callsRemain := p.calls.failExpiredCalls(int64(t.Sub(p.m.start)), ErrDeadline)
 	// Expired pings do not count. Otherwise a ping could close a silent connection whose calls still have time
 	// left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
-		l.closeIfUnresponsive(expired, remain)
-		if left && !remain {
+		l.closeIfUnresponsive(expired, callsRemain)
+		if left && !callsRemain {
 			l.c.Close()
 		}
 	}
-	return remain
+	return callsRemain
 }
 
 // A peerConn is one outbound connection to a peer. It is the Handler for the replies.
@@ -242,8 +242,8 @@ type peerConn struct {
 
 	silence   silenceState
 	sentLarge atomic.Pointer[largeMessage]
-	// longestCall is the longest timeout, in nanoseconds, of any bulk call since the connection was last idle.
-	longestCall atomic.Int64
+	// longestBulkTimeout is the longest timeout, in nanoseconds, of any bulk call since the connection was last idle.
+	longestBulkTimeout atomic.Int64
 }
 
 func (pc *peerConn) Opened(Conn) {
@@ -283,7 +283,7 @@ func (pc *peerConn) Receive(c Conn, msg []byte) {
 		c.Close()
 		return
 	}
-	done, tag, ok := pc.p.calls.take(m.id)
+	done, tag, ok := pc.p.calls.takeCall(m.id)
 	switch {
 	case !ok:
 		pc.p.m.count.late.Add(1)

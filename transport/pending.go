@@ -95,24 +95,24 @@ func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
 	return id, r.slot(id)
 }
 
-// claim stores a call and returns its ID. It returns false if the ring is full.
-func (r *callRing) claim(c Completion, tag uint64, deadline int64) (uint64, bool) {
+// addCall stores a call and returns its ID. It returns false if the ring is full.
+func (r *callRing) addCall(c Completion, tag uint64, deadline int64) (uint64, bool) {
 	if r.full.Load() {
 		return 0, false
 	}
-	if id, ok := r.probeAndClaim(c, tag, deadline); ok {
+	if id, ok := r.storeInFreeSlot(c, tag, deadline); ok {
 		return id, true
 	}
 	r.full.Store(true)
-	id, ok := r.probeAndClaim(c, tag, deadline)
+	id, ok := r.storeInFreeSlot(c, tag, deadline)
 	if ok {
 		r.full.Store(false)
 	}
 	return id, ok
 }
 
-// probeAndClaim stores a call in the first free slot that it finds within maxProbes attempts.
-func (r *callRing) probeAndClaim(c Completion, tag uint64, deadline int64) (uint64, bool) {
+// storeInFreeSlot stores a call in the first free slot that it finds within maxProbes attempts.
+func (r *callRing) storeInFreeSlot(c Completion, tag uint64, deadline int64) (uint64, bool) {
 	mask := r.size - 1
 	leap := max(1, r.size/maxProbes)
 	for i := range min(maxProbes, r.size) {
@@ -143,8 +143,8 @@ func (r *callRing) probeAndClaim(c Completion, tag uint64, deadline int64) (uint
 	return 0, false
 }
 
-// take removes and returns the call with the given ID. ok is false if no such call is pending.
-func (r *callRing) take(id uint64) (c Completion, tag uint64, ok bool) {
+// takeCall removes and returns the call with the given ID. ok is false if no such call is pending.
+func (r *callRing) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
 	if id == 0 || id == slotLocked {
 		return nil, 0, false
 	}
@@ -162,9 +162,9 @@ func (r *callRing) take(id uint64) (c Completion, tag uint64, ok bool) {
 	return c, tag, true
 }
 
-// expire fails every call whose deadline is at or before now with err. It returns the number of these calls, and
+// failExpiredCalls fails every call whose deadline is at or before now with err. It returns the number of these calls, and
 // whether any call remains.
-func (r *callRing) expire(now int64, err error) (expired int, remain bool) {
+func (r *callRing) failExpiredCalls(now int64, err error) (expired int, callsRemain bool) {
 	// failAll cannot trust the used flags, because the sweeper may have cleared one and still be scanning its block.
 	failingAll := now == math.MaxInt64
 	for b := range r.used {
@@ -187,17 +187,17 @@ func (r *callRing) expire(now int64, err error) (expired int, remain bool) {
 				live = true
 				continue
 			}
-			if c, tag, ok := r.take(id); ok {
+			if c, tag, ok := r.takeCall(id); ok {
 				c.Complete(tag, nil, err)
 				expired++
 			}
 		}
 		if live {
 			r.used[b].Store(true)
-			remain = true
+			callsRemain = true
 		}
 	}
-	return expired, remain
+	return expired, callsRemain
 }
 
 // isIdle reports whether no call is pending.
@@ -231,12 +231,12 @@ func newPendingCalls(calls int) *pendingCalls {
 	return f
 }
 
-func (p *pendingCalls) claim(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (uint64, bool) {
+func (p *pendingCalls) addCall(c Completion, tag uint64, deadline int64, roundTrip time.Duration) (uint64, bool) {
 	for i := range min(1+int(roundTrip/roundTripPerRing), len(p.rings)) {
 		if p.rings[i].Load() == nil {
 			p.rings[i].CompareAndSwap(nil, newCallRing(int(p.rings[0].Load().size)))
 		}
-		id, ok := p.rings[i].Load().claim(c, tag, deadline)
+		id, ok := p.rings[i].Load().addCall(c, tag, deadline)
 		if ok {
 			return uint64(i)<<ringShift | id, true
 		}
@@ -244,23 +244,23 @@ func (p *pendingCalls) claim(c Completion, tag uint64, deadline int64, roundTrip
 	return 0, false
 }
 
-func (p *pendingCalls) take(id uint64) (c Completion, tag uint64, ok bool) {
+func (p *pendingCalls) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
 	ring := p.rings[id>>ringShift].Load()
 	if ring == nil {
 		return nil, 0, false
 	}
-	return ring.take(id & (1<<ringShift - 1))
+	return ring.takeCall(id & (1<<ringShift - 1))
 }
 
-func (p *pendingCalls) expire(now int64, err error) (expired int, remain bool) {
+func (p *pendingCalls) failExpiredCalls(now int64, err error) (expired int, callsRemain bool) {
 	for i := range p.rings {
 		if ring := p.rings[i].Load(); ring != nil {
-			n, some := ring.expire(now, err)
+			n, some := ring.failExpiredCalls(now, err)
 			expired = expired + n
-			remain = remain || some
+			callsRemain = callsRemain || some
 		}
 	}
-	return expired, remain
+	return expired, callsRemain
 }
 
 func (p *pendingCalls) isIdle() bool {
@@ -274,4 +274,4 @@ func (p *pendingCalls) isIdle() bool {
 
 // failAll completes every pending call with err. It may miss a call that is being registered concurrently, but that
 // call's send fails and removes it.
-func (p *pendingCalls) failAll(err error) { p.expire(math.MaxInt64, err) }
+func (p *pendingCalls) failAll(err error) { p.failExpiredCalls(math.MaxInt64, err) }

@@ -15,37 +15,37 @@ import (
 func TestPendingFullNeverSpins(t *testing.T) {
 	p := newCallRing(4096)
 	for i := range 4096 {
-		id, ok := p.claim(nil, 0, 0)
+		id, ok := p.addCall(nil, 0, 0)
 		require.True(t, ok, "slot %d of 4096", i)
 		require.EqualValues(t, i+1, id)
 	}
 	before := p.next.Load()
-	_, ok := p.claim(nil, 0, 0)
+	_, ok := p.addCall(nil, 0, 0)
 	require.False(t, ok)
 	require.LessOrEqual(t, p.next.Load()-before, uint64(2*4096), "a bounded number of probes")
 
 	before = p.next.Load()
-	_, ok = p.claim(nil, 0, 0)
+	_, ok = p.addCall(nil, 0, 0)
 	require.False(t, ok)
 	require.Equal(t, before, p.next.Load(), "and none while nothing is freed")
 	for id := range uint64(blockSlots) {
-		p.take(id + 1)
+		p.takeCall(id + 1)
 	}
-	_, ok = p.claim(nil, 0, 0)
+	_, ok = p.addCall(nil, 0, 0)
 	require.True(t, ok)
 }
 
 func TestPendingStaysSmallForFewCalls(t *testing.T) {
 	p, last := newCallRing(4096), uint64(0)
 	for range 5000 {
-		id, ok := p.claim(nil, 0, 0)
+		id, ok := p.addCall(nil, 0, 0)
 		require.True(t, ok)
 		require.Greater(t, id, last)
-		_, _, ok = p.take(id + blockSlots)
+		_, _, ok = p.takeCall(id + blockSlots)
 		require.False(t, ok)
-		_, _, ok = p.take(id)
+		_, _, ok = p.takeCall(id)
 		require.True(t, ok)
-		p.expire(0, nil)
+		p.failExpiredCalls(0, nil)
 		last = id
 	}
 	for i := 1; i < len(p.blocks); i++ {
@@ -58,7 +58,7 @@ func TestPendingClaimDuringSweep(t *testing.T) {
 	p := newCallRing(4096)
 	for range 2 * blockSlots {
 		p.used[0].Store(false)
-		_, ok := p.claim(nil, 0, 0)
+		_, ok := p.addCall(nil, 0, 0)
 		require.True(t, ok)
 	}
 }
@@ -68,13 +68,13 @@ func TestPendingStuckSlots(t *testing.T) {
 	p := newCallRing(256)
 	done := completion(func(uint64, []byte, error) {})
 	for range 100 { // hang for ever
-		_, ok := p.claim(done, 0, 0)
+		_, ok := p.addCall(done, 0, 0)
 		require.True(t, ok)
 	}
 	for range 10000 {
-		id, ok := p.claim(done, 7, 0)
+		id, ok := p.addCall(done, 7, 0)
 		require.True(t, ok)
-		_, tag, ok := p.take(id)
+		_, tag, ok := p.takeCall(id)
 		require.True(t, ok)
 		require.EqualValues(t, 7, tag)
 	}
@@ -83,16 +83,16 @@ func TestPendingStuckSlots(t *testing.T) {
 func TestPendingTakesOnce(t *testing.T) {
 	p := newCallRing(8)
 	done := completion(func(uint64, []byte, error) {})
-	id, _ := p.claim(done, 1, 0)
-	_, _, ok := p.take(id + 8) // the same slot, another call
+	id, _ := p.addCall(done, 1, 0)
+	_, _, ok := p.takeCall(id + 8) // the same slot, another call
 	require.False(t, ok)
-	_, _, ok = p.take(id)
+	_, _, ok = p.takeCall(id)
 	require.True(t, ok)
 	for _, late := range []uint64{id, 0, slotLocked} {
-		_, _, ok = p.take(late)
+		_, _, ok = p.takeCall(late)
 		require.False(t, ok, "id %d", late)
 	}
-	require.False(t, p.used[0].Load() && func() bool { p.expire(0, nil); return !p.isIdle() }())
+	require.False(t, p.used[0].Load() && func() bool { p.failExpiredCalls(0, nil); return !p.isIdle() }())
 }
 
 func TestPendingExpire(t *testing.T) {
@@ -103,16 +103,16 @@ func TestPendingExpire(t *testing.T) {
 		ended = append(ended, tag)
 	})
 	for i := range 200 {
-		p.claim(done, uint64(i), int64(i))
+		p.addCall(done, uint64(i), int64(i))
 	}
-	n, remain := p.expire(99, ErrDeadline)
+	n, remain := p.failExpiredCalls(99, ErrDeadline)
 	require.Equal(t, 100, n)
 	require.True(t, remain)
 	require.False(t, p.isIdle())
 	for i, tag := range ended {
 		require.EqualValues(t, i, tag)
 	}
-	n, remain = p.expire(1000, ErrDeadline)
+	n, remain = p.failExpiredCalls(1000, ErrDeadline)
 	require.Equal(t, 100, n)
 	require.False(t, remain)
 	require.True(t, p.isIdle())
@@ -131,7 +131,7 @@ func TestPendingRace(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				p.expire(i%3, ErrDeadline)
+				p.failExpiredCalls(i%3, ErrDeadline)
 				runtime.Gosched()
 			}
 		}
@@ -142,13 +142,13 @@ func TestPendingRace(t *testing.T) {
 			for i := range 5000 {
 				tag := uint64(c*5000 + i)
 				for {
-					id, ok := p.claim(done, tag, int64(rng.IntN(4)))
+					id, ok := p.addCall(done, tag, int64(rng.IntN(4)))
 					if !ok {
-						p.expire(math.MaxInt64, ErrClosed)
+						p.failExpiredCalls(math.MaxInt64, ErrClosed)
 						continue
 					}
 					if rng.IntN(2) == 0 {
-						if d, tag, ok := p.take(id); ok {
+						if d, tag, ok := p.takeCall(id); ok {
 							d.Complete(tag, nil, nil)
 						}
 					}
@@ -160,7 +160,7 @@ func TestPendingRace(t *testing.T) {
 	callers.Wait()
 	close(stop)
 	others.Wait()
-	p.expire(math.MaxInt64, ErrClosed)
+	p.failExpiredCalls(math.MaxInt64, ErrClosed)
 	for tag := range ended {
 		require.EqualValues(t, 1, ended[tag].Load(), "call %d", tag)
 	}
@@ -177,18 +177,18 @@ func TestInFlightGrowsWithDistance(t *testing.T) {
 		f, ended := newPendingCalls(64), endedCalls{}
 		var ids []uint64
 		for tag := range uint64(300) {
-			id, ok := f.claim(ended, tag, 1, trip)
+			id, ok := f.addCall(ended, tag, 1, trip)
 			if ok {
 				ids = append(ids, id)
 			}
 		}
 		require.Len(t, ids, room)
 		for i, id := range ids[:room-1] {
-			_, tag, ok := f.take(id)
+			_, tag, ok := f.takeCall(id)
 			require.True(t, ok)
 			require.EqualValues(t, i, tag)
 		}
-		_, remain := f.expire(0, ErrDeadline)
+		_, remain := f.failExpiredCalls(0, ErrDeadline)
 		require.True(t, remain)
 		require.False(t, f.isIdle())
 		f.failAll(ErrClosed)
@@ -206,9 +206,9 @@ func (f onCompletion) Complete(_ uint64, _ []byte, err error) { f(err) }
 func TestFailAllDuringSweep(t *testing.T) {
 	calls := newPendingCalls(4096)
 	var result error
-	calls.claim(onCompletion(func(error) { calls.failAll(ErrDown) }), 0, 1, 0)
-	calls.claim(onCompletion(func(err error) { result = err }), 0, int64(time.Hour), 0)
+	calls.addCall(onCompletion(func(error) { calls.failAll(ErrDown) }), 0, 1, 0)
+	calls.addCall(onCompletion(func(err error) { result = err }), 0, int64(time.Hour), 0)
 
-	calls.expire(1, ErrDeadline)
+	calls.failExpiredCalls(1, ErrDeadline)
 	require.ErrorIs(t, result, ErrDown)
 }

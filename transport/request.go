@@ -36,7 +36,7 @@ func (r Responder) Reply(head, body []byte) {
 		return
 	}
 	s := newScratch()
-	s.b = append(appendReply(s.b, r.id), head...)
+	s.b = append(appendReplyHeader(s.b, r.id), head...)
 	err := r.c.Send(s.b, body)
 	s.free()
 	r.handleSendError(err)
@@ -48,7 +48,7 @@ func (r Responder) Fail(code uint8, text string) {
 		return
 	}
 	s := newScratch()
-	s.b = appendFail(s.b, r.id, code, text)
+	s.b = appendFailureMessage(s.b, r.id, code, text)
 	err := r.c.Send(s.b, nil)
 	s.free()
 	r.handleSendError(err)
@@ -75,7 +75,7 @@ func (f *Flusher) Reply(r Responder, head, body []byte) {
 		return
 	}
 	s := newScratch()
-	s.b = append(appendReply(s.b, r.id), head...)
+	s.b = append(appendReplyHeader(s.b, r.id), head...)
 	err := r.c.Queue(s.b, body)
 	s.free()
 	r.handleSendError(err)

@@ -26,9 +26,9 @@ func secretVariants(s string) []string {
 }
 
 // findSecretVariant returns the whitespace variant of s that the peer knows.
-func findSecretVariant(s string, knows func(string) bool) (variant string, found bool) {
+func findSecretVariant(s string, peerKnows func(string) bool) (variant string, found bool) {
 	all := secretVariants(s)
-	if i := slices.IndexFunc(all, knows); i >= 0 {
+	if i := slices.IndexFunc(all, peerKnows); i >= 0 {
 		return all[i], true
 	}
 	return "", false
@@ -58,9 +58,9 @@ type secretVariantError struct{ error }
 
 func (e secretVariantError) Unwrap() error { return e.error }
 
-// markIfVariantMayMatch wraps a dialer's handshake error in a secretVariantError if another whitespace variant of
+// wrapIfSecretVariantMayMatch wraps a dialer's handshake error in a secretVariantError if another whitespace variant of
 // the secret is worth trying.
-func markIfVariantMayMatch(err error, theirs hello) error {
+func wrapIfSecretVariantMayMatch(err error, theirs hello) error {
 	if theirs.flags&flagTrimsSecrets == 0 && (errors.Is(err, ErrBadKey) || errors.Is(err, ErrBadToken)) {
 		return secretVariantError{err}
 	}

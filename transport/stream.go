@@ -104,7 +104,7 @@ func (e *streamEndpoint) Dial(addr string, h Handler) Conn {
 			err = c.serve(nc, false)
 		}
 		c.closeAndNotify(err)
-		e.remove(c)
+		e.unregisterConn(c)
 	})
 	return c
 }
@@ -152,7 +152,7 @@ func (e *streamEndpoint) startHandshake(nc net.Conn) {
 		return
 	}
 	var oldest *streamConn
-	if len(e.mu.handshaking) >= e.cfg.Limits.handshakes() {
+	if len(e.mu.handshaking) >= e.cfg.Limits.maxHandshakes() {
 		oldest = e.mu.handshaking[0]
 		e.mu.handshaking = slices.Delete(e.mu.handshaking, 0, 1)
 	}
@@ -177,7 +177,7 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 		}
 		lingerBeforeClose(nc)
 		c.closeWithError(err)
-		e.remove(c)
+		e.unregisterConn(c)
 		return
 	}
 	if c.Remote().Role != RoleNode {
@@ -187,7 +187,7 @@ func (e *streamEndpoint) serveAccepted(c *streamConn, nc net.Conn) {
 	}
 	c.h = e.cfg.Accept()
 	c.closeAndNotify(c.serve(sc, true))
-	e.remove(c)
+	e.unregisterConn(c)
 }
 
 // runAcceptorHandshake runs the handshake of an inbound connection. After a TLS error it returns a notNodeError if
@@ -230,7 +230,7 @@ func (e *streamEndpoint) registerAccepted(c *streamConn) error {
 }
 
 func (e *streamEndpoint) canAcceptLocked(host string) bool {
-	return e.mu.accepted < e.cfg.Limits.accepted() && e.mu.perHost[host] < e.cfg.Limits.acceptedPerHost()
+	return e.mu.accepted < e.cfg.Limits.maxAccepted() && e.mu.perHost[host] < e.cfg.Limits.maxAcceptedPerHost()
 }
 
 func (e *streamEndpoint) removeHandshakingLocked(c *streamConn) {
@@ -239,8 +239,8 @@ func (e *streamEndpoint) removeHandshakingLocked(c *streamConn) {
 	}
 }
 
-// remove unregisters a closed connection.
-func (e *streamEndpoint) remove(c *streamConn) {
+// unregisterConn unregisters a closed connection.
+func (e *streamEndpoint) unregisterConn(c *streamConn) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.removeHandshakingLocked(c)

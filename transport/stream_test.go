@@ -25,7 +25,7 @@ func rawDial(t testing.TB, addr string) net.Conn {
 }
 
 func appendCallFrame(dst []byte, id uint64, body []byte) []byte {
-	head := appendCall(nil, 1, time.Minute, id)
+	head := appendCallHeader(nil, 1, time.Minute, id)
 	return appendFrame(dst, checksum(head, body), head, body)
 }
 
@@ -130,7 +130,7 @@ func TestFramesThatLie(t *testing.T) {
 
 func TestMalformedMessagesCloseTheConnection(t *testing.T) {
 	srv := openMux(t, TCP(), MuxConfig{Listen: loopback, Handle: echo})
-	for _, msg := range [][]byte{{9, 9}, {kindCall, 1, 2}, appendReply(nil, 7)} {
+	for _, msg := range [][]byte{{9, 9}, {kindCall, 1, 2}, appendReplyHeader(nil, 7)} {
 		nc := rawDial(t, srv.Addr())
 		_, err := nc.Write(appendFrame(nil, checksum(msg, nil), msg, nil))
 		require.NoError(t, err)

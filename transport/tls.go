@@ -88,8 +88,8 @@ func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 
 // inheritUnsetFields returns a copy of fresh, a result of GetConfigForClient. Missing certificates, CAs and
 // verification callbacks are taken from the user's configuration.
-func (s *tlsSettings) inheritUnsetFields(fresh *tls.Config) *tls.Config {
-	c := fresh.Clone()
+func (s *tlsSettings) inheritUnsetFields(perConn *tls.Config) *tls.Config {
+	c := perConn.Clone()
 	c.GetConfigForClient = nil
 	if len(c.Certificates) == 0 && c.GetCertificate == nil {
 		c.Certificates = s.userConfig.Certificates

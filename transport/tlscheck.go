@@ -10,7 +10,7 @@ import (
 // CheckTLS returns an error if nodes that use c could not connect to each other, or if outsiders could connect. The
 // error suggests a fix. Set keyed if the nodes also have a ClusterKey, which keeps outsiders out regardless of
 // their certificates.
-func CheckTLS(c *tls.Config, keyed bool) error {
+func CheckTLS(c *tls.Config, hasClusterKey bool) error {
 	if c.MaxVersion != 0 && c.MaxVersion < tls.VersionTLS13 {
 		return errors.New("MaxVersion is below TLS 1.3, which nodes speak with each other; leave it out")
 	}
@@ -38,7 +38,7 @@ func CheckTLS(c *tls.Config, keyed bool) error {
 			return fmt.Errorf("%s is empty, so that nobody could connect; look at the result of AppendCertsFromPEM", pool.name)
 		}
 	}
-	if hasVerifyCallback(c) || keyed {
+	if hasVerifyCallback(c) || hasClusterKey {
 		return nil
 	}
 	const whom = " or VerifyConnection, to say who is a member, or Options.ClusterKey"

@@ -15,21 +15,21 @@ import (
 
 // explainError wraps a TLS handshake error with advice: whose certificate was rejected, which names it covers, and
 // how to fix the problem.
-func (hs *tlsHandshake) explainError(err error, dialer bool) error {
+func (hs *tlsHandshake) explainError(err error, isDialer bool) error {
 	if hs.s.asClient && strings.Contains(err.Error(), "no application protocol") {
 		return errNodeTooOld
 	}
-	if !dialer && isClosedByPeer(err) {
+	if !isDialer && isClosedByPeer(err) {
 		// This is probably a port check, because a node would have sent a TLS alert.
 		return err
 	}
-	if advice := hs.adviceForError(err, dialer); advice != "" {
+	if advice := hs.adviceForError(err, isDialer); advice != "" {
 		return fmt.Errorf("%w: %w; %s", ErrTLS, err, advice)
 	}
 	return fmt.Errorf("%w: %w", ErrTLS, err)
 }
 
-func (hs *tlsHandshake) adviceForError(err error, dialer bool) string {
+func (hs *tlsHandshake) adviceForError(err error, isDialer bool) string {
 	var (
 		invalid *tls.CertificateVerificationError
 		record  tls.RecordHeaderError
@@ -40,16 +40,16 @@ func (hs *tlsHandshake) adviceForError(err error, dialer bool) string {
 	switch {
 	case errors.As(err, &invalid) && len(invalid.UnverifiedCertificates) > 0:
 		return adviceForPeerCertificate(invalid.Err, invalid.UnverifiedCertificates[0])
-	case !dialer && errors.As(err, &name):
+	case !isDialer && errors.As(err, &name):
 		return "TLS.VerifyConnection wants the name of this node in the certificate of another: on accepted connections ServerName " +
 			"is the local node's name, so leave names out of that check"
 	case errors.As(err, &record):
 		return "the other side speaks no TLS: " + hs.adviceNoTLS()
 	case errors.As(err, &op) && op.Op == "remote error":
-		return hs.adviceForOwnCertificate(dialer)
+		return hs.adviceForOwnCertificate(isDialer)
 	case errors.As(err, &timeout) && timeout.Timeout():
 		return "the other side does not answer: it may be overloaded, or no kvstore node"
-	case dialer && (errors.Is(err, io.EOF) || errors.As(err, &op)):
+	case isDialer && (errors.Is(err, io.EOF) || errors.As(err, &op)):
 		return "the other side hung up: perhaps it has no TLS; " + hs.adviceNoTLS()
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		return wording.Of("give that node a certificate: {TLS.Certificates or TLS.GetCertificate|--tls-cert and --tls-key}")
@@ -97,13 +97,13 @@ func adviceForPeerCertificate(err error, c *x509.Certificate) string {
 const adviceBothUsages = "nodes dial each other, so issue it for server and client authentication"
 
 // adviceForOwnCertificate returns the advice for when the peer rejects this side's certificate.
-func (hs *tlsHandshake) adviceForOwnCertificate(dialer bool) string {
+func (hs *tlsHandshake) adviceForOwnCertificate(isDialer bool) string {
 	leaf := leafCertificate(hs.presented)
 	if leaf == nil {
 		return wording.Of("this node presented no certificate: set {TLS.Certificates or TLS.GetCertificate|--tls-cert and --tls-key}")
 	}
 	usage := x509.ExtKeyUsageServerAuth
-	if dialer {
+	if isDialer {
 		usage = x509.ExtKeyUsageClientAuth
 	}
 	ours := "the other side refuses the certificate of this node, which is " + describeCertificate(leaf)

@@ -218,12 +218,12 @@ func (w *frameWriter) deferWriteLocked() bool {
 	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false
 	}
-	w.mu.coalescing = w.mu.coalescing || w.coalescer.deferIfHeld(w)
+	w.mu.coalescing = w.mu.coalescing || w.coalescer.delayWriteIfHeld(w)
 	return w.mu.coalescing
 }
 
-// resume starts the write that the writeCoalescer had delayed.
-func (w *frameWriter) resume() {
+// resumeDelayedWrite starts the write that the writeCoalescer had delayed.
+func (w *frameWriter) resumeDelayedWrite() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.coalescing = false
@@ -251,7 +251,7 @@ func (w *frameWriter) flush() {
 
 	// Ignore the error, because the writer goroutine will get it too. That goroutine holds none of the sender's
 	// locks, so it can safely close the connection.
-	_ = w.writeDirect()
+	_ = w.writeNonBlocking()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.off == len(w.cur) && w.mu.frames == 0 && !w.mu.closed {
@@ -324,8 +324,8 @@ func (w *frameWriter) recycleBufferLocked() {
 	w.updateSharedUsageLocked()
 }
 
-// writeDirect writes as much of w.cur as possible without blocking.
-func (w *frameWriter) writeDirect() error {
+// writeNonBlocking writes as much of w.cur as possible without blocking.
+func (w *frameWriter) writeNonBlocking() error {
 	w.count.writes.Add(1)
 	n, err := w.direct.TryWrite(w.cur[w.off:])
 	w.off += n
@@ -335,7 +335,7 @@ func (w *frameWriter) writeDirect() error {
 // writeRemaining writes the rest of w.cur. It may block, so only the writer goroutine calls it.
 func (w *frameWriter) writeRemaining() error {
 	if w.direct != nil && w.off == 0 && len(w.cur) > 0 {
-		if err := w.writeDirect(); err != nil {
+		if err := w.writeNonBlocking(); err != nil {
 			return err
 		}
 	}

@@ -17,11 +17,11 @@ const minSuspension = time.Second
 type clock struct {
 	// read returns the elapsed time according to the monotonic clock and to the wall clock.
 	read  func() (awake, wall time.Duration)
-	state atomic.Pointer[suspensions]
+	state atomic.Pointer[suspendHistory]
 }
 
-// suspensions is an immutable summary of the machine suspensions that a clock has detected.
-type suspensions struct {
+// suspendHistory is an immutable summary of the machine suspensions that a clock has detected.
+type suspendHistory struct {
 	// wallOffset is how far the wall clock is ahead of the monotonic clock.
 	wallOffset time.Duration
 	total      time.Duration
@@ -30,42 +30,42 @@ type suspensions struct {
 }
 
 func newClock(began time.Time) *clock {
-	c := &clock{read: func() (awake, wall time.Duration) {
+	c := &clock{read: func() (monotonic, wall time.Duration) {
 		now := run.Now()
 		return now.Sub(began), time.Duration(now.UnixNano() - began.UnixNano())
 	}}
-	c.state.Store(&suspensions{})
+	c.state.Store(&suspendHistory{})
 	return c
 }
 
 func (c *clock) now() time.Duration {
-	awake, s := c.readAndDetectSuspension()
-	return awake + s.total
+	monotonic, s := c.readAndDetectSuspension()
+	return monotonic + s.total
 }
 
 // fromMonotonic converts a past reading of the monotonic clock to this clock's time. ok is false if the machine may
 // have been suspended since that reading.
-func (c *clock) fromMonotonic(awake time.Duration) (t time.Duration, ok bool) {
+func (c *clock) fromMonotonic(monotonic time.Duration) (t time.Duration, ok bool) {
 	_, s := c.readAndDetectSuspension()
-	return awake + s.total, s.lastWake == 0 || awake >= s.lastWake
+	return monotonic + s.total, s.lastWake == 0 || monotonic >= s.lastWake
 }
 
 // readAndDetectSuspension reads the monotonic clock, and records a forward jump of the wall clock as a suspension.
-func (c *clock) readAndDetectSuspension() (awake time.Duration, s *suspensions) {
+func (c *clock) readAndDetectSuspension() (monotonic time.Duration, s *suspendHistory) {
 	for {
 		last := c.state.Load()
-		awake, wall := c.read()
-		jump := wall - awake - last.wallOffset
+		monotonic, wall := c.read()
+		jump := wall - monotonic - last.wallOffset
 		if jump.Abs() < minSuspension {
-			return awake, last
+			return monotonic, last
 		}
-		next := &suspensions{wallOffset: wall - awake, total: last.total, lastWake: last.lastWake}
+		next := &suspendHistory{wallOffset: wall - monotonic, total: last.total, lastWake: last.lastWake}
 		if jump > 0 {
 			next.total = last.total + jump
-			next.lastWake = awake
+			next.lastWake = monotonic
 		}
 		if c.state.CompareAndSwap(last, next) {
-			return awake, next
+			return monotonic, next
 		}
 	}
 }

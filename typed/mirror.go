@@ -22,9 +22,9 @@ const (
 	// retryAfter is the pause before a mirror restarts its watch after a retryable error, such as an overloaded
 	// node.
 	retryAfter = 5 * time.Second
-	// clockPollInterval is how often a mirror updates Mirror.nearFuture.
+	// clockPollInterval is how often a mirror updates Mirror.clockUpperBound.
 	clockPollInterval = 500 * time.Millisecond
-	// expiryLookahead is how far ahead of the clock Mirror.nearFuture is set.
+	// expiryLookahead is how far ahead of the clock Mirror.clockUpperBound is set.
 	expiryLookahead = 2 * time.Second
 	// maxClockSkew is how far the local clock may be ahead of the cluster's and still be trusted to expire values.
 	maxClockSkew = time.Second
@@ -42,11 +42,11 @@ const (
 type Mirror[T any] struct {
 	entries atomic.Pointer[table[T]] // modified only by watchLoop
 	began   time.Time
-	// clock measures the time since began. It is the time base of nearFuture, asOf and the entries' expiry times.
+	// clock measures the time since began. It is the time base of clockUpperBound, asOf and the entries' expiry times.
 	clock *clock
-	// nearFuture is a time slightly ahead of the clock. A value that expires after it is returned without reading
+	// clockUpperBound is a time slightly ahead of the clock. A value that expires after it is returned without reading
 	// the clock, which would cost more than the rest of Get.
-	nearFuture atomic.Int64
+	clockUpperBound atomic.Int64
 	// asOf is the time up to which the mirror is known to reflect all writes. It is nil until the group is loaded.
 	asOf   atomic.Pointer[time.Duration]
 	stop   context.CancelCauseFunc
@@ -70,7 +70,7 @@ type entry[T any] struct {
 }
 
 func (m *Mirror[T]) isLive(e *entry[T]) bool {
-	return e.expires > time.Duration(m.nearFuture.Load()) || !m.hasExpired(e.expires)
+	return e.expires > time.Duration(m.clockUpperBound.Load()) || !m.hasExpired(e.expires)
 }
 
 // hasExpired reports whether a value's expiry time has passed. If the watch still confirmed the value well after
@@ -80,12 +80,12 @@ func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
 }
 
-// pollClock advances nearFuture until ctx ends. After that, every read of a value with a TTL checks the clock.
+// pollClock advances clockUpperBound until ctx ends. After that, every read of a value with a TTL checks the clock.
 func (m *Mirror[T]) pollClock(ctx context.Context) {
 	for {
-		m.nearFuture.Store(int64(m.clock.now() + expiryLookahead))
+		m.clockUpperBound.Store(int64(m.clock.now() + expiryLookahead))
 		if run.Pause(ctx, clockPollInterval) != nil {
-			m.nearFuture.Store(int64(never - 1))
+			m.clockUpperBound.Store(int64(never - 1))
 			return
 		}
 	}
@@ -123,7 +123,7 @@ func NewMirror[T any](ctx context.Context, kv kvstore.KV, codec Codec[T], group 
 func newMirror[T any]() *Mirror[T] {
 	m := &Mirror[T]{began: run.Now(), loaded: make(chan struct{}), ended: make(chan struct{})}
 	m.clock = newClock(m.began)
-	m.nearFuture.Store(int64(expiryLookahead))
+	m.clockUpperBound.Store(int64(expiryLookahead))
 	m.entries.Store(newTable[T]())
 	m.mu.bad = map[string]error{}
 	return m

@@ -9,59 +9,59 @@ import (
 // A nodeAction is something that the user can do to a node with -play, such as killing it.
 type nodeAction struct {
 	name string
-	// from lists the node states in which the action is offered.
-	from []string
+	// allowedStates lists the node states in which the action is offered.
+	allowedStates []string
 	// restores is set if the action undoes another action.
 	restores bool
-	// whyNot, if not nil, may refuse the action because of the state of the cluster.
-	whyNot func(nodes []*node) refusalReason
-	do     func(*game, context.Context, *node) error
+	// checkAllowed, if not nil, may refuse the action because of the state of the cluster.
+	checkAllowed func(nodes []*node) refusalReason
+	do           func(*game, context.Context, *node) error
 	// announcement is shown after the node's name once the action has run.
 	announcement string
 }
 
 var nodeActions = []nodeAction{
 	{
-		name: "kill", from: []string{stateServing, stateJoining, stateFrozen, stateCutOff},
+		name: "kill", allowedStates: []string{stateServing, stateJoining, stateFrozen, stateCutOff},
 		do:           func(_ *game, _ context.Context, n *node) error { n.kill(); return nil },
 		announcement: "got SIGKILL. Its directory stays.",
 	},
 	{
-		name: "start", from: []string{stateKilled, stateEmptied}, restores: true,
+		name: "start", allowedStates: []string{stateKilled, stateEmptied}, restores: true,
 		do:           (*game).startNode,
 		announcement: "starts, and gets what it lacks from the others.",
 	},
 	{
-		name: "freeze", from: []string{stateServing}, whyNot: checkCanFreeze,
+		name: "freeze", allowedStates: []string{stateServing}, checkAllowed: checkCanFreeze,
 		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateFrozen).freeze() },
 		announcement: "got SIGSTOP. Its connections stay open, and it answers nothing.",
 	},
 	{
-		name: "thaw", from: []string{stateFrozen}, restores: true,
+		name: "thaw", allowedStates: []string{stateFrozen}, restores: true,
 		do:           func(_ *game, _ context.Context, n *node) error { return n.setState(stateServing).thaw() },
 		announcement: "resumes where it stopped.",
 	},
 	{
-		name: "cut", from: []string{stateServing},
+		name: "cut", allowedStates: []string{stateServing},
 		do: func(_ *game, ctx context.Context, n *node) error {
 			return postJSON(ctx, n.setState(stateCutOff).API+"/cable", true)
 		},
 		announcement: "is cut off. It runs, but all that it sends or is sent vanishes.",
 	},
 	{
-		name: "reconnect", from: []string{stateCutOff}, restores: true,
+		name: "reconnect", allowedStates: []string{stateCutOff}, restores: true,
 		do: func(_ *game, ctx context.Context, n *node) error {
 			return postJSON(ctx, n.setState(stateServing).API+"/cable", false)
 		},
 		announcement: "has its network back.",
 	},
 	{
-		name: "empty", from: []string{stateServing, stateFrozen, stateCutOff, stateKilled}, whyNot: checkCanLoseDisk,
+		name: "empty", allowedStates: []string{stateServing, stateFrozen, stateCutOff, stateKilled}, checkAllowed: checkCanLoseDisk,
 		do:           func(_ *game, _ context.Context, n *node) error { n.filling.Store(true); return n.killAndWipe() },
 		announcement: "got SIGKILL, and its directory is deleted. Start it to see it fill again.",
 	},
 	{
-		name: "remove", from: []string{stateServing}, whyNot: checkCanRemoveNode,
+		name: "remove", allowedStates: []string{stateServing}, checkAllowed: checkCanRemoveNode,
 		do:           (*game).removeNode,
 		announcement: "hands its data over to the others.",
 	},
@@ -69,13 +69,13 @@ var nodeActions = []nodeAction{
 
 // check returns the reason why the action is not possible now, or "" if it is possible.
 func (m nodeAction) check(n *node, nodes []*node) refusalReason {
-	if state, _ := n.state(); !slices.Contains(m.from, state) {
+	if state, _ := n.state(); !slices.Contains(m.allowedStates, state) {
 		return refusalReason(fmt.Sprintf("That is not possible while %s is %s.", n.config.ID, state))
 	}
-	if m.whyNot == nil {
+	if m.checkAllowed == nil {
 		return ""
 	}
-	return m.whyNot(nodes)
+	return m.checkAllowed(nodes)
 }
 
 func checkCanFreeze([]*node) refusalReason {

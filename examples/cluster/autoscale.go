@@ -34,7 +34,7 @@ func (t *tour) autoscaleScript() []scriptStep {
 func (t *tour) runLoadUntilScaled(ctx context.Context, rate, nodes int) (string, error) {
 	t.load = t.startLoad(ctx, rate)
 	defer t.load.stop()
-	t.note("the load is now %s requests/s; a node should have %v to %v calls/s", formatCount(rate), targetCallRate.Low, targetCallRate.High)
+	t.showMessage("the load is now %s requests/s; a node should have %v to %v calls/s", formatCount(rate), targetCallRate.Low, targetCallRate.High)
 	ctx, cancel := context.WithTimeout(ctx, scalingTimeout)
 	defer cancel()
 	for first, members := t.nodes[0], 0; ; {
@@ -47,7 +47,7 @@ func (t *tour) runLoadUntilScaled(ctx context.Context, rate, nodes int) (string,
 		if err != nil {
 			return "", err
 		}
-		t.noteRateLimited("%s", formatLoads(loads, r.Status.Change))
+		t.showMessageRateLimited("%s", formatLoads(loads, r.Status.Change))
 		members = len(r.Status.Members)
 		if members == nodes && r.Status.Change == nil && t.cloud.runningNodes() == nodes {
 			return fmt.Sprintf("%d nodes at %s requests/s", nodes, formatCount(rate)), nil

@@ -16,8 +16,8 @@ const batchKeys, batchCallers = 1000, 4
 // smallValueBytes limits the value size in the demos that use generated keys.
 const smallValueBytes = 1 << 10
 
-// smallKeys returns a dataset of n generated keys with short values.
-func smallKeys(n int) *dataset {
+// generateSmallKeys returns a dataset of n generated keys with short values.
+func generateSmallKeys(n int) *dataset {
 	c := &dataset{entries: make([]ledgerEntry, n)}
 	for i := range c.entries {
 		c.entries[i].key = fmt.Sprintf("key-%07d", i)

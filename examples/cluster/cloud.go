@@ -24,7 +24,7 @@ type fakeCloud struct {
 	}
 }
 
-func openCloud(t *tour) (c *fakeCloud, err error) {
+func startFakeCloud(t *tour) (c *fakeCloud, err error) {
 	c = &fakeCloud{tour: t}
 	c.mu.seen = map[string]bool{}
 	mux := http.NewServeMux()
@@ -77,7 +77,7 @@ func (c *fakeCloud) startLocked(ctx context.Context, o autoscale.Order) error {
 		return err
 	}
 	c.mu.seen[o.ID] = true
-	c.tour.note("started %v as %s: %s", n, o.NodeID, o.Reason)
+	c.tour.showMessage("started %v as %s: %s", n, o.NodeID, o.Reason)
 	return n.awaitReady(ctx)
 }
 
@@ -88,7 +88,7 @@ func (c *fakeCloud) stopLocked(_ context.Context, o autoscale.Order) error {
 			if err := errors.Join(n.stop(), os.RemoveAll(n.config.Dir)); err != nil {
 				c.tour.recordError("stop: %v", err)
 			}
-			c.tour.note("stopped %v, which had handed its data over: %s", n, o.Reason)
+			c.tour.showMessage("stopped %v, which had handed its data over: %s", n, o.Reason)
 		}
 	}
 	return nil

@@ -12,8 +12,8 @@ import (
 // A display shows the progress of the demo.
 type display interface {
 	open()
-	// note shows a message about the running step.
-	note(line string)
+	// showMessage shows a message about the running step.
+	showMessage(line string)
 	stepDone(stepResult)
 	close()
 }
@@ -21,21 +21,21 @@ type display interface {
 // headlessDisplay prints one line per step.
 type headlessDisplay struct{ out io.Writer }
 
-func (h headlessDisplay) open()                 {}
-func (h headlessDisplay) close()                {}
-func (h headlessDisplay) note(line string)      { fmt.Fprintln(h.out, " ", line) }
-func (h headlessDisplay) stepDone(s stepResult) { fmt.Fprintln(h.out, s) }
+func (h headlessDisplay) open()                   {}
+func (h headlessDisplay) close()                  {}
+func (h headlessDisplay) showMessage(line string) { fmt.Fprintln(h.out, " ", line) }
+func (h headlessDisplay) stepDone(s stepResult)   { fmt.Fprintln(h.out, s) }
 
 // noteInterval is the minimum time between two progress messages.
 const noteInterval = 3 * time.Second
 
-func (t *tour) note(format string, a ...any) { t.show.note(fmt.Sprintf(format, a...)) }
+func (t *tour) showMessage(format string, a ...any) { t.show.showMessage(fmt.Sprintf(format, a...)) }
 
-// noteRateLimited shows a progress message, unless it has shown one within the last noteInterval.
-func (t *tour) noteRateLimited(format string, a ...any) {
+// showMessageRateLimited shows a progress message, unless it has shown one within the last noteInterval.
+func (t *tour) showMessageRateLimited(format string, a ...any) {
 	if time.Since(t.lastNoteAt) >= noteInterval {
 		t.lastNoteAt = time.Now()
-		t.note(format, a...)
+		t.showMessage(format, a...)
 	}
 }
 

@@ -24,7 +24,7 @@ const (
 // startNodes starts a cluster of n nodes with data directories below dir. If it fails, no node is left running.
 func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
 	for try := 1; ; try++ {
-		nodes, err := tryStart(ctx, dir, n, common)
+		nodes, err := tryStartNodes(ctx, dir, n, common)
 		if err == nil {
 			return nodes, nil
 		}
@@ -41,7 +41,7 @@ func startNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*n
 	}
 }
 
-func tryStart(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
+func tryStartNodes(ctx context.Context, dir string, n int, common nodeConfig) ([]*node, error) {
 	addrs, err := freeAddrs(n)
 	if err != nil {
 		return nil, err

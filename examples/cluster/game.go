@@ -57,7 +57,7 @@ func (g *game) run(ctx context.Context) (string, error) {
 	// final verification.
 	g.load = g.startLoad(context.WithoutCancel(ctx), initialRate)
 	g.activeLoad.Store(g.load)
-	g.note("Open the console and break something. Ctrl-C checks all keys and ends the demo.")
+	g.showMessage("Open the console and break something. Ctrl-C checks all keys and ends the demo.")
 	<-ctx.Done()
 	g.mu.Lock()
 	g.activeLoad.Store(nil)
@@ -76,7 +76,7 @@ func (g *game) verify(ctx context.Context) (string, error) {
 	for _, n := range g.progress.nodes() {
 		state, _ := n.state()
 		for _, m := range nodeActions {
-			if m.restores && slices.Contains(m.from, state) {
+			if m.restores && slices.Contains(m.allowedStates, state) {
 				if err := m.do(g, ctx, n); err != nil {
 					return "", err
 				}
@@ -117,7 +117,7 @@ func (g *game) runUnlessKilled(p *process, do func()) {
 func (g *game) announce(format string, a ...any) {
 	news := fmt.Sprintf(format, a...)
 	g.lastEvent.Store(&news)
-	g.note("%s", news)
+	g.showMessage("%s", news)
 }
 
 // startNode starts n with the current nodes as its seeds.
@@ -132,7 +132,7 @@ func (g *game) startNode(ctx context.Context, n *node) error {
 	if err != nil {
 		return n.withLogTail(err)
 	}
-	n.set(stateJoining, p)
+	n.setStateAndProcess(stateJoining, p)
 	g.monitorNode(n)
 	return nil
 }

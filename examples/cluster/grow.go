@@ -50,12 +50,12 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 	if err := n.killAndWipe(); err != nil {
 		return "", err
 	}
-	t.note("%v got SIGKILL, and its directory is deleted", n)
+	t.showMessage("%v got SIGKILL, and its directory is deleted", n)
 	if err := t.startAndAwaitReady(ctx, n); err != nil {
 		return "", err
 	}
 	admitted := time.Now()
-	t.note("%v is admitted in its place", n)
+	t.showMessage("%v is admitted in its place", n)
 	for {
 		r, err := n.fetchStatus(ctx)
 		if err != nil {
@@ -73,7 +73,7 @@ func (t *tour) loseDisk(ctx context.Context) (string, error) {
 				n, formatCount(int(r.Metrics.ExchangedReceived)), formatSeconds(healed),
 				healed.Seconds()/grown.Seconds(), formatSeconds(grown)), nil
 		}
-		t.noteRateLimited("%s replicas lack data, %s partitions are at risk", formatCount(lacking), formatCount(r.Status.AtRisk))
+		t.showMessageRateLimited("%s replicas lack data, %s partitions are at risk", formatCount(lacking), formatCount(r.Status.AtRisk))
 		if err := sleep(ctx, paintInterval); err != nil {
 			return "", err
 		}
@@ -105,7 +105,7 @@ func (t *tour) startAndAwaitReady(ctx context.Context, n *node) error {
 
 // changeMembers shows the plan for a membership change and runs the change through the node at. It starts the added
 // nodes once the change has begun.
-func (t *tour) changeMembers(ctx context.Context, at *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
+func (t *tour) changeMembers(ctx context.Context, coordinator *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	plan, err := t.client.Plan(ctx, c)
@@ -113,11 +113,11 @@ func (t *tour) changeMembers(ctx context.Context, at *node, c kvstore.Change, ad
 		return last, err
 	}
 	for line := range strings.Lines("plan " + plan.String()) {
-		t.note("%s", strings.TrimSuffix(line, "\n"))
+		t.showMessage("%s", strings.TrimSuffix(line, "\n"))
 	}
-	for progress, err := range t.client.Node(at.config.ID).Change(ctx, c) {
+	for progress, err := range t.client.Node(coordinator.config.ID).Change(ctx, c) {
 		if err != nil {
-			return last, at.withLogTail(err)
+			return last, coordinator.withLogTail(err)
 		}
 		if err := forEachNodeInParallel(added, func(n *node) error { return t.startAndAwaitReady(ctx, n) }); err != nil {
 			return last, err
@@ -125,7 +125,7 @@ func (t *tour) changeMembers(ctx context.Context, at *node, c kvstore.Change, ad
 		added = nil
 		last = progress
 		if last.Total > 0 {
-			t.noteRateLimited("%v", last)
+			t.showMessageRateLimited("%v", last)
 		}
 	}
 	return last, nil

@@ -23,8 +23,8 @@ type ledgerEntry struct {
 	path string
 	// bytes is the size of the file.
 	bytes int64
-	// first is the checksum of the first version, which all later ones contain.
-	first checksum
+	// firstChecksum is the checksum of the first version, which all later ones contain.
+	firstChecksum checksum
 	// puts is the last version generated, and acked is the last version acknowledged, or 0. Versions start at 1.
 	puts, acked int
 	// unknownOutcome lists the versions after acked that may or may not have been stored.
@@ -42,7 +42,7 @@ func (e *ledgerEntry) nextVersion() ([]byte, error) {
 	}
 	e.puts++
 	if e.puts == 1 {
-		e.first = sha256.Sum256(content)
+		e.firstChecksum = sha256.Sum256(content)
 		return content, nil
 	}
 	return append(fmt.Appendf(make([]byte, 0, tagBytes+len(content)), "version %d\n", e.puts), content...), nil
@@ -66,12 +66,12 @@ func (e *ledgerEntry) markOutcomeUnknown() { e.unknownOutcome = append(e.unknown
 
 // parseVersion returns the version number of value, or 0 if value was never generated for this key.
 func (e *ledgerEntry) parseVersion(value []byte) int {
-	if sha256.Sum256(value) == e.first {
+	if sha256.Sum256(value) == e.firstChecksum {
 		return 1
 	}
 	line, content, _ := bytes.Cut(value, []byte("\n"))
 	v, _ := strconv.Atoi(string(bytes.TrimPrefix(line, []byte("version "))))
-	if string(line) != "version "+strconv.Itoa(v) || v < 2 || v > e.puts || sha256.Sum256(content) != e.first {
+	if string(line) != "version "+strconv.Itoa(v) || v < 2 || v > e.puts || sha256.Sum256(content) != e.firstChecksum {
 		return 0
 	}
 	return v

@@ -53,7 +53,7 @@ func newNode(dir string, i int, c nodeConfig) *node {
 	c.ID = fmt.Sprintf("n%d", i+1)
 	c.Dir = filepath.Join(dir, c.ID)
 	n := &node{config: c, log: c.Dir + ".log"}
-	n.set(stateDown, nil)
+	n.setStateAndProcess(stateDown, nil)
 	return n
 }
 
@@ -93,13 +93,13 @@ func (n *node) servingProcess() (*process, context.Context) {
 	return n.mu.process, n.mu.servingCtx
 }
 
-func (n *node) set(state string, p *process) {
+func (n *node) setStateAndProcess(state string, p *process) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.setLocked(state, p)
+	n.setStateAndProcessLocked(state, p)
 }
 
-func (n *node) setLocked(state string, p *process) {
+func (n *node) setStateAndProcessLocked(state string, p *process) {
 	if n.mu.state == stateServing {
 		n.mu.cancelServing()
 	}
@@ -114,7 +114,7 @@ func (n *node) setLocked(state string, p *process) {
 func (n *node) setState(state string) *process {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.setLocked(state, n.mu.process)
+	n.setStateAndProcessLocked(state, n.mu.process)
 	return n.mu.process
 }
 
@@ -132,7 +132,7 @@ func (n *node) startAs(ctx context.Context, member string) error {
 	if err != nil {
 		return n.withLogTail(err)
 	}
-	n.set(stateJoining, p)
+	n.setStateAndProcess(stateJoining, p)
 	return nil
 }
 
@@ -146,7 +146,7 @@ func (n *node) awaitReady(ctx context.Context) error {
 	defer n.mu.Unlock()
 	if n.mu.state == stateJoining && n.mu.process == p {
 		// The process may have been killed while this call was waiting.
-		n.setLocked(stateServing, p)
+		n.setStateAndProcessLocked(stateServing, p)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ func service(t *testing.T, h http.HandlerFunc) *node {
 	t.Cleanup(server.Close)
 	addr := strings.TrimPrefix(server.URL, "http://")
 	n := &node{config: nodeConfig{ID: "n1"}}
-	n.set(stateServing, &process{startupMessage: startupMessage{HTTP: addr, API: addr}})
+	n.setStateAndProcess(stateServing, &process{startupMessage: startupMessage{HTTP: addr, API: addr}})
 	return n
 }
 

@@ -49,7 +49,7 @@ func (t *tour) put(ctx context.Context, e *ledgerEntry) {
 
 // get reads e and verifies the result. If mustSee is set, a version older than the last acknowledged version counts
 // as a lost write.
-func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level kvstore.Consistency, mustSee bool) {
+func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level kvstore.Consistency, mustBeFresh bool) {
 	began := time.Now()
 	var item kvstore.Item
 	err := t.callWithRetries(ctx, func() (err error) {
@@ -61,7 +61,7 @@ func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level k
 		return
 	}
 	t.latencies.add(callKind{"get", level}, time.Since(began))
-	t.verifyRead(e, item.Value, err == nil, level, mustSee)
+	t.verifyRead(e, item.Value, err == nil, level, mustBeFresh)
 }
 
 // callWithRetries makes a call and retries it after retryable errors, as long as mayRetry allows. Package client
@@ -105,14 +105,14 @@ func (t *tour) recordFailedCall(ctx context.Context, call string, err error) {
 }
 
 // verifyRead checks the result of a read and updates the score.
-func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstore.Consistency, mustSee bool) {
+func (t *tour) verifyRead(e *ledgerEntry, value []byte, found bool, level kvstore.Consistency, mustBeFresh bool) {
 	t.score.read.Add(1)
 	switch e.checkRead(value, found) {
 	case readWrong:
 		t.score.wrong.Add(1)
 		t.score.addProblem(fmt.Sprintf("get %s at %v: %d bytes that nobody wrote", e.key, level, len(value)))
 	case readStale:
-		if !mustSee {
+		if !mustBeFresh {
 			t.score.staleAtOne.Add(1)
 			return
 		}

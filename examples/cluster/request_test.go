@@ -34,7 +34,7 @@ func tourOf(t *testing.T, s settings) (*tour, *faulty) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	store, tr := &faulty{DB: db}, newTour(s)
-	tr.kv, tr.files = store, smallKeys(4)
+	tr.kv, tr.files = store, generateSmallKeys(4)
 	_, err = tr.storeKeys(t.Context())
 	require.NoError(t, err)
 	return tr, store

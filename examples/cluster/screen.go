@@ -84,7 +84,7 @@ func (s *screen) open() {
 	})
 }
 
-func (s *screen) note(line string) {
+func (s *screen) showMessage(line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.notes = append(s.mu.notes[max(len(s.mu.notes)+1-maxNotes, 0):], line)

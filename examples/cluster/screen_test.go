@@ -30,7 +30,7 @@ func TestScreen(t *testing.T) {
 		tr.progress.setTotal(10)
 		tr.progress.done.Store(5)
 		for range maxNotes {
-			s.note(result)
+			s.showMessage(result)
 		}
 		s.paint(false)
 		painted := strings.NewReplacer(bold, "", plain, "", clearLine, "", clearBelow, "").Replace(out.String())

@@ -55,7 +55,7 @@ type tour struct {
 	// cloud is nil without -autoscale.
 	cloud *fakeCloud
 	show  display
-	// lastNoteAt is when noteRateLimited last showed a message.
+	// lastNoteAt is when showMessageRateLimited last showed a message.
 	lastNoteAt time.Time
 	progress   progress
 	score      score
@@ -73,7 +73,7 @@ func newTour(s settings) *tour {
 // prepare builds the dataset and creates the directory for the nodes.
 func (t *tour) prepare() (err error) {
 	if t.changesMembers() {
-		t.files = smallKeys(t.keys)
+		t.files = generateSmallKeys(t.keys)
 	} else {
 		t.files, err = collectFiles(t.source, int64(t.maxFile), t.settings.files)
 	}
@@ -114,13 +114,13 @@ func (t *tour) script() []scriptStep {
 		{"read one", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.One) }},
 		{"read quorum", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }},
 		{"read all", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.All) }},
-		{"kill", t.kill},
-		{"restart", t.restart},
+		{"kill", t.killNodeUnderLoad},
+		{"restart", t.restartKilledNode},
 		{"converge", t.readUntilConverged},
-		{"restarted", t.readRestarted},
+		{"restarted", t.readFromRestartedNode},
 	}
 	if t.settings.files == 0 {
-		script = append(script, scriptStep{"store more", t.storeRest},
+		script = append(script, scriptStep{"store more", t.storeRemainingFiles},
 			scriptStep{"verify", func(ctx context.Context) (string, error) { return t.readBack(ctx, kvstore.Quorum) }})
 	}
 	return script
@@ -177,7 +177,7 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 		common.MaxValueBytes = smallValueBytes
 	}
 	if t.autoscale {
-		if t.cloud, err = openCloud(t); err != nil {
+		if t.cloud, err = startFakeCloud(t); err != nil {
 			return "", err
 		}
 		common.Cloud = t.cloud.server.addr
@@ -238,28 +238,28 @@ func (t *tour) start(ctx context.Context) (_ string, err error) {
 
 // storeFiles writes files at Quorum: the number given by -files, or else as many as it can within initialStoreTime.
 func (t *tour) storeFiles(ctx context.Context) (string, error) {
-	more := ctx
+	budgetCtx := ctx
 	if t.settings.files == 0 {
 		var cancel context.CancelFunc
-		more, cancel = context.WithTimeout(ctx, initialStoreTime)
+		budgetCtx, cancel = context.WithTimeout(ctx, initialStoreTime)
 		defer cancel()
 	}
-	result := t.storeWhile(ctx, more)
+	result := t.storeFilesUntilDone(ctx, budgetCtx)
 	return fmt.Sprintf("%s (%d callers; from %s, %d files over %s skipped)",
 		result, t.callers, t.source, t.files.skipped, formatSize(int64(t.maxFile))), ctx.Err()
 }
 
-// storeRest writes the files that storeFiles had no time for.
-func (t *tour) storeRest(ctx context.Context) (string, error) {
-	result := t.storeWhile(ctx, ctx)
+// storeRemainingFiles writes the files that storeFiles had no time for.
+func (t *tour) storeRemainingFiles(ctx context.Context) (string, error) {
+	result := t.storeFilesUntilDone(ctx, ctx)
 	return result, ctx.Err()
 }
 
-// storeWhile writes the remaining files. It starts no new write once the context more is done.
-func (t *tour) storeWhile(ctx, more context.Context) string {
+// storeFilesUntilDone writes the remaining files. It starts no new write once the context more is done.
+func (t *tour) storeFilesUntilDone(ctx, budgetCtx context.Context) string {
 	began := time.Now()
 	rest := t.files.entries[len(t.stored):]
-	n := t.forEachEntry(more, rest, func(e *ledgerEntry) { t.put(ctx, e) })
+	n := t.forEachEntry(budgetCtx, rest, func(e *ledgerEntry) { t.put(ctx, e) })
 	t.stored = t.files.entries[:len(t.stored)+n]
 	rate := int(float64(n) / time.Since(began).Seconds())
 	return fmt.Sprintf("%s files, %s, put at quorum: %s/s", formatCount(n), formatSize(totalBytes(rest[:n])), formatCount(rate))
@@ -279,8 +279,8 @@ func (t *tour) readBack(ctx context.Context, level kvstore.Consistency) (string,
 	return result, ctx.Err()
 }
 
-// kill sends SIGKILL to one node while the load continues on the other nodes.
-func (t *tour) kill(ctx context.Context) (string, error) {
+// killNodeUnderLoad sends SIGKILL to one node while the load continues on the other nodes.
+func (t *tour) killNodeUnderLoad(ctx context.Context) (string, error) {
 	t.load = t.startLoad(ctx, 0)
 	warmUp := min(t.outage/4, maxWarmUp)
 	if err := sleep(ctx, warmUp); err != nil {
@@ -291,7 +291,7 @@ func (t *tour) kill(ctx context.Context) (string, error) {
 	killed := time.Now()
 	t.killed.Store(&killed)
 	n.kill()
-	t.note("%v got SIGKILL; reads and writes go on", n)
+	t.showMessage("%v got SIGKILL; reads and writes go on", n)
 	acked := t.score.acked.Load()
 	read := t.score.read.Load()
 	errs := t.score.errors.Load()
@@ -304,8 +304,8 @@ func (t *tour) kill(ctx context.Context) (string, error) {
 		time.Since(killed).Round(100*time.Millisecond), p.pid(), t.score.retries.Load()), nil
 }
 
-// restart starts the node again in its directory, still under load.
-func (t *tour) restart(ctx context.Context) (string, error) {
+// restartKilledNode starts the node again in its directory, still under load.
+func (t *tour) restartKilledNode(ctx context.Context) (string, error) {
 	n := t.nodes[victim]
 	began := time.Now()
 	if err := n.start(ctx); err != nil {
@@ -387,9 +387,9 @@ func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
 	return sum, nil
 }
 
-// readRestarted reads all keys from the restarted node alone. At level One a node reads its own replica first, so
+// readFromRestartedNode reads all keys from the restarted node alone. At level One a node reads its own replica first, so
 // it contacts no peer if every node holds every key.
-func (t *tour) readRestarted(ctx context.Context) (string, error) {
+func (t *tour) readFromRestartedNode(ctx context.Context) (string, error) {
 	n := t.nodes[victim]
 	alone, err := n.dial(ctx)
 	if err != nil {

@@ -52,15 +52,15 @@ type suite struct {
 	nodes Nodes
 }
 
-// open opens the endpoint of a new node. change may alter the configuration.
-func (s *suite) open(node string, accept func() transport.Handler, change func(*transport.Config)) transport.Endpoint {
+// openEndpoint opens the endpoint of a new node. change may alter the configuration.
+func (s *suite) openEndpoint(node string, accept func() transport.Handler, configure func(*transport.Config)) transport.Endpoint {
 	s.Helper()
 	tr, listen := s.nodes()
 	cfg := transport.Config{Listen: listen, Accept: accept,
 		Identity: func() transport.Identity { return transport.Identity{Name: "suite", Node: node} },
 		Limits:   transport.Limits{HandshakeTimeout: 2 * time.Second}}
-	if change != nil {
-		change(&cfg)
+	if configure != nil {
+		configure(&cfg)
 	}
 	e, err := tr.Open(cfg)
 	if err != nil {
@@ -73,8 +73,8 @@ func (s *suite) open(node string, accept func() transport.Handler, change func(*
 // connectPair opens two new nodes, "a" and "b", and dials from a to b.
 func (s *suite) connectPair(dialer, acceptor transport.Handler) (a, b transport.Endpoint, c transport.Conn) {
 	s.Helper()
-	b = s.open("b", func() transport.Handler { return acceptor }, nil)
-	a = s.open("a", func() transport.Handler { return newRecordingHandler() }, nil)
+	b = s.openEndpoint("b", func() transport.Handler { return acceptor }, nil)
+	a = s.openEndpoint("a", func() transport.Handler { return newRecordingHandler() }, nil)
 	return a, b, a.Dial(b.Addr(), dialer)
 }
 
@@ -165,7 +165,7 @@ func (h *recordingHandler) reportViolations(s *suite) {
 func (s *suite) openAcceptor(node string) (transport.Endpoint, <-chan *recordingHandler) {
 	s.Helper()
 	logs := make(chan *recordingHandler, 16)
-	e := s.open(node, func() transport.Handler {
+	e := s.openEndpoint(node, func() transport.Handler {
 		l := newRecordingHandler()
 		logs <- l
 		return l
@@ -173,7 +173,7 @@ func (s *suite) openAcceptor(node string) (transport.Endpoint, <-chan *recording
 	return e, logs
 }
 
-func wait[T any](s *suite, ch <-chan T, what string) T {
+func receiveOrFail[T any](s *suite, ch <-chan T, what string) T {
 	s.Helper()
 	timer := time.NewTimer(waitTimeout)
 	defer timer.Stop()
@@ -202,7 +202,7 @@ func testExchange(s *suite) {
 	_, _, c := s.connectPair(here, there)
 	for i := range 100 {
 		if i == 50 {
-			wait(s, here.opened, "the connection")
+			receiveOrFail(s, here.opened, "the connection")
 		}
 		if i%2 == 0 {
 			s.send(c, fmt.Sprintf("message %d", i))
@@ -213,7 +213,7 @@ func testExchange(s *suite) {
 	c.Flush()
 	seen := make(map[string]bool)
 	for len(seen) < 100 {
-		seen[string(wait(s, here.got, "a reply"))] = true
+		seen[string(receiveOrFail(s, here.got, "a reply"))] = true
 	}
 	for i := range 100 {
 		if !seen[fmt.Sprintf("re: message %d", i)] {
@@ -241,7 +241,7 @@ func testMessageSizes(s *suite) {
 		if err != nil {
 			s.Fatalf("Send of %d bytes: %v", n, err)
 		}
-		if got := wait(s, there.got, fmt.Sprintf("a message of %d bytes", n)); !bytes.Equal(got, msg) {
+		if got := receiveOrFail(s, there.got, fmt.Sprintf("a message of %d bytes", n)); !bytes.Equal(got, msg) {
 			s.Errorf("a message of %d bytes arrived as another one, of %d bytes", n, len(got))
 		}
 	}
@@ -259,7 +259,7 @@ func testSendCopiesBuffers(s *suite) {
 	}
 	clear(head)
 	clear(body)
-	if got := wait(s, there.got, "the message"); string(got) != "headbody" {
+	if got := receiveOrFail(s, there.got, "the message"); string(got) != "headbody" {
 		s.Errorf("the message changed with the memory it was sent from: %q", got)
 	}
 }
@@ -271,11 +271,11 @@ func testIdentities(s *suite) {
 	if id := c.Remote(); id != (transport.Identity{}) && id.Node != "b" {
 		s.Errorf("Remote before the connection was open: %+v", id)
 	}
-	wait(s, here.opened, "the connection")
+	receiveOrFail(s, here.opened, "the connection")
 	if id := c.Remote(); id.Node != "b" || id.Name != "suite" {
 		s.Errorf("the dialer sees %+v", id)
 	}
-	if id := wait(s, there.opened, "the accepted connection").Remote(); id.Node != "a" {
+	if id := receiveOrFail(s, there.opened, "the accepted connection").Remote(); id.Node != "a" {
 		s.Errorf("the acceptor sees %+v", id)
 	}
 	if b.Addr() == "" {
@@ -289,7 +289,7 @@ func testIdentityAtHandshake(s *suite) {
 	b, accepted := s.openAcceptor("b")
 	var mu sync.Mutex
 	node := "before"
-	a := s.open("", nil, func(c *transport.Config) {
+	a := s.openEndpoint("", nil, func(c *transport.Config) {
 		c.Listen = ""
 		c.Identity = func() transport.Identity {
 			mu.Lock()
@@ -303,13 +303,13 @@ func testIdentityAtHandshake(s *suite) {
 		mu.Unlock()
 		here := newRecordingHandler()
 		c := a.Dial(b.Addr(), here)
-		there := wait(s, accepted, "the accepted connection")
-		if id := wait(s, there.opened, "the accepted connection").Remote(); id.Node != want {
+		there := receiveOrFail(s, accepted, "the accepted connection")
+		if id := receiveOrFail(s, there.opened, "the accepted connection").Remote(); id.Node != want {
 			s.Errorf("the acceptor sees %q instead of %q", id.Node, want)
 		}
 		c.Close()
-		wait(s, here.closed, "the end")
-		wait(s, there.closed, "the end")
+		receiveOrFail(s, here.closed, "the end")
+		receiveOrFail(s, there.closed, "the end")
 	}
 }
 
@@ -329,7 +329,7 @@ func testOneHandlerAtATime(s *suite) {
 	}
 	senders.Wait()
 	for range 8 * 200 {
-		wait(s, here.got, "a reply")
+		receiveOrFail(s, here.got, "a reply")
 	}
 	here.reportViolations(s)
 	there.reportViolations(s)
@@ -354,7 +354,7 @@ func testNoReentry(s *suite) {
 		locked(func() { c.Send([]byte("x"), nil) })
 		locked(func() { c.Flush() })
 		locked(func() { c.Close() })
-		wait(s, h.closed, "the end")
+		receiveOrFail(s, h.closed, "the end")
 	}
 }
 
@@ -380,11 +380,11 @@ func testQueueIsBounded(s *suite) {
 	here := newRecordingHandler()
 	there := newRecordingHandler()
 	there.block = make(chan struct{})
-	b := s.open("b", func() transport.Handler { return there }, nil)
+	b := s.openEndpoint("b", func() transport.Handler { return there }, nil)
 	const limit = 64 << 10
-	a := s.open("a", func() transport.Handler { return newRecordingHandler() }, func(c *transport.Config) { c.Limits.QueueBytes = limit })
+	a := s.openEndpoint("a", func() transport.Handler { return newRecordingHandler() }, func(c *transport.Config) { c.Limits.QueueBytes = limit })
 	c := a.Dial(b.Addr(), here)
-	wait(s, here.opened, "the connection")
+	receiveOrFail(s, here.opened, "the connection")
 	msg := make([]byte, 4<<10)
 	// This makes 64 MiB, which is more than any underlying buffer holds.
 	const tries = 16 << 10
@@ -400,11 +400,11 @@ func testQueueIsBounded(s *suite) {
 	}
 	close(there.block)
 	for range sent {
-		wait(s, there.got, "a message that was accepted")
+		receiveOrFail(s, there.got, "a message that was accepted")
 	}
 	for errors.Is(c.Send([]byte("x"), nil), transport.ErrBusy) {
 	}
-	if got := wait(s, there.got, "a message after the jam"); string(got) != "x" {
+	if got := receiveOrFail(s, there.got, "a message after the jam"); string(got) != "x" {
 		s.Errorf("after the jam %d bytes arrived", len(got))
 	}
 }
@@ -414,13 +414,13 @@ func testQueueIsBounded(s *suite) {
 func testMessageTooLarge(s *suite) {
 	here := newRecordingHandler()
 	there := newRecordingHandler()
-	b := s.open("b", func() transport.Handler { return there }, nil)
-	a := s.open("a", func() transport.Handler { return newRecordingHandler() }, func(c *transport.Config) { c.Limits.FrameBytes = 8 << 10 })
+	b := s.openEndpoint("b", func() transport.Handler { return there }, nil)
+	a := s.openEndpoint("a", func() transport.Handler { return newRecordingHandler() }, func(c *transport.Config) { c.Limits.FrameBytes = 8 << 10 })
 	c := a.Dial(b.Addr(), here)
 	for _, n := range []int{8<<10 + 1, 8 << 10} {
 		switch err := c.Send(make([]byte, 4<<10), make([]byte, n-4<<10)); {
 		case err == nil:
-			if got := len(wait(s, there.got, "the message")); got != n {
+			if got := len(receiveOrFail(s, there.got, "the message")); got != n {
 				s.Errorf("a message of %d bytes arrived with %d", n, got)
 			}
 		case n == 8<<10 || !errors.Is(err, transport.ErrTooLarge):
@@ -430,13 +430,13 @@ func testMessageTooLarge(s *suite) {
 }
 
 func testDialWithoutListener(s *suite) {
-	a := s.open("a", func() transport.Handler { return newRecordingHandler() }, nil)
-	b := s.open("b", func() transport.Handler { return newRecordingHandler() }, nil)
+	a := s.openEndpoint("a", func() transport.Handler { return newRecordingHandler() }, nil)
+	b := s.openEndpoint("b", func() transport.Handler { return newRecordingHandler() }, nil)
 	addr := b.Addr()
 	b.Close()
 	h := newRecordingHandler()
 	c := a.Dial(addr, h)
-	if err := wait(s, h.closed, "the failure"); !errors.Is(err, transport.ErrDown) {
+	if err := receiveOrFail(s, h.closed, "the failure"); !errors.Is(err, transport.ErrDown) {
 		s.Errorf("the reason is %v", err)
 	}
 	if err := c.Send([]byte("x"), nil); !errors.Is(err, transport.ErrDown) {
@@ -479,20 +479,20 @@ func testHandshakeRefusals(s *suite) {
 		{"a required feature", identity(func(id *transport.Identity) { id.Features = 1 << 40 }), transport.ErrVersion},
 	} {
 		there := newRecordingHandler()
-		b := s.open("b", func() transport.Handler { return there }, identity(func(*transport.Identity) {}))
-		a := s.open("a", func() transport.Handler { return newRecordingHandler() }, tt.change)
+		b := s.openEndpoint("b", func() transport.Handler { return there }, identity(func(*transport.Identity) {}))
+		a := s.openEndpoint("a", func() transport.Handler { return newRecordingHandler() }, tt.change)
 		here := newRecordingHandler()
 		c := a.Dial(b.Addr(), here)
 		if tt.want == nil {
 			s.send(c, "hello")
-			if string(wait(s, there.got, "a message of "+tt.name)) != "hello" {
+			if string(receiveOrFail(s, there.got, "a message of "+tt.name)) != "hello" {
 				s.Errorf("%s: the message was altered", tt.name)
 			}
 			continue
 		}
 		// Send may fail, because the connection may already have been refused.
 		c.Send([]byte("nobody may see this"), nil)
-		if err := wait(s, here.closed, "the refusal of "+tt.name); !errors.Is(err, tt.want) {
+		if err := receiveOrFail(s, here.closed, "the refusal of "+tt.name); !errors.Is(err, tt.want) {
 			s.Errorf("%s: refused with %v instead of %v", tt.name, err, tt.want)
 		}
 		b.Close()
@@ -508,13 +508,13 @@ func testCloseConn(s *suite) {
 	here := newRecordingHandler()
 	there := newRecordingHandler()
 	_, _, c := s.connectPair(here, there)
-	wait(s, there.opened, "the connection")
+	receiveOrFail(s, there.opened, "the connection")
 	c.Close()
 	c.Close()
 	if err := c.Send([]byte("x"), nil); !errors.Is(err, transport.ErrDown) {
 		s.Errorf("Send after Close: %v", err)
 	}
-	if wait(s, here.closed, "the end at the dialer") == nil || wait(s, there.closed, "the end at the acceptor") == nil {
+	if receiveOrFail(s, here.closed, "the end at the dialer") == nil || receiveOrFail(s, there.closed, "the end at the acceptor") == nil {
 		s.Error("Closed was called without a reason")
 	}
 	c.Flush()
@@ -526,9 +526,9 @@ func testCloseAccepted(s *suite) {
 	here := newRecordingHandler()
 	there := newRecordingHandler()
 	_, _, c := s.connectPair(here, there)
-	wait(s, there.opened, "the connection").Close()
-	wait(s, here.closed, "the end at the dialer")
-	wait(s, there.closed, "the end at the acceptor")
+	receiveOrFail(s, there.opened, "the connection").Close()
+	receiveOrFail(s, here.closed, "the end at the dialer")
+	receiveOrFail(s, there.closed, "the end at the acceptor")
 	if err := c.Send([]byte("x"), nil); !errors.Is(err, transport.ErrDown) {
 		s.Errorf("Send after Closed: %v", err)
 	}
@@ -542,7 +542,7 @@ func testCloseEndpoint(s *suite) {
 	logs := []*recordingHandler{newRecordingHandler(), newRecordingHandler(), newRecordingHandler()}
 	for _, l := range logs {
 		a.Dial(b.Addr(), l)
-		wait(s, l.opened, "the connection")
+		receiveOrFail(s, l.opened, "the connection")
 	}
 	for range 2 {
 		if err := a.Close(); err != nil {
@@ -556,8 +556,8 @@ func testCloseEndpoint(s *suite) {
 			s.Error("Close returned before all handlers were told")
 		}
 		l.reportViolations(s)
-		there := wait(s, accepted, "the accepted connection")
-		wait(s, there.closed, "the end at the other node")
+		there := receiveOrFail(s, accepted, "the accepted connection")
+		receiveOrFail(s, there.closed, "the end at the other node")
 		there.reportViolations(s)
 	}
 }
