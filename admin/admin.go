@@ -48,9 +48,9 @@ type Options struct {
 	// Draining makes /readyz fail while it returns true, so that load balancers stop sending traffic before the
 	// service shuts down. It must be safe for concurrent use.
 	Draining func() bool
-	// Keys lets the console show keys and values to callers with these credentials, which should be the same as
-	// your gateway's. The holder of a grant then also sees the keys that the grant may read. If Keys is nil, the
-	// console shows no keys, and does not reveal whether a key exists.
+	// Keys holds the credentials that a caller needs to see keys and values in the console. They should be the same
+	// as your gateway's. If Keys is set, a caller with an access grant also sees the keys that the grant may read.
+	// If Keys is nil, the console shows no keys, and does not reveal whether a key exists.
 	Keys *Credentials
 	// Metrics returns the service's own metrics, for /metrics and the console. It must be safe for concurrent use.
 	// See RuntimeMetrics and CertificateExpiry.
@@ -150,8 +150,8 @@ func (h *handler) authorize(r *http.Request, class access.Class) (access.Caller,
 	case h.keyGuard.HasToken():
 		return h.keyGuard.Check(r)
 	}
-	// Options.Keys has no token. The caller must satisfy Options, and must also hold a grant or satisfy
-	// Options.Keys.
+	// No separate token protects the keys, so the caller needs the console's general credentials. In addition, it
+	// must hold an access grant or meet the other requirements of Options.Keys.
 	caller, p := h.guard.Check(r)
 	if p == nil && (caller.Grant() == "" || h.keyGuard.RequireCertificate) {
 		withoutGrants := *h.keyGuard

@@ -69,7 +69,7 @@ func healthyFinding(s *kvstore.Status, members []memberView) finding {
 
 // diagnoseQuorums reports unreachable members and their effect on quorums.
 func diagnoseQuorums(s *kvstore.Status, members []memberView) []finding {
-	// Use only the part of the status advice that no other finding covers.
+	// Leave out the parts of Status.Advice that the other diagnose functions already report.
 	advice := toSentence(bridge.AdviceBeyondFields(s))
 	if !s.Ready {
 		return []finding{{severityError, s.NodeID + " is not ready, and takes no calls.",

@@ -29,7 +29,7 @@ type keyDetails struct {
 	Copies []replicaDetails `json:"copies"`
 }
 
-// An replicaDetails describes one owner's replica of a key.
+// replicaDetails describes one owner's replica of a key.
 type replicaDetails struct {
 	Node  string       `json:"node"`
 	State string       `json:"state"` // as in kvstore.ReplicaState

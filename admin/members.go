@@ -10,7 +10,7 @@ import (
 // A memberView extends a kvstore.MemberStatus with what the console derives from it.
 type memberView struct {
 	*kvstore.MemberStatus `json:"-"`
-	// Word is a short label for the member's state, and Tone is the severity of that state.
+	// Label describes the member's state in a word or two, and Severity ranks that state.
 	Word string   `json:"word"`
 	Tone severity `json:"tone"`
 	// Load is nil if there is no recent measurement of the member.

@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A ringLayout is the ring as the console draws it. Partitions are grouped by their owners, because adjacent
-// partitions have different owners and would look like noise.
+// A ringLayout is the hash ring as the console draws it. Partitions with the same owners are drawn together,
+// because in token order the owners change so often that the picture would look like noise.
 type ringLayout struct {
 	Epoch      uint64        `json:"epoch"`
 	Partitions int           `json:"partitions"`

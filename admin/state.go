@@ -55,8 +55,8 @@ func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
 	writeEncodedJSON(w, body, err)
 }
 
-// loadGracePeriod is how much longer than two poll intervals a load measurement stays valid. An unresponsive member
-// delays the next measurement.
+// loadGracePeriod is added to two poll intervals to get the maximum age of a load measurement that is still shown.
+// It allows for an unresponsive member, which delays the next measurement.
 const loadGracePeriod = 8 * time.Second
 
 func (h *handler) readState(ctx context.Context) (*consoleState, error) {
@@ -90,8 +90,8 @@ func (h *handler) serveMemberLoads(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, map[string]int{"measured": len(loads)}, nil)
 }
 
-// A cachedResult shares one result among all open console pages, so that ten pages query the members no more often
-// than two. The zero value is ready to use.
+// A cachedResult shares one result among all open console pages, so that the load on the cluster does not grow with
+// the number of pages. The zero value is ready to use.
 type cachedResult[T any] struct {
 	computeMu sync.Mutex // held while the result is computed
 

@@ -18,8 +18,8 @@ const (
 	// maxKeysPerRead is the number of keys of a batch that are read together. A whole batch could hold gigabytes of
 	// values.
 	maxKeysPerRead = 32
-	// If the store does not account for the memory of its reads, the gateway reserves assumedScanBytes for a scan
-	// and assumedValueBytes for each key of a batch.
+	// These are estimates for stores that do not report how much memory their reads use. The gateway reserves
+	// assumedScanBytes for a scan, and assumedValueBytes for each key of a batch.
 	assumedScanBytes  = 1 << 20
 	assumedValueBytes = 512 << 10
 )
@@ -127,7 +127,8 @@ func (s *ndjsonStream) sendItems(keys []string) error {
 	if batch, ok := errors.AsType[*kvstore.BatchError](err); ok {
 		for _, f := range batch.Failed {
 			if (s.lines == 0 && len(batch.Failed) == len(keys)) || errors.Is(f.Err, room.ErrFull) {
-				// ErrFull also ends the response, because the remaining keys would wait for memory just as long.
+				// End the whole response if no key could be read, or if memory ran out. The remaining keys would
+				// only wait for memory too.
 				return f.Err
 			}
 			failed[f.Index] = f.Err

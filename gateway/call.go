@@ -39,7 +39,8 @@ type call struct {
 	w    http.ResponseWriter
 	r    *http.Request
 	conn net.Conn // nil outside a Server
-	// delayedByPause is set if the write may have waited through a process pause. See rejectIfDelayedByPause.
+	// delayedByPause is set if the request may have been waiting while the process was paused, as by SIGSTOP. See
+	// rejectIfDelayedByPause.
 	delayedByPause bool
 
 	caller access.Caller
@@ -50,7 +51,8 @@ type call struct {
 	ctx context.Context
 	// readClaim is the context for reads from the store. It charges the values read to the memory budget.
 	readClaim room.Claim
-	// reservedBytes is the part of handler.buffered that this request holds, excluding readClaim.
+	// reservedBytes is how much of the gateway's memory budget this request holds through reserveMemory. Values
+	// read from the store are counted in readClaim instead.
 	reservedBytes int64
 }
 
@@ -151,7 +153,7 @@ func (c *call) bodyError(err error) error {
 	return invalidf("the body is incomplete: %v", err)
 }
 
-// extendWriteDeadline allows the client Options.Patience to receive the next write.
+// extendWriteDeadline sets the response's write deadline to Options.Patience from now.
 func (c *call) extendWriteDeadline() { c.setWriteDeadline(run.Now().Add(c.handler.opts.Patience)) }
 
 func (c *call) setWriteDeadline(t time.Time) {

@@ -63,7 +63,8 @@ func (t entityTag) matchesItem(it kvstore.Item) bool {
 	case len(it.Siblings()) > 0:
 		return v.Equal(it.Version)
 	}
-	// Compare only the newest write, because a causal Put returns a different version than the next Get.
+	// Compare only the newest write in each vector clock. A Put and the next Get can return different clocks for
+	// the same value, and both ETags must match it.
 	return v.Clock().Max() == it.Version.Clock().Max()
 }
 
@@ -167,8 +168,8 @@ func (c *call) writeConditionally(value []byte) (version kvstore.Version, err er
 	case certain:
 		return version, c.preconditionFailed(it)
 	}
-	// The precondition held on an earlier attempt, which another write superseded. That attempt may have taken
-	// effect.
+	// The precondition is false now, but it held on an earlier attempt of the Update. That attempt may have taken
+	// effect before another write replaced it, so status 412 would wrongly promise that nothing was written.
 	return version, kvstore.NewConflictError(it, kvstore.Unknown)
 }
 

@@ -21,7 +21,7 @@ type connLimiter struct {
 	}
 }
 
-// probeReserveDivisor reserves one in this many connection slots for health probes.
+// probeReserveDivisor sets the share of the connection limit that is reserved for health probes: one sixteenth.
 const probeReserveDivisor = 16
 
 // connKey is the key of a request's net.Conn in its context.

@@ -122,7 +122,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		conn, _ = r.Context().Value(connKey{}).(net.Conn)
 	}
 	if pause.Late(conn) {
-		// The connection had input waiting during a process pause, so all further writes on it would be refused.
+		// This connection had unread requests while the process was paused, so its writes are rejected as too old
+		// from now on. Make the client reconnect.
 		w.Header().Set("Connection", "close")
 	}
 	route, key := findRoute(r.URL.Path)

@@ -50,7 +50,8 @@ func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
 }
 
 func (t jsonTemplate) write(w io.Writer) error {
-	// This pattern cannot occur inside a JSON string, where its quotes would be escaped.
+	// A plain search for "value":null finds only the placeholders, because inside a JSON string the quotes would be
+	// escaped.
 	const (
 		field = `"value":`
 		null  = "null"

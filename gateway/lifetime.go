@@ -48,7 +48,8 @@ func (c *call) isFromHTTPServer() bool { return c.r.Context().Value(http.ServerC
 func (c *call) mayHalfClose() bool { return c.r.ProtoMajor == 1 && c.isFromHTTPServer() }
 
 // rejectIfDelayedByPause refuses a write that may have been waiting while the process was paused (rule: not-late).
-// It must be the last step before the store is called.
+// Its client may have given up long ago, and the write could overwrite a newer value. This check must be the last
+// step before the store is called.
 func (c *call) rejectIfDelayedByPause() error {
 	if !c.delayedByPause && !c.mayBeDelayedByPause() {
 		return nil
@@ -65,8 +66,8 @@ func (c *call) mayBeDelayedByPause() bool {
 	return c.isFromHTTPServer() && c.handler.pauses.Lately()
 }
 
-// A pauseAwareContext is cancelled once a process pause is detected. Batches need it, because their writes may run
-// one at a time, each with a fresh deadline.
+// A pauseAwareContext is cancelled once the process is found to have been paused. The writes of a batch may run one
+// at a time, each with a fresh deadline, so without it the remaining writes would still be applied after the pause.
 type pauseAwareContext struct {
 	context.Context
 	cancel context.CancelFunc

@@ -28,8 +28,8 @@ type methodHandler struct {
 	params []string // the allowed query parameters
 }
 
-// storeMethodHandler returns an operation that calls the store, and so also accepts the "level" and "timeout"
-// parameters.
+// storeMethodHandler returns a methodHandler that accepts the given query parameters, plus "level" and "timeout"
+// for its call to the store.
 func storeMethodHandler(class access.Class, serve func(*call) error, params ...string) methodHandler {
 	return methodHandler{class, serve, append(params, "level", "timeout")}
 }
@@ -72,8 +72,8 @@ func findRoute(path string) (_ *route, key string) {
 	return nil, ""
 }
 
-// isRouteAfterCleaning reports whether an http.ServeMux would redirect u to a route, and so perhaps to
-// another key.
+// isRouteAfterCleaning reports whether u matches a gateway route once its path is cleaned. Such a request must not
+// reach an http.ServeMux, whose redirect to the cleaned path could name a different key.
 func isRouteAfterCleaning(u *url.URL) bool {
 	clean := path.Clean(u.EscapedPath())
 	if strings.HasSuffix(u.EscapedPath(), "/") {

@@ -34,7 +34,7 @@ type ndjsonStream struct {
 func (c *call) streamResponse(produce func(*ndjsonStream) error) error {
 	s := &ndjsonStream{call: c}
 	web.SetType(c.w, "application/x-ndjson")
-	// Time spent waiting for the store must not count against the client.
+	// Clear the write deadline, so that a slow store does not cause a timeout. Each write sets its own deadline.
 	c.setWriteDeadline(time.Time{})
 	err := s.runUntilDisconnect(produce)
 	c.extendWriteDeadline()
@@ -74,9 +74,9 @@ func (s *ndjsonStream) abortResponse() {
 	}
 }
 
-// runUntilDisconnect runs produce, and cancels its reads if the client disconnects. A disconnect looks like a
-// half-close until something is written. So once the client's input has ended, an idle stream sends spaces, which
-// JSON ignores.
+// runUntilDisconnect calls produce, and cancels its reads if the client disconnects. Only a write reveals whether a
+// client has disconnected or has just closed its sending side. So after EOF from the client, an idle stream
+// periodically sends a space, which JSON parsers ignore.
 func (s *ndjsonStream) runUntilDisconnect(produce func(*ndjsonStream) error) error {
 	if !s.mayHalfClose() {
 		return produce(s)

@@ -16,8 +16,8 @@ import (
 	"example.com/kvstore/internal/web"
 )
 
-// keepAliveInterval is how often an event stream sends a comment, so that proxies keep it open and a disconnected
-// client is detected.
+// keepAliveInterval is how often a stream of server-sent events sends a comment line, so that proxies keep it open
+// and a disconnected client is detected.
 const keepAliveInterval = 15 * time.Second
 
 var errTooManyWatches = fmt.Errorf("%w: the gateway's other connections are kept for calls that end; "+
@@ -176,7 +176,7 @@ func (s *eventStream) waitForRevocation(ctx context.Context) {
 func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	server, _ := s.r.Context().Value(http.ServerContextKey).(shutdownNotifier)
-	// Time spent waiting for changes must not count against the client.
+	// Clear the write deadline, because a watch may be idle for a long time. Each write sets its own deadline.
 	s.setWriteDeadline(time.Time{})
 	var monitors sync.WaitGroup
 	monitors.Go(func() {
@@ -203,8 +203,9 @@ func (s *eventStream) startMonitors() (ctx context.Context, end func()) {
 	}
 }
 
-// sendKeepAlives sends comments until a write fails or ctx is done. When the client's input ends it writes sooner,
-// because only a write distinguishes a disconnect from a half-close.
+// sendKeepAlives sends server-sent event comments until a write fails or ctx is done. After EOF from the client it
+// writes sooner, because only a write reveals whether the client has disconnected or has just closed its sending
+// side.
 func (s *eventStream) sendKeepAlives(ctx context.Context) {
 	for pause, input := keepAliveInterval, s.r.Context().Done(); ; {
 		select {

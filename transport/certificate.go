@@ -31,9 +31,10 @@ func candidateCertificates(c *tls.Config, hello *tls.ClientHelloInfo) ([]tls.Cer
 	return slices.Concat(c.Certificates, []tls.Certificate{*got}), nil
 }
 
-// chooseCertificate returns the first candidate that is currently valid, allows usage and is supported by the peer.
-// A renewed certificate thus wins over an expired one, and each direction may have its own certificate. If no
-// candidate qualifies, it returns the first one, so that the peer reports what is wrong with it.
+// chooseCertificate returns the first candidate that is currently valid, allows the given key usage and is
+// supported by the peer. A renewed certificate thus wins over an expired one, and a node may have separate client
+// and server certificates. If no candidate qualifies, the first is returned anyway, so that the peer's error says
+// what is wrong with it.
 func chooseCertificate(candidates []tls.Certificate, checkPeerSupports func(*tls.Certificate) error, usage x509.ExtKeyUsage) *tls.Certificate {
 	for i := range candidates {
 		leaf := leafCertificate(&candidates[i])
@@ -81,8 +82,8 @@ func verificationTime(c *tls.Config) time.Time {
 	return now()
 }
 
-// advertisedAddr returns the address that other nodes should dial. That is normally bound. The host name in listen
-// is used instead if the certificate covers the name but not the bound IP address.
+// advertisedAddr returns the address that other nodes should dial, which is normally boundAddr. The host name in
+// listenAddr is used instead if the certificate covers that name but not the IP address.
 func (s *tlsSettings) advertisedAddr(listenAddr string, boundAddr net.Addr) string {
 	addr := boundAddr.String()
 	ip, port, err := net.SplitHostPort(addr)
@@ -119,7 +120,7 @@ func (s *tlsSettings) advertisedAddr(listenAddr string, boundAddr net.Addr) stri
 // The callbacks of a tls.Config need this argument, and some inspect it. It comes from an in-memory handshake,
 // because a ClientHelloInfo built by hand has no context.
 func (s *tlsSettings) withSimulatedClientHello(ctx context.Context, local, remote net.Addr, name string, f func(*tls.ClientHelloInfo)) {
-	// With the IP address as a fallback, the client sends no server name.
+	// If no name is known, use an IP address, for which package tls sends no server name (SNI).
 	name = cmp.Or(s.userConfig.ServerName, name, "127.0.0.1")
 	wire := &bufferConn{local: local, remote: remote}
 	client := &tls.Config{ServerName: name, NextProtos: []string{alpn}, MinVersion: tls.VersionTLS13}

@@ -34,10 +34,11 @@ type Clients struct {
 	SecondToken, SecondAdminToken string
 	// CAs are the certificate authorities whose client certificates are accepted in place of Token.
 	CAs *x509.CertPool
-	// Open accepts clients without credentials. AllAdmins grants RoleAdmin in place of RoleClient.
+	// Open accepts clients that present no credentials. AllAdmins grants RoleAdmin to every client that would
+	// otherwise get RoleClient.
 	Open, AllAdmins bool
-	// Most limits the number of client connections, if it is positive. Clients never get more than half of
-	// Limits.Accepted.
+	// Most, if positive, is the maximum number of client connections. Regardless of Most, clients never get more
+	// than half of Limits.Accepted.
 	Most int
 	// Keeper, if not nil, supplies additional tokens and makes the final decision about each client.
 	Keeper Keeper
@@ -52,7 +53,8 @@ type Keeper interface {
 	// Tokens returns the tokens that grant RoleGrantee. If the result is not nil, the endpoint counts as accepting
 	// clients, and a bad token gets ErrBadToken instead of ErrNoClients.
 	Tokens() []string
-	// Admit returns the Identity.Pass for an authenticated client, or nil to refuse the client.
+	// Admit decides whether to accept an authenticated client. It returns nil to refuse the client. Any other
+	// result is stored in the connection's Identity.Pass.
 	Admit(Visitor) any
 	// Refused is called for each client whose credentials were missing or wrong.
 	Refused(addr string, err error)
@@ -174,8 +176,8 @@ func authenticateAsClient(nc net.Conn, mine, theirs hello, transcript handshakeT
 	return err
 }
 
-// authenticateClient runs the node's side of a client's handshake after the hellos. It keeps only the features from
-// the identity that the client claims.
+// authenticateClient runs the node's side of a client's handshake, after the hello messages have been exchanged.
+// The identity that the client claims is not trusted, so only its Features are copied to the result.
 func (c *Clients) authenticateClient(nc net.Conn, mine, theirs hello, transcript handshakeTranscript) (Identity, error) {
 	var got [proofBytes]byte
 	if _, err := io.ReadFull(nc, got[:]); err != nil {
@@ -202,8 +204,9 @@ func tlsState(nc net.Conn) (state tls.ConnectionState) {
 	return state
 }
 
-// alsoAcceptClients extends the server configuration for nodes to clients, which request their own ALPN protocol.
-// Clients see the same certificate, but are not verified by the rules for nodes.
+// alsoAcceptClients extends a server TLS configuration for nodes so that it also accepts clients, which are
+// recognized by their ALPN protocol. Clients are shown the same certificate as nodes, but need not present a
+// certificate themselves.
 func (s *tlsSettings) alsoAcceptClients(nodes *tls.Config) *tls.Config {
 	both := nodes.Clone()
 	both.GetConfigForClient = func(hello *tls.ClientHelloInfo) (c *tls.Config, err error) {

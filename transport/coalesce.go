@@ -12,8 +12,9 @@ import (
 //
 // Yielding the processor is not enough for this, because an idle processor resumes the writer immediately.
 type writeCoalescer struct {
-	// holdCredit is the number of further reads and writes that may assume that senders are announced by Mux.Hold.
-	// Once it runs out, they fall back to yielding the processor.
+	// holdCredit is positive if Mux.Hold was called recently. Hold refills it, and reads and writes count it down.
+	// At zero, connections can no longer rely on Hold to announce senders, and yield the processor to wait for them
+	// instead.
 	holdCredit atomic.Int32
 	// holds is the number of Mux.Hold calls that have not been released.
 	holds atomic.Int32
@@ -22,14 +23,15 @@ type writeCoalescer struct {
 		// writers lists the connections whose writes are being delayed.
 		writers []*frameWriter
 	}
-	// releases counts the calls of release since the delayed writes were last resumed.
+	// releases counts the calls of releaseHold since the delayed writes were last resumed.
 	releases atomic.Uint32
-	// yielder is shared by all connections of the endpoint for yielding the processor.
+	// yielder yields the processor to other goroutines. All connections of the endpoint share it.
 	yielder run.Courtesy
 }
 
-// On a machine with many cores, some Mux.Hold may always be outstanding. A write is therefore delayed for at most
-// maxCoalesceReleases releases, and only until maxCoalesceBytes are queued.
+// These constants limit how long a write is delayed for batching: for maxCoalesceReleases calls of Mux.Release, or
+// until maxCoalesceBytes are queued. Without them a write could wait forever on a machine with many cores, where
+// some Mux.Hold is always outstanding.
 const (
 	maxCoalesceReleases = 64
 	maxCoalesceBytes    = 32 << 10
@@ -38,9 +40,9 @@ const (
 // maxHoldCredit is the number of reads and writes after a Mux.Hold that skip yielding the processor.
 const maxHoldCredit = 16
 
-// Hold announces that a goroutine that is likely to send is being woken, such as a caller whose reply has arrived.
-// Outgoing messages are delayed so that they can share a write with its message. The goroutine must call Release as
-// soon as it runs. Hold and Release may be called on a nil Mux.
+// Hold delays outgoing messages until the matching Release. Call it just before waking a goroutine that is likely
+// to send, such as a caller whose reply has arrived, so that its next message shares a system call with the delayed
+// messages. The woken goroutine must call Release as soon as it runs. Hold and Release may be called on a nil Mux.
 func (m *Mux) Hold() {
 	if m != nil && m.coalescer != nil {
 		if m.coalescer.holdCredit.Load() < maxHoldCredit {
@@ -50,15 +52,16 @@ func (m *Mux) Hold() {
 	}
 }
 
-// Release ends one Hold.
+// Release undoes one call of Hold. Delayed messages are written once no Hold is outstanding.
 func (m *Mux) Release() {
 	if m != nil && m.coalescer != nil {
 		m.coalescer.releaseHold()
 	}
 }
 
-// useHoldCredit reports whether Mux.Hold was called recently. If so, the absence of holds means that no sender is
-// about to run. Each call uses up one credit, in case the application stops calling Hold.
+// useHoldCredit reports whether Mux.Hold was called recently, in which case the caller can rely on Hold to announce
+// goroutines that are about to send. Each call decrements holdCredit, so the result turns false if the application
+// stops calling Hold.
 func (wc *writeCoalescer) useHoldCredit() bool {
 	return wc.holdCredit.Load() > 0 && wc.holdCredit.Add(-1) >= 0
 }
@@ -87,7 +90,8 @@ func (wc *writeCoalescer) releaseHold() {
 	}
 }
 
-// delayWriteIfHeld reports whether a Mux.Hold is outstanding. If so, a later release calls o.resume.
+// delayWriteIfHeld reports whether a Mux.Hold is outstanding. If so, it registers o, and releaseHold later restarts
+// o's write.
 func (wc *writeCoalescer) delayWriteIfHeld(o *frameWriter) bool {
 	wc.mu.Lock()
 	defer wc.mu.Unlock()

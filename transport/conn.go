@@ -29,8 +29,8 @@ type streamConn struct {
 	readingLargeFrame atomic.Bool
 	ctx               context.Context // done when the connection is closed
 	cancel            context.CancelFunc
-	// credential is the whitespace variant of the secret that the dialer is trying. Only connect and runHandshake
-	// use it.
+	// credential is the cluster key or token for the current dial attempt. Attempts differ in the whitespace around
+	// the secret (see secretVariants). Only connect and runHandshake use this field.
 	credential string
 
 	mu struct {
@@ -111,8 +111,8 @@ func (c *streamConn) setNetConn(nc net.Conn) error {
 	return nil
 }
 
-// connect dials addr and runs the handshake. If an old peer refuses the secret, it redials with the secret's other
-// whitespace variants.
+// connect dials addr and runs the handshake. Peers of version 0.2 do not trim whitespace from the cluster key or
+// token. If such a peer refuses the secret, connect redials with each of the other secretVariants.
 func (c *streamConn) connect(addr string) (net.Conn, error) {
 	var refusal error
 	for _, variant := range secretVariants(c.e.cfg.credential()) {
@@ -278,8 +278,8 @@ func (r *frameReader) deliverFrames() (frames, size int, err error) {
 	return frames, size, err
 }
 
-// endBatch finishes a batch of frames and flushes the replies. No reply is left behind: a sender that comes after
-// readerWillFlush is cleared starts the write itself.
+// endBatch finishes a batch of frames and flushes the replies. It clears readerWillFlush before the flush, so a
+// concurrent reply is either included in the flush or starts its own write.
 func (r *frameReader) endBatch(frames int) {
 	r.c.e.count.framesIn.Add(uint64(frames))
 	if r.deferReplies {
@@ -354,9 +354,9 @@ func (r *frameReader) readLargeFrame(size int) error {
 	return err
 }
 
-// readRestOfFrame reads the rest of a large frame. A node gets FrameTimeout for each chunk, because a record cannot be
-// split and might otherwise never cross a slow link. A client gets FrameTimeout for the whole frame, so that it
-// cannot hold the memory budget for long.
+// readRestOfFrame reads the rest of a large frame. If the sender is a node, FrameTimeout applies to each chunk,
+// because a large record might otherwise never cross a slow link. If the sender is a client, FrameTimeout applies
+// to the whole frame, so that a slow client cannot hold the memory budget for long.
 func (r *frameReader) readRestOfFrame(rest []byte) error {
 	partBytes := len(rest)
 	if r.c.Remote().Role == RoleNode {
@@ -373,11 +373,11 @@ func (r *frameReader) readRestOfFrame(rest []byte) error {
 	return nil
 }
 
-// A memoryBudget limits the memory used by large messages that are being received. A reader acquires all the units
-// for its message before it allocates.
+// A memoryBudget limits the memory used by large messages that are being received. A reader reserves the whole size
+// of its message, in multiples of budgetUnit, before it allocates the buffer.
 type memoryBudget struct {
-	// acquireLock is a lock that is held while acquiring units. It prevents a deadlock between readers that each hold part
-	// of what they need.
+	// acquireLock lets only one reader reserve memory at a time. Otherwise readers that each hold part of what they
+	// need could deadlock.
 	acquireLock chan struct{}
 	// units is a semaphore with one element per unit in use. Its capacity is the budget.
 	units chan struct{}

@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/internal/wording"
 )
 
-// magic begins every hello, in all versions.
+// magic is the string that starts the first handshake message, in all protocol versions.
 const magic = "kvstore\n"
 
 const (
@@ -132,8 +132,8 @@ func handshake(nc net.Conn, cfg *Config, isDialer bool) (Identity, error) {
 	return handshakeAsAcceptor(nc, cfg)
 }
 
-// handshakeAsDialer runs the dialer's side of the handshake. The dialer sends its hello and its proof before the
-// acceptor does.
+// handshakeAsDialer runs the dialer's side of the handshake. The dialer goes first in both exchanges: the hello
+// messages, and the proofs that each side knows the secret.
 func handshakeAsDialer(nc net.Conn, cfg *Config) (Identity, error) {
 	binding, err := channelBinding(nc)
 	if err != nil {
@@ -211,7 +211,8 @@ func handshakeAsAcceptor(nc net.Conn, cfg *Config) (Identity, error) {
 	return theirs.identity, verifyAndAnswerProof(nc, cfg, checkHellosCompatible(mine, theirs), transcript)
 }
 
-// newLocalHello returns this side's hello. The caller adds flagClient, whose meaning depends on the side.
+// newLocalHello returns this side's first handshake message. The caller sets flagClient, which means different
+// things for dialers and acceptors.
 func newLocalHello(cfg *Config) hello {
 	h := hello{flags: flagTrimsSecrets, nonce: newNonce(), identity: cfg.Identity().withDefaultVersions()}
 	if len(cfg.ClusterKey) > 0 {
@@ -228,8 +229,8 @@ func secretForPeer(cfg *Config, theirs hello) string {
 	return cfg.credential()
 }
 
-// checkNodeConnection rejects a node's hello on a client's TLS session, because the session's certificate was not
-// verified by the rules for nodes.
+// checkNodeConnection returns an error if a peer that claims to be a node negotiated TLS as a client. Such a peer
+// would have bypassed the certificate checks for nodes.
 func checkNodeConnection(nc net.Conn) error {
 	if tlsState(nc).NegotiatedProtocol == clientALPN {
 		return fmt.Errorf("%w: a node's hello on a client's connection", ErrCorrupt)
@@ -237,8 +238,8 @@ func checkNodeConnection(nc net.Conn) error {
 	return nil
 }
 
-// verifyAndAnswerProof verifies the dialing node's proof of the cluster key, and replies with the acceptor's proof or with a
-// refusal. refusal is the error from comparing the two hellos, or nil.
+// verifyAndAnswerProof verifies that the dialing node knows the cluster key, and replies with the acceptor's own
+// proof or with an error code. The refusal argument is the result of checkHellosCompatible.
 func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript handshakeTranscript) error {
 	var got [proofBytes]byte
 	_, err := io.ReadFull(nc, got[:])
@@ -254,7 +255,8 @@ func verifyAndAnswerProof(nc net.Conn, cfg *Config, refusal error, transcript ha
 	if refusal == nil {
 		refusal = err
 	}
-	// Any other error means that the dialer has refused the connection or disconnected.
+	// The dialer still awaits an answer if its proof arrived, whether right or wrong. Other errors mean that it has
+	// refused the connection or disconnected.
 	dialerListens := err == nil || errors.Is(err, errProofMismatch)
 	if !dialerListens {
 		return refusal
@@ -306,7 +308,7 @@ func (t handshakeTranscript) withKey(key string) handshakeTranscript {
 	return t
 }
 
-// keyMatcher returns a function that reports whether the proof got was computed with a given key.
+// keyMatcher returns a function that reports whether the HMAC in peerProof was computed with a given key.
 func (t handshakeTranscript) keyMatcher(peerProof []byte, role string) func(key string) bool {
 	return func(key string) bool { return hmac.Equal(peerProof, t.withKey(key).proof(role)) }
 }
@@ -330,7 +332,8 @@ func sendProof(w io.Writer, err error, proof []byte) error {
 	return werr
 }
 
-// errProofMismatch means that the peer has a different key, or saw different hellos.
+// errProofMismatch means that the peer's HMAC is wrong: the peer has a different key, or the handshake was altered
+// in transit.
 var errProofMismatch = fmt.Errorf("%w: the proof does not match", ErrBadKey)
 
 // readProof reads the other side's proof and compares it in constant time.

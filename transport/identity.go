@@ -81,7 +81,7 @@ func (id Identity) Version(other Identity) (uint16, error) {
 	return v, nil
 }
 
-// AppendIdentity appends the encoding of id to dst:
+// AppendIdentity appends the encoding of id to dst. The fields and their sizes in bytes are:
 //
 //	min version 2 | max version 2 | features 8 | boot 8 | cluster 16 |
 //	name 1+n | node 1+n | addr 1+n

@@ -14,8 +14,8 @@ const (
 	// pingAfterSilence is how long a connection may be silent, in addition to probeRoundTrips round trips, before
 	// it is pinged. Long-polling calls are answered more often than this.
 	pingAfterSilence = 1100 * time.Millisecond
-	// Further probing steps are probeInterval plus probeRoundTrips round trips apart. The interval exceeds TCP's
-	// first retransmission timeout.
+	// probeInterval, plus probeRoundTrips round trips, is the pause between two checks of a silent connection. It
+	// is longer than TCP's first retransmission timeout.
 	probeInterval   = 250 * time.Millisecond
 	probeRoundTrips = 2
 	// pingsAfterProbe is the number of pings that may go unanswered after the probe connection has opened, before
@@ -60,11 +60,12 @@ func (pc *peerConn) closeIfUnresponsive(expired int, callsRemain bool) {
 	}
 }
 
-// stallTimeout returns how long the connection must have been silent for an expired call to close it. Silence is
-// measured in whole sweep intervals, so it may appear shorter than the call that waited through it.
+// stallTimeout returns how long the connection must have been silent before a timed-out call closes it. The result
+// is Limits.StallTimeout, or the longest timeout of a bulk call if that is more. Two sweep intervals are subtracted
+// from the latter, because silence is counted in whole intervals and may be underestimated.
 //
 // Bulk calls extend the main connection's timeout too. A large message may starve the main connection, and closing
-// that would close both.
+// the main connection would also abort that message.
 func (pc *peerConn) stallTimeout() time.Duration {
 	longest := pc.longestBulkTimeout.Load()
 	if second := pc.bulk.currentConn(); second != nil {
@@ -73,8 +74,8 @@ func (pc *peerConn) stallTimeout() time.Duration {
 	return max(pc.p.m.cfg.Limits.stallTimeout(), time.Duration(longest)-2*sweepInterval)
 }
 
-// noteBulkCall records the timeout of a call on a bulk connection. On a slow link the message may need all of that
-// time, so calls that expire behind it must not close the connection.
+// noteBulkCall records the timeout of a call on the connection for large messages. On a slow link the transfer may
+// need all of that time, and the connection must not be closed as stalled when shorter calls time out meanwhile.
 func (pc *peerConn) noteBulkCall(remaining time.Duration) {
 	for {
 		longest := pc.longestBulkTimeout.Load()

@@ -158,8 +158,8 @@ func (c *memConn) markOpen(theirs Identity) {
 	})
 }
 
-// receive handles an arriving message. If this end is closed, it notifies the sender. A message that overtakes the
-// answer to the dial opens the connection.
+// receive delivers an arriving message to the handler. If this end is closed, it notifies the sender instead. The
+// network may reorder a message ahead of the handshake's reply, in which case the message opens the connection.
 func (c *memConn) receive(msg []byte) {
 	if !c.isOpen() {
 		c.markOpen(c.remoteEnd().e.cfg.Identity().withDefaultVersions())

@@ -31,7 +31,8 @@ const maxFailText = 1 << 10
 // maxCallTimeout is the longest timeout that is transmitted with a call.
 const maxCallTimeout = time.Hour
 
-// message is a decoded message. Body aliases what was decoded.
+// A message is the decoded content of a frame. Its body aliases the input buffer. Each kind is encoded as follows,
+// with sizes in bytes:
 //
 //	one-way  kind 1 | op 1 | body
 //	call     kind 1 | op 1 | remaining 4 (microseconds) | id 8 | body

@@ -54,8 +54,8 @@ type Mux struct {
 
 	count struct{ busy, expired, late, lost, dials, malformed atomic.Uint64 }
 
-	// maxRoundTrip is the longest RoundTrip to any peer, and is measured only on clients. A call to a nearby node
-	// may have to be forwarded over that distance.
+	// maxRoundTrip is the longest round-trip time to any peer. Only clients measure it. They use it to size the
+	// limit on pending calls, because even a nearby node may forward a call to the most distant node.
 	maxRoundTrip atomic.Int64
 
 	// sweeperArmed is set while sweepExpiredCalls is scheduled or running.
@@ -182,7 +182,8 @@ func (m *Mux) removeInbound(c Conn) {
 	}
 }
 
-// HangUp closes every inbound connection for whose remote identity unwanted returns true.
+// HangUp calls shouldClose with the remote identity of each inbound connection, and closes the connection if the
+// result is true.
 func (m *Mux) HangUp(shouldClose func(Identity) bool) {
 	m.mu.Lock()
 	all := slices.Clone(m.mu.inbound)
@@ -245,8 +246,8 @@ func (m *Mux) Close() error {
 }
 
 // sweepInterval is how often call deadlines are checked, and thus how late a timeout may be reported. The extra
-// nanoseconds avoid a tie with the timeout of a dial that the same call started, because a simulation cannot order
-// timers that fire at the same instant.
+// nanoseconds keep the check from firing at the same instant as a dial timeout, which would make simulation tests
+// nondeterministic.
 const sweepInterval = 20*time.Millisecond + 7*time.Nanosecond
 
 // armSweeper schedules sweepExpiredCalls unless it is already scheduled. It is called after a pending call has been

@@ -20,9 +20,9 @@ type Peer struct {
 	link   atomic.Pointer[peerConn] // nil while there is no connection
 	// down is set from the failure of a connection until the next connection opens.
 	down atomic.Bool
-	// hadBulk is set if a bulk connection existed when the last main connection ended. The next main connection
-	// then dials a bulk connection immediately. Otherwise a message that is too large for the main connection would
-	// be retried there, and break it again.
+	// hadBulk is set if the second connection, for large messages, was in use when the main connection ended. It is
+	// then redialed as soon as the main connection is back. Otherwise a large message would be retried on the main
+	// connection, and could stall it again.
 	hadBulk atomic.Bool
 
 	mu struct {
@@ -84,8 +84,9 @@ func (p *Peer) Call(op uint8, deadline time.Time, head, body []byte, c Completio
 	}
 	var distance time.Duration
 	if _, stream := l.c.(*streamConn); stream {
-		// Only byte streams allow more pending calls for distant peers. Other transports need ascending call IDs for
-		// dedupWindow.
+		// A longer round trip raises the limit on pending calls, but only over byte streams. The additional calls
+		// get IDs out of sequence, which would break the duplicate detection (dedupWindow) that other transports
+		// need.
 		distance = max(p.RoundTrip(), time.Duration(p.m.maxRoundTrip.Load()))
 	}
 	id, ok := p.calls.addCall(c, tag, int64(deadline.Sub(p.m.start)), distance)
@@ -208,8 +209,8 @@ func (p *Peer) sweepExpiredCalls(t time.Time) (callsRemain bool) {
 	l := p.link.Load()
 	left := l != nil && l.peerLeaving.Load()
 	expired, callsRemain := p.calls.failExpiredCalls(int64(t.Sub(p.m.start)), ErrDeadline)
-	// Expired pings do not count. Otherwise a ping could close a silent connection whose calls still have time
-	// left.
+	// Leave pings out of the count of expired calls. Otherwise a ping's timeout could close a silent connection
+	// whose real calls still have time left.
 	expired -= int(p.trips.expiredPings.Swap(0))
 	p.m.count.expired.Add(uint64(expired))
 	if l != nil {
@@ -236,8 +237,8 @@ type peerConn struct {
 	attempts int
 	openedAt time.Time // guarded by p.mu
 
-	// holdingWrites is set while writes are delayed because a batch of replies is waking callers. Only the reader
-	// goroutine accesses it.
+	// holdingWrites is set while the reader delivers a batch of replies and delays outgoing writes, so that the
+	// woken callers' next requests share a system call. Only the reader goroutine accesses it.
 	holdingWrites bool
 
 	silence   silenceState

@@ -10,10 +10,9 @@ import (
 
 // A Completion receives the result of a call.
 type Completion interface {
-	// Complete is called once per call, on the connection's reader or the
-	// sweeper, with the tag given to Call. It must not block. The memory of
-	// reply is reused when it returns. The error is nil or wraps ErrDeadline,
-	// ErrClosed, ErrDown (nothing was sent after all) or a *RemoteError.
+	// Complete is called once per call, with the tag that was passed to Peer.Call. It runs on the connection's
+	// reader goroutine or on the deadline timer, and must not block. reply is valid only until Complete returns.
+	// err is nil or wraps ErrDeadline, ErrClosed, ErrDown (the request was never sent) or a *RemoteError.
 	Complete(tag uint64, reply []byte, err error)
 }
 
@@ -35,12 +34,13 @@ type Completion interface {
 type callRing struct {
 	size   uint64 // number of slots; a power of two
 	blocks []atomic.Pointer[slotBlock]
-	// used marks the blocks that may hold calls. claim sets the flag after filling a slot, and expire clears it
-	// before scanning the block. So no call is missed, and an idle ring needs no scan.
+	// used marks the blocks that may hold calls, so that the check for timeouts can skip the other blocks. No call
+	// is missed, because addCall sets the flag after filling a slot, and failExpiredCalls clears it before scanning
+	// the block.
 	used []atomic.Bool
 	next atomic.Uint64
-	// full lets claim fail without probing while a peer is unresponsive. It is set before the final search and
-	// cleared whenever a slot is freed, so it stays set only if no slot was freed.
+	// full is set while the ring has no free slot, so that calls to an unresponsive peer fail without a search.
+	// addCall searches once more after setting it, in case a slot was freed just before. Freeing a slot clears it.
 	full atomic.Bool
 }
 
@@ -57,7 +57,7 @@ type callSlot struct {
 const (
 	slotLocked = math.MaxUint64
 	blockSlots = 64
-	// maxProbes is the number of evenly spaced slots that claim tries before it considers the ring full.
+	// maxProbes is the number of evenly spaced slots that addCall tries before it considers the ring full.
 	maxProbes = 64
 )
 
@@ -82,9 +82,9 @@ func (r *callRing) slot(id uint64) *callSlot {
 	return nil
 }
 
-// ensureSlot returns an ID and its slot, given an id whose block is not allocated. It skips ahead to the first
-// block if that is idle, and otherwise allocates. Only the first probe may skip, because the first block also
-// appears idle while expire scans it.
+// ensureSlot returns a usable call ID and its slot when id falls into an unallocated block. If the first block is
+// idle, it advances the ID to that block to save memory. Otherwise it allocates the missing block. Only a call's
+// first attempt may advance the ID, because even a full first block appears idle while failExpiredCalls scans it.
 func (r *callRing) ensureSlot(id uint64, firstProbe bool) (uint64, *callSlot) {
 	if firstProbe && !r.used[0].Load() {
 		id = r.next.Add(r.size - id%r.size)
@@ -162,10 +162,11 @@ func (r *callRing) takeCall(id uint64) (c Completion, tag uint64, ok bool) {
 	return c, tag, true
 }
 
-// failExpiredCalls fails every call whose deadline is at or before now with err. It returns the number of these calls, and
-// whether any call remains.
+// failExpiredCalls completes with err every call whose deadline is not after now. It returns the number of expired
+// calls, and whether other calls are still pending.
 func (r *callRing) failExpiredCalls(now int64, err error) (expired int, callsRemain bool) {
-	// failAll cannot trust the used flags, because the sweeper may have cleared one and still be scanning its block.
+	// When failing all calls, scan every block. A concurrent check for timeouts may have temporarily cleared r.used
+	// for a block that still holds calls.
 	failingAll := now == math.MaxInt64
 	for b := range r.used {
 		if !r.used[b].Load() && !failingAll {
@@ -200,7 +201,8 @@ func (r *callRing) failExpiredCalls(now int64, err error) (expired int, callsRem
 	return expired, callsRemain
 }
 
-// isIdle reports whether no call is pending.
+// isIdle reports whether the ring is known to hold no calls. After the last call has completed, the result stays
+// false until failExpiredCalls runs again.
 func (r *callRing) isIdle() bool {
 	for b := range r.used {
 		if r.used[b].Load() {
@@ -211,8 +213,9 @@ func (r *callRing) isIdle() bool {
 }
 
 const (
-	// A peer gets an additional ring of pending calls for each roundTripPerRing of latency, up to 1<<ringBits
-	// rings. Latency thus does not reduce throughput, while a hung nearby peer ties up only one ring of calls.
+	// roundTripPerRing is the round-trip time for which a peer is allowed one more callRing, up to 1<<ringBits
+	// rings. A distant peer needs more calls in flight for the same throughput, while a hung nearby peer should tie
+	// up few calls.
 	roundTripPerRing = 20 * time.Millisecond
 	ringBits         = 2
 	// ringShift is the bit position of the ring's index within a call ID.

@@ -173,7 +173,7 @@ type Preview struct {
 	Body []byte
 }
 
-// previewFrames is how many frames a reader looks ahead.
+// previewFrames is the maximum number of frames whose calls are passed to MuxConfig.Preview at once.
 const previewFrames = 32
 
 // previewCalls passes the calls in the first frames of b to MuxConfig.Preview, if there is more than one call.
@@ -198,15 +198,15 @@ func (in *inboundHandler) previewCalls(b []byte) {
 	}
 }
 
-// dedupWindowSize is the number of recent call IDs that a dedupWindow remembers. It exceeds the default ring of
-// pending calls, so only a long-stalled call falls outside the window, and is dropped as too old.
+// dedupWindowSize is the number of recent call IDs that a dedupWindow remembers. An older call is dropped. The size
+// is far above the default Limits.Calls, so that happens only to a call that was delayed for a long time.
 const dedupWindowSize = 1 << 16
 
 // A dedupWindow detects duplicate calls on a connection by their IDs. Without it, the duplicate of a refused call
 // could run after the caller was told that nothing happened.
 //
-// Byte streams never duplicate messages and do not use it. Callers that find the ring full consume IDs quickly,
-// which would push valid calls out of the window.
+// Byte streams never duplicate messages, and skip this check. It could drop valid calls there, because an
+// overloaded sender skips many IDs while it searches for a free call slot.
 type dedupWindow struct {
 	// seen has one bit for each ID in (top-dedupWindowSize, top], at index ID mod dedupWindowSize.
 	seen [dedupWindowSize / 64]uint64

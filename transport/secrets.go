@@ -25,7 +25,7 @@ func secretVariants(s string) []string {
 	return all
 }
 
-// findSecretVariant returns the whitespace variant of s that the peer knows.
+// findSecretVariant returns the first of secretVariants(s) for which peerKnows returns true.
 func findSecretVariant(s string, peerKnows func(string) bool) (variant string, found bool) {
 	all := secretVariants(s)
 	if i := slices.IndexFunc(all, peerKnows); i >= 0 {

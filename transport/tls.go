@@ -72,8 +72,8 @@ func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	c.ClientCAs, c.RootCAs = cmp.Or(c.ClientCAs, c.RootCAs), cmp.Or(c.RootCAs, c.ClientCAs)
 	hasOtherCheck := hasVerifyCallback(c) || s.hasClusterKey
 	if hasOtherCheck && (c.ClientAuth == tls.RequireAnyClientCert || (c.InsecureSkipVerify && c.ClientCAs == nil)) {
-		// The callback or the cluster key alone authenticates inbound peers. Without a CA, the same applies to the
-		// peers that this node dials.
+		// Inbound peers are authenticated by the verification callback or the cluster key, not by a CA. If no CA is
+		// configured, the same applies to the peers that this node dials.
 		c.InsecureSkipVerify = c.InsecureSkipVerify || c.RootCAs == nil
 		c.ClientAuth = tls.RequireAnyClientCert
 		return c
@@ -86,8 +86,8 @@ func (s *tlsSettings) hardenConfig(c *tls.Config) *tls.Config {
 	return c
 }
 
-// inheritUnsetFields returns a copy of fresh, a result of GetConfigForClient. Missing certificates, CAs and
-// verification callbacks are taken from the user's configuration.
+// inheritUnsetFields returns a copy of perConn, which GetConfigForClient has returned. Missing certificates, CAs
+// and verification callbacks are taken from the user's configuration.
 func (s *tlsSettings) inheritUnsetFields(perConn *tls.Config) *tls.Config {
 	c := perConn.Clone()
 	c.GetConfigForClient = nil

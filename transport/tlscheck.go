@@ -8,8 +8,8 @@ import (
 )
 
 // CheckTLS returns an error if nodes that use c could not connect to each other, or if outsiders could connect. The
-// error suggests a fix. Set keyed if the nodes also have a ClusterKey, which keeps outsiders out regardless of
-// their certificates.
+// error suggests a fix. Set hasClusterKey if the nodes also have a ClusterKey, which keeps outsiders out regardless
+// of their certificates.
 func CheckTLS(c *tls.Config, hasClusterKey bool) error {
 	if c.MaxVersion != 0 && c.MaxVersion < tls.VersionTLS13 {
 		return errors.New("MaxVersion is below TLS 1.3, which nodes speak with each other; leave it out")

@@ -18,8 +18,8 @@ type Config struct {
 	// Listen is the address to accept connections on, in the transport's own format. If it is empty, the endpoint
 	// only dials.
 	Listen string
-	// Advertise is the address others reach the endpoint by, if it is not the
-	// one listened on. It becomes Endpoint.Addr.
+	// Advertise is the address that other endpoints should dial, if it differs from Listen. Endpoint.Addr returns
+	// it.
 	Advertise string
 	// Identity returns the endpoint's identity. It is called for every handshake, because a node's identity changes
 	// when it joins a cluster.
@@ -84,11 +84,12 @@ type Endpoint interface {
 // transport may offer stronger guarantees, but callers do not rely on them. All methods are safe for concurrent
 // use, and none of them blocks or calls a handler.
 type Conn interface {
-	// Send queues the message head+body, which the receiver sees as one. Both
-	// parts are copied before Send returns. An error means that nothing was
-	// sent: ErrBusy when Limits.QueueBytes are waiting already, ErrDown once the
-	// connection is closed, ErrTooLarge beyond Limits.FrameBytes, for transports
-	// that have frames. After Closed was called Send always fails.
+	// Send queues head followed by body as one message. Both are copied before Send returns. An error means that
+	// nothing was sent:
+	//
+	//   - ErrBusy if the queue has reached Limits.QueueBytes.
+	//   - ErrDown if the connection is closed. Send always fails once Handler.Closed has been called.
+	//   - ErrTooLarge if the transport uses frames and the message exceeds Limits.FrameBytes.
 	Send(head, body []byte) error
 	// Queue is like Send, but the message may be delayed until the next Send or Flush.
 	Queue(head, body []byte) error
@@ -147,9 +148,9 @@ type Limits struct {
 	// WriteTimeout is how long a peer may leave a write unread before the
 	// connection is closed. Default 5 s.
 	WriteTimeout time.Duration
-	// StallTimeout is how long a Mux keeps a connection on which calls expire and nothing arrives. For both
-	// connections to a peer, it is extended to the longest timeout of the pending Peer.Bulk calls. The default is 5
-	// s.
+	// StallTimeout is how long a Mux keeps a connection on which calls time out and nothing arrives. The default is
+	// 5 s. If a pending Peer.Bulk call has a longer timeout, that timeout applies instead, to both connections to
+	// the peer.
 	StallTimeout time.Duration
 }
 

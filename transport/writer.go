@@ -19,9 +19,9 @@ import (
 //
 //	idle --send, flush--> writing --nothing left--> idle
 //
-// Invariant: the goroutine that set writing owns cur, off and direct. It must either clear writing or hand
-// ownership to the writer goroutine by sending on wake. close sets writing as a sender does, so the writer
-// goroutine always notices the close.
+// Invariant: the goroutine that set mu.writing owns the fields cur, off and direct. It must either clear mu.writing
+// or hand ownership to the writer goroutine by sending on the wake channel. The close method follows the same
+// protocol, so the writer goroutine always notices a closed connection.
 type frameWriter struct {
 	limits    *Limits
 	count     *trafficCounters
@@ -49,7 +49,7 @@ type frameWriter struct {
 		// charged is this connection's contribution to allClientsQueued.
 		charged int
 		writing bool
-		// coalescing is set while the writeCoalescer is delaying the write. It will call resume.
+		// coalescing is set while the write is delayed to batch it with more frames. resumeDelayedWrite clears it.
 		coalescing bool
 		closed     bool
 	}
@@ -103,8 +103,8 @@ func (w *frameWriter) start(nc net.Conn) bool {
 	return true
 }
 
-// wakeLocked hands writing over to the writer goroutine. The channel send cannot block, because writing was either
-// false or owned by the caller.
+// wakeLocked makes the writer goroutine responsible for the queued frames. The caller must have found mu.writing
+// false or have set it itself, so no other wake-up is pending and the channel send cannot block.
 func (w *frameWriter) wakeLocked() {
 	w.mu.writing = true
 	w.wake <- struct{}{}
@@ -143,8 +143,9 @@ func (w *frameWriter) isQueueFullLocked(size int, canRetry bool) bool {
 	return waiting > 0 && waiting+size > limit
 }
 
-// exceedsAllClientsLimit reports whether a frame would exceed the limit that all client queues share. A single
-// frame may exceed the limit, because in a small container it is less than the largest reply.
+// exceedsAllClientsLimit reports whether a frame would exceed the memory limit that all client queues share. A
+// frame is always allowed if nothing else counts against the limit, because with little memory the limit can be
+// smaller than one reply.
 func (w *frameWriter) exceedsAllClientsLimit(size int) bool {
 	queued := w.allClientsQueued.Load()
 	return queued > 0 && queued+int64(size) > buffers.Bound(allClientsQueueBytes)
@@ -212,8 +213,8 @@ func (w *frameWriter) enqueueFrame(head, body []byte, queueOnly, canRetry bool) 
 	return false, nil
 }
 
-// deferWriteLocked reports whether the write should wait for more frames. If so, the writeCoalescer calls resume
-// later.
+// deferWriteLocked reports whether the write should wait for more frames. If so, the writeCoalescer calls
+// resumeDelayedWrite later.
 func (w *frameWriter) deferWriteLocked() bool {
 	if len(w.mu.buf) >= maxCoalesceBytes {
 		return false

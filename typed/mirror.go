@@ -30,8 +30,8 @@ const (
 	maxClockSkew = time.Second
 	// maxStaleAge is the age at which Err reports a stale mirror, even if the cause is retryable.
 	maxStaleAge = time.Minute
-	// maxWarnings is the number of bad values at which a mirror stops logging further ones, since a whole group may
-	// be bad.
+	// maxWarnings limits how many undecodable or conflicting values a mirror logs, since every value in a group may
+	// be affected.
 	maxWarnings = 10
 	// never is the expiry time of a value without a TTL.
 	never = time.Duration(math.MaxInt64)
@@ -44,8 +44,8 @@ type Mirror[T any] struct {
 	began   time.Time
 	// clock measures the time since began. It is the time base of clockUpperBound, asOf and the entries' expiry times.
 	clock *clock
-	// clockUpperBound is a time slightly ahead of the clock. A value that expires after it is returned without reading
-	// the clock, which would cost more than the rest of Get.
+	// clockUpperBound is a cached time that is kept slightly ahead of the clock. A value with a later expiry time
+	// is still live, so Get need not read the clock, which would cost more than the lookup itself.
 	clockUpperBound atomic.Int64
 	// asOf is the time up to which the mirror is known to reflect all writes. It is nil until the group is loaded.
 	asOf   atomic.Pointer[time.Duration]
@@ -73,8 +73,9 @@ func (m *Mirror[T]) isLive(e *entry[T]) bool {
 	return e.expires > time.Duration(m.clockUpperBound.Load()) || !m.hasExpired(e.expires)
 }
 
-// hasExpired reports whether a value's expiry time has passed. If the watch still confirmed the value well after
-// that time, the local clock must be wrong. The value then stays until the watch reports its expiry.
+// hasExpired reports whether a value's expiry time has passed. If the mirror was up to date well after that time
+// and the cluster had not expired the value, the local clock must be ahead. hasExpired then returns false, and the
+// value stays until the watch reports its expiry.
 func (m *Mirror[T]) hasExpired(expires time.Duration) bool {
 	asOf := m.asOf.Load()
 	return m.clock.now() >= expires && (asOf == nil || *asOf-maxClockSkew < expires)
@@ -213,7 +214,8 @@ func (m *Mirror[T]) watchLoop(ctx context.Context, values *Values[T], group kvst
 
 // applyEvents applies the events of one watch to the mirror, and returns the error that ended the watch.
 func (m *Mirror[T]) applyEvents(events iter.Seq2[Event[T], error]) error {
-	// Names from an earlier watch are removed unless this watch reports them again before it has caught up.
+	// Keys may have been deleted while no watch was running. So a known name is removed unless the new watch
+	// reports it again before its first CaughtUp event.
 	unconfirmed := m.knownNames()
 	for e, err := range events {
 		switch {

@@ -145,7 +145,7 @@ func (v *Values[T]) decode(it kvstore.Item) (Item[T], error) {
 // A Codec turns values into bytes and back. It is called from many goroutines.
 type Codec[T any] interface {
 	Encode(T) ([]byte, error)
-	// Decode may keep the bytes.
+	// Decode parses a stored value. It may retain the slice.
 	Decode([]byte) (T, error)
 }
 

@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore"
 )
 
-// quietRate and busyRate are the requests per second for each desired node. A request makes about three calls, so
-// both rates are well outside targetCallRate.
+// quietRate and busyRate are the requests per second and per node that make the cluster shrink and grow. Each
+// request causes about three calls on the nodes, so the rates are well below and well above targetCallRate.
 const quietRate, busyRate = 4, 60
 
 // scalingTimeout limits how long the cluster may take to adapt to the load.

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore"
 )
 
-// Small keys are stored and verified in batches of batchKeys, batchCallers at a time.
+// Generated keys are stored and verified in batches of batchKeys keys, by batchCallers goroutines.
 const batchKeys, batchCallers = 1000, 4
 
 // smallValueBytes limits the value size in the demos that use generated keys.

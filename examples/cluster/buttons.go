@@ -64,7 +64,8 @@ func (g *game) routes() http.Handler {
 	}
 	var sameOrigin http.CrossOriginProtection
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Check allows every GET, so treat each request as a POST to reject cross-origin reads too.
+		// CrossOriginProtection.Check allows every GET, so present each request as a POST to reject cross-origin
+		// reads too.
 		if err := sameOrigin.Check(&http.Request{Method: http.MethodPost, URL: r.URL, Host: r.Host, Header: r.Header}); err != nil {
 			http.Error(w, err.Error(), http.StatusForbidden)
 			return

@@ -37,7 +37,7 @@ func startFakeCloud(t *tour) (c *fakeCloud, err error) {
 	return c, nil
 }
 
-// close waits for the running order to finish and rejects later orders.
+// close waits for any node that is being started or stopped, and rejects further orders from the autoscaler.
 func (c *fakeCloud) close() {
 	c.server.close()
 	c.mu.Lock()

@@ -30,7 +30,7 @@ func (t *tour) growScript() []scriptStep {
 	}
 }
 
-// addNodes begins the load, and adds the extra nodes in one change.
+// addNodes starts the background load, and adds extraNodes nodes in one membership change.
 func (t *tour) addNodes(ctx context.Context) (string, error) {
 	t.load = t.startLoad(ctx, growRate)
 	var c kvstore.Change
@@ -103,8 +103,8 @@ func (t *tour) startAndAwaitReady(ctx context.Context, n *node) error {
 	return n.awaitReady(ctx)
 }
 
-// changeMembers shows the plan for a membership change and runs the change through the node at. It starts the added
-// nodes once the change has begun.
+// changeMembers shows the plan for a membership change, and asks the coordinator node to run it. It starts the
+// added nodes once the change has begun.
 func (t *tour) changeMembers(ctx context.Context, coordinator *node, c kvstore.Change, added []*node) (last kvstore.Progress, err error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()

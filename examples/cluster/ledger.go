@@ -23,7 +23,8 @@ type ledgerEntry struct {
 	path string
 	// bytes is the size of the file.
 	bytes int64
-	// firstChecksum is the checksum of the first version, which all later ones contain.
+	// firstChecksum is the checksum of the key's first value. Later values are the same bytes after a "version N"
+	// line.
 	firstChecksum checksum
 	// puts is the last version generated, and acked is the last version acknowledged, or 0. Versions start at 1.
 	puts, acked int
@@ -105,6 +106,6 @@ func (e *ledgerEntry) checkRead(value []byte, found bool) readVerdict {
 	case v < e.acked:
 		return readStale
 	}
-	// The write of this version was reported as not applied.
+	// The store reported that this version's write was not applied, so no read may return it.
 	return readWrong
 }

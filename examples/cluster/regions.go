@@ -14,8 +14,9 @@ import (
 	"example.com/kvstore/client"
 )
 
-// regionNames names the two data centres of -regions. Like a user session, each key is used in only one of them, at
-// LocalQuorum. The final verification reads all replicas in both.
+// regionNames names the two data centres of the -regions demo. The load accesses each key from only one data
+// centre, at LocalQuorum, as a service would access a user's session. The final verification reads all replicas in
+// both.
 var regionNames = [2]string{"east", "west"}
 
 const fixedRegions refusalReason = "With -regions the demo keeps its nodes. Use -play alone to add and remove some."
@@ -49,7 +50,7 @@ func (t *tour) clientFor(e *ledgerEntry) (kvstore.KV, kvstore.Consistency) {
 	return t.regional[crc32.ChecksumIEEE([]byte(e.key))%2], kvstore.LocalQuorum
 }
 
-// globalConsistency returns a consistency level whose quorum overlaps the load's quorums in every region.
+// globalConsistency returns a consistency level at which a read sees the acknowledged writes from every region.
 func (t *tour) globalConsistency() kvstore.Consistency {
 	if t.regions {
 		return kvstore.All

@@ -47,8 +47,8 @@ func (t *tour) put(ctx context.Context, e *ledgerEntry) {
 	t.recordFailedCall(ctx, "put "+e.key, err)
 }
 
-// get reads e and verifies the result. If mustSee is set, a version older than the last acknowledged version counts
-// as a lost write.
+// get reads e's key and verifies the result. If mustBeFresh is set, a version older than the last acknowledged
+// version counts as a lost write.
 func (t *tour) get(ctx context.Context, from kvstore.KV, e *ledgerEntry, level kvstore.Consistency, mustBeFresh bool) {
 	began := time.Now()
 	var item kvstore.Item

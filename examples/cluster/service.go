@@ -67,8 +67,8 @@ func childConfig() (c nodeConfig, ok bool) {
 	return c, true
 }
 
-// serveNode opens a node and serves it until in reaches EOF. The parent never writes to that pipe. EOF arrives when
-// the parent closes the pipe or dies for any reason, so no child is left behind.
+// serveNode opens a node and serves it until the pipe from the parent process reaches EOF. The parent never writes
+// to that pipe. EOF arrives when the parent closes the pipe or dies for any reason, so no child is left behind.
 func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 	// Ctrl-C in the terminal may reach every process, but only the parent should handle it.
 	signal.Ignore(os.Interrupt)
@@ -84,8 +84,8 @@ func serveNode(c nodeConfig, in io.Reader, out io.Writer) error {
 		MaxValueBytes: c.MaxValueBytes, Partitions: c.Partitions,
 		// Keep the memory budget small, because all nodes share one machine.
 		MemoryBytes: 128 << 20,
-		// Quicker than the defaults, so that a short demo shows how a member
-		// becomes suspect, then dead.
+		// Failure detection is faster than by default, so that a short demo shows a member becoming suspect and
+		// then dead.
 		GossipInterval: 250 * time.Millisecond, SuspectAfter: 2 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}

@@ -25,10 +25,11 @@ const (
 	// probeKeys is the number of keys read to check that all owners are reachable.
 	probeKeys     = 16
 	retryInterval = 20 * time.Millisecond
-	// initialStoreTime and maxWarmUp limit the time spent storing files and running load before the kill, so that
-	// the user does not wait long for it. The remaining files are stored afterwards.
+	// initialStoreTime limits the time spent storing files before a node is killed, so that the user need not wait
+	// long. The remaining files are stored afterwards.
 	initialStoreTime = 2 * time.Second
-	maxWarmUp        = 2 * time.Second
+	// maxWarmUp limits how long the load runs before a node is killed.
+	maxWarmUp = 2 * time.Second
 	// killDetectionTime is how long the client may take to notice that its connection to a killed node has closed.
 	killDetectionTime = 2 * time.Second
 )
@@ -255,7 +256,7 @@ func (t *tour) storeRemainingFiles(ctx context.Context) (string, error) {
 	return result, ctx.Err()
 }
 
-// storeFilesUntilDone writes the remaining files. It starts no new write once the context more is done.
+// storeFilesUntilDone writes the files that are not stored yet. It starts no new write once budgetCtx is done.
 func (t *tour) storeFilesUntilDone(ctx, budgetCtx context.Context) string {
 	began := time.Now()
 	rest := t.files.entries[len(t.stored):]
@@ -387,8 +388,8 @@ func (t *tour) countReadRepairs(ctx context.Context) (uint64, error) {
 	return sum, nil
 }
 
-// readFromRestartedNode reads all keys from the restarted node alone. At level One a node reads its own replica first, so
-// it contacts no peer if every node holds every key.
+// readFromRestartedNode reads all keys from the restarted node alone. At level One a node reads its own replica
+// first, so it contacts no peer if every node holds every key.
 func (t *tour) readFromRestartedNode(ctx context.Context) (string, error) {
 	n := t.nodes[victim]
 	alone, err := n.dial(ctx)

@@ -52,7 +52,8 @@ type suite struct {
 	nodes Nodes
 }
 
-// openEndpoint opens the endpoint of a new node. change may alter the configuration.
+// openEndpoint opens the endpoint of a new node. If configure is not nil, it is called first to modify the
+// configuration.
 func (s *suite) openEndpoint(node string, accept func() transport.Handler, configure func(*transport.Config)) transport.Endpoint {
 	s.Helper()
 	tr, listen := s.nodes()
@@ -386,7 +387,7 @@ func testQueueIsBounded(s *suite) {
 	c := a.Dial(b.Addr(), here)
 	receiveOrFail(s, here.opened, "the connection")
 	msg := make([]byte, 4<<10)
-	// This makes 64 MiB, which is more than any underlying buffer holds.
+	// The test sends up to 64 MiB, which is more than any underlying buffer holds.
 	const tries = 16 << 10
 	sent := 0
 	var err error
