@@ -13,16 +13,16 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// The callers of an act write their keys again and again, which covers up a write that the archive has dropped, and
-// their values never fill a node's buffer. So an import writes large values, each to a key of its own, and deletes some
-// of them once.
+// This file adds bulk imports to the simulation. The ordinary callers keep overwriting their keys, which would hide
+// a write that the archive dropped, and their values never fill a node's archive buffer. An import instead writes
+// each large value to its own key, and deletes some of those keys once.
 
-// bufferBytes is what a simulated node buffers for the bucket.
+// bufferBytes is the size of a simulated node's archive buffer.
 const bufferBytes = 1 << 20
 
-// imports are those of one world.
+// imports holds the state of a world's bulk imports.
 type imports struct {
-	left int // that may yet happen
+	left int // the number of imports that may still run
 	keys []*importedKey
 }
 
@@ -32,10 +32,10 @@ type importedKey struct {
 	put, delete importCall
 }
 
-// An importCall has the times at which it began and was acknowledged. Either may be never.
+// An importCall records when a call began and when it was acknowledged. Either time may be the constant never.
 type importCall struct{ began, acknowledged time.Duration }
 
-// importing gives most worlds with an archive one or two imports.
+// importing wraps a generator of worlds with an archive, so that most of them run one or two imports.
 func importing(draw func(dice) world) func(dice) world {
 	return func(d dice) world {
 		w := draw(d)
@@ -58,8 +58,8 @@ var importTroubles = []struct {
 	{"a bucket that loses answers", kvtest.BucketFaults{LosesAnswers: true}},
 }
 
-// playImport imports among the world's faults while the bucket is in trouble, which may last until horizons have
-// passed the import. The bucket is copied once more while the nodes make up for that.
+// playImport runs an import under a bucket fault, and possibly the world's other faults. The bucket fault may last
+// until the GC horizons have passed the import. The bucket is then copied while the nodes catch up.
 func (s *sim) playImport() {
 	a, trouble := s.archive, oneOf(s.dice, importTroubles...)
 	a.imports.left--
@@ -85,14 +85,15 @@ func (s *sim) playImport() {
 	s.copyBucket()
 }
 
-// importKeys writes so much that each owner gets about twice its buffer.
+// importKeys writes enough data to fill each owner's archive buffer about twice.
 func (s *sim) importKeys(d dice) {
 	const valueBytes = 40 << 10
 	all, pause := s.archive.imports, d.upTo(200*time.Millisecond)
 	for range 2 * bufferBytes / valueBytes * max(s.nodes, 3) / 3 {
 		name := fmt.Sprint("imported/", len(all.keys))
 		k := &importedKey{name: name, value: bytes.Repeat([]byte(name), valueBytes/len(name)), delete: importCall{never, never}}
-		for i := range valueBytes / 8 { // the rest compresses, so that disks and links have little to do
+		for i := range valueBytes / 8 {
+			// Only an eighth of the value is random. The rest compresses, which keeps disks and links idle.
 			k.value[i] = byte(d.Uint32())
 		}
 		all.keys = append(all.keys, k)
@@ -115,7 +116,8 @@ func (s *sim) writeOnce(d dice, call func(kvstore.KV) error) importCall {
 	return w
 }
 
-// judgeImported wants a state to have the writes that were acknowledged before one time, and none that began after another.
+// judgeImported checks the imported keys in items. They must reflect every write acknowledged before the interval
+// [from, to], and no write that began after it.
 func (s *sim) judgeImported(state string, items map[string]kvstore.Item, from, to time.Duration) {
 	if s.archive.imports == nil {
 		return
@@ -137,10 +139,10 @@ func (s *sim) judgeImported(state string, items map[string]kvstore.Item, from, t
 	}
 }
 
-// compareWithCluster wants no alarm from an archive that the other checks find whole. It excuses the keys with a write
-// that a single owner may have archived and then taken along, by losing its disk or its partition.
+// compareWithCluster checks that Archive.Compare raises no false alarm for an archive that passes the other checks.
+// A key may differ if a single owner could have archived a write and then lost it with its disk or partition.
 func (s *sim) compareWithCluster() {
-	if s.archive.imports == nil { // other worlds may also give acknowledged writes up
+	if s.archive.imports == nil { // Other worlds may also lose acknowledged writes.
 		return
 	}
 	excused := map[string]bool{}

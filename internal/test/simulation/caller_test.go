@@ -20,9 +20,9 @@ type caller struct {
 	node int
 	kv   kvstore.Store
 	ctx  context.Context
-	// session tells its session from others, and is zero if it has none.
+	// session identifies the caller's session. It is zero if the caller has none.
 	session int
-	// hasty says that it gives every call too little time.
+	// hasty gives every call a timeout that is too short.
 	hasty bool
 }
 
@@ -46,11 +46,12 @@ func (c *caller) connect() {
 	}
 }
 
-// maxUnknown is how many writes of unknown outcome a key takes before another takes its place. Each
-// of them may explain a later fault away, and doubles the orders that there are to search.
+// maxUnknown is the number of writes of unknown outcome after which a key is replaced by a fresh key. Each such
+// write may hide a later bug, and doubles the number of orders to search.
 const maxUnknown = 8
 
-// maxUndecided is how many calls of a register may be open or unknown in a burst, for the same reason.
+// maxUndecided limits a register's calls that are in progress or of unknown outcome during a burst, to keep the
+// search small.
 const maxUndecided = 12
 
 func (s *sim) newKey(of kind, d dice) *key {
@@ -61,7 +62,7 @@ func (s *sim) newKey(of kind, d dice) *key {
 	return k
 }
 
-// drawKeys gives up to n different keys.
+// drawKeys returns up to n distinct random keys of the given kind.
 func (c *caller) drawKeys(of kind, n int) (keys []*key) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
@@ -78,7 +79,7 @@ func (c *caller) drawKeys(of kind, n int) (keys []*key) {
 	return keys
 }
 
-// make makes one call. Now and then the caller gives up early.
+// make performs one call on a random key, sometimes with a short timeout.
 func (c *caller) make(what call) {
 	o := c.begin(what.name, c.drawKeys(what.on, 1)[0])
 	c.run(o, func(ctx context.Context, c *caller, o *op) error {
@@ -97,7 +98,7 @@ func (c *caller) make(what call) {
 	}
 }
 
-// drawLimit gives the time limit of a call, or zero for none.
+// drawLimit returns a random timeout for a call, or zero for none.
 func (c *caller) drawLimit() time.Duration {
 	switch trip := c.s.roundTrip(); {
 	case c.oneIn(60) || c.hasty:
@@ -128,7 +129,7 @@ func (c *caller) run(o *op, do func(context.Context, *caller, *op) error) {
 	o.key.open--
 }
 
-// file adds an op that ends now to the history of its key.
+// file ends o now and appends it to its key's history.
 func (c *caller) file(o *op, err error) {
 	o.end, o.err, o.outcome = c.s.Now(), err, kvstore.OutcomeOf(err)
 	c.s.noteLead()
@@ -143,15 +144,15 @@ func (c *caller) file(o *op, err error) {
 	}
 }
 
-// sibling gives an op of the same call for another key.
+// sibling returns an op that records the same call for another key.
 func (o *op) sibling(k *key) *op {
 	return &op{name: o.name, id: o.id, key: k, node: o.node, level: o.level, session: o.session, start: o.start, waits: true, lagging: o.lagging}
 }
 
-// value gives one that no other write has.
+// value returns a value that no other write uses.
 func (o *op) value() string { return fmt.Sprint("v", o.id, ".", len(o.writes)) }
 
-// writeLevel raises the op's level to a majority unless its key is loose.
+// writeLevel returns the op's level, after raising it to a majority unless the key allows weaker writes.
 func (o *op) writeLevel() kvstore.Consistency {
 	if !o.key.loose && !o.majority() {
 		o.level = kvstore.Quorum
@@ -159,7 +160,7 @@ func (o *op) writeLevel() kvstore.Consistency {
 	return o.level
 }
 
-// drawSloppy makes some writes of a loose key sloppy, and otherwise gives no option.
+// drawSloppy returns kvstore.Sloppy for some writes to keys that allow weak writes, and nil otherwise.
 func (c *caller) drawSloppy(o *op) kvstore.WriteOption {
 	if !c.s.sloppy || !o.key.loose || o.level == kvstore.Strong || c.oneIn(2) {
 		return nil
@@ -168,7 +169,7 @@ func (c *caller) drawSloppy(o *op) kvstore.WriteOption {
 	return kvstore.Sloppy
 }
 
-// padded gives the bytes of a register's value.
+// padded returns a register's value with the world's padding appended.
 func (s *sim) padded(value string) []byte {
 	if value == "" {
 		return nil
@@ -176,7 +177,7 @@ func (s *sim) padded(value string) []byte {
 	return []byte(value + strings.Repeat(" ", s.padding))
 }
 
-// notStrong lowers the op's level for a call that does not go with Strong.
+// notStrong lowers the op's level to Quorum for a call that does not support Strong.
 func (o *op) notStrong() *op {
 	if o.level == kvstore.Strong {
 		o.level = kvstore.Quorum
@@ -184,10 +185,11 @@ func (o *op) notStrong() *op {
 	return o
 }
 
-// A brief TTL ends within an act. A long one outlasts the seed, but not the step of a wrong clock.
+// briefTTL expires within one act. longTTL outlasts the run, but is shorter than the jump of a wrong clock.
 const briefTTL, longTTL = 100 * time.Millisecond, 30 * time.Minute
 
-// drawTTL gives the op a TTL or none. TTLs differ, so that a deadline tells who has set it.
+// drawTTL sets a random TTL on o and returns its option, or nil for no TTL. TTLs vary so that a deadline identifies
+// its writer.
 func (c *caller) drawTTL(o *op) kvstore.PutOption {
 	about := oneOf(c.dice, c.act.ttls...)
 	if about == 0 {
@@ -201,7 +203,7 @@ func (d dice) around(ttl time.Duration) time.Duration {
 	return (ttl/2 + d.upTo(ttl)).Truncate(time.Millisecond)
 }
 
-// see gives what an item shows of the op's key.
+// see converts an item to an observation of the op's key.
 func (c *caller) see(o *op, it kvstore.Item) *sight {
 	seen := &sight{}
 	switch {
@@ -255,7 +257,7 @@ func (c *caller) amountsOf(o *op, it kvstore.Item) amounts {
 	return all
 }
 
-// learn keeps a version for later conditions.
+// learn saves a version for use in later conditional writes.
 func (c *caller) learn(o *op, value string, v kvstore.Version) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
@@ -264,7 +266,7 @@ func (c *caller) learn(o *op, value string, v kvstore.Version) {
 	}
 }
 
-// recent gives one of the last elements of a list that the sim's lock guards.
+// recent returns one of the last two elements of a list that sim.mu guards.
 func recent[T any](c *caller, list *[]T) (one T, ok bool) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()

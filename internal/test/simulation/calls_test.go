@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/lock"
 )
 
-// A call is something that a caller can do to a key of some kind. It notes in the op what it has
-// tried and found, and gives an error only if the store had no answer.
+// A call is an operation on one kind of key. Its function records in the op what it tried and found, and returns an
+// error only if the store gave no answer.
 type call struct {
 	name string
 	on   kind
@@ -90,7 +90,7 @@ func ifUnchanged(deletes bool) func(context.Context, *caller, *op) error {
 	}
 }
 
-// send puts or deletes. A write whose condition does not hold becomes a read.
+// send puts or deletes the key. A write whose condition fails is recorded as a read.
 func (c *caller) send(ctx context.Context, o *op, w write, how kvstore.WriteOption) (err error) {
 	o.writes = []write{w}
 	if w.value == "" {
@@ -117,7 +117,8 @@ func (c *caller) send(ctx context.Context, o *op, w write, how kvstore.WriteOpti
 
 var errLeftAlone = errors.New("the function writes nothing")
 
-// update has a function that takes up to so long, and writes, deletes or declines.
+// update returns an Update call whose callback may sleep for up to the given time, and then writes, deletes or
+// declines.
 func update(slow time.Duration) func(context.Context, *caller, *op) error {
 	return func(ctx context.Context, c *caller, o *op) error {
 		if !o.majority() {
@@ -169,7 +170,7 @@ func touch(ctx context.Context, c *caller, o *op) error {
 	return err
 }
 
-// errorOf is the error of the i-th key of a call for many.
+// errorOf returns the error for the i-th key of a multi-key call.
 func errorOf(err error, i int) error {
 	many, ok := errors.AsType[*kvstore.BatchError](err)
 	if !ok {
@@ -183,7 +184,7 @@ func errorOf(err error, i int) error {
 	return nil
 }
 
-// The calls for many keys file an op for each, and their own op stays empty.
+// A multi-key call records one op per key, and leaves its own op empty.
 
 func getMany(ctx context.Context, c *caller, o *op) error {
 	o.waits = true
@@ -248,8 +249,8 @@ func scan(ctx context.Context, c *caller, o *op) error {
 	return nil
 }
 
-// watch follows the key for a while. A value that it tells is like a read at Quorum that began
-// with the value's write, and CaughtUp like a scan that began at AsOf.
+// watch watches the key for a while. A reported value is checked like a Quorum read that began with the value's
+// write. A CaughtUp event is checked like a scan that began at AsOf.
 func watch(ctx context.Context, c *caller, o *op) error {
 	o.waits, o.level, o.session = true, kvstore.Quorum, nil
 	ctx, cancel := context.WithTimeout(ctx, c.upTo(oneOf(c.dice, 100*time.Millisecond, 1500*time.Millisecond)))
@@ -308,7 +309,8 @@ func count(ctx context.Context, c *caller, o *op) error {
 	return err
 }
 
-// mayRepeat counts an id of a counter, and reports whether the counter remembers it for the rest of the call.
+// mayRepeat counts one request ID for the counter k. It reports whether the request may be repeated, which requires
+// the counter to remember the ID until the call ends.
 func (c *caller) mayRepeat(k *key) bool {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
@@ -341,8 +343,8 @@ func removeElement(ctx context.Context, c *caller, o *op) error {
 	return c.set(o.key).Remove(ctx, element, level)
 }
 
-// drain takes all that a counter or set has, by an Update that deletes it. Below a majority a change
-// may bring back what was deleted, so a loose key is only read. So is one that must keep its ids.
+// drain reads and deletes a counter or set in one Update. It only reads a key that allows weak writes, because a
+// change below a majority may resurrect deleted data. It also only reads a counter that must keep its request IDs.
 func drain(ctx context.Context, c *caller, o *op) error {
 	if o.key.loose || o.key.repeated {
 		o.name = "get"
@@ -355,10 +357,10 @@ func drain(ctx context.Context, c *caller, o *op) error {
 	return err
 }
 
-// lockTTL is more than three times what the clocks may differ by.
+// lockTTL is more than three times the maximum clock skew.
 const lockTTL = 3 * time.Second
 
-// hold takes a lock and releases it, now and then after a renewal.
+// hold returns a call that takes a lock and releases it, sometimes after a renewal.
 func hold(take func(context.Context, kvstore.KV, string, time.Duration) (*lock.Lock, error)) func(context.Context, *caller, *op) error {
 	return func(ctx context.Context, c *caller, o *op) error {
 		o.waits, o.level = true, kvstore.Strong

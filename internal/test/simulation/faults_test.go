@@ -14,15 +14,16 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A fault is something that befalls a node that runs.
+// A fault is a kind of failure that can be injected into a running node.
 type fault struct {
 	name  string
-	nodes int           // that a cluster needs for it
-	lasts time.Duration // at most
-	// aftermath is how long its nodes count as out of reach after its end; zero if they never do.
+	nodes int           // the minimum cluster size
+	lasts time.Duration // the maximum duration
+	// aftermath is how long the affected nodes still count as unreachable after the fault ends. It is zero if the
+	// fault leaves them reachable.
 	aftermath time.Duration
 	hits      part
-	// begin gives what ends the fault, or nil if it cannot happen now.
+	// begin injects the fault and returns a function that ends it, or nil if the fault cannot happen now.
 	begin func(s *sim, h *harm) (end func())
 }
 
@@ -32,24 +33,24 @@ func named(all []fault, name string) fault {
 	return all[slices.IndexFunc(all, func(f fault) bool { return f.name == name })]
 }
 
-// A part is what a fault takes for itself. Two faults at once never hit the same one, but for processes.
+// A part is the component that a fault affects. Concurrent faults never affect the same part, except for process.
 type part int
 
 const (
-	process   part = iota // of its nodes, which do not answer meanwhile
-	network               // between its nodes and the others
-	disk                  // of its node, which loses what it had
-	clock                 // within MaxClockOffset
-	calendar              // a clock, by far more
-	placement             // of the keys
+	process   part = iota // the affected nodes do not answer
+	network               // the affected nodes are cut off from the others
+	disk                  // a node loses stored data
+	clock                 // a clock is off by less than MaxClockOffset
+	calendar              // a clock is off by far more than MaxClockOffset
+	placement             // the owners of keys change
 	tombstones
-	latency // of all disks
-	bucket  // of the archive
-	tables  // of all nodes
+	latency // all disks have varying latency
+	bucket  // the archive's bucket misbehaves
+	tables  // all nodes write extra tables
 )
 
-// After a pause a node answers at once. A broken connection is there again when an attempt that
-// was made in vain has ended, which takes 5 s.
+// instant and redial are recovery times. A paused node answers as soon as it resumes. A broken connection returns
+// only after a failed dial has timed out, which takes 5 s.
 const instant, redial = time.Nanosecond, 6 * time.Second
 
 var faults = []fault{
@@ -74,7 +75,7 @@ var faults = []fault{
 	{"purge", 1, time.Millisecond, 0, tombstones, purge},
 }
 
-// A harm is a fault that has happened.
+// A harm is one occurrence of a fault.
 type harm struct {
 	fault
 	nodes    []int
@@ -89,7 +90,7 @@ func (h *harm) String() string {
 
 func (h *harm) overlaps(from, to time.Duration) bool { return h.from <= to && from <= h.to }
 
-// storm lets faults begin and end until it is over.
+// storm starts and ends random faults until the channel fires.
 func (s *sim) storm(faults []fault, over <-chan time.Time) {
 	every := oneOf(s.dice, 200*time.Millisecond, time.Second)
 	for next := s.Now() + s.dice.upTo(every); ; {
@@ -112,7 +113,7 @@ func (s *sim) storm(faults []fault, over <-chan time.Time) {
 	}
 }
 
-// strike begins one of the faults. Mostly it waits until no other node is out of reach.
+// strike tries to start a random fault. It usually avoids making a node unreachable while another node already is.
 func (s *sim) strike(faults []fault) {
 	s.retireLeavers()
 	running := s.Running()
@@ -132,7 +133,7 @@ func (s *sim) strike(faults []fault) {
 	}
 }
 
-// mend ends the faults that are due by a time.
+// mend ends the faults that are due to end by the given time.
 func (s *sim) mend(by time.Duration) {
 	for _, h := range s.harms {
 		if h.end != nil && h.to <= by {
@@ -152,15 +153,15 @@ func (s *sim) hasHad(name string) bool {
 	return slices.ContainsFunc(s.harms, func(h *harm) bool { return h.name == name })
 }
 
-// mayCrash reports whether a node may lose power now. Under a lazy policy that destroys its copy of the
-// latest writes.
+// mayCrash reports whether a node may lose power now. Under an asynchronous sync policy, a power cut destroys the
+// node's copy of the latest writes.
 func (s *sim) mayCrash() bool { return s.mayCrashAll() || s.calm() && s.canSpareCopy() }
 
-// mayCrashAll reports whether any nodes may lose power. Owners that have all lost unsynced writes pool what is
-// left, but if one of them has lost more they need an operator.
+// mayCrashAll reports whether any number of nodes may lose power. Owners that have all lost unsynced writes merge
+// what remains, but they need an operator if one of them has lost more data.
 func (s *sim) mayCrashAll() bool { return s.lazy == 0 || s.forfeits && !s.happened(disk) }
 
-// cutPower crashes nodes, and notes what that may have cost.
+// cutPower crashes the nodes, and records whether writes may have been lost.
 func (s *sim) cutPower(nodes ...int) {
 	if s.lazy > 0 {
 		s.lostUnsynced = true
@@ -187,9 +188,9 @@ func crash(s *sim, h *harm) func() {
 	return func() { s.Restart(h.nodes[0]) }
 }
 
-// crashAtStep cuts the power in the place of some message or some change of the disk.
+// crashAtStep cuts a node's power just before a random message or disk operation.
 func crashAtStep(s *sim, h *harm) func() {
-	if !s.mayCrashAll() { // the cluster may not be whole any more by then
+	if !s.mayCrashAll() { // Another node may be missing data by the time of the crash.
 		return nil
 	}
 	select {
@@ -225,8 +226,8 @@ func slowDisk(s *sim, h *harm) func() {
 	return func() { s.SlowDisk(h.nodes[0], 0) }
 }
 
-// unevenDisks has every disk change between quick and slow syncs, as shared volumes do. Unlike one slow disk, that
-// leaves no quick quorum, and holds the background work of all nodes back. Calls must end in time all the same.
+// unevenDisks makes every disk alternate between fast and slow syncs, as shared volumes do. Unlike a single slow
+// disk, this leaves no fast quorum and delays background work on all nodes. Calls must still finish in time.
 func unevenDisks(s *sim, _ *harm) func() {
 	var changing sync.WaitGroup
 	over := make(chan struct{})
@@ -260,7 +261,8 @@ func (s *sim) canSpareCopy() bool {
 	return len(s.Running()) >= 3 && s.centres == 1 && !s.happened(placement) && s.whole()
 }
 
-// olderCopy puts back a copy of a node's disk, once the others know that the node has got further.
+// olderCopy restores a stale copy of a node's disk, after the other nodes have seen the node advance past that
+// copy.
 func olderCopy(s *sim, h *harm) func() {
 	if !s.calm() || s.happened(disk) || !s.canSpareCopy() {
 		return nil
@@ -286,7 +288,7 @@ func loseDisk(s *sim, h *harm) func() {
 	return end
 }
 
-// silence takes a node away from the others and from the clients, without any connection being closed.
+// silence cuts a node off from the other nodes and the clients without closing any connection.
 func silence(s *sim, h *harm) func() {
 	s.Partition(h.nodes)
 	s.CutClients(h.nodes[0])
@@ -299,7 +301,8 @@ func split(s *sim, h *harm) func() {
 	return s.Heal
 }
 
-// centreAlone cuts the link between the data centres and restarts a node, which then finds only its own.
+// centreAlone cuts the link between the data centres and restarts a node, which can then reach only its own data
+// centre.
 func centreAlone(s *sim, h *harm) func() {
 	if s.centres == 1 || !s.calm() || !s.mayCrash() {
 		return nil
@@ -314,7 +317,7 @@ func centreAlone(s *sim, h *harm) func() {
 	s.Partition(h.nodes)
 	s.cutPower(restarted)
 	s.Restart(restarted)
-	h.to += 5 * time.Second // after which it serves
+	h.to += 5 * time.Second // The node starts serving after this delay.
 	return s.Heal
 }
 
@@ -331,7 +334,8 @@ func skew(s *sim, h *harm) func() {
 	return s.step(h, (s.dice.upTo(2*maxSkew)-maxSkew)/oneOf[time.Duration](s.dice, 1, 8))
 }
 
-// wrongClock always hits the same node, so that most clocks are right, also as others remember them.
+// wrongClock moves a clock by an hour. It always picks the same node, so that a majority of clocks stays correct,
+// even in the other nodes' older samples.
 func wrongClock(s *sim, h *harm) func() {
 	if int(s.Seed)%s.nodes != h.nodes[0] {
 		return nil
@@ -345,7 +349,7 @@ func (s *sim) step(h *harm, by time.Duration) (end func()) {
 	return func() { s.Skew(h.nodes[0], 0) }
 }
 
-// clockMemory is how long a node may still correct its clock after that was set right.
+// clockMemory is how long a node may keep compensating for a wrong clock after the clock was fixed.
 const clockMemory = 3 * time.Second
 
 func (s *sim) lastWrongClock() (at time.Duration) {
@@ -367,15 +371,16 @@ func join(s *sim, h *harm) func() {
 	return func() {}
 }
 
-// move asks for another weight, another number of replicas, or that a member leave. The change may
-// be refused, and goes on when its caller has gone.
+// move requests a new weight, a new replica count or a member's removal. The change may be refused. Once accepted,
+// it continues even after its caller cancels.
 func move(s *sim, h *harm) func() {
 	other := oneOf(s.dice, s.Running()...)
 	change := oneOf(s.dice,
 		kvstore.Change{Weights: map[string]float64{other.ID(): oneOf(s.dice, 0.1, 4)}},
 		kvstore.Change{N: 3 + s.dice.IntN(3)},
 		kvstore.Change{Remove: []string{other.ID()}})
-	// Only the last founder leaves, and three stay, so that a majority of the clocks is right.
+	// Only the last of the initial nodes may leave, and three must stay, so that a majority of clocks remains
+	// correct.
 	if change.Remove != nil && (other.Index != s.nodes-1 || s.nodes <= 3*s.centres) {
 		return nil
 	}
@@ -393,7 +398,7 @@ func move(s *sim, h *harm) func() {
 	}
 }
 
-// purge lets rounds pass, and has all nodes but one forget the deletes.
+// purge waits for the GC horizons to advance, and then makes all nodes except one purge their tombstones.
 func purge(s *sim, h *harm) func() {
 	if !s.calm() || s.happened(tombstones) || s.platform.busy() {
 		return nil
@@ -407,7 +412,7 @@ func purge(s *sim, h *harm) func() {
 	return func() {}
 }
 
-// retireLeavers stops the node that is no member any more, as its operator would.
+// retireLeavers stops a node that is no longer a member, as an operator would.
 func (s *sim) retireLeavers() {
 	if s.platform != nil {
 		s.supervise()

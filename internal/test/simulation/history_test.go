@@ -23,32 +23,33 @@ type kind string
 
 const register, counter, set, mutex kind = "register", "counter", "set", "lock"
 
-// siblings is the kind of a key with causal writes, which only wide worlds have.
+// siblings is the kind of a key with causal writes. Only worlds extended by widen have such keys.
 const siblings kind = "siblings"
 
 var kinds = []kind{register, counter, set, mutex}
 
-// A key has the history of its calls.
+// A key is a key under test, with the history of its calls.
 type key struct {
 	name string
 	kind kind
-	// loose says that it is also written below a majority, so that its calls are in no one order.
+	// loose is set if the key is also written below a majority, so its history need not be linearizable.
 	loose bool
-	// inMap says that its counter or set is a field of a map.
+	// inMap is set if the key's counter or set is a field of a map.
 	inMap bool
-	// repeated says that requests to its counter are sent again. It is never deleted, which would forget their ids.
+	// repeated is set if requests to the counter are resent. Such a counter is never deleted, because it would
+	// forget the request IDs.
 	repeated bool
 
 	ops      []*op
-	restored []*op          // what an archive has shown of it
-	unknown  int            // writes among them whose outcome is
-	open     int            // calls that have not ended
-	requests int            // ids that its counter was given
-	bases    []basis        // for causal writes
+	restored []*op          // reads of the key from an archive
+	unknown  int            // the number of writes of unknown outcome
+	open     int            // the number of calls in progress
+	requests int            // the number of request IDs sent to the counter
+	bases    []basis        // versions that causal writes may replace
 	known    []kvstore.Item // what calls at a majority have read or written
-	elements []string       // that calls have tried to add
-	holder   *lock.Lock     // the latest
-	released bool           // by that holder
+	elements []string       // set elements that calls have tried to add
+	holder   *lock.Lock     // the most recently acquired lock
+	released bool           // whether holder has been released
 }
 
 // An op is what one call did to one key, as its caller saw it.
@@ -56,37 +57,38 @@ type op struct {
 	name       string
 	id         int
 	key        *key
-	node       int // or byClient
+	node       int // the index of the node called, or byClient
 	level      kvstore.Consistency
 	sloppy     bool
-	session    *caller // whose session it is in, or nil
+	session    *caller // the caller whose session contains the call, or nil
 	start, end time.Duration
 	err        error
 	outcome    kvstore.Outcome
 
-	// saw is what a call that wrote nothing has found.
+	// saw is the state observed by a call that wrote nothing.
 	saw *sight
-	// lagging says that saw reflects the acknowledged writes, but is in no order with other calls.
+	// lagging is set if saw must reflect acknowledged writes, but need not be linearizable with other calls.
 	lagging bool
-	// writes are what the call has tried, of which one at most takes effect: the last, if it succeeds.
+	// writes lists the call's attempts. At most one takes effect, and it is the last if the call succeeds.
 	writes  []write
 	refused string // the value of a write whose condition has not held
 	ttl     time.Duration
 	keepTTL bool
 	touch   bool
-	version vclock.Dot // of the write, if the call tells it
-	// added and removed are what a change asks of a counter or set.
+	version vclock.Dot // the version written, if the call returns it
+	// added and removed describe the requested change to a counter or set.
 	added   amounts
 	removed string
-	// sum is the count that AddAndGet has given at the first attempt, or zero.
+	// sum is the count that the first attempt of AddAndGet returned, or zero.
 	sum int64
 
-	// echo marks a second effect that a call may have had. It explains a violation, or is excused: see secondEffects.
+	// echo marks a copy of an op that models the call taking effect a second time. It is used to explain a
+	// violation or to excuse one; see secondEffects.
 	echo bool
 
-	// waits says that the call may take any time: it is for many keys, or waits for a lock.
+	// waits exempts the call from the latency check, for example because it covers many keys or waits for a lock.
 	waits bool
-	// callbacks is how long the call's function has run.
+	// callbacks is the total time spent in the call's Update callback.
 	callbacks time.Duration
 	owners    []int // known only for a call that was slow
 	// incomplete are the nodes that lacked data of the key's partition when the call began.
@@ -95,21 +97,22 @@ type op struct {
 
 const byClient = -1
 
-// A sight is what a call has found. No value is written twice, and the empty one is none.
+// A sight is the state of a key as a call observed it. No value is written twice, and an empty value means that the
+// key is absent.
 type sight struct {
 	value   string
-	expires time.Duration // or zero
+	expires time.Duration // zero if the value has no TTL
 	undated bool          // expires is not known
-	amounts amounts       // of a counter or set
+	amounts amounts       // the contents of a counter or set
 }
 
-// amounts are the elements of a set, each once, or a count under the empty name.
+// amounts maps each element of a set to 1, or the empty string to a counter's value.
 type amounts map[string]int64
 
-// A write sets a value, or deletes.
+// A write sets a value, or deletes the key if the value is empty.
 type write struct {
-	over *sight // what it must find, if that matters
-	// mayReplace are the siblings that its author has seen.
+	over *sight // the state that the write must find, or nil for any
+	// mayReplace holds the siblings that the writer has seen.
 	mayReplace amounts
 	value      string
 }
@@ -123,7 +126,7 @@ func (o *op) changes() bool {
 	return len(o.writes) > 0 || o.touch || o.added != nil || o.removed != ""
 }
 
-// effective gives the writes that may have taken effect.
+// effective returns the writes that may have taken effect.
 func (o *op) effective() []write {
 	switch {
 	case !o.mayAct():
@@ -192,8 +195,8 @@ func span(from, to time.Duration) string {
 	return fmt.Sprintf("%9.4f %9.4f", from.Seconds(), to.Seconds())
 }
 
-// story tells the calls of a key before and during a span of time, and the faults near them.
-// Without a key it tells all faults.
+// story formats the calls on k before and during a time span, together with the faults near them. If k is nil, it
+// lists all faults.
 func (s *sim) story(k *key, from, to time.Duration) string {
 	var earlier, during []*op
 	for _, o := range cmp.Or(k, &key{}).ops {

@@ -8,15 +8,16 @@ import (
 )
 
 const (
-	// loadValueBytes is the size of each write of the load, of which a memtable holds a few.
+	// loadValueBytes is the size of each background write. A few such values fill a memtable.
 	loadValueBytes = 16 << 10
 	loadKeys       = 20
-	// loadWrites bounds the writes of an act, since tables are what costs a simulation most.
+	// loadWrites limits the background writes per act, because writing tables is the most expensive part of a
+	// simulation.
 	loadWrites = 32
 )
 
-// beginLoad writes to other keys until end is called. Nobody judges these keys. They are there so that
-// the nodes write and merge tables while the judged calls are on their way.
+// beginLoad writes to unchecked keys until end is called, so that the nodes flush and compact tables while the
+// checked calls run.
 func (s *sim) beginLoad() (end func()) {
 	if s.load == 0 {
 		return func() {}
@@ -41,8 +42,8 @@ func (s *sim) beginLoad() (end func()) {
 	}
 }
 
-// burst makes calls without waiting for the last one, as a server does whose requests come at once. Some
-// bursts have time limits that are too short.
+// burst starts many concurrent calls, as a server does when requests arrive together. In some bursts the timeouts
+// are too short.
 func (s *sim) burst(a *act, d dice) {
 	var callers sync.WaitGroup
 	hasty, apart := d.oneIn(2), oneOf(d, time.Millisecond, s.roundTrip()/4)

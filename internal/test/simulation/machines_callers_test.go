@@ -17,12 +17,12 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// defaultMaxRequest is the time that a call has with default options.
+// defaultMaxRequest is a call's timeout under the default options.
 const defaultMaxRequest = 10 * time.Second
 
 func smallKey(i int) string { return fmt.Sprint("small/", i) }
 
-// noise gives a value that does not compress, and that no other write has.
+// noise returns a unique, incompressible value.
 func noise(d dice, size int) []byte {
 	value := make([]byte, 0, size+8)
 	for len(value) < size {
@@ -31,7 +31,7 @@ func noise(d dice, size int) []byte {
 	return value[:size]
 }
 
-// storeValues stores the data of the plan, while the disks and the links between the nodes are still quick.
+// storeValues writes the initial data, before the disks and links are slowed down.
 func (d *day) storeValues() {
 	var writers sync.WaitGroup
 	for i := range d.smallValues {
@@ -62,8 +62,8 @@ func (d *day) storeLarge(size int) error {
 	})
 }
 
-// patiently makes a call again that has failed, unless a volume is full. A node with little memory refuses a burst, and
-// disks and links may have a backlog.
+// patiently retries a failed call, unless a volume is full. Retries are needed because a node with little memory
+// rejects bursts, and disks and links may have a backlog.
 func patiently(call func() error) error {
 	const tries = 10
 	err := call()
@@ -74,10 +74,11 @@ func patiently(call func() error) error {
 	return err
 }
 
-// A request is what a caller wants done, and tries until it is.
+// A request is an operation that a caller retries if it fails.
 type request struct {
 	name string
-	// syncs is for how many syncs in a row a try may have to wait, those that it finds running included.
+	// syncs is the number of consecutive disk syncs that one attempt may wait for, including syncs already in
+	// progress.
 	syncs     int
 	needsRoom bool
 	try       func(ctx context.Context, d dice, kv kvstore.KV, key string) error
@@ -100,7 +101,7 @@ var (
 	}}
 
 	everyRequest = slices.Concat(slices.Repeat([]request{getRequest, getRequest, putRequest(smallBytes)}, 4), []request{deleteRequest, updateRequest})
-	// mostlyGets writes so little that even the memtables of a rush's nodes seldom fill.
+	// mostlyGets writes so little that memtables rarely fill, even with only rushMemory.
 	mostlyGets = append(slices.Repeat([]request{getRequest}, 9), putRequest(100))
 )
 
@@ -111,22 +112,22 @@ func putRequest(valueBytes int) request {
 	}}
 }
 
-// A demand is a load whose callers do not wait for each other, and try again at once.
+// A demand describes an open-loop load whose callers retry immediately.
 type demand struct {
 	rate     int           // requests a second
-	patience time.Duration // of each try; zero leaves it to MaxRequest
+	patience time.Duration // the timeout of each attempt; zero means MaxRequest
 	tries    int
 	keys     int
 	mix      []request
 }
 
-// A served is a request that has ended.
+// served records a finished request.
 type served struct {
 	request
 	node       int
 	key        string
 	start, end time.Duration
-	err        error // of the last try
+	err        error // the error of the last attempt
 }
 
 // races reports whether another request has written the same key meanwhile.
@@ -137,7 +138,7 @@ func (s *served) races(all []served) bool {
 	})
 }
 
-// A traffic is a demand that runs.
+// traffic is the state of a running demand.
 type traffic struct {
 	cancel  context.CancelFunc
 	callers sync.WaitGroup
@@ -170,7 +171,7 @@ func (d *day) beginDemand(of demand) *traffic {
 	return t
 }
 
-// insist tries a request at one node, as the service does in which that node is embedded.
+// insist retries a request at the same node, as a service that embeds the node would.
 func (of demand) insist(d dice, n *kvtest.Node, r request, key string) (err error) {
 	for range of.tries {
 		ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(of.patience, defaultMaxRequest))
@@ -183,13 +184,13 @@ func (of demand) insist(d dice, n *kvtest.Node, r request, key string) (err erro
 	return err
 }
 
-// stop lets no more requests begin, and waits for the others.
+// stop prevents new requests and waits for those in progress.
 func (t *traffic) stop() {
 	t.cancel()
 	t.callers.Wait()
 }
 
-// between gives the requests that began in a span of time, and have ended.
+// between returns the finished requests that began in the given time span.
 func (t *traffic) between(from, to time.Duration) []served {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -200,13 +201,14 @@ func failures(all []served) []served {
 	return slices.DeleteFunc(slices.Clone(all), func(s served) bool { return s.err == nil })
 }
 
-// judgeService wants every request served for which the machines are good enough. When the volumes are full, "reads and
-// deletes keep working", and a slow disk fails no call whose syncs fit into MaxRequest.
+// judgeService requires success for every request that the hardware can support. On full volumes, "reads and
+// deletes keep working", and a slow disk must not fail a call whose syncs fit into MaxRequest.
 func (d *day) judgeService(t *traffic, from, to time.Duration) {
 	all, sync := t.between(0, never), slowest(d.hardware).sync
 	due := slices.DeleteFunc(t.between(from, to), func(s served) bool {
 		syncs := s.syncs
-		if s.races(all) { // It may have to wait for the other write, and to begin again.
+		if s.races(all) {
+			// The request may have to wait for the other write and then restart.
 			syncs += updateRequest.syncs
 		}
 		return s.needsRoom && d.mayRefusePuts() || time.Duration(syncs)*sync > defaultMaxRequest
@@ -217,10 +219,11 @@ func (d *day) judgeService(t *traffic, from, to time.Duration) {
 	}
 }
 
-// judgeScan wants a scan to end in the time of a job, if its caller resumes it after each error. A page is a call, and the
-// manual limits "the duration of a call (MaxRequest)". So a link must carry the pages of two owners in that time.
+// judgeScan requires a scan that is resumed after each error to finish within timeForJob. Each page is one call,
+// and the manual limits "the duration of a call (MaxRequest)". The check is therefore skipped if a link cannot
+// carry two owners' pages in that time.
 func (d *day) judgeScan() {
-	const pageBytes = 1 << 20 // and one more value
+	const pageBytes = 1 << 20 // A page may exceed this by one value.
 	if slowest(d.hardware).carries(2*min(d.stored, int64(pageBytes+d.largeBytes))) > defaultMaxRequest {
 		return
 	}

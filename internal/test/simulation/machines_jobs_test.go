@@ -13,11 +13,12 @@ import (
 // A job is background work that must end, however slow the machines are.
 type job struct {
 	name     string
-	nodes    int // that a cluster needs for it
+	nodes    int // the minimum cluster size
 	archives bool
-	// prepare is called before the values are stored, and loses before the machines become slow. Either may be nil.
+	// The prepare hook runs before the values are stored, and the loses hook before the machines become slow.
+	// Either may be nil.
 	prepare, loses func(d *day)
-	// begin gives what tells whether the job has ended.
+	// begin starts the job and returns a function that reports whether it has finished.
 	begin func(d *day) (ended func() bool)
 }
 
@@ -32,7 +33,7 @@ var jobs = []job{
 	{name: "restore", nodes: 1, archives: true, loses: loseAllDisks, begin: restoreAll},
 }
 
-// runJob judges that the job ends in its time.
+// runJob starts the job and requires it to finish within timeForJob.
 func (d *day) runJob() {
 	began, allowed := d.Now(), d.timeForJob()
 	ended := d.job.begin(d)
@@ -41,12 +42,12 @@ func (d *day) runJob() {
 	d.done[d.job.name]++
 }
 
-// timeForJob follows from the size of the data and the slowest machine. It tells slow from never, so it is generous: the
-// job may carry and read each of the three replicas several times.
+// timeForJob returns a job's time limit, based on the data size and the slowest machine. The limit only has to
+// detect a stuck job, so it allows each of the three replicas to be read and transferred several times.
 func (d *day) timeForJob() time.Duration {
 	const (
-		timers     = 2 * time.Minute // such as those that find a member dead, or begin a round
-		syncs      = 100             // one after the other, to start a node and agree on a few epochs
+		timers     = 2 * time.Minute // for failure detection, horizon rounds and the like
+		syncs      = 100             // consecutive syncs to start a node and agree on a few epochs
 		passes     = 3 * 3
 		blockBytes = 16 << 10
 	)
@@ -59,12 +60,12 @@ func (d *day) timeForJob() time.Duration {
 	return timers + syncs*worst.sync + passes*(carrying+reading)
 }
 
-// complete reports whether the nodes that run are the members, and have all their partitions.
+// complete reports whether the members are exactly the running nodes, and each has all of its partitions.
 func (d *day) complete() bool {
 	return simtest.Unchanging(d.Cluster) && simtest.Incomplete(d.Cluster) == 0
 }
 
-// caughtUp reports whether the nodes are complete, and keep no writes for each other.
+// caughtUp reports whether the nodes have all their partitions and no hinted handoff is pending.
 func (d *day) caughtUp() bool {
 	if !d.complete() {
 		return false
@@ -89,7 +90,8 @@ func replaceDisk(d *day) func() bool {
 
 func stopVictim(d *day) { d.Stop(d.victim) }
 
-// startVictim ends when the node has the values that it has missed, unless its volume has no room for them.
+// startVictim restarts the stopped node. The job ends when the node has received the values that it missed, unless
+// its volume is too small for them.
 func startVictim(d *day) func() bool {
 	d.Restart(d.victim)
 	if d.hardware[d.victim].room > 0 {
@@ -97,7 +99,8 @@ func startVictim(d *day) func() bool {
 	}
 	missed := d.Now()
 	return func() bool {
-		// The callers may leave new hints all the time, and old ones may be for another node that is full.
+		// Count only old hints for this node. The callers may keep creating new hints, and old hints may be for
+		// another node that is full.
 		owesVictim := func(n *kvtest.Node) bool {
 			keepsOldHint := n.DB().Metrics().HintAge > d.Now()-missed
 			return keepsOldHint && slices.ContainsFunc(simtest.Status(d.Cluster, n.Index).Members, func(m kvstore.MemberStatus) bool {
@@ -116,7 +119,7 @@ func cutAllPower(d *day) func() bool {
 	return d.complete
 }
 
-// startFounders starts the nodes side by side, since each may take many syncs to open.
+// startFounders starts the initial nodes concurrently, because each may need many syncs to open.
 func (d *day) startFounders() {
 	var starting sync.WaitGroup
 	for i := range d.nodes {
@@ -132,7 +135,8 @@ func archivedUntilNow(d *day) func() bool {
 	return func() bool { return simtest.Status(d.Cluster, 0).Archive.RestorableUntil.After(now) }
 }
 
-// loseAllDisks waits for the archive first, so that the restored cluster must have every acknowledged write.
+// loseAllDisks destroys every node. It first waits for the archive, so the restored cluster must have every
+// acknowledged write.
 func loseAllDisks(d *day) {
 	d.await("jobs", "the archive", 2*time.Minute, archivedUntilNow(d))
 	for i := range d.nodes {

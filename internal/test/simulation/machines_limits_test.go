@@ -16,11 +16,11 @@ import (
 // megabit is 1 Mbit/s in bytes a second.
 const megabit = 1_000_000 / 8
 
-// limits are what one machine is short of. A field that is zero is no limit.
+// limits describes one machine's resource limits. A zero field means no limit.
 type limits struct {
 	room      int64         // bytes that are free on the volume before it is filled
-	iops      int           // which reads and syncs share
-	sync      time.Duration // of each sync
+	iops      int           // shared by reads and syncs
+	sync      time.Duration // the duration of each sync
 	bandwidth int64         // to and from the other nodes, in bytes a second
 }
 
@@ -41,17 +41,18 @@ func (l limits) String() string {
 	return "{" + strings.Join(all, ", ") + "}"
 }
 
-// carries gives how long the link takes for so many bytes.
+// carries returns the time that the link needs to transfer the given number of bytes.
 func (l limits) carries(bytes int64) time.Duration {
 	return time.Duration(bytes) * time.Second / time.Duration(l.bandwidth)
 }
 
-// A shortage draws how bad it is, and gives what applies that to a machine.
+// A shortage picks a random limit for one resource, and returns a function that applies the limit to a machine.
 type shortage func(d dice) func(*limits)
 
 var shortages = []shortage{littleRoom, fewIOPS, slowSyncs, thinLink}
 
-// littleRoom differs from machine to machine, since volumes never fill at the same instant.
+// littleRoom limits free disk space. Each machine gets a different amount, because real volumes never fill at the
+// same instant.
 func littleRoom(d dice) func(*limits) {
 	return func(l *limits) { l.room = 1<<20 + d.Int64N(1<<20) }
 }
@@ -71,7 +72,7 @@ func thinLink(d dice) func(*limits) {
 	return func(l *limits) { l.bandwidth = bandwidth }
 }
 
-// drawLimits gives each shortage to one of so many machines, or to all.
+// drawLimits applies each shortage either to one random machine or to all machines.
 func drawLimits(d dice, machines int, of []shortage) []limits {
 	all := make([]limits, machines)
 	for _, short := range of {
@@ -87,7 +88,8 @@ func drawLimits(d dice, machines int, of []shortage) []limits {
 	return all
 }
 
-// slowest has the worst speeds of any of the machines. Without a limit a speed is far above what a seed needs.
+// slowest returns the worst speed of each resource across the machines. An unlimited speed is set far above what a
+// run needs.
 func slowest(machines []limits) limits {
 	worst := limits{iops: math.MaxInt32, bandwidth: math.MaxInt32}
 	for _, l := range machines {
@@ -116,7 +118,7 @@ func (d *day) limit(machines []limits) {
 	}
 }
 
-// link has a message wait for its sender's link if that is thin, or else for its receiver's.
+// link routes a message over the sender's link if its bandwidth is limited, and otherwise over the receiver's link.
 func (d *day) link(from, to int) kvtest.Link {
 	if rate := d.bandwidth[from].Load(); rate > 0 {
 		return kvtest.Link{Name: fmt.Sprint("from ", from), BytesPerSecond: rate}
@@ -124,7 +126,7 @@ func (d *day) link(from, to int) kvtest.Link {
 	return kvtest.Link{Name: fmt.Sprint("to ", to), BytesPerSecond: d.bandwidth[to].Load()}
 }
 
-// smallVolumes counts the founders whose volumes fill.
+// smallVolumes returns the number of initial nodes with limited disk space.
 func (d *day) smallVolumes() (n int) {
 	for _, l := range d.hardware[:d.nodes] {
 		if l.room > 0 {
@@ -134,7 +136,7 @@ func (d *day) smallVolumes() (n int) {
 	return n
 }
 
-// mayRefusePuts reports whether some keys may lack a majority of owners with room.
+// mayRefusePuts reports whether some keys may lack a majority of owners with free space.
 func (d *day) mayRefusePuts() bool {
 	away := 0
 	if d.job.name == catchUp {
@@ -149,7 +151,8 @@ func (d *day) fillVolumes() {
 	if d.smallVolumes() == 0 {
 		return
 	}
-	var used, most int64 // A node that is away needs the space that the others use, too.
+	// Use the highest usage of any node, because a stopped node will need as much space as the others.
+	var used, most int64
 	for _, n := range d.Nodes() {
 		used = max(used, n.Disk().Used())
 	}
@@ -171,7 +174,7 @@ func (d *day) fillVolumes() {
 			d.done[refusedPuts]++
 			return
 		}
-		time.Sleep(3 * time.Second) // Merges may make a little room.
+		time.Sleep(3 * time.Second) // Compactions may free a little space.
 	}
 }
 

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// A rush is a load that takes a good part of the volumes' IOPS, from callers with little patience. For a while the
-// machines dip below what it needs. The retries of that time must not keep the cluster overloaded afterwards.
+// A rush is a load with short timeouts that uses much of the volumes' IOPS. For a while the machines' capacity dips
+// below what the load needs. The resulting retries must not keep the cluster overloaded afterwards.
 type rush struct {
 	demand
-	iops  int // of every volume, before and after the dip
+	iops  int // each volume's IOPS before and after the dip
 	dip   []limits
 	lasts time.Duration
 }
@@ -36,7 +36,7 @@ func (r *rush) String() string {
 	return fmt.Sprintf("of %d requests a second, with %d tries of %v, on %d IOPS that dip for %v to %v", r.rate, r.tries, r.patience, r.iops, r.lasts.Round(time.Millisecond), r.dip)
 }
 
-// playRush judges recovery: a load that was served before a dip is served again soon after it.
+// playRush checks that a load that was served before a dip in capacity is served again soon afterwards.
 func (d *day) playRush() {
 	const judgedFor, recoversIn = 5 * time.Second, 30 * time.Second
 	r := d.rush
@@ -51,7 +51,7 @@ func (d *day) playRush() {
 	defer d.limit(nil)
 	load := d.beginDemand(r.demand)
 	defer load.stop()
-	// lately gives the latest requests that have all had the time to end.
+	// lately returns the most recent requests that have had enough time to finish.
 	lately := func() (all, failed []served) {
 		to := d.Now() - time.Duration(r.tries)*r.patience
 		all = load.between(to-judgedFor, to)
@@ -61,7 +61,8 @@ func (d *day) playRush() {
 
 	time.Sleep(observedIn)
 	if all, failed := lately(); len(failed) > len(all)/10 {
-		return // The load is too much beside the merges that are due, so there is no service that could return.
+		// The load and the pending compactions already overload the cluster, so recovery cannot be tested.
+		return
 	}
 	dipped := d.Now()
 	d.limit(r.dip)

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore"
 )
 
-// inOneOrder: the calls at a majority of a key that is not loose are linearizable, each write taking
-// effect once, or at most once if its outcome is unknown.
+// inOneOrder checks that majority-level calls are linearizable, unless the key also has weaker writes. Each write
+// must take effect exactly once, or at most once if its outcome is unknown.
 func inOneOrder(s *sim, ops []*op, broken func(*op, string)) {
 	if ops[0].key.loose {
 		return
@@ -36,7 +36,7 @@ func inOneOrder(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// culprit tells of a call that would explain why one is out of order, by taking effect twice.
+// culprit describes a call that would explain the violation if it had taken effect twice, or returns "".
 func culprit(ops []*op, out *op, m margin) string {
 	suspects := slices.DeleteFunc(slices.Clone(ops), func(o *op) bool { return !o.changes() || !o.acknowledged() || o.start > out.end })
 	for _, o := range slices.Backward(suspects[max(0, len(suspects)-20):]) {
@@ -49,13 +49,13 @@ func culprit(ops []*op, out *op, m margin) string {
 	return ""
 }
 
-// A cell is what a register holds.
+// A cell is the state of a register.
 type cell struct {
 	value string
-	dated *op // the call that gave it its TTL, if any
+	dated *op // the call that set the TTL, if any
 }
 
-// after gives what an op can make of a cell at some moment up to now.
+// after returns the states that o can produce from the given cell at any moment up to now, allowing for expiry.
 func (m margin) after(o *op, held cell, now time.Duration) (next []cell) {
 	if held.dated == nil || o.start <= m.latest(held.dated) {
 		next = m.apply(o, held, next)
@@ -63,7 +63,8 @@ func (m margin) after(o *op, held cell, now time.Duration) (next []cell) {
 	switch {
 	case held.dated == nil:
 	case o.saw != nil && o.level != kvstore.Strong && o.saw.value == "":
-		// A plain read judges expiry for itself and not for others, when it has its last answer.
+		// A read below Strong evaluates expiry when its last answer arrives, and its verdict does not bind other
+		// calls.
 		if m.earliest(held.dated) <= o.end {
 			next = append(next, held)
 		}
@@ -73,7 +74,7 @@ func (m margin) after(o *op, held cell, now time.Duration) (next []cell) {
 	return next
 }
 
-// apply appends what an op makes of the cell that it meets.
+// apply appends to next the states that o can produce from the given cell.
 func (m margin) apply(o *op, met cell, next []cell) []cell {
 	if o.saw != nil && m.shows(met, o.saw) {
 		next = append(next, met)
@@ -109,31 +110,31 @@ func (m margin) shows(c cell, seen *sight) bool {
 	return m.earliest(c.dated) <= seen.expires && seen.expires <= m.latest(c.dated)
 }
 
-// A prefix stands for all orders of the calls so far that leave one cell, and have the same calls
-// among those that are still open.
+// A prefix represents all orders of the calls so far that end in the same state and include the same open calls.
 type prefix struct {
 	cell
 	has bits
 }
 
-// bits are a set of open calls, by their places.
+// bits is a set of open calls, identified by their indexes in search.open.
 type bits [16]uint64
 
 func (b *bits) get(i int) bool { return b[i/64]&(1<<(i%64)) != 0 }
 func (b *bits) set(i int)      { b[i/64] |= 1 << (i % 64) }
 func (b *bits) clear(i int)    { b[i/64] &^= 1 << (i % 64) }
 
-// A search goes through a history by its time, and orders a call only when its end forces that (Lowe,
-// "Testing for linearizability"). Porcupine would do for a few calls at once, but it tries all subsets
-// of those that are open, and here hundreds of reads and many unknown outcomes are.
+// A search walks a history in time order, and linearizes a call only when the end of a call requires it (Lowe,
+// "Testing for linearizability"). Porcupine is unsuitable because it tries all subsets of the open calls, which
+// here include hundreds of reads and many writes of unknown outcome.
 type search struct {
 	margin
-	open           []*op // by place; nil is free
+	open           []*op // the calls in progress; nil marks a free slot
 	reads, unknown bits
 	now            time.Duration
 }
 
-// firstOutOfOrder gives the first call at whose end no order is left, and what the key can hold then.
+// firstOutOfOrder returns the first call that cannot be linearized, and the values that the key could hold at that
+// point.
 func firstOutOfOrder(ops []*op, m margin) (*op, string) {
 	begins := slices.SortedStableFunc(slices.Values(ops), func(a, b *op) int { return cmp.Compare(a.start, b.start) })
 	ends := slices.SortedStableFunc(slices.Values(ops), func(a, b *op) int { return cmp.Compare(a.end, b.end) })
@@ -173,7 +174,7 @@ func (s *search) begin(o *op) {
 	}
 }
 
-// finish extends the prefixes by open calls until they have o.
+// finish extends each prefix with open calls until it includes o.
 func (s *search) finish(o *op, prefixes []prefix) (done []prefix) {
 	s.now = o.end
 	place, seen := slices.Index(s.open, o), map[prefix][]bits{}
@@ -215,7 +216,8 @@ func (s *search) finish(o *op, prefixes []prefix) (done []prefix) {
 	return done
 }
 
-// withReads adds the open reads that fit, since they take nothing from later calls.
+// withReads adds to p every open read that matches its state. This is safe because such reads do not constrain
+// later calls.
 func (s *search) withReads(p prefix) prefix {
 	for i, o := range s.open {
 		if s.reads.get(i) && !p.has.get(i) && slices.Contains(s.after(o, p.cell, s.now), p.cell) {
@@ -225,7 +227,7 @@ func (s *search) withReads(p prefix) prefix {
 	return p
 }
 
-// classOf leaves of a prefix what all have in common that can cover it: its cell, and its acknowledged writes.
+// classOf reduces p to its state and its acknowledged writes. Only prefixes of the same class can cover each other.
 func (s *search) classOf(p prefix) prefix {
 	for i := range p.has {
 		p.has[i] &^= s.reads[i] | s.unknown[i]
@@ -233,8 +235,8 @@ func (s *search) classOf(p prefix) prefix {
 	return p
 }
 
-// covers reports whether all that can follow q can follow p, which has the same cell: p has the same
-// acknowledged writes, no fewer reads, and has used up no more writes of unknown outcome.
+// covers reports whether every continuation of q is also valid after p, given equal states. That holds if p has the
+// same acknowledged writes, all of q's reads, and no additional writes of unknown outcome.
 func (s *search) covers(p, q *bits) bool {
 	for i := range (len(s.open) + 63) / 64 {
 		onlyP, onlyQ := p[i]&^q[i], q[i]&^p[i]

@@ -11,11 +11,11 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// patience is the time in which a call on one key ends.
+// patience returns the time within which a single-key call must finish.
 func (s *sim) patience() time.Duration { return time.Second + 10*s.roundTrip() }
 
-// endsInTime: a call on one key ends within a second and ten round trips, callbacks aside, if its
-// coordinator runs and reaches the owners that its level needs.
+// endsInTime checks that a single-key call finishes within a second plus ten round trips, excluding callbacks. This
+// applies only if its coordinator is running and reaches enough owners for its level.
 func endsInTime(s *sim, ops []*op, broken func(*op, string)) {
 	for _, o := range ops {
 		allowed := s.patience()
@@ -33,17 +33,18 @@ func endsInTime(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// reaches reports whether the coordinator of a call has run until some time, and reached enough owners.
+// reaches reports whether the coordinator of o was running and could reach enough owners until the given time.
 func (s *sim) reaches(o *op, until time.Duration) bool {
 	var away []int
 	lossy := s.loss > 0
 	for _, h := range s.harms {
 		if h.aftermath > 0 && h.overlaps(o.start-h.aftermath, until) {
 			away = append(away, h.nodes...)
-			lossy = lossy || h.name == flapping // its cuts lose messages, and are too short to end a connection
+			// Flapping loses messages, but each cut is too short to close a connection.
+			lossy = lossy || h.name == flapping
 		}
 	}
-	// Nobody knows whom a client calls, or who the owners were before a move.
+	// The test does not know which node a client calls, or who the owners were before a move.
 	if o.node == byClient || s.happened(placement) {
 		return !lossy && len(away) == 0
 	}
@@ -52,8 +53,8 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 	}
 	reached := slices.DeleteFunc(slices.Clone(o.owners), func(i int) bool { return slices.Contains(away, i) })
 	if s.lostUnsynced {
-		// An owner that has lost unsynced writes counts for no level until it has healed (rule: unsynced-lost).
-		// Healing needs the other owners, so further faults can delay it long after the crash.
+		// An owner that has lost unsynced writes does not count towards any level until it has recovered (rule:
+		// unsynced-lost). Recovery needs the other owners, so further faults can delay it long after the crash.
 		reached = slices.DeleteFunc(reached, func(i int) bool { return slices.Contains(o.incomplete, i) })
 	}
 	needed := len(o.owners)
@@ -67,9 +68,9 @@ func (s *sim) reaches(o *op, until time.Duration) bool {
 	return !lossy && !slices.Contains(away, o.node) && len(o.owners) > 0 && len(reached) >= needed
 }
 
-// losesCoordinator reports whether an owner goes away just as it may have been given a call to coordinate. The
-// call must stay with it, or it could be made twice (rule: one-coordinator). An owner that was away before is
-// no excuse, since a probe finds that out.
+// losesCoordinator reports whether an owner became unreachable just as o may have been forwarded to it. The call
+// cannot fail over, because it could then be applied twice (rule: one-coordinator). An owner that was already
+// unreachable does not count, because a probe detects that.
 func (s *sim) losesCoordinator(o *op) bool {
 	causal := o.key.kind == siblings || o.key.kind != register && !o.majority()
 	handedOver := causal && o.changes() && o.key.kind != mutex
@@ -80,7 +81,7 @@ func (s *sim) losesCoordinator(o *op) bool {
 	})
 }
 
-// ownersOf gives the owners of a key as some node knows them.
+// ownersOf returns the owners of k according to the first running node that has a placement.
 func (s *sim) ownersOf(k *key) (owners []int) {
 	for _, n := range s.Running() {
 		place := probe.Store(n.DB()).Place()

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore"
 )
 
-// A violation is an op that contradicts a promise.
+// A violation is an op that contradicts a documented guarantee.
 type violation struct {
 	promise, why string
 	op           *op
@@ -22,7 +22,7 @@ func (s *sim) violates(o *op, promise, why string) {
 	s.found = append(s.found, violation{promise, why, o})
 }
 
-// A promise is a sentence of the manual, as a judge of one key's history.
+// A promise is a guarantee from the manual, with a function that checks it against one key's history.
 type promise struct {
 	name  string
 	on    []kind
@@ -57,8 +57,8 @@ func (s *sim) holds(p promise, k *key) bool {
 	return slices.Contains(p.on, k.kind) && !s.forfeited(p.name)
 }
 
-// forfeited reports whether the world has given a promise up. If all owners of a write may have crashed before
-// they synced it, only a few are left.
+// forfeited reports whether the named guarantee does not apply to this run. Only a few guarantees remain if all
+// owners of a write may have crashed before syncing it.
 func (s *sim) forfeited(promise string) bool {
 	switch promise {
 	case "integrity", "scans", "healing":
@@ -69,15 +69,15 @@ func (s *sim) forfeited(promise string) bool {
 	return s.lostWrites
 }
 
-// misledByOwnClock reports whether a call that wrote nothing has found nothing at a node whose clock
-// was wrong. Such a node may take a value for expired, but it must not make that true.
+// misledByOwnClock reports whether o is a read that found no value at a node with a wrong clock. Such a node may
+// consider a value expired, but must not delete it.
 func (s *sim) misledByOwnClock(o *op) bool {
 	return o.saw != nil && o.saw.value == "" && len(o.saw.amounts) == 0 && slices.ContainsFunc(s.harms, func(h *harm) bool {
 		return h.hits == calendar && h.overlaps(o.start-clockMemory, o.end) && (o.node == byClient || o.node == h.nodes[0])
 	})
 }
 
-// A margin is by how much a deadline may come earlier or later than by the true time.
+// A margin is how much earlier or later than the true time a value may expire.
 type margin struct{ early, late time.Duration }
 
 func (s *sim) margin() margin {
@@ -91,7 +91,7 @@ func (s *sim) margin() margin {
 	return m
 }
 
-// earliest and latest bound the end of the TTL that an op has given.
+// earliest returns the earliest time at which the TTL set by o may expire.
 func (m margin) earliest(o *op) time.Duration { return o.start + o.ttl - m.early }
 
 func (m margin) latest(o *op) time.Duration {
@@ -111,10 +111,12 @@ func writersOf(ops []*op) map[string]*op {
 	return writers
 }
 
-// onlyWrittenValues: whatever is found, at any level, was written by a call that had begun, and
-// that did not say that it was not applied. Only a run of an Update's function that has decided nothing
-// may have seen such a write, since calls that share a ballot decide before it is chosen. A scan, the archive and a read
-// at a low level may show a conditional write whose ballot has lost, and which was refused in the next.
+// onlyWrittenValues checks that every value read, at any level, comes from a call that had begun and did not report
+// NotApplied. There are two exceptions:
+//   - An Update callback whose result was discarded may see an unapplied write, because calls that share a ballot
+//     decide before it is chosen.
+//   - A scan, the archive or a read below a majority may show a conditional write whose ballot lost and whose retry
+//     failed its condition.
 func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 	writers := writersOf(ops)
 	for _, o := range ops {
@@ -138,7 +140,8 @@ func onlyWrittenValues(_ *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// mustSee reports whether a write was acknowledged before a read, at a level that intersects.
+// mustSee reports whether the write was acknowledged before the read began, and their levels or session guarantee
+// that the read sees it.
 func (s *sim) mustSee(read, write *op) bool {
 	if !write.before(read) {
 		return false
@@ -155,8 +158,8 @@ func (s *sim) mustSee(read, write *op) bool {
 	return inSession || read.level == kvstore.All
 }
 
-// loses reports whether one write is certain to lose against another. Between majorities the later
-// one wins, and otherwise the one with the higher timestamp.
+// loses reports whether old is certain to be superseded by next. If both are at a majority the later write wins,
+// and otherwise the higher timestamp wins.
 func (s *sim) loses(old, next *op) bool {
 	switch {
 	case !old.before(next):
@@ -169,8 +172,8 @@ func (s *sim) loses(old, next *op) bool {
 	return old.end+time.Second+s.margin().late < next.start
 }
 
-// acknowledgedWritesWin: a read shows no write that has lost against one which the read must see.
-// Only writes can take the place of a write, so no read changes which one wins.
+// acknowledgedWritesWin checks that no read returns a value superseded by a write that the read must see. Only a
+// write can replace a write, so reads never change the winner.
 func acknowledgedWritesWin(s *sim, ops []*op, broken func(*op, string)) {
 	writers, m := writersOf(ops), s.margin()
 	changes := slices.DeleteFunc(slices.Clone(ops), func(o *op) bool { return !o.changes() || !o.mayAct() })
@@ -209,8 +212,8 @@ func acknowledgedWritesWin(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// sessionsGoForward: a read of a session shows no write that has lost against one which an earlier read of
-// the session has shown. That one must be plain, since a read at a low level may show a ballot that then loses.
+// sessionsGoForward checks that the reads of a session are monotonic. It tracks only plain writes, because a read
+// below a majority may return the value of a ballot that later loses.
 func sessionsGoForward(s *sim, ops []*op, broken func(*op, string)) {
 	writers, last := writersOf(ops), map[*caller]*op{}
 	for _, read := range ops {
@@ -227,7 +230,7 @@ func sessionsGoForward(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// sumsDiffer: at a majority each AddAndGet raises the count from where no other one has.
+// sumsDiffer checks that the ranges of counts claimed by AddAndGet calls at a majority do not overlap.
 func sumsDiffer(_ *sim, ops []*op, broken func(*op, string)) {
 	drained := slices.ContainsFunc(ops, func(o *op) bool { return len(o.effective()) > 0 })
 	if ops[0].key.loose || drained {
@@ -242,8 +245,8 @@ func sumsDiffer(_ *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// eachChangeCountsOnce: a counter or set has what was added, less what was taken, and no more is
-// taken than was added.
+// eachChangeCountsOnce checks that a counter or set contains what was added minus what was removed, and that no
+// more is removed than was added.
 func eachChangeCountsOnce(s *sim, ops []*op, broken func(*op, string)) {
 	byName := map[string][]*op{}
 	for _, o := range ops {
@@ -287,14 +290,15 @@ func eachChangeCountsOnce(s *sim, ops []*op, broken func(*op, string)) {
 	}
 }
 
-// readsMajority reports whether a change is sure to have read a majority. One at a low level does so if
-// Options.Read asks for that and the owners answer soon.
+// readsMajority reports whether a change is certain to have read from a majority. A change at a lower level does so
+// if Options.Read requires it and the owners answer quickly.
 func (s *sim) readsMajority(o *op) bool {
 	disturbed := slices.ContainsFunc(s.harms, func(h *harm) bool { return h.overlaps(o.start-h.aftermath, o.end) })
 	return o.majority() || !(s.readsOne || disturbed || o.end-o.start > 400*time.Millisecond)
 }
 
-// bounds gives how much of a name a read may find.
+// bounds returns the minimum and maximum amount that a read may find for a set element, or for a counter if name is
+// empty.
 func (s *sim) bounds(name string, changes []*op, read *op) (least, most int64) {
 	var adder *op
 	removed := false

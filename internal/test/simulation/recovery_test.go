@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A stream is a steady load on one key, whose callers do not wait for each other. It goes on through a
-// disturbance, since a queue that never drains shows only while calls keep coming. The key has too many
-// calls at once for the promises of the acts, so it only counts.
+// A stream is a steady open-loop load on one key. It continues through a disturbance, because a queue that never
+// drains shows only while calls keep arriving. The key has too many concurrent calls for the history checks, so
+// only counts are checked.
 type stream struct {
 	streamCall
 	rate       int // calls a second
@@ -30,7 +30,7 @@ func (st *stream) String() string {
 	return fmt.Sprintf("of %d times %q a second, at every node %v, with %s", st.rate, st.streamCall.name, st.everywhere, st.disturbance.name)
 }
 
-// A streamCall is what the callers of a stream do. If it counts, each call adds 1 to what total gives.
+// A streamCall is the operation that a stream repeats. If total is not nil, each call adds 1 to its result.
 type streamCall struct {
 	name  string
 	do    func(ctx context.Context, kv kvstore.Store) error
@@ -54,7 +54,7 @@ func counted(ctx context.Context, kv kvstore.Store) (int64, error) {
 }
 
 func numberIn(it kvstore.Item) int64 {
-	n, _ := strconv.ParseInt(string(it.Value), 10, 64) // No value is 0.
+	n, _ := strconv.ParseInt(string(it.Value), 10, 64) // A missing value counts as 0.
 	return n
 }
 
@@ -78,7 +78,8 @@ func putAt(level kvstore.Consistency) func(context.Context, kvstore.Store) error
 	}
 }
 
-// A disturbance befalls a stream. When begin returns, the stream must be served again. Then end is called.
+// A disturbance disrupts a stream. The stream must be served again by the time begin returns. The end function runs
+// after that has been measured.
 type disturbance struct {
 	name  string
 	begin func(f *flow) (end func())
@@ -96,11 +97,11 @@ func drawStream(d dice) *stream {
 	return &stream{oneOf(d, streamCalls...), oneOf(d, 20, 50, 150), d.oneIn(3), oneOf(d, disturbances...)}
 }
 
-// A flow is a stream that runs.
+// A flow is the state of a running stream.
 type flow struct {
 	*sim
 	home    *kvtest.Node
-	limit   time.Duration // of each call
+	limit   time.Duration // the timeout of each call
 	callers sync.WaitGroup
 
 	mu   sync.Mutex
@@ -108,13 +109,13 @@ type flow struct {
 }
 
 const (
-	// judgedFor is for how long the calls before and after the disturbance are compared.
+	// judgedFor is the length of the measurement windows before and after the disturbance.
 	judgedFor = 2 * time.Second
-	// recoversIn is how soon after the end of a cause its effect must end.
+	// recoversIn is the time allowed for recovery after a disturbance ends.
 	recoversIn = 2 * maxRequest
 )
 
-// playStream judges recovery: a load that was served before a disturbance is served again soon after it.
+// playStream checks that a load that was served before a disturbance is served again soon afterwards.
 func (s *sim) playStream() {
 	f := &flow{sim: s, home: s.Running()[0], limit: s.streamLimit()}
 	stop := f.callAt(s.stream.rate, func(dice) time.Duration { return f.limit }, "stream")
@@ -136,8 +137,9 @@ func (s *sim) playStream() {
 	f.judgeTotal()
 }
 
-// streamLimit is the time for each call of the stream. The nodes that are called take turns with the key, each for up to
-// a round trip. A call that has just missed its node's ballot waits for that one and the next, and so for two turns of all.
+// streamLimit returns the timeout for each call of the stream. The called nodes take turns on the key, each for up
+// to a round trip. A call that just missed its node's ballot waits for that ballot and the next, which takes two
+// turns of every node.
 func (s *sim) streamLimit() time.Duration {
 	trips := 4
 	if s.stream.everywhere {
@@ -146,7 +148,7 @@ func (s *sim) streamLimit() time.Duration {
 	return min(time.Second+time.Duration(trips)*s.roundTrip(), maxRequest)
 }
 
-// callAt makes calls at a rate, each with the time limit that it draws, until stop is called.
+// callAt makes calls at the given rate until stop is called. The limit function picks each call's timeout.
 func (f *flow) callAt(rate int, limit func(dice) time.Duration, name string) (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	d := f.dice.fork()
@@ -173,7 +175,7 @@ func (f *flow) call(n *kvtest.Node, within time.Duration, name string) {
 	f.done = append(f.done, o)
 }
 
-// between gives how many of the stream's own calls began in a span of time, and those of them that failed.
+// between returns the number of the stream's own calls that began in a time span, and those that failed.
 func (f *flow) between(from, to time.Duration) (made int, failed []*op) {
 	for _, o := range f.done {
 		if o.name != "stream" || o.start < from || o.start > to {
@@ -187,7 +189,8 @@ func (f *flow) between(from, to time.Duration) (made int, failed []*op) {
 	return made, failed
 }
 
-// judgeTotal: each call that succeeded counts once, and one whose outcome is unknown at most once.
+// judgeTotal checks that each successful call was counted exactly once, and each call of unknown outcome at most
+// once.
 func (f *flow) judgeTotal() {
 	if f.stream.total == nil || f.lostWrites {
 		return
@@ -207,7 +210,8 @@ func (f *flow) judgeTotal() {
 	}
 }
 
-// pauseOthers stops all nodes but one for longer than a call may take, so that a queue builds up at that one.
+// pauseOthers freezes all nodes except f.home for longer than a call's timeout, so that a queue builds up at
+// f.home.
 func pauseOthers(f *flow) func() {
 	lasts := f.limit + f.dice.upTo(time.Second)
 	for _, n := range f.Running() {
@@ -219,7 +223,7 @@ func pauseOthers(f *flow) func() {
 	return func() {}
 }
 
-// anyFault is one of those that take nodes out of reach for a while.
+// anyFault injects a random fault that makes nodes unreachable for a while.
 func anyFault(f *flow) func() {
 	f.strike(slices.DeleteFunc(slices.Clone(faults), func(h fault) bool { return h.hits > network || f.cannotHave(h) }))
 	time.Sleep(f.dice.upTo(2 * time.Second))
@@ -238,7 +242,7 @@ func flood(f *flow) func() {
 	return func() {}
 }
 
-// hastyCallers give up before their calls can end. The stream must be served beside them.
+// hastyCallers adds callers whose timeouts are too short. The stream must still be served while they run.
 func hastyCallers(f *flow) func() {
 	stop := f.callAt(50, func(d dice) time.Duration { return d.upTo(2 * f.roundTrip()) }, "hasty")
 	time.Sleep(time.Second)

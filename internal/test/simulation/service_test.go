@@ -17,25 +17,25 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A service is a cluster on a platform, for the scenarios in which each step is chosen.
+// A service is a cluster on a simulated deployment platform. It is used by scripted scenarios.
 type service struct {
 	*kvtest.Cluster
 	platform
 	dice dice
 	ctx  context.Context
 	tune func(i int, o *kvstore.Options) // may be nil
-	rest int                             // how many owners there are at rest
+	rest int                             // the number of owners in the steady state
 
-	balanced []*kvstore.DB // get calls
-	calling  chan struct{} // capacity 1; whoever has filled it may use balanced
+	balanced []*kvstore.DB // the nodes that receive calls
+	calling  chan struct{} // a lock (capacity 1) that guards balanced
 	ledger   []string      // the value of each key; "" if it is deleted
 }
 
-// A scenario begins with the owners 0, 1 and 2, and with some data.
+// A scenario is a scripted test that starts with the owners 0, 1 and 2 and some data.
 type scenario struct {
 	name       string
 	instances  int
-	owners     int // in the end; 0 is three
+	owners     int // the final number of owners; 0 means three
 	persistent bool
 	tune       func(i int, o *kvstore.Options)
 	play       func(s *service)
@@ -46,7 +46,8 @@ func (sc scenario) run(t *testing.T, seed uint64) {
 	s.platform = platform{persistent: sc.persistent, replaceAfter: 30 * time.Second, grace: 25 * time.Second}
 	configure := func(i int, o *kvstore.Options) {
 		o.Partitions, o.MemoryBytes, o.Expect, o.Seeds = 16, 1<<20, 3, nil
-		for j := range machines { // as the DNS lists them
+		for j := range machines {
+			// Use the addresses that DNS would list as seeds.
 			if s.taken[j] || j < sc.instances && s.generation[j] == 0 {
 				o.Seeds = append(o.Seeds, fmt.Sprintf("n%d:1", j))
 			}
@@ -76,7 +77,7 @@ func (sc scenario) run(t *testing.T, seed uint64) {
 	})
 }
 
-// write adds a key and counts it, and now and then deletes an old one.
+// write adds a key, increments a counter, and sometimes deletes an old key.
 func (s *service) write(db *kvstore.DB) {
 	n := len(s.ledger)
 	key := fmt.Sprint(n)
@@ -90,7 +91,7 @@ func (s *service) write(db *kvstore.DB) {
 	}
 }
 
-// underLoad has calls go to the instances that are ready. None may fail.
+// underLoad runs do while sending calls to the ready instances. No call may fail.
 func (s *service) underLoad(do func()) {
 	var caller sync.WaitGroup
 	defer caller.Wait()
@@ -107,7 +108,7 @@ func (s *service) underLoad(do func()) {
 	do()
 }
 
-// balance adds an instance to those that get calls, or drains it.
+// balance adds instance i to the simulated load balancer, or drains it.
 func (s *service) balance(i int, in bool) {
 	s.calling <- struct{}{}
 	defer func() { <-s.calling }()
@@ -123,7 +124,7 @@ func (s *service) status() kvstore.Status {
 	return status
 }
 
-// await gives how long something has taken.
+// await waits until done returns true, and returns the elapsed time.
 func (s *service) await(what string, done func() bool) time.Duration {
 	s.T.Helper()
 	began := s.Now()
@@ -141,7 +142,7 @@ func (s *service) awaitHealthy(i int) {
 	s.balance(i, true)
 }
 
-// awaitRest waits until the instances that run are the members, and the owners have all data.
+// awaitRest waits until the members are exactly the running instances, and the owners have all their data.
 func (s *service) awaitRest() time.Duration {
 	s.T.Helper()
 	return s.await("rest", func() bool {
@@ -157,7 +158,7 @@ func (s *service) awaitRest() time.Duration {
 	})
 }
 
-// owners are the machines of the members that vote.
+// owners returns the machine indexes of the members that are not standbys.
 func (s *service) owners() (owners []int) {
 	for _, m := range s.status().Members {
 		if !m.Standby {
@@ -192,7 +193,7 @@ func (s *service) stop(machines ...int) {
 	}
 }
 
-// keepsOwners lets twice ReplaceAfter pass, in which no owner may be given up, and gives the advice.
+// keepsOwners waits for twice ReplaceAfter, requires that no owner was replaced, and returns Status.Advice.
 func (s *service) keepsOwners() string {
 	s.T.Helper()
 	time.Sleep(2 * s.replaceAfter)

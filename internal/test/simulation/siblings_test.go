@@ -10,7 +10,8 @@ import (
 	"example.com/kvstore"
 )
 
-// siblingCalls are those of a key whose values stand side by side until a writer has seen them.
+// siblingCalls are the calls on a key with causal writes, whose concurrent values coexist until a writer has seen
+// them.
 var siblingCalls = []call{
 	{"read siblings", siblings, readSiblings},
 	{"causal put", siblings, causalWrite(false)},
@@ -19,14 +20,15 @@ var siblingCalls = []call{
 	{"merge siblings", siblings, mergeSiblings},
 }
 
-// A basis is a version, with the values that it has seen. A write that replaces it must remove those that
-// were read. The others, which its chain of puts has written, stay if its coordinator has not got them yet.
+// A basis is a version and the values that it covers. A write that replaces the version must remove the values that
+// were read. The other values come from the caller's chain of puts, and may survive if the coordinator has not
+// received them yet.
 type basis struct {
 	version      kvstore.Version
 	values, read amounts
 }
 
-// valuesOf counts each of the values that an item shows.
+// valuesOf counts how often each value occurs in an item.
 func valuesOf(it kvstore.Item) amounts {
 	all := amounts{}
 	for _, sibling := range it.Siblings() {
@@ -44,8 +46,9 @@ func (c *caller) keepBasis(k *key, b basis) {
 	k.bases = append(k.bases, b)
 }
 
-// readSiblings keeps what it finds for later writes. Below a majority that may be the value of a
-// ballot which then loses, and nothing is promised of a write that replaces such a value.
+// readSiblings reads the key and saves the version for later writes. A read below a majority is saved only for a
+// key with weak writes: it may return the value of a ballot that later loses, and replacing such a value has no
+// guarantees.
 func readSiblings(ctx context.Context, c *caller, o *op) error {
 	it, err := c.kv.Get(ctx, o.key.name, o.level)
 	if err != nil && !errors.Is(err, kvstore.ErrNotFound) {
@@ -58,7 +61,7 @@ func readSiblings(ctx context.Context, c *caller, o *op) error {
 	return nil
 }
 
-// causalWrite replaces what some recent call has seen, or nothing.
+// causalWrite returns a put or delete that replaces the values seen by a recent call, if there is one.
 func causalWrite(deletes bool) func(context.Context, *caller, *op) error {
 	return func(ctx context.Context, c *caller, o *op) error {
 		seen, known := recent(c, &o.key.bases)
@@ -82,8 +85,8 @@ func causalWrite(deletes bool) func(context.Context, *caller, *op) error {
 	}
 }
 
-// mergeSiblings puts one value in the place of all, by an Update. That may supersede a write below a
-// majority unseen, so a loose key is only read.
+// mergeSiblings replaces all siblings with one value by an Update. It only reads a key that allows weak writes,
+// because the Update could supersede such a write without seeing it.
 func mergeSiblings(ctx context.Context, c *caller, o *op) error {
 	if o.key.loose {
 		o.name = "read siblings"
@@ -98,7 +101,8 @@ func mergeSiblings(ctx context.Context, c *caller, o *op) error {
 	return err
 }
 
-// onlySeenValuesGo: a value is there, once, until a write whose author had seen it takes it away for good.
+// onlySeenValuesGo checks that each value is present exactly once, until a write whose author had seen it removes
+// it permanently.
 func onlySeenValuesGo(s *sim, ops []*op, broken func(*op, string)) {
 	writers, replacers := writersOf(ops), map[string][]*op{}
 	for _, o := range ops {

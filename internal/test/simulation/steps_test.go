@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// withSteps has some changes of counters and sets made as Redis scripts make them, in every other seed.
+// withSteps wraps a world generator so that odd seeds change some counters and sets the way Redis scripts do.
 func withSteps(draw func(dice) world, seed uint64) func(dice) world {
 	return func(d dice) world {
 		w := draw(d)
@@ -25,7 +25,7 @@ func (c *caller) drawStep(o *op) bool {
 	return c.s.steps && c.node != byClient && !o.key.inMap && o.level == kvstore.Quorum && c.oneIn(2)
 }
 
-// changeInStep applies m to the state that a step shows, under a dot that it makes up, as contrib/resp does.
+// changeInStep applies m inside a bridge.Step callback with a synthetic dot, as contrib/resp does.
 func (c *caller) changeInStep(ctx context.Context, o *op, m crdt.Mutation) error {
 	node := c.s.Node(c.node)
 	db := node.DB()

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// wideFaults are those that only wide worlds have.
+// wideFaults are the additional faults that widen may add to a world.
 var wideFaults = []fault{
 	{"long outage", 2, 2 * time.Second, redial, process, longOutage},
 	{flapping, 2, 6 * time.Second, redial, network, flap},
@@ -17,7 +17,8 @@ var wideFaults = []fault{
 
 const flapping = "flapping node"
 
-// longOutage keeps a node down or silent for minutes. That costs time, so a seed has one at most.
+// longOutage keeps a node down or unreachable for minutes. It is slow to simulate, so it happens at most once per
+// run.
 func longOutage(s *sim, h *harm) func() {
 	if !s.calm() || s.hasHad(h.name) || s.platform.busy() {
 		return nil
@@ -33,8 +34,8 @@ func longOutage(s *sim, h *harm) func() {
 	}
 }
 
-// flap cuts a node off again and again, for about as long as a call takes. So messages are lost between the
-// two phases of a ballot, and before the hints of the last cut are delivered.
+// flap repeatedly cuts a node off for about the duration of a call. This loses messages between the two phases of a
+// ballot, and before the hints from the previous cut are delivered.
 func flap(s *sim, h *harm) func() {
 	ctx, cancel := context.WithCancel(context.Background())
 	d, most := s.dice.fork(), 50*time.Millisecond+3*s.roundTrip()
@@ -76,7 +77,7 @@ func wrongClockAtBoot(s *sim, h *harm) func() {
 	return setRight
 }
 
-// backups has every node make copies of itself, for each of which it writes its memtable to tables.
+// backups makes every node take checkpoints, each of which flushes its memtable.
 func backups(s *sim, h *harm) func() {
 	h.nodes = nil
 	ctx, cancel := context.WithCancel(context.Background())
@@ -95,7 +96,7 @@ func backups(s *sim, h *harm) func() {
 	}
 }
 
-// pause waits for some time up to the given one, and reports whether ctx has lasted that long.
+// pause sleeps for a random time up to the given maximum. It returns false if ctx ends first.
 func (d dice) pause(ctx context.Context, most time.Duration) bool {
 	select {
 	case <-ctx.Done():

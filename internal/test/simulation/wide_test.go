@@ -9,31 +9,32 @@ import (
 	"example.com/kvstore"
 )
 
-// A width is what a wide world has beyond a narrow one, whose cluster has nothing to do but the calls.
+// A width holds the extra settings of a "wide" world. In a "narrow" world, the cluster serves only the checked
+// calls.
 type width struct {
-	// load is how many bytes a second go to other keys.
+	// load is the rate of background writes to unchecked keys, in bytes per second.
 	load int
 	// padding is added to the values of registers, so that reads compare digests.
 	padding int
 	// lazy is the interval of SyncEvery, or zero if every write is synced.
 	lazy time.Duration
-	// forfeits says that owners may crash together although they sync lazily, which loses writes.
+	// forfeits lets owners with an asynchronous sync policy crash together, which loses writes.
 	forfeits bool
-	// sloppy and sessions say that some writes, and some callers, have these.
+	// sloppy makes some writes use a sloppy quorum, and sessions makes some callers use a session.
 	sloppy, sessions bool
-	// repeats says that callers send a counter's request again under its id.
+	// repeats makes callers resend counter requests with the same request ID.
 	repeats bool
-	// bursts says that some acts have callers who do not wait for their last call.
+	// bursts adds bursts of concurrent calls to some acts.
 	bursts bool
-	// hotKeys says that every act has a few keys and all levels, and lasts longer.
+	// hotKeys makes every act last longer and use all levels on a few keys.
 	hotKeys bool
-	// readsOne says that Options.Read is One, which is the level at which a low change reads first.
+	// readsOne sets Options.Read to One. A counter or set change below a majority first reads at that level.
 	readsOne bool
-	// steps says that some changes of counters and sets are made like those of Redis scripts.
+	// steps makes callers change some counters and sets the way Redis scripts do.
 	steps bool
-	// pushed are the switches of package worst that are on.
+	// pushed lists the enabled switches of package worst.
 	pushed []string
-	// stream is the load whose recovery is judged after the acts, or nil.
+	// stream is the load whose recovery is checked after the acts, or nil.
 	stream *stream
 }
 
@@ -42,8 +43,8 @@ func (w width) String() string {
 		w.load, w.padding, w.lazy, w.forfeits, w.sloppy, w.sessions, w.repeats, w.bursts, w.readsOne, w.steps, w.pushed, w.stream)
 }
 
-// widened gives two worlds in three other work, long distances and rarer settings. It has dice of its
-// own, so the narrow worlds stay as they are.
+// widened wraps a world generator so that two worlds in three get background work, long distances and rarer
+// settings. It uses a separate random source, so the remaining worlds are unaffected.
 func widened(draw func(dice) world, seed uint64) func(dice) world {
 	return func(others dice) world {
 		w, d := draw(others), dice{rand.New(rand.NewPCG(seed, 2))}
@@ -85,8 +86,8 @@ func (w *world) widen(d dice) {
 	}
 }
 
-// drawDistances may add a third data centre, and may put the zones so far apart that a round trip
-// outlasts the first hold of a ballot.
+// drawDistances may add a third data centre, and may put the zones so far apart that a round trip outlasts a
+// ballot's initial lease.
 func (w *world) drawDistances(d dice) {
 	if w.platform == nil && d.oneIn(10) {
 		w.nodes, w.zones, w.centres, w.replicas = oneOf(d, 3, 6, 6, 9), 3, 3, 3
@@ -98,8 +99,8 @@ func (w *world) drawDistances(d dice) {
 	}
 }
 
-// crowd makes a world in which calls race most: three distant nodes, and the calls of one kind at a
-// majority and below.
+// crowd configures the world for maximum contention: three distant nodes and one kind of key, called at and below a
+// majority.
 func (w *world) crowd(d dice) {
 	w.nodes, w.replicas, w.zones, w.centres = 3, 3, oneOf(d, 2, 3, 3), 1
 	w.distance = oneOf[time.Duration](d, 40, 60, 110) * time.Millisecond
@@ -122,7 +123,7 @@ func (w *world) crowd(d dice) {
 // approximations are the switches of package worst.
 var approximations = []string{"Bounds", "Filters", "Caches", "Slots", "Leases", "Blankets", "Sums", "Digests", "Latency"}
 
-// hinders reports whether an approximation is pushed on which progress rests, and nothing else.
+// hinders reports whether an enabled switch of package worst degrades a mechanism that only progress depends on.
 func (w *width) hinders() bool {
 	return slices.ContainsFunc(w.pushed, func(name string) bool { return name == "Leases" || name == "Slots" || name == "Latency" })
 }

@@ -10,21 +10,22 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// dice draw what a seed decides.
+// dice is the seeded source of a run's random choices.
 type dice struct{ *rand.Rand }
 
 func (d dice) oneIn(n int) bool { return d.IntN(n) == 0 }
 
-// upTo is above zero, and seldom the same twice, so that events have instants of their own.
+// upTo returns a random positive duration up to the given maximum. Results rarely repeat, so events rarely
+// coincide.
 func (d dice) upTo(most time.Duration) time.Duration { return time.Duration(1 + d.Int64N(int64(most))) }
 
-// fork gives dice for another goroutine.
+// fork returns an independent random source for another goroutine.
 func (d dice) fork() dice { return dice{rand.New(rand.NewPCG(d.Uint64(), d.Uint64()))} }
 
 func oneOf[T any](d dice, all ...T) T { return all[d.IntN(len(all))] }
 
-// someOf gives a subset that is not empty. What is left out matters as much as what is in: a call
-// or a fault that is always there hides the states that only arise without it (swarm testing).
+// someOf returns a random non-empty subset. Omitting elements matters, because a call or fault that is always
+// present hides the states that arise only without it (swarm testing).
 func someOf[T any](d dice, all []T) []T {
 	sure := d.IntN(len(all))
 	var some []T
@@ -36,10 +37,10 @@ func someOf[T any](d dice, all []T) []T {
 	return some
 }
 
-// A world is what a seed draws before its cluster starts.
+// A world is the random configuration of one run, chosen before its cluster starts.
 type world struct {
 	nodes, replicas, zones, centres int
-	delay, distance                 time.Duration // of a message, and on top of that between zones
+	delay, distance                 time.Duration // the message delay, and the extra delay between zones
 	bandwidth                       int64         // between zones, in bytes a second
 	loss, duplicate                 float64
 	kinds                           []kind
@@ -48,7 +49,7 @@ type world struct {
 	faults                          []fault
 	clients                         bool
 	platform                        *platform // nil if an operator runs the nodes
-	archive                         *archive  // or nil
+	archive                         *archive  // nil if the cluster has no archive
 	width
 }
 
@@ -87,14 +88,16 @@ func drawWorld(d dice) world {
 	for _, k := range w.kinds {
 		of := slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return c.on != k })
 		w.calls = append(w.calls, someOf(d, of)...)
-		if len(of) < 6 { // half of a few calls are too few to meet each other
+		if len(of) < 6 {
+			// Half of a short list would leave too few calls to interact.
 			w.calls = append(w.calls, someOf(d, of)...)
 		}
 	}
 	if !d.oneIn(8) {
 		w.faults = someOf(d, someOf(d, slices.DeleteFunc(slices.Clone(faults), w.cannotHave)))
 	}
-	if w.centres > 1 && d.oneIn(2) { // few worlds have centres, and fewer would draw this
+	if w.centres > 1 && d.oneIn(2) {
+		// Few worlds have several data centres, so this fault would otherwise be too rare.
 		w.faults = append(w.faults, named(faults, "centre alone"))
 	}
 	return w
@@ -133,7 +136,7 @@ func (w *world) options() *kvtest.Options {
 	return o
 }
 
-// roundTrip is the longest way to an owner's disk and back.
+// roundTrip returns the maximum time to reach an owner, sync its disk and return.
 func (w *world) roundTrip() time.Duration { return 2*(w.delay+w.distance) + slowSync }
 
 func (w world) String() string {
