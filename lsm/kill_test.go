@@ -52,7 +52,7 @@ func writeUntilKilled(dir string) error {
 	o := killOptions(dir)
 	if place := os.Getenv(panicIn); place != "" {
 		o.ScrubBytesPerSecond = 1 << 20
-		if place == "(*Tree).tendLoop" {
+		if place == "(*Tree).maintenanceLoop" {
 			o.ColdAfter = 1 // no child before it may move the tables, or it has nothing to do
 		}
 		o.FS = vfs.Faulty(vfs.OS, func(vfs.Op) error {
@@ -146,7 +146,7 @@ func TestPanic(t *testing.T) {
 	require.NoError(t, tree.Compact(t.Context())) // something to scrub, and to move
 	require.NoError(t, tree.Close())
 	for _, place := range []string{
-		"(*Tree).logLoop", "(*Tree).prepareLoop", "(*Tree).flushLoop", "(*Tree).compactLoop", "(*Tree).tendLoop", "(*Tree).scrubLoop", "(*building).finish",
+		"(*Tree).logLoop", "(*Tree).prepareLoop", "(*Tree).flushLoop", "(*Tree).compactLoop", "(*Tree).maintenanceLoop", "(*Tree).scrubLoop", "(*pendingTable).finish",
 	} {
 		cmd, stderr := killChild(dir, &acked)
 		cmd.Env = append(cmd.Env, panicIn+"="+place)
