@@ -190,9 +190,9 @@ func TestRoutingRiak(t *testing.T) {
 		busy, release := context.WithCancel(ctx)
 		defer release()
 		var load sync.WaitGroup
-		for i := range 17 {
+		for i := range 34 {
 			heavy := c.Client(&client.Options{SeedsOnly: true}, 1)
-			for range 500 {
+			for range 250 { // A client sends at most 256 Updates of one key at a time.
 				load.Go(func() {
 					_, _ = heavy.Update(busy, fmt.Sprint(i), func(kvstore.Item) ([]byte, error) { <-busy.Done(); return nil, kvstore.ErrAborted })
 				})
