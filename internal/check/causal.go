@@ -61,8 +61,8 @@ func (y *Op) mayOverwrite(x *Op) bool {
 	return y.Outcome == Unknown || y.End >= x.Start
 }
 
-// mayShowTouchedSibling reports whether the Get o may have returned the one sibling that a Touch kept. That value
-// keeps its own version, which does not include the other siblings.
+// mayShowTouchedSibling reports whether the Get o may have returned a value that a Touch selected from several
+// siblings. Such a value keeps its original version, so the versions of the discarded siblings appear to be lost.
 func (o *Op) mayShowTouchedSibling(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
 		return p.renewed != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)

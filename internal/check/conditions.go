@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Conditions checks that each successful conditional write or Touch could have succeeded (K10). It looks for a
+// ConditionalWrites checks that each successful conditional write or Touch could have succeeded (K10). It looks for a
 // single contradicting call, which is cheaper than searching all orders but finds fewer violations.
 func Conditions(history []Op) []Violation {
 	var violations []Violation
@@ -67,7 +67,7 @@ func (o *Op) definitelyReplaces(p *Op) bool {
 	return o.Outcome == Applied && o.Strict && p.Strict && p.ackedBefore(o) && (o.Replaces == nil || o.Replaces.Contains(p.Version))
 }
 
-// mayBeGoneBefore reports whether the key may have been deleted or expired between the Put o and the write next.
+// mayBeGoneBefore reports whether the key may have been deleted or expired between the Put o and nextWrite.
 func (o *Op) mayBeGoneBefore(writes []Op, nextWrite *Op) bool {
 	for i := range writes {
 		w := &writes[i]

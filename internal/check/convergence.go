@@ -33,7 +33,7 @@ type RepairStage uint8
 const (
 	// Exchanged means that the owners have had time to complete anti-entropy.
 	Exchanged RepairStage = iota
-	// Purged means that two horizon rounds have completed and all eligible tombstones have been purged.
+	// Purged means that two rounds of tombstone GC have completed and all eligible tombstones have been purged.
 	Purged
 )
 

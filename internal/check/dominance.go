@@ -7,9 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Dominance checks the guarantee of overlapping quorums (K2, I4). A read's version must include the versions of all
-// reads and writes of the key that ended before it began. A plain write must get a higher timestamp than all of
-// those.
+// QuorumMonotonicity checks the guarantee of overlapping quorums (K2, I4). A read's version must include the
+// versions of all reads and writes of the key that ended before it began. A plain write must get a higher timestamp
+// than all of those.
 //
 // A plain delete returns no version, so it is only known to be newer than the calls that ended before it began. A
 // read that finds nothing, not even a tombstone, is allowed if a tombstone may have been purged.
@@ -46,11 +46,12 @@ func Sessions(history []Op) []Violation {
 	return violations
 }
 
-// observedVersions is the union of the versions that completed calls have returned. An entry in a version vector
-// implies all earlier dots of its actor, so dots that do not imply them are kept separately in own.
+// observedVersions is the union of the versions that completed calls have returned.
 type observedVersions struct {
 	past vclock.History
-	own  []vclock.Dot
+	// own holds individual writes that cannot be added to past, because a version vector entry would imply that all
+	// earlier writes by the same actor were observed too.
+	own []vclock.Dot
 }
 
 func (e observedVersions) add(v vclock.Version) observedVersions {
@@ -74,8 +75,8 @@ func (e *observedVersions) max() vclock.Dot {
 	return top
 }
 
-// checkMonotonic checks that versions never go backwards among the calls in ops for which counts returns true. all
-// must contain every call of the key.
+// checkMonotonic checks that versions never go backwards among the calls in ops for which isChecked returns true.
+// allOps must contain every call on the key.
 func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []Violation {
 	type event struct {
 		i   int

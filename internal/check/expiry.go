@@ -56,8 +56,8 @@ func withRenewals(history []Op) (renewed []Op) {
 	return renewed
 }
 
-// possibleExpiryWindow returns a window that spans all expiry times that the value of put may get. An expiry time
-// does not lower the window's start if a Touch is certain to have replaced it in time.
+// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. For the
+// earliest time, it ignores a TTL that a Touch certainly replaced before the TTL ran out.
 func possibleExpiryWindow(ops []Op, put *Op) *expiryWindow {
 	window := expiryWindow{first: never}
 	for i := range ops {
@@ -95,9 +95,10 @@ func latestExpiryByValue(ops []Op) map[string]time.Duration {
 	return gone
 }
 
-// expiryExplainsMiss reports whether expiry can explain why get found nothing. At least one value must possibly
-// have expired. Each Put that get should have seen must possibly have expired too, or have been overwritten by a
-// delete or by a Put that is explained in the same way.
+// expiryExplainsMiss reports whether expiry can explain why get found nothing. That requires both of these:
+//   - At least one value may have expired.
+//   - Each Put acknowledged before get began may have expired or been overwritten. The overwriting call must be a
+//     delete, a Put that may have expired, or another Put acknowledged before get began.
 func expiryExplainsMiss(ops []Op, get *Op) bool {
 	if !slices.ContainsFunc(ops, func(o Op) bool { return o.MayBeExpired(get.End) }) {
 		return false

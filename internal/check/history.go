@@ -55,8 +55,8 @@ type Op struct {
 	// Version is the dot that an acknowledged Put wrote, or the highest dot that a Get saw. It is zero for a Get of
 	// a key that was never written, and for a Delete, which returns no version.
 	Version vclock.Dot
-	// Seen is the full version that the call returned. If it is zero, the call returned a plain version with the
-	// dot in Version.
+	// Seen is the full version that the call returned. It may be left zero for a plain value, which the Version
+	// field describes completely.
 	Seen vclock.Version
 	// Replaces is the version that a causal write supersedes. It is nil for a plain write.
 	Replaces *vclock.Version
@@ -170,7 +170,7 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s: %v\n\t%s", v.Rule, v.Op, v.Why)
 }
 
-// All runs every checker that needs only a history (K1 to K4, K6, K7 and K10). final must contain reads of every
+// RunAll runs every checker that needs only a history (K1 to K4, K6, K7 and K10). final must contain reads of every
 // key, made after all faults and all calls in the history had ended.
 func All(history, final []Op) []Violation {
 	v := Conditions(history)
@@ -184,9 +184,8 @@ func All(history, final []Op) []Violation {
 	return append(v, Outcomes(all)...)
 }
 
-// purgeExplainsMiss reports whether get found nothing, not even a tombstone, and purging can explain that. kvstore
-// purges tombstones and expired values once all owners have them. A delete explains the result if it began before
-// get ended, and had not yet ended at the start of the last Put that get should have seen.
+// purgeExplainsMiss reports whether tombstone GC can explain why get found nothing, not even a tombstone. kvstore
+// purges tombstones and expired values once all owners have them.
 func purgeExplainsMiss(ops []Op, get *Op) bool {
 	if get.Kind != Get || get.Found || !get.Version.IsZero() {
 		return false
@@ -197,6 +196,7 @@ func purgeExplainsMiss(ops []Op, get *Op) bool {
 			last = max(last, o.Start)
 		}
 	}
+	// A delete explains the miss if it may have taken effect after the last acknowledged Put and before get ended.
 	return expiryExplainsMiss(ops, get) || slices.ContainsFunc(ops, func(d Op) bool {
 		return d.Kind == Delete && d.Start < get.End && (d.Outcome == Unknown || (d.Outcome == Applied && d.End >= last))
 	})

@@ -14,8 +14,8 @@ import (
 // writes must be plain, strict and sequential, and after a write of unknown outcome it must read the key before
 // writing again.
 //
-// Unlike Dominance, this check compares only values, not versions. A write of unknown outcome may take effect once
-// at any time after its start, or never.
+// Unlike QuorumMonotonicity, this check compares only values, not versions. A write of unknown outcome may take
+// effect once at any time after its start, or never.
 func Linearizability(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -119,7 +119,7 @@ func newSearch(ops []Op) *linearizationSearch {
 	return s
 }
 
-// run reports whether the remaining calls can be ordered after the write last. last is nil before the first write.
+// run reports whether the remaining calls can be ordered after lastWrite, which is nil before the first write.
 func (s *linearizationSearch) run(lastWrite *Op) bool {
 	taken := s.applyMatchingReads(lastWrite)
 	if s.remaining == 0 {
@@ -151,7 +151,7 @@ func (s *linearizationSearch) run(lastWrite *Op) bool {
 	return false
 }
 
-// applyMatchingReads applies every read that can directly follow the write last, and returns their indexes.
+// applyMatchingReads applies every read that can directly follow lastWrite, and returns their indexes.
 func (s *linearizationSearch) applyMatchingReads(lastWrite *Op) (taken []int) {
 	for {
 		before := len(taken)
@@ -167,7 +167,7 @@ func (s *linearizationSearch) applyMatchingReads(lastWrite *Op) (taken []int) {
 	}
 }
 
-// matchesWrite reports whether the result of the Get o is consistent with last being the most recent write.
+// matchesWrite reports whether the result of the Get o is consistent with lastWrite being the most recent write.
 func (o *Op) matchesWrite(lastWrite *Op) bool {
 	if lastWrite == nil || lastWrite.Kind == Delete {
 		return !o.Found

@@ -10,26 +10,26 @@ import (
 type Phase struct {
 	Name     string
 	From, To time.Duration // To is excluded
-	// Calls is the minimum number of calls in the phase.
+	// MinCalls is the minimum number of calls in the phase.
 	Calls int
-	// Success is the minimum fraction of calls that must succeed.
+	// MinSuccessRate is the minimum fraction of calls that must succeed.
 	Success float64
-	// Within is the maximum latency of the successful calls at the given Quantile. Zero means no limit.
+	// MaxLatency is the maximum latency of the successful calls at the given Quantile. Zero means no limit.
 	Within   time.Duration
 	Quantile float64
 }
 
-// A Peak is the highest observed Value of a quantity. Most is the allowed maximum.
+// A Peak holds the highest observed Value of a quantity, and the Limit that it must not exceed.
 type Peak struct {
 	Name        string
 	Value, Most int64
 }
 
-// LivenessGoals holds the requirements that Liveness checks.
+// LivenessRequirements holds the requirements that Liveness checks.
 type LivenessGoals struct {
 	Phases []Phase
 	Peaks  []Peak
-	// Sometimes counts events that must occur at least once for the test to be meaningful, such as an injected
+	// RequiredEvents counts events that must occur at least once for the test to be meaningful, such as an injected
 	// fault or a safety rule taking effect.
 	Sometimes map[string]uint64
 }

@@ -36,12 +36,12 @@ func (c Change) String() string {
 	return fmt.Sprintf("%v-%v %s %q %s: %v", c.Start, c.End, group.Quote(c.Key), c.Mutation.Field.Name, what, c.Outcome)
 }
 
-// Merged checks the final states of CRDTs, read after all faults and calls have ended (K9). A counter must include
+// CRDTStates checks the final states of CRDTs, read after all faults and calls have ended (K9). A counter must include
 // every acknowledged change and no change that was reported as not applied, and must count each request ID once. A
 // set or register must reflect its last change.
 //
-// Merged skips removed fields and the keys for which deleted returns true. deleted must do so for keys that were
-// deleted, overwritten or expired.
+// CRDTStates skips removed map fields and the keys for which deleted(key) is true. The callback must return true
+// for keys that were deleted, overwritten or expired.
 func Merged(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type place struct {
 		key   string
@@ -144,8 +144,8 @@ func checkSet(changes []Change, s crdt.State) string {
 	return ""
 }
 
-// definitelyCameLast reports whether an acknowledged change that matches last began after the end of every possibly
-// applied change that matches others.
+// definitelyCameLast reports whether some acknowledged change that matches isCandidate began after all changes that
+// match isCompeting had ended. It ignores changes that were not applied.
 func definitelyCameLast(changes []Change, isCandidate, isCompeting func(*Change) bool) bool {
 	began := time.Duration(-1)
 	ended := time.Duration(-1)

@@ -35,7 +35,7 @@ type WatchEvent struct {
 	Version  vclock.Dot
 }
 
-// Watched checks the events that one watch consumer received against the history (K11). Every reported value must
+// WatchEvents checks the events that one watch consumer received against the history (K11). Every reported value must
 // have been written, and every removal must have a cause. No key may go back to an older version, for the consumer
 // or for later reads. A new watch must report no value that was outdated when it began, and at CaughtUp all keys
 // must be current as of AsOf.
@@ -134,8 +134,8 @@ func (k *watchedKey) checkGone(at time.Duration) string {
 	return ""
 }
 
-// checkFreshness checks that the state reported by time at reflects all calls that ended before asOf. It returns a
-// description of the violation, or "".
+// checkFreshness checks that the state that the watch had reported by eventTime reflects all calls that ended
+// before asOf. It returns a description of the violation, or "".
 func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
 	// newest is the Put that started last.
 	var newest *Op
@@ -161,7 +161,7 @@ func (k *watchedKey) checkFreshness(asOf, eventTime time.Duration) string {
 	return ""
 }
 
-// mayHaveBeenAbsent reports whether the key may have had no value at some time between a put and at.
+// mayHaveBeenAbsent reports whether the key may have had no value at some time between put and eventTime.
 func (k *watchedKey) mayHaveBeenAbsent(put *Op, eventTime time.Duration) bool {
 	return slices.ContainsFunc(k.ops, func(o *Op) bool {
 		if o.Kind == Get || o.Start > eventTime || precedes(o, put) {

@@ -7,7 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// Listener wraps l so that Late works for its connections. A TLS listener must wrap the result, not l.
+// Listener wraps l so that the function Late can tell whether a connection's input waited through a process pause.
+// A TLS listener must wrap the result, not l.
 func (w *Watch) Listener(l net.Listener) net.Listener { return &listener{Listener: l, watch: w} }
 
 type listener struct {

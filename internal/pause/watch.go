@@ -78,8 +78,9 @@ func scheduleHeartbeat(ref weak.Pointer[Watch]) {
 // Stop stops the timer and the detection of pauses.
 func (w *Watch) Stop() { w.stopped.Store(true) }
 
-// checkHeartbeat returns the current time and the latest heartbeat, which it first renews if it is at least
-// renewAfter old. After a pause a request may run before the timer does, so the first caller records the pause.
+// checkHeartbeat returns the current time and the latest heartbeat. It first replaces a heartbeat that is at least
+// renewAfter old, and counts a process pause if the gap is long enough. Requests call it too, because after a pause
+// they may run before the timer does.
 func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat) {
 	for {
 		last := w.last.Load()

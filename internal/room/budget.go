@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Budget grants bytes of memory in first-come, first-served order. A claim may exceed the limit if it is the only
-// one.
+// A Budget hands out a limited number of bytes of memory in first-come, first-served order. A single claim may
+// exceed the limit while no other claim holds memory.
 type Budget struct {
 	limit int64
 	// claimed is the number of bytes reserved by claims and by Acquire.
@@ -36,7 +36,7 @@ func NewBudget(limit int64) *Budget {
 }
 
 // Add charges n bytes that belong to no claim, or releases them if n is negative. It returns the total number of
-// bytes in use. These bytes leave less memory for claims, but never block a claim that is the only one.
+// bytes in use. Bytes charged this way leave less memory for claims, but one claim at a time can always proceed.
 func (b *Budget) Add(n int64) (all int64) {
 	all = b.unclaimed.Add(n) + b.claimed.Load()
 	if n < 0 {
@@ -86,8 +86,8 @@ func (b *Budget) reserveIfNoWaiters(n, alreadyHeld int64) bool {
 	return b.waiting.Load() == 0 && b.reserveIfFits(n, alreadyHeld)
 }
 
-// reserveIfFits reserves n more bytes for a caller that already holds own bytes. It succeeds if they fit within the
-// limit or no other claim holds any memory.
+// reserveIfFits reserves n more bytes for a caller that holds alreadyHeld bytes. It succeeds if the bytes fit
+// within the budget or no other claim holds any memory.
 func (b *Budget) reserveIfFits(n, alreadyHeld int64) bool {
 	for {
 		claimed := b.claimed.Load()

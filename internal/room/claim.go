@@ -85,8 +85,8 @@ func (c *Claim) Take(n int) bool {
 	return c.growLocked(c.mu.used + int64(n))
 }
 
-// Cover ensures that the n bytes read since Release are charged to the claim, and reports whether they fit. Use it
-// after reading from a store that may not charge claims itself.
+// Cover ensures that the claim is charged for bytesRead, the total read since Release, and reports whether that
+// fits in the budget. Use it after reading from a store that may not charge claims itself.
 func (c *Claim) Cover(bytesRead int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -146,7 +146,7 @@ func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
 	return c.Wait(ctx, deadline, int(min(int64(n), c.budget.limit/4)))
 }
 
-// Keep ends a read and adjusts the reservation to the n bytes that remain in use.
+// Keep ends a read and resizes the claim's reservation to bytesInUse.
 func (c *Claim) Keep(bytesInUse int) {
 	if c == nil {
 		return
@@ -205,9 +205,9 @@ func (c *Claim) Short() bool {
 	return c.mu.wouldHaveWaited
 }
 
-// Windows yields the keys in batches of up to maxKeys for GetMany, and releases the claim after each batch. If
-// Short is true after a batch, the caller must drop its results. The same keys are then yielded again, starting
-// with a single key whose read may wait for memory.
+// Windows yields the keys in batches of up to maxKeys for GetMany, and releases the claim after each batch. If a
+// batch runs out of memory (c.Short returns true), the caller must drop its results. The same keys are then yielded
+// again, starting with a single key whose read may wait for memory.
 func (c *Claim) Windows(keys []string, maxKeys int) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		defer c.Hurry(false)

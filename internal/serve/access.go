@@ -17,7 +17,7 @@ import (
 // refused, and its watches receive the reason why they end, so that they do not simply reconnect.
 const revokedGrace = 500 * time.Millisecond
 
-// Keeper returns the transport's hook for authenticating clients. The hook stores an *access.Caller in each
+// Authenticator returns the transport's hook for authenticating clients. The hook stores an *access.Caller in each
 // connection's Identity.Pass.
 func (s *Server) Keeper() transport.Keeper { return clientAuthenticator{s.judge} }
 

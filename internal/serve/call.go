@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// marginDivisor makes a call end early by 1/marginDivisor of its remaining time, so that the client receives the
-	// error that names the slow owners before it times out.
+	// marginDivisor makes a call end early by 1/marginDivisor of its remaining time. The client then receives an
+	// error that names the slow owners, instead of timing out without one.
 	marginDivisor = 20
 	// maxMargin limits how long before the client's deadline a call ends.
 	maxMargin = 50 * time.Millisecond
@@ -207,9 +207,9 @@ func (c *call) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfLate returns an error reply for a write whose deadline has passed or refers to another clock. In the
-// first case the reply includes a clock reading, because the client may still be waiting and may only have
-// misjudged the node's clock.
+// refuseIfLate returns an error reply for a write whose deadline has passed, or was computed for another node or an
+// earlier run of this node. If the deadline has passed, the reply includes the node's uptime, because the client
+// may still be waiting and may only have misjudged that clock.
 func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// closeGrace is how long a closing node waits for the function of a client's Update.
+	// closeGrace is how long a closing node waits for a client's Update callback to return, or for an admin
+	// operation to finish.
 	closeGrace = time.Second
 	// conversationIdleTimeout is how long a multi-step call waits for the client's next request.
 	conversationIdleTimeout = 10 * time.Minute
@@ -84,7 +85,8 @@ func (t *conversation) enqueueStep(step *call) bool {
 
 // end finishes the conversation and sends the final reply to every unanswered request.
 func (t *conversation) end(last wire.Reply) {
-	// The number lets the client distinguish the final reply from the refusal of a step.
+	// Echo the conversation's number, so that the client can distinguish the final reply from the refusal of a
+	// single step.
 	last.Number = t.q.Number
 	t.cancel()
 	t.conn.conversations.Delete(t.q.Number)
@@ -102,7 +104,8 @@ func (t *conversation) end(last wire.Reply) {
 // replyAndAwaitStep sends p as an intermediate reply and waits for the client's next request.
 func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// An earlier step has failed. Update calls its function again if the key has changed, even after an error.
+		// An earlier step has failed, so there is no request to reply to. This happens because Update reruns its
+		// callback when the key has changed, even if the callback returned an error.
 		return errCallAbandoned
 	}
 	p.More = true
@@ -149,12 +152,13 @@ func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 	return t.runInSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
 			if t.unanswered == t.call && t.server.Draining() {
-				// So far the Update has only waited for its key, so it is safe to refuse.
+				// The Update has not sent anything to the client or written anything yet, so it is safe to refuse.
 				return nil, errClosing
 			}
 			t.setChargedBytes(size + int64(it.Size()))
 			if t.unanswered == t.call && t.size > smallBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
-				// The Update was admitted before the size of its value was known.
+				// The value pushes the node over its memory limit. Its size was not known when the Update was
+				// admitted.
 				return nil, errBusy
 			}
 			if err := t.replyAndAwaitStep(ctx, wire.Reply{Result: wire.Result{Item: it}}); err != nil {

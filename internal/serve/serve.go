@@ -30,7 +30,8 @@ const (
 	maxRunningPerConn = 5 * wire.MaxCalls
 	// maxRequestBytes limits the total size of running requests, including the values that Updates hold.
 	maxRequestBytes = 128 << 20
-	// smallBytes is the size up to which a request other than an Update is accepted even beyond maxRequestBytes.
+	// smallBytes is the size of the largest request that is still accepted after maxRequestBytes is reached. This
+	// exemption does not apply to Updates.
 	smallBytes = 1 << 10
 	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
 	entryBytes = 128
@@ -285,7 +286,7 @@ func layoutDigest(l wire.Layout) uint64 {
 	return h.Sum64() | 1
 }
 
-// Draining reports whether Drain was called.
+// IsDraining reports whether Drain was called.
 func (s *Server) Draining() bool {
 	select {
 	case <-s.closing:

@@ -60,7 +60,7 @@ type servedWatch struct {
 	woken       bool // guarded by the subscription's mu
 	// news is the update that is being sent, possibly over several replies.
 	news watch.News[watch.Read]
-	// changes holds the keys of that update that have not been sent yet.
+	// changes holds the keys of the current update that have not been sent yet.
 	changes watch.Changes
 }
 

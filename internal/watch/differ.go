@@ -25,8 +25,7 @@ type State[T any] struct {
 	Value    T
 }
 
-// News is an update for one consumer of a watch. It contains everything that has happened since the consumer's last
-// poll.
+// An Update contains everything that has happened to the watched keys since a consumer's last poll.
 type News[T any] struct {
 	// States yields the states of the keys that may have changed.
 	States iter.Seq[*State[T]]
@@ -35,7 +34,8 @@ type News[T any] struct {
 	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
 	CaughtUp bool
 	AsOf     time.Time
-	// Stale, if not nil, explains why the watch could not be proven current for StaleAfter.
+	// Stale is non-nil if the node has been unable for StaleAfter to confirm that the watch is up to date. The
+	// error gives the reason.
 	Stale error
 }
 
@@ -74,7 +74,7 @@ type Teller[T any] struct {
 	deadKeys int
 	// snapshots counts the full snapshots that were compared with the delivered keys.
 	snapshots uint32
-	// sum is the cursor as a number: the hashes of all delivered states, added to the field empty.
+	// sum is the numeric form of the watch's cursor: emptySum plus the hash of each key's last delivered state.
 	sum uint64
 	// emptySum is the value of sum when no key has been delivered. It is a hash of the filter.
 	emptySum uint64

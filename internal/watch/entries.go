@@ -21,7 +21,8 @@ type entry struct {
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
 	readAt     instant
 	reportedAt instant
-	// listedIn is the serial number of the last listing that contained the key. See feed.rereadMissingLocked.
+	// listedIn is the serial number of the last scan of an owner that returned the key. It is used to find cached
+	// keys that a scan did not return.
 	listedIn uint64
 	// expiry is nil unless one of the key's values will expire.
 	expiry *expiryItem
@@ -30,7 +31,7 @@ type entry struct {
 	reports uint32
 	// weight is the number of bytes that the key's next read counts towards maxReadBytes.
 	weight uint16
-	// queued is set while the key is in feed.unread or is being read.
+	// queued is set while the key is in feed.readQueue or is being read.
 	queued bool
 }
 
@@ -76,8 +77,9 @@ func (es *entrySet) find(key string) *entry {
 	return es.byKey[key]
 }
 
-// add inserts the entry of a new key. Only keys that come from a listing go into the token-ordered list. A key from
-// a change report may have a high token, after which no listed key with a lower token could be appended.
+// add inserts the entry of a new key. listed is true if the key came from a scan, and thus in token order. Other
+// keys stay out of the sorted list, because one high token would prevent all later scanned keys from being
+// appended.
 func (es *entrySet) add(e *entry, listed bool) {
 	if listed && es.listed.add(e) {
 		return
@@ -189,8 +191,8 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		// after that must not receive the value. Backdate the change by the possible clock skew.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No watcher is waiting to start. Limit the backdating, which would otherwise make a feed with frequent
-			// expiries stale.
+			// No watcher is waiting to start, so backdate by at most one tick. Backdating holds back f.asOf, and a
+			// feed with frequent expiries would otherwise be reported as stale.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

@@ -22,14 +22,14 @@ const (
 	feedBytes = 600
 	// entryBytes is the approximate memory used by an entry, excluding its key and value.
 	entryBytes = 350
-	// evictionFactor is how many times larger than a growing feed another feed must be to be evicted in its place.
+	// evictionFactor decides which feed ends when a growing feed exceeds the memory limit. Another feed is evicted
+	// only if it is more than evictionFactor times as large.
 	evictionFactor = 2
-	// notifyPausePerWatcher is how long a feed pauses its notifications after a change, per watcher and up to one
-	// tick in total. It is about the cost of notifying a watcher over the network, which limits a busy feed to about
-	// one CPU.
+	// notifyPausePerWatcher rate-limits notifications: after a change, a feed pauses this long per watcher, up to
+	// one tick in total. The value is about the CPU cost of notifying a remote watcher, so a busy feed uses about
+	// one core at most.
 	notifyPausePerWatcher = 25 * time.Microsecond
-	// minNotifyPause is the shortest pause between notifications. A feed with too few watchers to reach it does not
-	// pause.
+	// minNotifyPause is the shortest pause between notifications that is worth taking. Shorter pauses are skipped.
 	minNotifyPause = 5 * time.Millisecond
 )
 
@@ -62,24 +62,24 @@ type feed struct {
 
 	plan    *quorumPlan
 	sources []feedSource // one for each of plan.owners
-	// asOf is the time up to which the feed is proven to reflect all acknowledged writes. It is 0 before the first
-	// proof.
+	// asOf is the time up to which the feed is known to reflect all acknowledged writes. It is 0 until the feed has
+	// first caught up.
 	asOf instant
 	// newestWatcherStart is the start time of the newest watcher. It is reset to 0 after asOf has reached it.
 	newestWatcherStart instant
 
-	// awaitingLoad is set until enough owners have confirmed the filter for the initial load to start. No owner is
-	// scanned before then.
+	// awaitingLoad is set until a read quorum of owners has started to report the feed's changes. The initial scan
+	// must not start earlier.
 	awaitingLoad bool
-	// lastForgetAt is when the feed last dropped a key that a read had found deleted. A page requested before then
-	// may still contain the key's old value.
+	// lastForgetAt is when the feed last dropped a key that a read had found deleted. A scan page requested before
+	// then may still contain the key's old value.
 	lastForgetAt instant
 
-	// dirty holds the entries with reported writes that no read has returned yet.
+	// dirty holds the keys for which an owner has reported a write that the feed has not yet seen in a read.
 	dirty     map[*entry]*unreadWrites
 	readQueue []*entry
-	// readQueueAdvanced is closed when a batch is taken from unread. It is nil unless a listing is waiting for reads to
-	// catch up.
+	// readQueueAdvanced is closed when a batch is taken from readQueue. It is nil unless a scan is waiting for the
+	// queue to shrink.
 	readQueueAdvanced chan struct{}
 	reading           bool
 	readingAllOwners  bool
@@ -161,7 +161,8 @@ func (f *feed) feedToEvictLocked() *feed {
 	return victim
 }
 
-// expectedBytesLocked returns the feed's memory usage, or the forecast of a running listing if that is larger.
+// expectedBytesLocked returns the feed's current memory usage, or the final size that a running scan predicts,
+// whichever is larger.
 func (f *feed) expectedBytesLocked() int64 {
 	need := f.bytes
 	for i := range f.sources {

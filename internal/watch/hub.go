@@ -19,7 +19,7 @@ const (
 	// tick is the interval of periodic work on feeds. It is also how long an owner holds a long poll when it has
 	// nothing to report.
 	tick = 500 * time.Millisecond
-	// StaleAfter is how long a watch may go without proof that it is current before it reports that it is stale.
+	// StaleAfter is how long a watch may be unable to confirm that it is up to date before it emits a Stale event.
 	StaleAfter = 3 * time.Second
 	// maxReadingFeeds is the maximum number of feeds that read keys concurrently.
 	maxReadingFeeds = 128
@@ -66,7 +66,7 @@ type Hub struct {
 		// serial is the last serial number assigned to a feed, link or listing.
 		serial uint64
 		bytes  int64
-		// lastProgressAt is when any listing on this node last made progress.
+		// lastProgressAt is when any feed's scan of an owner last made progress.
 		lastProgressAt instant
 	}
 }
@@ -88,8 +88,8 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	return h
 }
 
-// Serve registers the handler for wire.OpLink. Without the handler, other nodes treat this node like version 0.2.0
-// and scan it periodically.
+// RegisterHandler lets other nodes poll this node for changed keys, with wire.OpLink. Without the handler, they
+// treat this node like version 0.2.0 and scan it periodically.
 func (h *Hub) Serve() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
 
 // Start starts the hub's background work, which runs until the node stops.
@@ -146,8 +146,9 @@ func (h *Hub) tickLocked(now instant) {
 	h.wakeStartingWatchersLocked()
 }
 
-// followEpochLocked restarts all links and listings if a new epoch has changed the owners. An owner may have
-// received whole tables during a partition move, and does not report the keys in them (rule: watch-epoch).
+// followEpochLocked reconnects all feeds and scans their owners again if a new epoch has changed any partition's
+// owners. The scan is needed because a partition move copies whole tables, whose keys are not reported as changes
+// (rule: watch-epoch).
 func (h *Hub) followEpochLocked() {
 	v := h.cluster.View()
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {

@@ -44,7 +44,7 @@ type link struct {
 	unsupported bool
 	// pageTimedOutAt is when an initial load last timed out waiting for a page from this owner.
 	pageTimedOutAt instant
-	// lastProgressAt is when a listing of this owner last made progress.
+	// lastProgressAt is when a scan of this owner last made progress.
 	lastProgressAt instant
 	failure        error
 
@@ -107,7 +107,8 @@ func (l *link) pollNowLocked() {
 }
 
 // restartLocked gives the link a new ID and registers all filters again, for example after the owner has dropped
-// the link. New listings find the writes that the owner stored in between (rule: watch-relist).
+// the link. Each feed then scans the owner again, to find the writes that went unreported in between (rule:
+// watch-relist).
 func (l *link) restartLocked() {
 	l.id.Serial = l.hub.nextSerialLocked()
 	l.after = 0
@@ -165,8 +166,8 @@ func (l *link) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.
 }
 
 // duplicatesLocalReports reports whether the link goes to another node although this node stores all the watched
-// keys. Most changes are then reported locally, and the link is needed only for missed writes and to prove that the
-// feeds are current.
+// keys. Such a link can be polled less often, because the local store reports most changes first. It is still
+// needed for writes that this node missed, and to confirm that the feeds are up to date.
 func (l *link) duplicatesLocalReports() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()

@@ -17,21 +17,21 @@ import (
 )
 
 const (
-	// maxListers limits the concurrent listings of one owner, not counting initial loads and small feeds.
+	// maxListers limits how many feeds scan one owner concurrently, not counting initial loads and small feeds.
 	maxListers = 4
-	// maxSmallListers limits the concurrent listings of one owner for small feeds. Together they fetch at most 2
-	// MiB, and the high limit lets thousands of small feeds be listed again before they become stale.
+	// maxSmallListers limits how many small feeds scan one owner concurrently. Together they fetch at most 2 MiB.
+	// The limit is high so that thousands of small feeds can rescan an owner within StaleAfter.
 	maxSmallListers = 128
 	// smallFeedBytes is the size up to which a feed counts as small.
 	smallFeedBytes = 16 << 10
-	// relistAfter is the minimum delay before a failed listing resumes, or before an owner without support for links
-	// is scanned again.
+	// relistAfter is the minimum delay before a failed scan resumes, or between scans of an owner that is too old
+	// to report changes.
 	relistAfter = 900 * time.Millisecond
-	// relistFactor limits the cost of polling an owner without support for links. The interval between scans is at
-	// least relistFactor times the duration of a scan.
+	// relistFactor limits the cost of polling an owner that is too old to report changes. The interval between
+	// scans is at least relistFactor times the duration of a scan.
 	relistFactor = 10
-	// unreadMemoryDivisor provides backpressure: a listing pauses while its feed's unread keys use more than
-	// 1/unreadMemoryDivisor of the hub's memory limit.
+	// unreadMemoryDivisor provides backpressure: a scan pauses while the keys in its feed's read queue use more
+	// than 1/unreadMemoryDivisor of the hub's memory limit.
 	unreadMemoryDivisor = 16
 )
 
@@ -41,22 +41,24 @@ type feedSource struct {
 	link *link
 	// confirmed is set once the owner has acknowledged the feed's filter and reports its changes.
 	confirmed bool
-	// listed is set once a listing that began after the confirmation has finished. Only then is every write either
-	// listed or reported (rule: watch-listed).
+	// listed is set once the owner has been fully scanned while it was reporting changes. The scan finds the older
+	// writes and the reports cover the newer writes, so none is missed (rule: watch-listed).
 	listed bool
-	// listing is set while a listing of the owner is queued or running.
+	// listing is set while a scan of the owner is queued or running.
 	listing bool
-	// listedAt is a time up to which the feed knows of every write that the owner stored, even without the current
-	// link.
+	// listedAt is the time up to which finished scans and earlier links have told the feed of every write that the
+	// owner stored. It stays valid if the current link fails.
 	listedAt      instant
 	nextListingAt instant
 	failure       error // error from the last listing
-	// lastProgressAt is when a listing last received a page or waited for reads to catch up.
+	// lastProgressAt is when the scan of the owner last received a page or waited for the feed's read queue to
+	// shrink.
 	lastProgressAt instant
-	// expectedBytes is the feed size that the running listing forecasts, or 0.
+	// expectedBytes is the feed's final size as predicted by the running scan, or 0.
 	expectedBytes int64
-	// queueProgressAt shows whether the queue in which this source waits is advancing. It points to link.lastProgressAt for a
-	// queued listing, to the hub's lastProgressAt for a queued initial load, and is otherwise nil.
+	// queueProgressAt points to the time at which the scans queued ahead of this source last made progress. That is
+	// the hub's lastProgressAt for an initial load, and otherwise the link's. It is nil unless the source is
+	// queued.
 	queueProgressAt *instant
 	// interrupted is the failed listing that should be resumed, or nil.
 	interrupted *listing
@@ -65,14 +67,15 @@ type feedSource struct {
 // A listing records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
 // takes longer than the interval between failures would otherwise never finish.
 //
-// No write is missed during the pause, just as none is missed between two pages. The link keeps reporting, and
-// without a link a listing only accounts for writes stored before it began.
+// Pausing misses no writes, because the owner keeps reporting its changes. If the owner is too old to report
+// changes, the scan is trusted only for writes stored before it began.
 type listing struct {
-	// began, confirmed and link record the time, feedSource.confirmed and the link's ID at the start of the
-	// listing.
-	began     instant
+	// began is when the scan started.
+	began instant
+	// confirmed is true if the owner was already reporting changes when the scan started.
 	confirmed bool
-	link      wire.LinkID
+	// link is the ID that the owner's link had when the scan started.
+	link wire.LinkID
 
 	// partition is the start of the range of consecutive partitions that is being scanned.
 	partition int
@@ -82,7 +85,7 @@ type listing struct {
 	entries []*entry
 }
 
-// A listingQueue holds the sources of one link that wait for their listing.
+// A listingQueue holds the feeds that are waiting for their turn to scan one owner.
 type listingQueue struct {
 	waiting []*feedSource
 	listers int // number of goroutines serving the queue
@@ -96,16 +99,16 @@ func (s *feedSource) reportedUpTo() instant {
 	return s.listedAt
 }
 
-// isMakingProgress reports whether the source's listing has advanced recently, or is queued behind listings that
-// have.
+// isMakingProgress reports whether the scan of the owner has advanced recently, or is queued behind scans that are
+// advancing.
 func (s *feedSource) isMakingProgress(now instant) bool {
 	recent := func(at instant) bool { return now-at <= StaleAfter }
 	waits := s.queueProgressAt != nil && recent(*s.queueProgressAt) && recent(s.link.reportedUpTo)
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markDequeuedLocked records that the source's listing has left its queue. If the queue was advancing, the listing
-// gets the full StaleAfter to fetch its first page.
+// markDequeuedLocked records that the source's scan has left its queue. If the queue was advancing, the progress
+// timer restarts, so the time spent in the queue does not make the watch stale.
 func (s *feedSource) markDequeuedLocked(now instant) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
@@ -182,8 +185,8 @@ func (l *link) runListings(q *listingQueue) {
 	q.listers--
 }
 
-// nextListingLocked returns the interrupted listing to resume, or a new listing. Resuming is pointless if the link
-// has restarted since, because a restart requires a complete new listing (rule: watch-relist).
+// nextListingLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its link has
+// restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
 func (s *feedSource) nextListingLocked(now instant) *listing {
 	old := s.interrupted
 	s.interrupted = nil
@@ -193,8 +196,8 @@ func (s *feedSource) nextListingLocked(now instant) *listing {
 	return &listing{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.feed.plan.first}
 }
 
-// finishListingLocked records a completed listing. linked is true if the owner was reporting changes throughout the
-// listing.
+// finishListingLocked records a completed scan of the owner. linked is true if the owner was reporting changes
+// throughout the scan.
 func (s *feedSource) finishListingLocked(began instant, linked bool) {
 	s.feed.hub.Counts.Listings.Add(1)
 	s.listedAt = max(s.listedAt, began)
@@ -365,9 +368,9 @@ func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now i
 	s.feed.rereadMissingLocked(serial, s.listedAt, now, held)
 }
 
-// rereadMissingLocked schedules reads of the live or queued keys that the listing with the given serial number did
-// not return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). The held function
-// reports whether the listed owners store a key's partition.
+// rereadMissingLocked schedules reads of the live or queued keys that the scan with the given serial number did not
+// return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). Keys for which
+// ownersStoreKey returns false were outside the scan, and are skipped.
 func (f *feed) rereadMissingLocked(serial uint64, since, now instant, ownersStoreKey func(key string) bool) {
 	for _, e := range f.entries.all() {
 		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {

@@ -21,12 +21,14 @@ const (
 	// loadPageTimeout is how long an initial load waits for a page. After a timeout each owner is scanned
 	// separately, so that a hung owner does not delay the others.
 	loadPageTimeout = 2 * tick
-	// lateOwnerPenalty is how long initial loads are skipped if they would involve an owner that has timed out.
+	// lateOwnerPenalty is how long new feeds avoid scanning an owner in lockstep with others after that owner has
+	// timed out. They scan each owner separately instead.
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
-	// largeLoadKeys is the size of an initial load above which scanning the remaining owners is delayed by one
-	// tick. The feed is current without them, and the watchers need the CPU to consume the snapshot.
+	// largeLoadKeys is the number of keys above which an initial load counts as large. After a large load, the
+	// owners outside its quorum are scanned one tick later, to leave the watchers CPU time to consume the snapshot.
+	// The feed is up to date without those owners.
 	largeLoadKeys = 1 << 16
 )
 
@@ -58,9 +60,9 @@ type clockReadings struct {
 
 func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.cluster.AgreedTime()} }
 
-// maybeStartLoadLocked starts the initial load once a read quorum has confirmed the filter. The first owners to
-// confirm are the nearest. The load is skipped if latest, the link that answered last, goes to an owner that does
-// not support links.
+// maybeStartLoadLocked starts the initial load once a read quorum of owners is reporting the feed's changes. The
+// load thus uses the owners that answered fastest. If answeredLink goes to an owner that is too old to report
+// changes, each owner is scanned separately instead.
 func (f *feed) maybeStartLoadLocked(answeredLink *link) {
 	confirmed := func(s *feedSource) bool { return s.confirmed }
 	if answeredLink.unsupported {
@@ -266,8 +268,8 @@ func (l *initialLoad) addToForecast(pages []owner.Listed, reached uint64, now ti
 	}
 }
 
-// applyPages adds the records in the holders' pages to the feed. The at argument is when the pages were requested.
-// It fails if the feed has ended or the owners have changed.
+// applyPages adds the records in the owners' scan pages to the feed. It fails if the feed has ended or the owners
+// have changed.
 func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, requestedAt clockReadings) error {
 	f := l.feed
 	h := l.feed.hub
@@ -309,7 +311,7 @@ func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, re
 }
 
 // peekNextRecord returns the record that comes first in scan order among the pages. agreed is true if every page
-// starts with that same record and no page is contested by a Paxos ballot.
+// starts with that same record, and no Paxos ballot in progress can undo any record in the pages.
 func peekNextRecord(pages []owner.Listed) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
 	for i := range pages {
@@ -348,8 +350,8 @@ func (f *feed) addAgreedRecordLocked(key string, r replica.Record, at time.Time)
 	return e
 }
 
-// fetchLoadPage requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot contests any
-// record.
+// fetchLoadPage requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot in progress
+// could undo any record.
 func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.Listed, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
@@ -384,8 +386,8 @@ func newSizeForecast(prefix string, lo, hi uint64) sizeForecast {
 	return sizeForecast{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// addPage adds the live keys of a page that ends at the token reached. Unless the watch covers a single group, keys
-// in groups are ignored, because they are not spread evenly over the token range.
+// addPage adds the live keys of a page that ends at endToken. Unless the watch covers a single group, keys in
+// groups are ignored, because they are not spread evenly over the token range.
 func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
 	c.reached = endToken
 	stamp := vclock.NewStamp(now)
@@ -412,9 +414,9 @@ func (c *sizeForecast) bytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applyForecastLocked records a listing's size forecast, and ends a feed that clearly will not fit before it uses
-// the memory. A read quorum must agree that the feed is too large, because fewer owners might all have missed
-// deletes.
+// applyForecastLocked records the feed size that a scan predicts, and ends the feed early if it clearly will not
+// fit in memory. The predictions of a read quorum must agree, because a minority of owners may have missed deletes
+// and overestimate the size.
 func (s *feedSource) applyForecastLocked(bytes int64) {
 	f := s.feed
 	s.expectedBytes = bytes

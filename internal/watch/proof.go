@@ -23,8 +23,8 @@ type planScope struct {
 	level       coord.Level
 }
 
-// A quorumPlan lists the owners whose reports a feed needs in one epoch. It is immutable, and feeds with the same
-// scope share it.
+// A quorumPlan lists the owners that must report their changes to a feed in one epoch. It is immutable, and feeds
+// with the same planScope share it.
 type quorumPlan struct {
 	planScope
 	owners []uint64 // UIDs
@@ -122,8 +122,9 @@ func (q *readQuorum) reportedUpTo(sources []feedSource) (latest instant) {
 	return latest
 }
 
-// advanceAsOfLocked advances f.asOf to the time up to which every quorum has reported, but not past a reported
-// write that has not been read yet (rule: watch-open).
+// advanceAsOfLocked advances f.asOf, the time up to which the feed is known to be up to date. A read quorum of each
+// partition must have reported its writes up to that time, and the feed must have read the reported keys (rule:
+// watch-open).
 func (f *feed) advanceAsOfLocked() {
 	if len(f.sources) == 0 {
 		return
@@ -145,8 +146,8 @@ func (f *feed) advanceAsOfLocked() {
 	f.asOf = max(f.asOf, proven)
 }
 
-// pollOwnersForNewWatcherLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as soon as
-// possible.
+// pollOwnersForNewWatcherLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as
+// soon as possible.
 func (f *feed) pollOwnersForNewWatcherLocked(start instant) {
 	if f.newestWatcherStart == 0 {
 		f.hub.mu.awaited = append(f.hub.mu.awaited, f)

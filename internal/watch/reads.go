@@ -37,16 +37,19 @@ type Read struct {
 
 // unreadWrites describes the writes that the cached state of a dirty entry may be missing.
 type unreadWrites struct {
-	// since is a time before which none of the missing writes was acknowledged.
+	// since is a lower bound on the time at which any of the missing writes was acknowledged.
 	since instant
-	// reported is the merged history of all reports. The entry stays dirty until a read covers it.
+	// reported is the union of the versions that owners have reported. The entry stays dirty until a read includes
+	// them all.
 	reported vclock.History
-	// mustRead is set by a report without a history. Any read that starts later clears it.
+	// mustRead is set if the key must be read whatever its version, for example after its TTL has passed. Any read
+	// that starts later clears it.
 	mustRead bool
 }
 
-// noteReportLocked records that an owner stored the writes in history after the time since, and schedules a read of
-// key if the feed lacks them. If history is nil, the key is always read.
+// noteReportLocked records that an owner has stored the writes in history, and schedules a read of key if the feed
+// lacks them. If history is nil, the key is always read. The since argument is a lower bound on when the writes
+// were stored.
 func (f *feed) noteReportLocked(key string, history *vclock.History, since, now instant) {
 	e := f.entries.find(key)
 	if e == nil {
@@ -274,9 +277,11 @@ func expiredAt(old *State[Read], r Read) int64 {
 	return old.Deadline
 }
 
-// finishReadLocked marks e as clean if the read that started at began covers all reported writes. Otherwise e stays
-// dirty and is read at every tick, because a write that the read missed may still be acknowledged without any
-// further report from a reachable owner (rule: watch-cover).
+// finishReadLocked marks e as clean if the finished read included all the writes that owners have reported.
+// Otherwise e stays dirty and is read again at every tick (rule: watch-cover).
+//
+// Waiting for another report would not be safe. A second owner could store the write, complete its quorum, and
+// become unreachable before reporting it.
 func (f *feed) finishReadLocked(e *entry, readStart instant, reportedMeanwhile bool) {
 	e.queued = false
 	e.readAt = readStart

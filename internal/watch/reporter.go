@@ -218,8 +218,8 @@ func (o *reporter) serveLink(l *servedLink) {
 	for {
 		now := run.Now()
 		asked, p, next := l.takeDueReply(now)
-		// Check for ownership changes and data loss after collecting the reports, so that the check covers the
-		// whole period that the reply accounts for.
+		// Check for ownership changes and data loss only after collecting the reports. Otherwise a change just
+		// after the check would go unnoticed, and the reply would wrongly claim to be complete.
 		if place := o.store.Place(); place.Number != l.generation.Epoch && ownersUnchangedSince(place, l.generation.Epoch) {
 			l.generation.Epoch = place.Number
 		}
@@ -240,8 +240,9 @@ func (o *reporter) serveLink(l *servedLink) {
 	}
 }
 
-// takeDueReply returns the pending request and its reply if the reply is due. next is the time to call it again. If
-// next is not after now, the link must be dropped.
+// takeDueReply returns the pending long poll and its reply, if there are reports or the poll has waited long
+// enough. The result next is when to call takeDueReply again. A next that is not in the future means that the link
+// must be dropped.
 func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

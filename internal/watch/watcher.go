@@ -172,8 +172,9 @@ func (w *Watcher) mayBeginLocked() bool {
 	return w.feed.asOf >= w.start || (!defences.WatchStart && w.feed.asOf > 0)
 }
 
-// isStaleLocked reports whether the feed has not been proven current for StaleAfter. A new watcher is not stale
-// while the initial load makes progress. Otherwise a client would switch to another node and start loading again.
+// isStaleLocked reports whether the feed was last known to be up to date more than StaleAfter ago. A new watcher is
+// not stale while the initial load makes progress. Otherwise a client would switch to another node and start
+// loading again.
 func (w *Watcher) isStaleLocked(now instant) bool {
 	return now-max(w.feed.asOf, w.start) > StaleAfter && (w.begun || !w.feed.isLoadingLocked(now))
 }

@@ -59,7 +59,8 @@ func Features() uint64 {
 	return 0
 }
 
-// SetErrorWording makes Append word the errors of p for a client with the given feature bits.
+// SetErrorWording selects whether the error messages in p name Go options or kvctl flags, according to the client's
+// feature bits.
 func (p *Reply) WordFor(features uint64) { p.reader = ReaderOf(features) }
 
 // ErrorWordingFor returns the wording of errors (Go or kvctl) that a client with the given feature bits wants.

@@ -23,7 +23,8 @@ type Filter struct {
 	Prefix bool
 }
 
-// A LinkID identifies a link. It is unique across nodes and restarts.
+// A LinkID identifies a link, the series of long polls from one watching node to one owner. It is unique across
+// nodes and restarts.
 type LinkID struct{ Node, Serial uint64 }
 
 // A LinkRequest polls an owner for changed keys. It replaces any request that is still pending on the same link.
@@ -83,7 +84,7 @@ func (q *LinkRequest) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeLinkRequest is the reverse of Append.
+// DecodeLinkRequest decodes a message encoded by LinkRequest.Append.
 func DecodeLinkRequest(b []byte) (LinkRequest, error) {
 	r := decoder{b: b}
 	q := LinkRequest{

@@ -39,7 +39,8 @@ type Request struct {
 	Session  *session.Excerpt
 	Deadline Deadline
 	Wishes
-	// Reader selects the wording of errors. The node sets it from the connection's handshake.
+	// Reader selects whether error messages name Go options or kvctl flags. The node sets it from the connection's
+	// handshake.
 	Reader wording.Reader
 	// Caller is the authenticated client. The node sets it from the connection's handshake.
 	Caller *access.Caller
@@ -55,7 +56,7 @@ type Wishes struct {
 	NamePrefix string
 }
 
-// A Deadline is the time on a node's uptime clock from which a write must no longer start. The encoding is:
+// A Deadline is the time by which a write must start, expressed as the receiving node's uptime. The encoding is:
 //
 //	clock | at, unless clock is 0
 type Deadline struct {
@@ -90,7 +91,7 @@ type Reply struct {
 	// of late writes.
 	Reading time.Duration
 
-	// reader selects the wording of the reply's errors. It is not sent.
+	// reader selects whether the reply's error messages name Go options or kvctl flags. It is not sent.
 	reader wording.Reader
 }
 
@@ -168,7 +169,7 @@ func (q *Request) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeRequest is the reverse of Append.
+// DecodeRequest decodes a message encoded by Request.Append.
 func DecodeRequest(op Op, b []byte) (Request, error) {
 	r := decoder{b: b}
 	q := Request{Op: op}
@@ -197,7 +198,8 @@ func (e *Entry) append(b []byte) []byte {
 		b = appendVersion(b, &e.Seen)
 	}
 	if e.HasMore() {
-		// Version 0.2.0 rejects the flag for these options, so it cannot silently ignore a write's condition.
+		// Version 0.2.0 does not know these options and rejects the flag that announces them. An old node therefore
+		// cannot silently ignore a write's condition.
 		b = appendBytes(b, e.AppendMore(nil))
 	}
 	return b
@@ -234,7 +236,7 @@ func (p *Reply) Append(b []byte) []byte {
 	return appendNumber(appendSession(b, p.Session), p.Reading)
 }
 
-// DecodeReply is the reverse of Append.
+// DecodeReply decodes a message encoded by Reply.Append.
 func DecodeReply(b []byte) (p Reply, err error) {
 	r := decoder{b: b}
 	r.readResult(&p.Result)
@@ -306,7 +308,7 @@ func (it *Item) append(b []byte) []byte {
 	return appendBytes(b, it.Value)
 }
 
-// readItem decodes into it, which must point to a zero Item.
+// readItem decodes into item, which must be zero.
 func (r *decoder) readItem(item *Item, maxSiblings int) {
 	var sameAsFirstSibling bool
 	r.readFlags(&item.Found, &sameAsFirstSibling, &item.Conflicted)

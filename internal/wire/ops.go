@@ -39,8 +39,8 @@ const (
 	BackupIncremental
 )
 
-// OnlyPrune is a prefix for the number in the Value of a BackupIncremental request. It asks for PruneBackups
-// instead of a backup. An older node cannot parse the number and refuses the request.
+// OnlyPrune turns a BackupIncremental request into a call of PruneBackups. It is prepended to the number in the
+// request's Value, so an older node fails to parse the number and refuses the request.
 const OnlyPrune = "prune "
 
 // These bits classify an operation. See Op.IsRead, Op.IsWrite and Op.IsMultiStep.

@@ -15,12 +15,12 @@ import (
 // MaxSteps is the maximum number of WatchSteps in one Subscribe request.
 const MaxSteps = 1024
 
-// TypicalStatesPerReply is roughly how many states of small keys fill a reply. It limits how many states are
-// preallocated.
+// TypicalStatesPerReply is roughly how many small keys fit in one Listen reply. It caps the preallocation of
+// WatchUpdate.States.
 const UsualStates = 5000
 
 // A WatchStep is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
-// update. The node sends one News for each step that does not end the watch. The encoding is:
+// update. The node sends one WatchUpdate for each step that does not end the watch. The encoding is:
 //
 //	watch | flags 1 | level 1 and key, if it begins
 type Step struct {
@@ -31,18 +31,18 @@ type Step struct {
 	Heartbeat bool
 }
 
-// News is an update for one watch, and is the wire form of watch.News. The encoding is:
+// A WatchUpdate carries the changes for one watch, and is the wire form of watch.Update. The encoding is:
 //
 //	watch | flags 1 | as of, zigzag | error | count | (hash | deadline | item)*
 type News struct {
 	Watch uint64
 	// Whole is true if the states belong to a full snapshot.
 	Whole bool
-	// More is true if the states continue in the next News. Only the last part sets CaughtUp, Stale and AsOf.
+	// More is true if the states continue in the next WatchUpdate. Only the last part sets CaughtUp, Stale and AsOf.
 	More bool
 	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
 	CaughtUp bool
-	// Stale is true if the node cannot prove that the watch is current.
+	// Stale is true if the node cannot confirm that the watch is up to date.
 	Stale bool
 	// AsOf is the time up to which the watch is current, relative to the arrival of the Listen request. It is
 	// usually negative.
@@ -99,7 +99,7 @@ func (n *News) Append(b []byte, to wording.Reader) []byte {
 	return b
 }
 
-// DecodeNews reads the body of the reply to a Listen.
+// DecodeWatchUpdates reads the body of the reply to a Listen.
 func DecodeNews(b []byte) (all []News, err error) {
 	r := decoder{b: b}
 	for len(r.b) > 0 {

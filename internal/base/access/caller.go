@@ -18,15 +18,16 @@ type Class uint8
 
 // These are the classes of operations.
 const (
-	// Open requires no right. It is for operations that reveal nothing, or that continue a call which is authorized
+	// Open operations require no right. They either reveal nothing, or continue a call that is authorized
 	// separately.
 	Open Class = iota + 1
 	// Status is allowed by any grant. Operations of this class must not reveal keys.
 	Status
-	// Read, Write and ReadWrite require the corresponding rights to a key. A write whose response depends on the
-	// key's current value is ReadWrite.
+	// Read requires the right to read a key.
 	Read
+	// Write requires the right to write a key.
 	Write
+	// ReadWrite requires both rights. It is for writes whose response reveals the key's current value.
 	ReadWrite
 	// List requires the right to read at least some keys with a prefix. The results must be filtered with
 	// Caller.Sees.
@@ -56,7 +57,8 @@ type Caller struct {
 	token tokenDigest
 	// subjects lists the names in the client's certificate, most specific first.
 	subjects []string
-	// fallback holds the rights that apply while the node has no grants. For a trusted caller they always apply.
+	// fallback holds the caller's rights while no grants are configured. If trusted is set, these rights always
+	// apply.
 	fallback *rights
 	trusted  bool
 }
@@ -109,8 +111,8 @@ func (c *Caller) HasAll() bool {
 // Sees reports whether a listing may show the caller a key.
 func (c *Caller) Sees(key string) bool { return c.May(Read, key) }
 
-// Narrow extends the prefix of a listing as far as possible without excluding a key that the caller may read, so
-// that the owners send fewer hidden keys. The results must still be filtered with Sees.
+// Narrow returns the longest extension of a scan's prefix that still matches every key that the caller may read.
+// The owners then send fewer keys that have to be discarded. The results must still be filtered with Sees.
 //
 // The empty prefix is never extended: keys in a group are authorized by the group's name, but do not start with it.
 func (c *Caller) Narrow(prefix string) string {
@@ -121,8 +123,8 @@ func (c *Caller) Narrow(prefix string) string {
 	return longer
 }
 
-// NarrowUngrouped is like Narrow, for a listing that skips keys in groups. ok is false if the caller may read no
-// key with the prefix.
+// NarrowUngrouped is like Narrow, but also extends the empty prefix, so it suits only scans that skip keys in
+// groups. ok is false if the caller may read no key with the prefix.
 func (c *Caller) NarrowUngrouped(prefix string) (longer string, ok bool) {
 	r := c.rights()
 	if r == nil {
@@ -273,9 +275,11 @@ type redactedError struct{ error }
 func (e redactedError) Error() string { return RedactKeys(e.error.Error()) }
 func (e redactedError) Unwrap() error { return e.error }
 
-// Blur returns the token at which to resume a scan that has read the tokens between from and to. The token to may
-// be the hash of a hidden key, and a short key can be recovered from its hash. Unless the caller may read all keys,
-// Blur therefore rounds it down by less than 1/16 of the scanned range. The scan reads that part again.
+// Blur returns the token (key hash) at which to resume a scan that has read from startToken to endToken.
+//
+// Returning endToken itself could leak a key that the caller may not read, because a short key can be recovered
+// from its hash. Unless the caller may read all keys, Blur therefore rounds endToken down by less than 1/16 of the
+// scanned range. The next page reads that part again.
 func (c *Caller) Blur(startToken, endToken uint64) uint64 {
 	if endToken <= startToken || c.SeesAll() {
 		return endToken

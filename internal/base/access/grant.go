@@ -33,7 +33,7 @@ type Grant struct {
 	Admin       bool
 }
 
-// A Fault is a validation error that locates the invalid part of a grant, so that the parser of a grants file can
+// A GrantError is a validation error that locates the invalid part of a grant, so that the parser of a grants file can
 // report the line. It never quotes a token.
 type Fault struct {
 	// Grant is the index of the invalid grant.
@@ -52,7 +52,7 @@ func (f *Fault) Error() string {
 // Unwrap returns errs.Invalid.
 func (f *Fault) Unwrap() error { return errs.Invalid }
 
-// Check returns a *Fault if the grants are invalid or use one of the reserved secrets as a token.
+// Check returns a *GrantError if the grants are invalid or use one of the reserved secrets as a token.
 func Check(grants []Grant, reserved ...string) error {
 	_, err := newGrantIndex(grants, reserved)
 	return err

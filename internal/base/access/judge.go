@@ -11,7 +11,8 @@ import (
 	"example.com/kvstore/internal/base/errs"
 )
 
-// A Judge holds one node's grants and creates the Callers that are checked against them.
+// A Judge is a node's authorizer. It holds the access grants, and creates the Callers that are checked against
+// them.
 //
 // A node has no grants until the first Set. After that it rejects anonymous callers even if the set of grants
 // becomes empty, because revoking the last grant must not open the node to everyone.
@@ -39,7 +40,7 @@ func New(log *slog.Logger, reserved ...string) *Judge {
 // NewWithoutGrants returns a Judge for a store without access control. It logs nothing.
 func NewWithoutGrants() *Judge { return New(slog.New(slog.DiscardHandler)) }
 
-// Set replaces the grants. If they are invalid, it returns a *Fault and keeps the previous grants.
+// Set replaces the grants. If they are invalid, it returns a *GrantError and keeps the previous grants.
 func (j *Judge) Set(grants []Grant) error {
 	p, err := newGrantIndex(grants, j.reserved)
 	if err != nil {

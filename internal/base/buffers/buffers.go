@@ -16,7 +16,7 @@ const (
 	maxShrinkFactor = 8
 )
 
-// Bound returns the size in bytes to use for a buffer. It scales full down if the process has less than 1 GiB of
+// Bound returns the size to use for a buffer: fullSizeBytes, scaled down if the process has less than 1 GiB of
 // memory.
 func Bound(fullSizeBytes int64) int64 { return scaleToMemory(fullSizeBytes, memoryLimit()) }
 
@@ -25,7 +25,7 @@ func scaleToMemory(full, memory int64) int64 {
 }
 
 // memoryLimit returns the minimum of the machine's memory, the container's limit and GOMEMLIMIT. It is computed
-// once, so that the lower limit that kvctl later derives from it does not shrink the buffers further.
+// only once, because kvctl later lowers Go's memory limit, which must not shrink the buffers further.
 var memoryLimit = sync.OnceValue(func() int64 {
 	limit := debug.SetMemoryLimit(-1)
 	if all := vfs.OS.Memory(); all > 0 {

@@ -2,7 +2,7 @@
 //
 //	"kvcur1-" | base64url(key | CRC-32 of the key, big-endian), without padding
 //
-// Users store both forms, so they are final.
+// Users store cursors, so neither format may change.
 package cursor
 
 import (
@@ -18,12 +18,13 @@ import (
 
 const marker = "kvcur1-"
 
-// Corrupted is a text form that Key refuses.
+// Corrupted is a deliberately invalid text cursor, for which Key returns an error.
 const Corrupted = marker + "corrupted"
 
 var encoding = base64.RawURLEncoding.Strict()
 
-// Of returns the cursor of a key. That is the key itself, unless Key would take it for something else.
+// FromKey returns the cursor for a key. The cursor is normally the key itself. A key that looks like a text cursor
+// or a corrupted cursor is encoded instead.
 func Of(key string) string {
 	if IsText(key) || isMangled(key) {
 		return Encode(key)
@@ -43,7 +44,7 @@ func Encode(key string) string {
 // IsText reports whether a cursor is in the text form, which may be corrupted.
 func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
-// Key returns the key that a cursor of either form stands for.
+// Key decodes a raw or text cursor and returns its key.
 func Key(cursor string) (string, error) {
 	if isMangled(cursor) {
 		return "", errs.Invalidf("the cursor is corrupted: JSON or a similar format has replaced its binary bytes; " +
@@ -60,15 +61,15 @@ func Key(cursor string) (string, error) {
 	return string(b[:end]), nil
 }
 
-// isMangled reports whether s looks like a group's key in which all that is not UTF-8 has been replaced. The first byte
-// of such a key is always replaced, and its padding of bytes from 1 to 16 never is.
+// isMangled reports whether s looks like a group key whose invalid UTF-8 was replaced with U+FFFD, as JSON encoders
+// do. Such a key starts with U+FFFD and still contains its padding bytes, whose values are 1 to 16.
 func isMangled(s string) bool {
 	isPadding := func(r rune) bool { return r >= 1 && r <= 16 }
 	return strings.HasPrefix(s, "\ufffd") && utf8.ValidString(s) && strings.ContainsFunc(s, isPadding)
 }
 
-// CheckGroup returns an error if the prefix selects a group and a cursor's key is not in it. Such a scan would
-// return either nothing or the whole group again.
+// CheckGroup returns an error if prefix selects a group and the cursor's key is outside that group. Resuming the
+// scan from such a key would return either nothing or the whole group again.
 func CheckGroup(key, prefix string) error {
 	if key == "" {
 		return nil

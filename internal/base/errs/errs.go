@@ -59,7 +59,7 @@ var (
 	Older        = newReasonError("an older version, which does not know the question")
 )
 
-// Replaced means that a client has found only a different cluster at its nodes' addresses, so retrying does not
+// Replaced means that the addresses that a client knows now belong to a different cluster, so retrying does not
 // help. The client's error matches both Replaced and Unavailable.
 var Replaced = newReasonError("the cluster was replaced")
 

@@ -110,8 +110,8 @@ func FromEngine(err error) error {
 	return err
 }
 
-// An engineError wraps a storage engine error whose text is printed after a sentinel's text and should not repeat
-// it.
+// An engineError wraps a storage engine error and shortens its text, so that the full message does not say
+// "invalid" twice.
 type engineError struct{ error }
 
 // Error returns the engine's message without the text of lsm.ErrInvalid.
@@ -188,8 +188,8 @@ func FromCall(err error) error {
 	return err
 }
 
-// MayHaveActed reports whether the other node may have carried out a call that
-// completed with err. Only a refusal, or a connection that never opened, rules that out.
+// MayHaveActed reports whether the other node may have executed a call that completed with err. It returns false
+// only if that node refused the call or the connection never opened.
 func MayHaveActed(err error) bool {
 	if neverSent(err) {
 		return false

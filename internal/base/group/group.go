@@ -179,9 +179,11 @@ const (
 	inverse3 = 0xe9e9f4c41d6df849
 )
 
-// steeringWord returns the last 8 bytes that make a key hash to the value to, given that it hashes to from when
-// those bytes are zero. xxHash64 scrambles the last word, which maps zero to zero, and XORs the result into its
-// state.
+// steeringWord returns the last 8 bytes that make a key hash to wantedHash. unsteeredHash is the key's hash when
+// those bytes are zero.
+//
+// xxHash64 scrambles the last 8 bytes and XORs them into its state, and zero scrambles to zero. The result is
+// therefore the XOR of the two states, unscrambled.
 func steeringWord(unsteeredHash, wantedHash uint64) uint64 {
 	scrambled := unfinalizeHash(unsteeredHash) ^ unfinalizeHash(wantedHash)
 	return bits.RotateLeft64(scrambled*inverse1, -31) * inverse2

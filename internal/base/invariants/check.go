@@ -18,8 +18,8 @@ var (
 	tolerated          atomic.Int32
 )
 
-// Check panics with a Violation if holds is false. Tests can replace the panic with Tolerate, ReportInsteadOfPanic
-// or Observe.
+// Check panics with a Violation if holds is false. Tests can replace the panic with IgnoreViolations,
+// ReportInsteadOfPanic or ObserveViolations.
 func Check(holds bool, rule, format string, args ...any) {
 	if holds {
 		return
@@ -36,8 +36,8 @@ func Check(holds bool, rule, format string, args ...any) {
 	}
 }
 
-// Tolerate makes Check ignore violations until resume is called. A function registered with Observe still receives
-// them. It is for tests that break a rule on purpose.
+// IgnoreViolations makes Check ignore violations until resume is called. A function registered with
+// ObserveViolations still receives them. It is for tests that break a rule on purpose.
 func Tolerate() (resume func()) {
 	tolerated.Add(1)
 	return func() { tolerated.Add(-1) }
@@ -50,9 +50,9 @@ func ReportInsteadOfPanic(report func(Violation)) (restore func()) {
 	return func() { fallback.CompareAndSwap(&report, nil) }
 }
 
-// Observe passes all violations in the process to report until restore is called, and lets execution continue. A
-// test can use it to verify that a check fails when a safety rule is disabled. report may be called from any
-// goroutine, with any lock held.
+// ObserveViolations passes all violations in the process to report until restore is called, and lets execution
+// continue. A test can use it to verify that a check fails when a safety rule is disabled. report may be called
+// from any goroutine, with any lock held.
 func Observe(report func(Violation)) (restore func()) {
 	before := observer.Swap(&report)
 	return func() { observer.Store(before) }

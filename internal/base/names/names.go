@@ -52,7 +52,7 @@ func newResolver() *net.Resolver {
 	return &net.Resolver{PreferGo: d.PreferGo, StrictErrors: d.StrictErrors, Dial: dialUntilDone}
 }
 
-// queryUntilAnswered starts ask every resendInterval and returns the first answer, including "no such host". It
+// queryUntilAnswered calls query every resendInterval and returns the first answer, including "no such host". It
 // ignores a timeout while another query is in flight. The remaining queries are canceled when it returns.
 func queryUntilAnswered[T any](ctx context.Context, query func(context.Context) (T, error)) (T, error) {
 	type answer struct {

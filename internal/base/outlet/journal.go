@@ -18,7 +18,7 @@ type Journal struct {
 	lines []slog.Record // the oldest first
 }
 
-// Tap returns a logger that writes to both l and the journal.
+// WrapLogger returns a logger that writes to both l and the journal.
 func (j *Journal) Tap(l *slog.Logger) *slog.Logger {
 	return slog.New(journalHandler{next: l.Handler(), journal: j})
 }

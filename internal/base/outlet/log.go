@@ -102,7 +102,7 @@ func (g recoveringHandler) WithGroup(name string) slog.Handler {
 	return g.derive(func() slog.Handler { return g.next.WithGroup(name) })
 }
 
-// derive calls with and wraps the resulting handler. If with panics, derive returns g.
+// derive calls newHandler and wraps the result. If newHandler panics, derive returns g.
 func (g recoveringHandler) derive(newHandler func() slog.Handler) (h slog.Handler) {
 	defer func() {
 		if recover() != nil {

@@ -36,8 +36,9 @@ var jobPolicies = [numJobs]struct {
 	Verify:  {5 * time.Second, 0.5},
 	Heal:    {0, 0.5}, // Recovery is overdue at once, because a replica is missing.
 	CatchUp: {30 * time.Second, 1},
-	Round:   {40 * time.Second, 1}, // The deadline is ten seconds after the round was due.
-	Archive: {0, 0.5},              // Writes that are not archived yet would not survive the loss of all disks.
+	// A tombstone GC round counts as overdue ten seconds after it should have run.
+	Round:   {40 * time.Second, 1},
+	Archive: {0, 0.5}, // Writes that are not archived yet would not survive the loss of all disks.
 }
 
 const (
@@ -45,9 +46,9 @@ const (
 	minShare = 1.0 / 16
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
-	// idleFactor converts the number of idle cores into a job's share of time. A job's own work reduces the idle
-	// cores, so it converges on two thirds of the CPU that the application leaves unused. Concurrent jobs share
-	// that capacity.
+	// idleFactor converts idle CPU cores into the fraction of time for which a job may run. The job's own work
+	// reduces the idle cores, so a factor of 2 settles at two thirds of the CPU that the application leaves unused.
+	// Concurrent jobs share that capacity.
 	idleFactor = 2
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated, and overdue jobs get no extra write
 	// rate. Slowing application writes further would make them time out and create more repair work.

@@ -53,8 +53,8 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 	limit := d.Limit(now)
 	queued := IsSlow(took) && took > 2*d.baseline
-	// If this read started during a check that has seen no queueing, it is unrelated to the outlier that opened
-	// that check, and gets a check of its own.
+	// A slow read normally joins the running queueCheck. If the read started during a check that has seen no
+	// queueing, that check was triggered by an unrelated outlier, so start a new check.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsChecking() || unrelated) {
 		d.check = queueCheck{from: now, minConcurrent: concurrent}
@@ -89,21 +89,24 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 // queueing.
 func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
 
-// IsSlow reports whether a read with the given latency may have queued at the disk. Faster reads need to be
+// IsSlowRead reports whether a read with the given latency may have queued at the disk. Faster reads need to be
 // reported to a ReadLimiter only while it has a limit or IsChecking is true.
 func IsSlow(took time.Duration) bool { return took > slowRead }
 
 const (
 	// minQueuedReads is the number of queued reads that a queueCheck must see before it is complete.
 	minQueuedReads = 4
-	// checkTimeout is the time after which a quick read ends a queueCheck that is still incomplete.
+	// checkTimeout is how long a queueCheck may remain inconclusive. After that, the next read that did not queue
+	// cancels the check.
 	checkTimeout = time.Second
-	// queuedShare is the share of all read time that queued reads must take for a limit to be lowered.
+	// queuedShare is the fraction of total read time that must be spent in queued reads before the concurrency
+	// limit is lowered.
 	queuedShare = 0.9
 )
 
-// A queueCheck observes the reads that follow a slow one, to tell a queue from an outlier. It compares their
-// time rather than their number, because hits in the page cache stay quick even on a throttled volume.
+// A queueCheck observes the disk reads that follow a slow read, to distinguish sustained queueing from an outlier.
+// It weighs reads by duration instead of counting them, because page cache hits stay fast even on a throttled
+// volume.
 type queueCheck struct {
 	// from is the start of the check. Reads that finish earlier are ignored.
 	from        time.Time

@@ -6,8 +6,11 @@ import (
 )
 
 // A Barrier lets a state change wait for all operations that may have seen the old state, like an RCU grace period.
-// For example, a writer calls Enter before it checks a promise, and Leave once the write-ahead log has its record.
-// Code that makes a new promise then calls Drain. A goroutine must not block between Enter and Leave.
+// A goroutine must not block between Enter and Leave.
+//
+// For example, a writer calls Enter before it checks that its write is allowed, and Leave once the write-ahead log
+// has the record. Code that forbids such writes then calls Drain to wait for writers that have already passed the
+// check.
 type Barrier struct {
 	generation atomic.Uint64
 	// inside counts the active operations that entered in even and in odd generations.

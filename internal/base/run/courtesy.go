@@ -9,8 +9,8 @@ import (
 const (
 	// maxMeanYieldTime is the highest average duration of a yield at which yielding continues.
 	maxMeanYieldTime = 1200 * time.Microsecond
-	// maxCredit limits the time that fast yields can save up to pay for a slow one. It is enough to cover a garbage
-	// collection or a brief preemption by the operating system.
+	// maxCredit caps Courtesy.credit, the time that fast yields save up to offset a slow yield. The cap is high
+	// enough to cover a garbage collection or a brief preemption by the operating system.
 	maxCredit = 100 * time.Millisecond
 	// When a slow yield exhausts the credit, yielding stops for backoffFactor times that yield's duration, up to
 	// maxBackoff.

@@ -64,7 +64,7 @@ func (m *IdleMeter) Read() (cores, idle float64) {
 	return last.cores, last.idleCores
 }
 
-// estimateIdleCores returns the sample next with idleCores computed from the change since c. A core counts as idle
+// estimateIdleCores fills in next.idleCores from the counters' change between c and next. A core counts as idle
 // only if it is within the process's unused quota and other processes are not using it.
 func (c *cpuSample) estimateIdleCores(next cpuSample) *cpuSample {
 	passed := float64(next.at.Sub(c.at))

@@ -12,7 +12,7 @@ import (
 // MaxWorkers limits the goroutines that do blocking work or disk I/O for requests from other nodes.
 const MaxWorkers = 256
 
-// Settings are the options of a node that all its parts read.
+// Settings holds the options that all components of a node share.
 type Settings struct {
 	Clock func() time.Time
 	// SystemClock is true if Clock is the system clock, so that a result of Now can be used in its place.
@@ -21,7 +21,7 @@ type Settings struct {
 	MaxRequest, MaxClockOffset time.Duration
 }
 
-// WallAt returns the current time of Clock. now must be a recent result of Now, and saves reading the system clock
+// WallTimeAt returns the current time of Clock. now must be a recent result of Now, and saves reading the system clock
 // again.
 func (s *Settings) WallAt(now time.Time) time.Time {
 	if s.SystemClock {
@@ -69,7 +69,7 @@ func (l *Lifecycle) Pause(d time.Duration) bool { return Pause(l.ctx, d) == nil 
 // Go runs loop in a goroutine that Stop waits for. loop must return when Context is canceled.
 func (l *Lifecycle) Go(loop func()) { l.loops.Go(loop) }
 
-// Background runs long work on the calling goroutine. Unlike an ordinary call, the work is not allowed to finish at
+// RunUntilStop runs long work on the calling goroutine. Unlike an ordinary call, the work is not allowed to finish at
 // shutdown: Stop cancels its context and waits for it to return.
 func (l *Lifecycle) Background(ctx context.Context, work func(context.Context) error) error {
 	if !l.Calls.Enter() {
@@ -97,7 +97,7 @@ func (l *Lifecycle) DeadlineAt(ctx context.Context, now time.Time) (time.Time, e
 	return d, ContextErr(ctx)
 }
 
-// Stop cancels Context and waits for the work started with Go and Background.
+// Stop cancels Context and waits for the work started with Go and RunUntilStop.
 func (l *Lifecycle) Stop() {
 	l.Closing.Store(true)
 	l.cancel(errStopped)

@@ -26,7 +26,8 @@ func (p *Pacer) MaybePause() {
 		return
 	}
 	if pause := p.pauseFor(min(worked, 2*maxWorkBetweenPauses)); pause > 0 {
-		// The work time is capped above, because a much longer burst was blocked rather than using the CPU.
+		// The time passed to pauseFor is capped, because work that took much longer was probably blocked and not
+		// using the CPU.
 		<-time.After(pause)
 		p.Paused += Since(p.workingSince) - worked
 	}

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Poll calls check twice a second until it returns a failure or no reason to keep waiting. If ctx ends first, the
-// error includes the last reason for waiting.
+// Poll calls check twice a second until check returns a non-nil failed error or a nil waiting error. If ctx ends
+// first, Poll's error includes the last waiting error.
 func Poll(ctx context.Context, check func() (waiting, failed error)) error {
 	var last error
 	for {

@@ -16,8 +16,8 @@ type Workers struct {
 }
 
 const (
-	// maxWaiting is how many requests may wait for a new epoch, in addition to the normal worker limit. During a
-	// membership change, all requests in flight may have to wait at once.
+	// maxWaiting is the number of extra goroutines for requests that mostly wait. During a membership change, all
+	// requests in flight may have to wait for the new epoch at once.
 	maxWaiting = 4096
 	// maxWaitingRequestBytes is the size of the largest request that may use one of the maxWaiting extra slots.
 	maxWaitingRequestBytes = 4 << 10
@@ -32,8 +32,8 @@ func NewWorkers(limit int) *Workers {
 // blocks.
 func (w *Workers) Run(fn func()) bool { return w.tryStart(w.slots, fn) }
 
-// RunWaiting is like Run, for a request of the given size that must wait for a new epoch. Small requests use
-// additional slots first.
+// RunWaiting is like Run, for a request of the given size that will mostly wait, for example for a new epoch. Small
+// requests use the maxWaiting extra slots first.
 func (w *Workers) RunWaiting(bytes int, fn func()) bool {
 	return (bytes <= maxWaitingRequestBytes && w.tryStart(w.waiting, fn)) || w.Run(fn)
 }

@@ -22,7 +22,7 @@ func environment() []string { return os.Environ() }
 
 func readFile(name string) ([]byte, error) { return os.ReadFile(name) }
 
-// Fill parses the environment variable KVSTORE_<name> into *field, if the variable is set and the field is still
+// FillFromEnv parses the environment variable KVSTORE_<name> into *field, if the variable is set and the field is still
 // zero.
 func Fill[T any](field *T, name string, parse func(string) (T, error)) error {
 	if Variable(name) == "" || !reflect.ValueOf(field).Elem().IsZero() {
@@ -36,7 +36,7 @@ func Fill[T any](field *T, name string, parse func(string) (T, error)) error {
 	return nil
 }
 
-// Overrides reports whether field and the variable KVSTORE_<name> are both set and disagree, in which case Fill
+// Overrides reports whether field and the variable KVSTORE_<name> are both set and disagree, in which case FillFromEnv
 // ignores the variable.
 func Overrides[T any](field T, name string, parse func(string) (T, error)) bool {
 	if Variable(name) == "" || reflect.ValueOf(&field).Elem().IsZero() {
@@ -108,7 +108,7 @@ var Names = strings.Fields(`
 // log-level, because an embedding service may well read those two variables for its own port and log.
 var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
 
-// ServeOnly returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
+// ServeOnlyWarnings returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
 func ServeOnly() (warnings []string) {
 	for _, name := range serveOnly {
 		variable := VariableOf(name)
@@ -121,7 +121,8 @@ func ServeOnly() (warnings []string) {
 	return warnings
 }
 
-// flagByOptionName maps a library option to its flag where their names differ. Both names are normalized with Fold.
+// flagByOptionName maps a library option to its flag where their names differ. Both names are normalized with
+// NormalizeName.
 var flagByOptionName = map[string]string{
 	"n":                 "replicas",
 	"clienttoken":       "token",
@@ -140,15 +141,16 @@ func VariableOf(name string) string {
 	return VariablePrefix + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
 }
 
-// Spells reports whether spelling matches the flag name or the flag's library option, ignoring case and separators.
+// MatchesFlagName reports whether spelling matches the flag name or the flag's library option, ignoring case and
+// separators.
 func Spells(spelling, name string) bool {
 	spelling = Fold(spelling)
 	name = Fold(name)
 	return spelling == name || flagByOptionName[spelling] == name
 }
 
-// Unknown returns a warning for each KVSTORE_ variable that is not a known setting. The warnings omit the values,
-// which may be secrets.
+// UnknownVariableWarnings returns a warning for each KVSTORE_ variable that is not a known setting. The warnings
+// omit the values, which may be secrets.
 func Unknown() (warnings []string) {
 	all := environment()
 	for _, pair := range slices.Sorted(slices.Values(all)) {

@@ -86,12 +86,12 @@ func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
 	}
 }
 
-// Fold normalizes a setting's name so that node-id, NODE_ID and NodeID compare equal.
+// NormalizeName normalizes a setting's name so that node-id, NODE_ID and NodeID compare equal.
 func Fold(name string) string {
 	return strings.ToLower(strings.NewReplacer("-", "", "_", "", " ", "").Replace(name))
 }
 
-// Expect returns the default for Options.Expect. That is the number of distinct seeds if all are fixed addresses
+// DefaultExpect returns the default for Options.Expect. That is the number of distinct seeds if all are fixed addresses
 // and this node is among them, and 0 otherwise.
 func Expect(seeds []string, listen, advertise string) int {
 	seeds = slices.Compact(slices.Sorted(slices.Values(seeds)))

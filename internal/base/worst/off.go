@@ -3,7 +3,7 @@
 package worst
 
 const (
-	// Bounds makes the tables appear to hold a newer version for half of all writes.
+	// Bounds makes the LSM tables appear to hold a newer version of the key for half of all writes.
 	Bounds = false
 	// Filters makes every table filter report a possible match for every key.
 	Filters = false

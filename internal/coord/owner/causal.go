@@ -8,9 +8,10 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A causal record does not supersede a Paxos ballot with a lower dot, and that ballot's no-op proposal may restore
-// a value that the record replaced. Comparing dots therefore cannot show that a causal write is safe. Instead, the
-// owner inspects its local record after storing the write (rule: missed-ballot).
+// This file handles causal writes that race with a Paxos ballot. Even a ballot with a lower timestamp can
+// re-propose, and thus restore, a value that the causal write replaced. Comparing timestamps therefore cannot show
+// that the write is safe. Instead, the owner inspects its local record after storing the write (rule:
+// missed-ballot).
 
 // replyToCausalWrite replies to a stored causal write with the key's resulting local record. The record is omitted if it
 // equals the record that was sent. If the key cannot be read, the status is Uncertain, because the write is already
@@ -33,9 +34,9 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	}
 }
 
-// isCausalReadRepair reports whether w is a read repair of a causal record, on which the result of a read may
-// depend. Records with a value proposed by Paxos do not count, because a read that finds such a value relies on
-// uncontested answers instead.
+// isCausalReadRepair reports whether w is a read repair of a causal record that must be checked against concurrent
+// Paxos ballots. Records with a value proposed by Paxos need no such check, because the reader separately verifies
+// that no ballot in progress can undo that value.
 func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 	if w.Source != replica.WrittenBack || len(w.Records) != 1 || !o.store.Place().Strong() {
 		return false

@@ -13,12 +13,16 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). It is encoded
-// like replica.OpWriteMany. Each record has only a paxos.Fingerprint as its dot, and the deadline of its last value.
+// OpConfirmExpiry asks an owner to confirm that some records have expired permanently (rule: read-expiry). The
+// request is encoded like replica.OpWriteMany, but each record carries only a paxos.Fingerprint in place of its
+// dot, and its latest expiry time. Versions up to 0.6.0 have no handler for this operation.
 //
-// The answer for a key is OK, Behind if the owner holds a different record, or Superseded if a Paxos ballot may
-// still renew the value. In all three cases the owner has raised its expiry watermark to at least the deadline.
-// Versions up to 0.6.0 have no handler for this operation.
+// The answer for a key is:
+//   - OK if the owner confirms the expiry.
+//   - Behind if the owner holds a different record.
+//   - Superseded if a Paxos ballot may still renew the value.
+//
+// In all three cases the owner has raised its expiry watermark to at least the record's expiry time.
 const OpConfirmExpiry replica.Op = 29
 
 func (o *Owner) serveConfirmExpiry(r cluster.Request) {
@@ -40,8 +44,8 @@ func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replic
 }
 
 func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
-	// Raise the expiry watermark first. Any ballot or new owner that arrives too late for the checks below then
-	// sees the watermark, and also treats the value as expired.
+	// First raise the expiry watermark, the time up to which values count as expired whatever the local clock says.
+	// A Paxos ballot or new owner that arrives after the checks below then also treats the value as expired.
 	raised := o.cluster.RaiseWatermark(expired.Deadline)
 	if !raised {
 		return replica.ClockSkew

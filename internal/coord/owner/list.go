@@ -25,7 +25,8 @@ type Listed struct {
 	Firm bool
 }
 
-// List is like ScanPage, but also checks whether a Paxos ballot contests any of the records, as a read would.
+// ScanPageForWatch is like ScanPage, but also reports whether a Paxos ballot in progress could undo any of the
+// records.
 func (o *Owner) List(q *replica.ScanRequest, deadline time.Time) (Listed, error) {
 	return o.scanPageForWatchInto(new(Memory), q, deadline)
 }
@@ -38,15 +39,15 @@ func (o *Owner) scanPageForWatchInto(m *Memory, q *replica.ScanRequest, deadline
 		c.Record = r.Record
 		c.Doubts = o.store.Ballots.Doubts(forgetCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgotten(&c.Record)
-		// Check Swept too: reading a page takes long enough for a ballot to finish and for its promise to be
-		// dropped.
+		// Check PromiseDropped too. Reading a page takes long enough for a Paxos ballot to finish and for its
+		// promise to be dropped, which would hide that ballot.
 		return c.MayBeContested() || c.Swept
 	}
 	return Listed{p, err == nil && !slices.ContainsFunc(p.Records, mayBeContested)}, err
 }
 
-// encodeScanReply reads a page and appends the encoded reply to m.Message. Only OpList pays for checking whether
-// the records are contested.
+// encodeScanReply reads a page and appends the encoded reply to m.Message. It checks the records against Paxos
+// ballots in progress only for OpList.
 func (o *Owner) encodeScanReply(m *Memory, op replica.Op, q *replica.ScanRequest, opts Form, deadline time.Time) error {
 	if op == OpList {
 		p, err := o.scanPageForWatchInto(m, q, deadline)

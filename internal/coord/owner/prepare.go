@@ -43,8 +43,8 @@ func (o *Owner) Start() {
 	})
 }
 
-// repeatWhileNeeded waits for signal, and then calls work once per interval until needed returns false. It repeats
-// this until the node stops.
+// repeatWhileNeeded waits for signal, and then calls work once per interval until isNeeded returns false. It
+// repeats this until the node stops.
 func (o *Owner) repeatWhileNeeded(signal run.Signal, interval time.Duration, isNeeded func() bool, work func()) {
 	for !o.life.Stopped() {
 		_, _ = run.Wait(o.life.Context(), run.Forever, signal)
@@ -120,8 +120,8 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 	pendingPreparePool.Put(p)
 }
 
-// Prepare handles a Paxos prepare from the local coordinator. When the ballot's turn comes, it promises the ballot,
-// reads the key and calls answer. Prepare never blocks.
+// Prepare handles a Paxos prepare from the local coordinator, without blocking. The ballot may have to wait for
+// another ballot's lease on the key. The node then promises the ballot, reads the key and calls answer.
 func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
@@ -247,8 +247,8 @@ func (o *Owner) awaitLeaseEnd(ctx context.Context, leaseEnded <-chan struct{}, m
 	_, _ = run.Wait(ctx, run.Earlier(deadline, run.Now().Add(maxWait)), leaseEnded)
 }
 
-// voteOnLateProposal decides this node's Paxos vote for a proposed record that reread has handled. It returns
-// errs.Superseded unless that record is now the local record and is uncontested.
+// voteOnLateProposal decides this node's Paxos vote on a proposal that has passed verifyLateWrite. It returns
+// errs.Superseded unless the proposed record is now stored locally and no other ballot may undo it.
 func (o *Owner) voteOnLateProposal(sent replica.KeyRecord) error {
 	c, err := o.store.Read(sent.Key)
 	if err == nil && (c.Any() || c.Dot != sent.Dot) {

@@ -19,7 +19,8 @@ const digestThresholdBytes = 512
 // replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 const replyRetryInterval = time.Millisecond
 
-// admitRead reports whether the read request r may be served now. If not, it has refused r or scheduled a retry.
+// admitRead reports whether the read request r may be served now. If it returns false, it has already refused r or
+// scheduled a retry.
 func (o *Owner) admitRead(r cluster.Request) bool {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {

@@ -50,7 +50,7 @@ func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) 
 }
 
 // readMany calls answer for each key of q, in order. The callback must not block or retain the value. See
-// store.Peek.
+// store.Store.VisitInMemory.
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
 	place := o.store.Place()
 	limits := batchReplyLimits{claim: claim}
@@ -103,8 +103,8 @@ func (l *batchReplyLimits) admitRecord(c *store.LocalRecord) replica.ManyAnswer 
 		return replica.ManyAnswer{Status: replica.Overloaded}
 	}
 	if c.MayBeContested() {
-		// A multi-key reply cannot mark a record as contested. This status makes the coordinator read the key
-		// separately.
+		// A Paxos ballot in progress may undo this record, and a multi-key reply has no flag for that. Superseded
+		// makes the coordinator read the key separately.
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
 	l.totalBytes += len(c.Value)

@@ -15,8 +15,8 @@ import (
 //  2. Another owner refuses the prepare, and A releases it. B finds nothing to release.
 //  3. B promises the ballot. The ballot holds the key's lease although no proposal will follow, and delays later ballots.
 //
-// TestSimReleaseBeforePrepare reproduces this. The slots matter only for progress, not for safety, so a later
-// release may overwrite a slot.
+// TestSimReleaseBeforePrepare reproduces this. Forgetting a release only delays later ballots, so a newer release
+// may safely overwrite a slot.
 type recentReleases [256]atomic.Uint64
 
 func (r *recentReleases) slot(p *paxos.Prepare) *atomic.Uint64 { return &r[p.ID%uint64(len(r))] }

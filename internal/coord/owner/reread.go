@@ -12,9 +12,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// verifyLateWrite handles a record that contains a write at or below this node's closed timestamp. That write may since have
-// been deleted and its tombstone purged, so storing it unchecked could resurrect it. Instead, reread consults the
-// other owners' current records. It succeeds if the local record then reflects every write in the incoming record.
+// verifyLateWrite handles a write that arrives too late for tombstone GC: at or below this node's closed timestamp.
+// The value may since have been deleted and its tombstone purged, so storing it unchecked could resurrect it.
+//
+// verifyLateWrite therefore consults the other owners' current records. It succeeds if the local record then
+// reflects every write in the incoming record.
 func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
@@ -55,7 +57,7 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	})
 }
 
-// readFromOtherOwners reads key from its other live owners, and merges their records until suffices returns true or
+// readFromOtherOwners reads key from its other live owners, and merges their records until isEnough returns true or
 // no owner is left. It asks the next owner after each answer, or after cluster.HedgeAfter without an answer. ok is
 // true if an owner returned a valid answer, or if there was no owner to ask.
 func (o *Owner) readFromOtherOwners(
@@ -108,8 +110,8 @@ func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Recor
 	return replica.Join(rec, p.Record)
 }
 
-// confirmsClosedWrites reports whether the record known contains or supersedes every sibling of rec that is at or
-// below the closed timestamp.
+// confirmsClosedWrites reports whether ownersRecord contains or supersedes every sibling of rec that was written at
+// or before closedTimestamp.
 func confirmsClosedWrites(ownersRecord, rec replica.Record, closedTimestamp uint64) bool {
 	have, err1 := ownersRecord.Set()
 	set, err2 := rec.Set()

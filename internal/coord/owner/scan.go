@@ -24,7 +24,7 @@ const (
 	// shortPageValues is the number of live values in a short page: 100 items, plus one that shows whether more
 	// follow.
 	shortPageValues = 101
-	// maxUntruncatedBytes limits the total size of a page's values before Abridge truncates them, because read
+	// maxUntruncatedBytes limits the total size of a page's values before TruncateValues truncates them, because read
 	// repair may have to read and write the full values.
 	maxUntruncatedBytes = 16 * PageBytes
 	// clockCheckBytes is how many bytes of records a scan reads between deadline checks. It is less than one disk
@@ -67,9 +67,9 @@ func (o *Owner) serveScan(r cluster.Request) {
 // fails if the corruption is at the very start.
 //
 // The page omits records that the engine may purge at any time: tombstones and expired values older than the
-// tombstone GC horizon. The reply carries the lowest horizon in the range. The coordinator uses it to tell that
-// another owner that still has such a record agrees with this node, while an owner that has a live value does not
-// (rule: covered).
+// tombstone GC horizon. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
+// missing key. Another owner's tombstone below that horizon agrees with this page, but a live value does not (rule:
+// covered).
 func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.BeginScan(q.Lo, q.Hi)
 	place := o.store.Place()
@@ -136,8 +136,7 @@ func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time
 	return p, end()
 }
 
-// isPurgeable reports whether rec was deleted or expired before both the tombstone GC horizon and the timestamp
-// now.
+// isPurgeable reports whether rec was deleted or expired before both the tombstone GC horizon and the current time.
 func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) bool {
 	if rec.Kind == lsm.Value && rec.Deadline == 0 {
 		return false

@@ -17,7 +17,7 @@ const OpScanKeys replica.Op = 37
 // PageOptions control the size and contents of a scan page. The zero value requests a full page of complete values.
 type Form struct {
 	Detail Detail
-	// Step reduces the page size after larger pages have timed out.
+	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
 	Step pace.Step
 	// Short ends the page after shortPageValues live values. Versions up to 0.6.0 refuse it.
 	Short bool
@@ -56,11 +56,11 @@ const (
 	Keys
 )
 
-// Abridge returns a record with the same version, expiry and number of siblings as r, in which each value that d
-// does not need is truncated to one byte. That byte distinguishes the value from an empty value, which would merge
-// with a counter, set or map.
+// TruncateValues returns r with each value that the scan does not need cut to one byte. The version, expiry and
+// number of siblings do not change. One byte is kept because an empty value is special: it merges with a counter,
+// set or map instead of conflicting with it.
 //
-// Abridge is deterministic and idempotent, so owners with the same record return the same result. The result must
+// TruncateValues is deterministic and idempotent, so owners with the same record return the same result. The result must
 // never be stored, because it has the same dot as the complete record. It may share memory with r.
 func (d Detail) Abridge(r replica.Record) replica.Record {
 	if d == Values {
@@ -74,8 +74,8 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 	if err != nil {
 		return r // The code that later decodes r reports the corruption.
 	}
-	// If there are several siblings, keep counters, sets and maps complete. They are needed to tell which siblings
-	// they already include, and whether the siblings can be merged.
+	// If there are several siblings, do not truncate counters, sets and maps. The coordinator must decode them to
+	// find out which siblings they already include, and whether the rest can be merged.
 	keepStates := d == States || len(set.Siblings) > 1
 	for i, s := range set.Siblings {
 		set.Siblings[i].Value = truncatedValue(s, keepStates)

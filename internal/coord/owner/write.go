@@ -26,9 +26,9 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 	o.write(w, deadline)
 }
 
-// confirmOrWrite handles a read repair while the engine refuses new values. The reader has not asked every owner,
-// so this node may already have the record. In that case it acknowledges without writing, which may complete the
-// majority.
+// confirmOrWrite handles a read repair while the engine refuses new values, for example because the disk is full.
+// The reader has not asked every owner, so this node may already have the record. If so, the node acknowledges
+// without writing, which may complete the reader's quorum.
 func (o *Owner) confirmOrWrite(w *store.Write, deadline time.Time) {
 	w.Detach()
 	w.Began = time.Time{} // Do not count the wait as WAL latency.

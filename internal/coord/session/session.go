@@ -28,8 +28,8 @@ type Session struct {
 // A seenKey holds the writes of one key that a session has seen.
 type seenKey struct {
 	past vclock.History
-	// own holds the dots of individual writes that cannot be added to past, because the writer had not seen all
-	// earlier writes by the same actor.
+	// own holds individual writes that cannot be added to past. A version vector entry would imply that the session
+	// has also seen all earlier writes by the same actor.
 	own []vclock.Dot
 }
 

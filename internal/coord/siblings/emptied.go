@@ -18,10 +18,10 @@ func IsEmptyCollection(s crdt.State) bool {
 	return s.Kind() != crdt.CounterKind && len(s.Elements()) == 0 && len(s.Fields()) == 0
 }
 
-// IsEmptied reports whether a sibling is the delete of an emptied set or map.
+// IsEmptyCollectionDelete reports whether s is a tombstone that was written because a set or map became empty.
 func IsEmptied(s vclock.Sibling) bool { return emptiedKind(s) != 0 }
 
-// emptiedKind returns the kind of the empty state that a delete keeps, or 0 if the sibling is anything else.
+// emptiedKind returns the CRDT kind if s is the tombstone of a set or map that became empty, and 0 otherwise.
 func emptiedKind(s vclock.Sibling) crdt.Kind {
 	shown := paxos.Shown(s)
 	if !shown.Tombstone || len(shown.Value) == 0 {
@@ -34,8 +34,9 @@ func emptiedKind(s vclock.Sibling) crdt.Kind {
 	return state.Kind()
 }
 
-// appendEmptiedStates appends to alive the empty CRDT states that tombstones in set have kept, if they are of the
-// same kind as the live values. The appended states expire together with the last live value.
+// appendEmptiedStates appends to alive the empty sets or maps that are stored in tombstones, so that merging
+// removes the deleted elements. It appends only states of the same kind as the live values, and makes them expire
+// with the last live value.
 func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedState) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsEmptied) {
 		return alive

@@ -20,7 +20,7 @@ const (
 	MaxSiblingBytes = 1 << 20
 )
 
-// Replace adds value to set and removes the siblings that the version seen covers.
+// Replace adds value to set and removes the siblings that the writer has seen.
 //
 // It also drops siblings that have expired even by the slowest clock. They remain in the set's history, so merging
 // drops them on the other owners too, and the values that they replaced never come back. If the result would exceed
@@ -40,9 +40,10 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 	return next, version, checkSiblingLimits(next)
 }
 
-// withoutExpired returns a copy of set without its expired siblings. An expired mergedState stays while the set has
-// unexpired siblings that were merged into it. Dropping it would make those siblings visible again, and they cannot
-// be dropped until Paxos has chosen the merged value.
+// withoutExpired returns a copy of set without its expired siblings.
+//
+// An expired counter, set or map stays if it hides unexpired siblings that were merged into it (see mergedState).
+// Those siblings must be stored until Paxos has chosen the merged value, and would otherwise become visible again.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := mergedStateOf(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
@@ -134,8 +135,8 @@ func (m mergedState) includes(s vclock.Sibling) bool {
 		return m.context.Contains(s.Dot)
 	}
 	shown := paxos.Shown(s)
-	// CRDT states that were only re-proposed still have to be merged with each other. None of them replaces the
-	// others.
+	// A Paxos no-op re-proposes concurrent CRDT states without merging them, so one such state does not include
+	// another.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
 	return !shown.Dot.Strong() && m.context.Contains(shown.Dot) && !reproposedChanges
 }
@@ -145,8 +146,8 @@ func Expired(s vclock.Sibling, now time.Time) bool {
 	return s.Deadline != 0 && s.Deadline <= now.UnixMilli()
 }
 
-// LosesSiblingBetween reports whether set has several live values at the time from, and fewer at the later time to
-// because some have expired.
+// LosesSiblingBetween reports whether set has several live values at start, and fewer at end because some have
+// expired.
 func ThinsOut(set vclock.Set, start, end time.Time) bool {
 	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, start) && Expired(s, end) }
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
@@ -168,13 +169,14 @@ func LastDeadline(values []vclock.Sibling) (last int64) {
 	return last
 }
 
-// FinalDeadline returns the deadline from which a record has no value. It returns 0 if a value never expires, or if
-// the record has only deletes.
+// FinalDeadline returns the time at which the last of a record's values expires. It returns 0 if a value never
+// expires, or if the record has only deletes.
 func FinalDeadline(r *replica.Record) int64 {
 	if !r.Causal {
 		return max(paxos.ShownRecord(*r).Deadline, 0)
 	}
-	// This runs for every prepare of a counter, set or map. Decoding here keeps the usual single sibling on the stack.
+	// Fast path for a single sibling, since this runs for every Paxos prepare of a counter, set or map. Calling
+	// DecodeSet directly keeps the sibling on the stack.
 	if set, _ := vclock.DecodeSet(r.Value); len(set.Siblings) == 1 {
 		if set.Siblings[0].Deadline == 0 {
 			return 0

@@ -29,7 +29,7 @@ type Node struct {
 	*Process      `json:"-"`
 }
 
-// Nodes returns n nodes that join the first one. None is started.
+// NewNodes returns n nodes that join the first one. None is started.
 func Nodes(t testing.TB, n int) (nodes []*Node) {
 	for i := range n {
 		nodes = append(nodes, &Node{ID: fmt.Sprint("n", i), Dir: t.TempDir(), Addr: FreeAddr(t)})

@@ -20,7 +20,7 @@ func Open(t testing.TB, dir string, o *kvstore.Options) *kvstore.DB {
 	return db
 }
 
-// Ready waits until all the nodes are ready.
+// AwaitReady waits until all the nodes are ready.
 func Ready(t testing.TB, dbs ...*kvstore.DB) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

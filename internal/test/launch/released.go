@@ -25,8 +25,8 @@ func BuildReleased(t testing.TB, source, version string, files ...string) (progr
 	return Build(t, source, Released(t, version), append(flags, files...)...)
 }
 
-// Build compiles the program in the directory source as a separate module, against the kvstore source in the
-// directory store. It returns the binary's path. args lists build flags followed by file names.
+// Build compiles the program in programDir as a separate module, against the kvstore source in kvstoreDir. It
+// returns the binary's path. args lists build flags followed by file names.
 func Build(t testing.TB, programDir, kvstoreDir string, args ...string) (program string) {
 	t.Helper()
 	kvstoreDir, err := filepath.Abs(kvstoreDir)
@@ -44,7 +44,7 @@ func Build(t testing.TB, programDir, kvstoreDir string, args ...string) (program
 	return filepath.Join(at, name)
 }
 
-// Released unpacks the source of a released version into a temporary directory. It skips the test if the Git
+// UnpackRelease unpacks the source of a released version into a temporary directory. It skips the test if the Git
 // history does not contain that version.
 func Released(t testing.TB, version string) (dir string) {
 	t.Helper()
@@ -58,8 +58,8 @@ func Released(t testing.TB, version string) (dir string) {
 	return dir
 }
 
-// Go runs the go command in dir and returns its output. It fails the test if the command fails, and skips the test
-// under Wine, which has no go command.
+// RunGoCommand runs the go command in dir and returns its output. It fails the test if the command fails, and skips
+// the test under Wine, which has no go command.
 func Go(t testing.TB, dir string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {

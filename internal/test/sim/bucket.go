@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A ThinBucket is a bucket behind a slow network link. Concurrent requests share the bandwidth evenly, as TCP
+// A ThrottledBucket is a bucket behind a slow network link. Concurrent requests share the bandwidth evenly, as TCP
 // connections do.
 type ThinBucket struct {
 	*kvtest.Bucket

@@ -17,7 +17,7 @@ import (
 	"example.com/kvstore/internal/test/effort"
 )
 
-// maxSeeds is how many seeds Find tries before it gives up on detecting a bug.
+// maxSeeds is how many seeds RequireBugsDetected tries before it gives up on a bug.
 const maxSeeds = 200
 
 // A Bug is a deliberate defect that a simulation must detect: a disabled safety rule, or an option that weakens a
@@ -38,8 +38,8 @@ type Bug struct {
 	Check string
 }
 
-// Find asserts that each bug's scenario violates the expected guarantee with the bug, and passes with the same seed
-// without it.
+// RequireBugsDetected asserts that each bug's scenario violates the expected guarantee with the bug, and passes
+// with the same seed without it.
 //
 // It tries the bug's known seed first, and then the seeds from 1 upwards. With KVSTORE_TORTURE=1 it skips the known
 // seed, so the output shows how many seeds were needed.
@@ -105,13 +105,13 @@ func disableRuleGlobally(rule string) error {
 	return nil
 }
 
-// Off disables a safety rule until the test ends. Without the build tag "invariants" it skips the test.
+// DisableRule disables a safety rule until the test ends. Without the build tag "invariants" it skips the test.
 func Off(t testing.TB, rule string) {
 	NeedSwitches(t)
 	t.Cleanup(defences.Off(rule))
 }
 
-// NeedSwitches skips the test unless this build can disable safety rules.
+// SkipWithoutRuleSwitches skips the test unless this build can disable safety rules.
 func NeedSwitches(t testing.TB) {
 	if defences.Switch("Hints") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")

@@ -82,7 +82,7 @@ func Repair(c *kvtest.Cluster, node int, opts ...kvstore.RepairOption) (sum kvst
 	return sum
 }
 
-// PutNoise puts the keys k0, k1 and so on, with values that do not compress.
+// PutIncompressible puts the keys k0, k1 and so on, with values that do not compress.
 func PutNoise(c *kvtest.Cluster, keys, size int, level kvstore.Consistency) {
 	random := rand.NewChaCha8([32]byte{})
 	for i := 0; i < keys; time.Sleep(20 * time.Millisecond) {
@@ -138,7 +138,7 @@ func Values(it kvstore.Item) []string {
 	return all
 }
 
-// Count reads a counter.
+// ReadCounter reads a counter.
 func Count(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int64 {
 	t.Helper()
 	n, err := c.Value(ctx, opts...)
@@ -158,7 +158,7 @@ func Increment(it kvstore.Item) ([]byte, error) {
 	return strconv.AppendInt(nil, int64(n+1), 10), nil
 }
 
-// KeyOf returns a key whose owners include all the given nodes.
+// KeyOwnedBy returns a key whose owners include all the given nodes.
 func KeyOf(db *kvstore.DB, nodes ...string) string {
 	r := db.Ring()
 	for i := 0; ; i++ {
@@ -223,7 +223,7 @@ func BatchError(err error, i int) error {
 	return nil
 }
 
-// KeysLike returns a generator of keys that have the same owners as key, in the same order.
+// KeysWithSameOwners returns a generator of keys that have the same owners as key, in the same order.
 func KeysLike(c *kvtest.Cluster, key string) (next func() string) {
 	owners := OwnersOf(c, key)
 	i := 0

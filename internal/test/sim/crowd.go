@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A Crowd is a group of simulated clients that make random calls until Leave is called.
+// RandomClients is a group of simulated clients that make random calls until Stop is called.
 type Crowd struct {
 	C        *kvtest.Cluster
 	clients  sync.WaitGroup
@@ -24,19 +24,19 @@ type Crowd struct {
 	// Nodes lists the indexes of the nodes that the clients call.
 	Nodes []int
 	Keys  int
-	// First is the ID of the first client. Different crowds must use different IDs.
+	// First is the ID of the first client. Different groups of clients must use different IDs.
 	First int
 	// starts counts the calls to Start.
 	starts int
-	// Think is the mean pause between a client's calls.
+	// ThinkTime is the mean pause between a client's calls.
 	Think time.Duration
 	// Sloppy makes writes use a sloppy quorum.
 	Sloppy bool
-	// Alone gives each client a key that only it writes, and others read.
+	// SingleWriterKeys gives each client a key that only it writes, and others read.
 	Alone bool
 }
 
-// Start starts n clients. It may be called again after Leave.
+// Start starts n clients. It may be called again after Stop.
 func (w *Crowd) Start(n int) {
 	w.stopping.Store(false)
 	turn := w.starts
@@ -103,14 +103,14 @@ func (w *Crowd) makeRandomCall(
 	return kind, err
 }
 
-// Leave stops the clients and waits for them. It may be called more than once.
+// Stop stops the clients and waits for them. It may be called more than once.
 func (w *Crowd) Leave() {
 	w.stopping.Store(true)
 	w.clients.Wait()
 }
 
-// CausalCrowdEvery starts n clients that read and write a few keys causally, with a mean pause
-// between their calls. If plain is set they make plain puts too.
+// StartCausalClients starts n clients that read and write a few keys causally. thinkTime is the mean pause between
+// a client's calls. If withPlainPuts is set, the clients make plain writes too.
 func CausalCrowdEvery(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime time.Duration) (stop func()) {
 	var clients sync.WaitGroup
 	over := make(chan struct{})

@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// A SickDisk injects disk faults. Writes fail while Full is set, and syncs fail while Broken is set.
+// A FaultyDisk injects disk faults. Writes fail while Full is set, and syncs fail while Broken is set.
 type SickDisk struct{ Full, Broken atomic.Bool }
 
 // Hook returns the injected error for op, if any. Pass it to vfs.Faulty.
@@ -30,7 +30,7 @@ func (s *SickDisk) Hook(op vfs.Op) error {
 	return nil
 }
 
-// Disk returns a Configure function that injects the faults into node i of a simulated cluster.
+// ConfigureNode returns a Configure function that injects the faults into node i of a simulated cluster.
 func (s *SickDisk) Disk(i int) func(int, *kvstore.Options) {
 	return func(j int, o *kvstore.Options) {
 		if i == j {
@@ -94,7 +94,7 @@ func ThrottleReads(fs vfs.FS, bytesPerSecond int64, slow func() bool) vfs.FS {
 	})
 }
 
-// Rot flips a bit in every 32 bytes of a file.
+// CorruptFile flips a bit in every 32 bytes of a file.
 func Rot(c *kvtest.Cluster, node int, name string) {
 	c.T.Helper()
 	disk := c.Node(node).Disk()
@@ -118,7 +118,7 @@ func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
 	return text
 }
 
-// SameTables stores the same keys on every node and compacts them into tables.
+// FillIdenticalTables stores the same keys on every node and compacts them into tables.
 func SameTables(c *kvtest.Cluster, keys int) {
 	c.T.Helper()
 	now := time.Now()
@@ -155,7 +155,7 @@ func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 	})
 }
 
-// Queue returns how long the disk needs to complete the queued operations.
+// QueueDelay returns how long the disk needs to complete the queued operations.
 func (d *ThrottledDisk) Queue() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()

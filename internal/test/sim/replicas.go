@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// Holds returns a node's local records by key.
+// LocalRecords returns a node's local records by key.
 func Holds(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
 	c.T.Helper()
 	all, err := probe.Holds(c.Node(node).DB())
@@ -21,7 +21,7 @@ func Holds(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
 	return all
 }
 
-// Remains returns the local records and the number of pending hints of each running node.
+// CollectNodeContents returns the local records and the number of pending hints of each running node.
 func Remains(c *kvtest.Cluster) (all []check.NodeContents) {
 	c.T.Helper()
 	for _, n := range c.Running() {
@@ -37,7 +37,7 @@ func Remains(c *kvtest.Cluster) (all []check.NodeContents) {
 	return all
 }
 
-// Differences runs check.Convergence on the running nodes and returns the violations.
+// ConvergenceViolations runs check.Convergence on the running nodes and returns the violations.
 func Differences(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
 	c.T.Helper()
 	return check.Convergence(Remains(c), OwnerIDs(c), after)
@@ -53,7 +53,7 @@ func RequireSame(c *kvtest.Cluster, a, b int) {
 	require.Equal(c.T, left, right)
 }
 
-// Stale counts the keys for which a read at level One on the node does not return the value with the given ID.
+// CountStaleKeys counts the keys for which a read at level One on the node does not return the value with the given ID.
 func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	for key, id := range ids {
 		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)
@@ -64,7 +64,7 @@ func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	return n
 }
 
-// Alive returns how many of the keys key0, key1, ... have a local record on the node that is not a tombstone.
+// CountLiveKeys returns how many of the keys key0, key1, ... have a local record on the node that is not a tombstone.
 func Alive(c *kvtest.Cluster, node, keys int) (n int) {
 	c.T.Helper()
 	for i := range keys {
@@ -77,7 +77,7 @@ func Alive(c *kvtest.Cluster, node, keys int) (n int) {
 	return n
 }
 
-// Tombstones compacts all running nodes and returns the number of tombstones that remain.
+// CountTombstones compacts all running nodes and returns the number of tombstones that remain.
 func Tombstones(c *kvtest.Cluster) (n int) {
 	c.T.Helper()
 	for i, node := range c.Nodes() {
@@ -94,7 +94,7 @@ func Tombstones(c *kvtest.Cluster) (n int) {
 	return n
 }
 
-// Incomplete returns the number of partitions that may be missing data, summed over the running nodes.
+// CountIncompletePartitions returns the number of partitions that may be missing data, summed over the running nodes.
 func Incomplete(c *kvtest.Cluster) (n int) {
 	for _, node := range c.Nodes() {
 		if db := node.DB(); db != nil {
@@ -120,7 +120,7 @@ func PendingHints(c *kvtest.Cluster) (hints, partitions int) {
 	return hints, partitions
 }
 
-// Report fails the test for each violation.
+// ReportViolations fails the test for each violation.
 func Report(c *kvtest.Cluster, violations []check.Violation) {
 	c.T.Helper()
 	for _, v := range violations {
@@ -128,7 +128,7 @@ func Report(c *kvtest.Cluster, violations []check.Violation) {
 	}
 }
 
-// Holders counts the running nodes whose local record of key contains value.
+// CountNodesWithValue counts the running nodes whose local record of key contains value.
 func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
 	c.T.Helper()
 	for _, node := range c.Nodes() {
@@ -143,7 +143,7 @@ func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
 	return n
 }
 
-// Diverged counts the keys that have not converged at their owners. It ignores pending hints.
+// CountDivergedKeys counts the keys that have not converged at their owners. It ignores pending hints.
 func Diverged(c *kvtest.Cluster) int {
 	c.T.Helper()
 	keys := map[string]bool{}
@@ -155,8 +155,8 @@ func Diverged(c *kvtest.Cluster) int {
 	return len(keys)
 }
 
-// TreesAgree runs a repair between each pair of nodes until their Merkle trees are equal. The first attempt should
-// find no difference, except for deletes that have not reached all owners.
+// RepairUntilTreesAgree runs a repair between each pair of nodes until their Merkle trees are equal. The first
+// attempt should find no difference, except for deletes that have not reached all owners.
 func TreesAgree(c *kvtest.Cluster) {
 	c.T.Helper()
 	for _, n := range c.Nodes() {

@@ -44,7 +44,7 @@ func Run(t *testing.T, seed uint64, o *kvtest.Options, scenario func(c *kvtest.C
 	})
 }
 
-// Settled runs a scenario with seed 1, once the nodes are ready and see each other.
+// RunWhenReady runs a scenario with seed 1, once the nodes are ready and see each other.
 func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvtest.Cluster)) {
 	t.Helper()
 	Run(t, 1, o, func(c *kvtest.Cluster) {
@@ -57,7 +57,7 @@ func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvt
 // modifies each node's options.
 type Scenario func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation
 
-// Play runs scene on a simulated cluster and returns the violations that it found.
+// RunScenario runs scenario on a simulated cluster and returns the violations that it found.
 func Play(
 	t *testing.T, seed uint64, o kvtest.Options, setOptions func(*kvstore.Options), scenario func(c *kvtest.Cluster) []check.Violation,
 ) (found []check.Violation) {
@@ -75,7 +75,7 @@ func Play(
 	return found
 }
 
-// Also returns a function that modifies options with more and then with set, which may be nil.
+// CombineOptions returns a function that applies defaults and then override, which may be nil.
 func Also(override, defaults func(*kvstore.Options)) func(*kvstore.Options) {
 	return func(o *kvstore.Options) {
 		defaults(o)
@@ -85,7 +85,7 @@ func Also(override, defaults func(*kvstore.Options)) func(*kvstore.Options) {
 	}
 }
 
-// RunFar runs test on a cluster with a round-trip time of 80 ms between nodes at different sites.
+// RunAcrossSites runs test on a cluster with a round-trip time of 80 ms between nodes at different sites.
 func RunFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
 	o.MinDelay = 100 * time.Microsecond
 	o.MaxDelay = 200 * time.Microsecond

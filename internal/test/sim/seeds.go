@@ -8,12 +8,12 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// Full reports whether simulations should run in full, which the -seeds and -seed flags and KVSTORE_TORTURE=1
+// IsFullRun reports whether simulations should run in full, which the -seeds and -seed flags and KVSTORE_TORTURE=1
 // request. Otherwise they run only a sample of their seeds.
 func Full() bool { return effort.Given("seeds", "seed") || effort.Torture() }
 
-// Few runs test with seeds 1 to n if Full is true, and otherwise only with seed 1. A torture run uses 20 times as
-// many seeds.
+// RunFewSeeds runs test with seeds 1 to n if IsFullRun is true, and otherwise only with seed 1. A torture run uses
+// 20 times as many seeds.
 func Few(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	switch {
 	case effort.Torture():
@@ -26,8 +26,8 @@ func Few(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	}
 }
 
-// Fewer is like Few, for scenarios that take about a second per seed. It uses a third of the seeds, except in a
-// torture run.
+// RunFewerSeeds is like RunFewSeeds, for scenarios that take about a second per seed. It uses a third of the seeds,
+// except in a torture run.
 func Fewer(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	if !effort.Torture() {
 		n = (n + 2) / 3
@@ -35,7 +35,7 @@ func Fewer(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	Few(t, n, test)
 }
 
-// ManySeeds is like kvtest.Seeds, but uses only a quarter of the n seeds unless Full is true.
+// ManySeeds is like kvtest.Seeds, but uses only a quarter of the n seeds unless IsFullRun is true.
 func ManySeeds(t *testing.T, n int, test func(t *testing.T, seed uint64)) {
 	t.Helper()
 	if !Full() {

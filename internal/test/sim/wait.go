@@ -11,18 +11,18 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// NoticeClock is the maximum time that a node takes to notice a jump of its clock.
+// ClockJumpDetectionTime is the maximum time that a node takes to notice a jump of its clock.
 const NoticeClock = 5 * time.Second
 
-// TwoRounds is enough time for two horizon rounds, which allow tombstones to be purged. It includes the horizon's
-// safety margin.
+// TwoRounds is enough time for two rounds of tombstone GC, after which earlier tombstones can be purged. It
+// includes the safety margin by which the GC horizon trails the clock.
 const TwoRounds = 90 * time.Second
 
-// Redialed is the maximum time that a node takes to reconnect to another if no message is lost. A failed attempt
+// MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. A failed attempt
 // takes 5 s.
 const Redialed = 6 * time.Second
 
-// SettleEvery is the polling interval while waiting for a cluster to converge.
+// ConvergePollInterval is the polling interval while waiting for a cluster to converge.
 const SettleEvery = time.Second + 37
 
 // Until waits for a condition, in virtual time.
@@ -75,13 +75,13 @@ func AwaitRunning(c *kvtest.Cluster, n int) {
 	}
 }
 
-// AwaitChanges waits until all membership changes have finished. See Unchanging.
+// AwaitChanges waits until all membership changes have finished. See IsMembershipStable.
 func AwaitChanges(c *kvtest.Cluster) {
 	c.T.Helper()
 	Until(c, 10*time.Minute, "the end of all changes", func() bool { return Unchanging(c) })
 }
 
-// Unchanging reports whether the running nodes are exactly the members, are ready, and agree on an epoch with no
+// IsMembershipStable reports whether the running nodes are exactly the members, are ready, and agree on an epoch with no
 // change in progress.
 func Unchanging(c *kvtest.Cluster) bool {
 	first := probe.Store(c.Running()[0].DB()).Place()
@@ -117,7 +117,7 @@ func AwaitComplete(c *kvtest.Cluster, timeout time.Duration) {
 	}
 }
 
-// Converge waits until check.Convergence finds no violation, and returns how long that took.
+// AwaitConvergence waits until check.Convergence finds no violation, and returns how long that took.
 func Converge(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
@@ -133,7 +133,7 @@ func Converge(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	}
 }
 
-// Closed reports whether c is closed. Nothing may be sent on c.
+// IsClosed reports whether c is closed. Nothing may be sent on c.
 func Closed(c <-chan struct{}) bool {
 	select {
 	case <-c:

@@ -37,7 +37,7 @@ type Item[T ~string] struct {
 	Expires  time.Time       `json:"expires,omitzero"`
 }
 
-// Of converts an item to its JSON form. It leaves Value for the caller to set, because the value may be too large
+// FromItem converts an item to its JSON form. It leaves Value for the caller to set, because the value may be too large
 // to copy.
 func Of[T ~string](it kvstore.Item) Item[T] {
 	out := Item[T]{Version: it.Version}
@@ -60,7 +60,7 @@ func Split[T ~string](key string) (group *T, name T) {
 	return nil, T(key)
 }
 
-// State decodes a value that is a counter, set or map.
+// DecodeCRDT decodes a value that is a counter, set or map.
 func State(value []byte) (crdt.State, bool) {
 	if !crdt.Encoded(value) {
 		// Return early to avoid building a decoding error for every plain value.

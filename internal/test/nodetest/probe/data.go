@@ -21,27 +21,28 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Holds returns the node's local records by key.
+// LocalRecords returns the node's local records by key.
 func Holds(db *kvstore.DB) (map[string]check.StoredRecord, error) {
 	all := map[string]check.StoredRecord{}
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
 		if err != nil {
 			return nil, err
 		}
-		deleted := rec.Kind != lsm.Causal && paxos.ShownRecord(store.Record(rec)).Tombstone // A ballot's delete is stored as a value.
+		// A delete made through Paxos is stored as a value, so decode the record to recognize it.
+		deleted := rec.Kind != lsm.Causal && paxos.ShownRecord(store.Record(rec)).Tombstone
 		all[string(rec.Key)] = check.StoredRecord{Dot: rec.Max, Tombstone: deleted,
 			Bytes: fmt.Sprintf("%v %d %d %q", rec.Max, rec.Kind, rec.Deadline, rec.Value)}
 	}
 	return all, nil
 }
 
-// HoldsOf returns the stored bytes of the node's local record of key: the value or the encoded siblings.
+// StoredBytes returns the stored bytes of the node's local record of key: the value or the encoded siblings.
 func HoldsOf(db *kvstore.DB, key string) ([]byte, error) {
 	rec, _, err := tree(db).Read([]byte(key))
 	return rec.Value, err
 }
 
-// HoldsSum returns a hash of all the node's local records.
+// HashLocalRecords returns a hash of all the node's local records.
 func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 	h := sha256.New()
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
@@ -54,8 +55,8 @@ func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 	return [sha256.Size]byte(h.Sum(nil)), nil
 }
 
-// Fill writes n values of size bytes directly into the node's engine, with timestamps a minute before now. change
-// may alter each timestamp, or return 0 to skip that key.
+// FillEngine writes n values of size bytes directly into the node's engine, with timestamps a minute before now.
+// adjustStamp may alter each timestamp, or return 0 to skip that key.
 func Fill(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i int, stamp uint64) uint64) error {
 	defer invalidateChecksums(db)
 	stamp := vclock.NewStamp(now.Add(-time.Minute)) - uint64(n)
@@ -78,7 +79,7 @@ func Fill(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i int, st
 	return nil
 }
 
-// Take stores a value with the given timestamp on one node, as if a coordinator had sent it the write.
+// StoreLocally stores a value with the given timestamp on one node, as if a coordinator had sent it the write.
 func Take(db *kvstore.DB, key string, value []byte, stamp uint64) error {
 	r := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: value}}
 	return Store(db).TakeAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
@@ -108,8 +109,8 @@ func Scrub(db *kvstore.DB) error {
 	return nil
 }
 
-// Lose marks the key's partition as lost on the node, without deleting any data. It returns how many of the other
-// keys are in that partition.
+// MarkPartitionLost marks the key's partition as lost on the node, without deleting any data. It returns how many
+// of the other keys are in that partition.
 func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
 	r := Cluster(db).View().Ring
 	p := r.Partition(ring.Token(key))
@@ -126,7 +127,7 @@ func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
 	return with, nil
 }
 
-// Forget deletes key on a single-node cluster as if another owner had sent the delete, and then purges the
+// DeleteAndPurge deletes key on a single-node cluster as if another owner had sent the delete, and then purges the
 // tombstone.
 func Forget(db *kvstore.DB, key string) error {
 	rec, _, err := tree(db).Read([]byte(key))
@@ -152,8 +153,8 @@ func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 	return k.ID, k.UID, len(k.Chain), err
 }
 
-// FillNoise is like Fill, but writes incompressible values with timestamps just before now. Every node gets the
-// same values.
+// FillIncompressible is like FillEngine, but writes incompressible values with timestamps just before now. Every
+// node gets the same values.
 func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
 	defer invalidateChecksums(db)
 	noise := rand.NewChaCha8([32]byte{})
@@ -169,8 +170,8 @@ func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
 	return nil
 }
 
-// LoseStopped removes key from the stopped node in dir and marks it as lost, as corruption would. The node's
-// horizons do not change.
+// LoseKeyOnStoppedNode removes key from the stopped node in dir and marks it as lost, as corruption would. The
+// node's tombstone GC horizons do not change.
 func LoseStopped(dir string, o *kvstore.Options, key string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{FS: o.FS, MemoryBytes: 1 << 20})
 	if err != nil {
@@ -180,8 +181,8 @@ func LoseStopped(dir string, o *kvstore.Options, key string) error {
 	return errors.Join(tree.DropRange(token, token), tree.Doubt(token, token, false), tree.Close())
 }
 
-// StripStopped discards the contents of all values with a TTL on the stopped node in dir, as if they had expired
-// while the horizon did not advance. Do not use it with strong writes, whose headers would be discarded too.
+// DiscardTTLValuesOnStoppedNode discards the contents of all values with a TTL in dir, as compaction does with
+// expired values that it cannot purge yet. Do not use it with strong writes, whose headers would be discarded too.
 func StripStopped(dir string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{
 		MemoryBytes:   1 << 20,
@@ -194,7 +195,7 @@ func StripStopped(dir string) error {
 	return errors.Join(tree.Flush(), tree.Compact(context.Background()), tree.Close())
 }
 
-// DeleteQuietly writes a tombstone for key to the given owners, just newer than their value. It leaves no hint for
+// DeleteWithoutHints writes a tombstone for key to the given owners, just newer than their value. It leaves no hint for
 // the other owners.
 func DeleteQuietly(key string, owners ...*kvstore.DB) error {
 	for _, db := range owners {
@@ -213,8 +214,8 @@ func DeleteQuietly(key string, owners ...*kvstore.DB) error {
 	return nil
 }
 
-// EndRound imitates a horizon round for a key that DeleteQuietly has deleted. The stale owner gets the tombstone,
-// and all owners record a horizon that covers it.
+// AdvanceHorizonPastDelete imitates a round of tombstone GC for a key that DeleteWithoutHints has deleted. The
+// stale owner gets the tombstone, and all owners advance their GC horizon so that they may purge it.
 func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 	if err := DeleteQuietly(key, stale); err != nil {
 		return err

@@ -23,41 +23,41 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// RaiseFence raises the node's join fence, which blocks writes while a join is being agreed. It returns a function
+// RaiseJoinFence raises the node's join fence, which blocks writes while a join is being agreed. It returns a function
 // that lowers the fence.
 func RaiseFence(db *kvstore.DB) (lower func()) {
 	Store(db).JoinFence.Raise()
 	return Store(db).JoinFence.Lower
 }
 
-// Observe passes the timestamps of r to the node's clock, as if r had come from another node.
+// ObserveTimestamps passes the timestamps of r to the node's clock, as if r had come from another node.
 func Observe(db *kvstore.DB, r replica.Record) error { return Store(db).Clock.ObserveRecord(&r) }
 
-// Stamp makes the node's clock issue a timestamp, and discards it.
+// IssueTimestamp makes the node's clock issue a timestamp, and discards it.
 func Stamp(db *kvstore.DB) {
 	if _, err := Store(db).Clock.Next(context.Background(), 0, run.Now().Add(time.Second)); err != nil {
 		panic(err)
 	}
 }
 
-// Miss makes the node keep a hint for key, as if the given owner had missed a write.
+// SimulateMissedWrite makes the node keep a hint for key, as if the given owner had missed a write.
 func Miss(db *kvstore.DB, key string, owner uint64) {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.Now(), Actor: 1}, Value: []byte("v")}
 	(*field[*hints.Hints](db, "hints")).KeepHere(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
 }
 
-// Strain reports a client write with the given latency to the node's throttle for background work.
+// ReportWriteLatency reports a client write with the given latency to the node's throttle for background work.
 func Strain(db *kvstore.DB, took time.Duration) {
 	t := &Store(db).Throttle
 	t.NoteWriteStart(run.Now(), nil)
 	t.NoteWriteEnd(run.Now().Add(-took), nil, nil)
 }
 
-// Charge counts bytes of background work against the node's throttle.
+// ChargeThrottle counts bytes of background work against the node's throttle.
 func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
 
-// TakeRound runs a horizon round for all partitions of a single-node cluster, and repeats the last step. It returns
-// each step's status.
+// RunSingleNodeHorizonRound runs the steps that advance the tombstone GC horizon of a single-node cluster, and
+// repeats the last step. It returns each step's status.
 func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
@@ -70,7 +70,7 @@ func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
 	return statuses
 }
 
-// DriveRounds immediately runs the horizon rounds that the node is responsible for, and returns their errors.
+// RunHorizonRounds immediately runs the tombstone GC rounds that the node coordinates, and returns their errors.
 func DriveRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
 	for _, g := range repairOf(db).DrivenGroups(v) {
@@ -79,7 +79,7 @@ func DriveRounds(db *kvstore.DB) (failed []error) {
 	return failed
 }
 
-// AddLate adds an element to the set at key, but deletes and purges the set between reading it and writing the
+// AddToPurgedSet adds an element to the set at key, but deletes and purges the set between reading it and writing the
 // change.
 func AddLate(db *kvstore.DB, key, element string) error {
 	ctx := context.Background()
@@ -92,7 +92,7 @@ func AddLate(db *kvstore.DB, key, element string) error {
 	return failed
 }
 
-// Exchange runs one routine anti-entropy exchange with each peer, and returns the number of bytes transferred.
+// RunAntiEntropy runs one routine anti-entropy exchange with each peer, and returns the number of bytes transferred.
 func Exchange(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
@@ -107,7 +107,7 @@ func Exchange(db *kvstore.DB) (bytes int, err error) {
 	return bytes, nil
 }
 
-// ExchangeWith runs an anti-entropy exchange of the key's partition with node uid. It then sends that node a raw
+// RunAntiEntropyWith runs an anti-entropy exchange of the key's partition with node uid. It then sends that node a raw
 // exchange request, which bypasses the local ownership check. It returns the errors of both.
 func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
@@ -118,8 +118,8 @@ func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 
-// Lag saves the node's current epoch. The returned function puts the node back into that epoch until catchUp is
-// called.
+// PrepareEpochRollback saves the node's current epoch. The returned function puts the node back into that epoch
+// until catchUp is called.
 func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
 	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := field[atomic.Pointer[store.Place]](Store(db), "place")
@@ -136,7 +136,7 @@ func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
 	}
 }
 
-// EnterEpoch makes the node install its current epoch again, and blocks it midway until end is called.
+// StallEpochInstall makes the node install its current epoch again, and blocks it midway until end is called.
 func EnterEpoch(db *kvstore.DB) (end func()) {
 	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
 	step := make(chan struct{})
@@ -157,7 +157,7 @@ func EnterEpoch(db *kvstore.DB) (end func()) {
 // A Place is a placement: an epoch together with the partitions that a node owns in it.
 type Place = store.Place
 
-// Erase is like Lose, but also removes the key from the node's engine.
+// EraseKeyAndMarkLost is like MarkPartitionLost, but also removes the key from the node's engine.
 func Erase(db *kvstore.DB, key string) error {
 	if err := tree(db).DropRange(ring.Token(key), ring.Token(key)); err != nil {
 		return err
@@ -166,13 +166,13 @@ func Erase(db *kvstore.DB, key string) error {
 	return err
 }
 
-// KeepHint makes the node keep r as a hint for the given owner, regardless of r's age.
+// StoreHint makes the node keep r as a hint for the given owner, regardless of r's age.
 func KeepHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
 	(*field[*hints.Hints](db, "hints")).KeepHere(r, []uint64{owner})
 }
 
-// KeepCounted asks the node to keep a sloppy-quorum hint for member, timestamped ahead into the future. It returns
-// the node's response.
+// StoreSloppyHint asks the node to store a sloppy-quorum hint for member, with a timestamp clockOffset from now. It
+// returns the node's response.
 func KeepCounted(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampIn(clockOffset), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
@@ -181,8 +181,8 @@ func KeepCounted(db *kvstore.DB, key string, member uint64, clockOffset time.Dur
 	return <-kept
 }
 
-// RoundByHand prepares a horizon round for the node's first group of partitions. It returns a function that runs
-// one step of the round at one owner.
+// NewManualHorizonRound prepares a round of tombstone GC for the node's first group of partitions. It returns a
+// function that runs one step of the round at one owner.
 func RoundByHand(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
 	life := lifeOf(db)

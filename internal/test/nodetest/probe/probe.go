@@ -37,7 +37,7 @@ func Store(db *kvstore.DB) *store.Store { return *field[*store.Store](db, "store
 // Cluster returns the node's membership and messaging component.
 func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](db, "cluster") }
 
-// ForgetOperation makes the node reject an inter-node operation, like a version that is too old to know it.
+// RemoveHandler makes the node reject an inter-node operation, like a version that is too old to know it.
 func ForgetOperation(db *kvstore.DB, op replica.Op) {
 	field[[256]func(cluster.Request)](Cluster(db), "handlers")[op] = nil
 }
@@ -62,7 +62,7 @@ const (
 	MaxReaders    = store.MaxReaders
 )
 
-// Seals returns the number of Paxos no-op proposals that the node has sent.
+// NoOpCount returns the number of Paxos no-op proposals that the node has sent.
 func Seals(db *kvstore.DB) uint64 { return coordOf(db).Counts.Seals.Load() }
 
 // UID returns the unique ID of the node's data directory.
@@ -71,15 +71,15 @@ func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
 // CausalActor returns the actor ID that the node currently uses for causal writes.
 func CausalActor(db *kvstore.DB) uint64 { return Store(db).Self.CausalActor() }
 
-// Replacing reports whether the node has replaced a lost node and is still missing data.
+// IsReplacingLostNode reports whether the node has replaced a lost node and is still missing data.
 func Replacing(db *kvstore.DB) bool { return Store(db).Damage.Replacing() }
 
-// HorizonOf returns the node's horizon for the partition that contains key.
+// HorizonOf returns the node's tombstone GC horizon for the partition that contains key.
 func HorizonOf(db *kvstore.DB, key string) replica.Horizon {
 	return Store(db).Horizons.At(Store(db).Place().Partition([]byte(key)))
 }
 
-// Ceiling returns the highest timestamp that the node may issue without first syncing a new upper bound to disk.
+// ClockUpperBound returns the highest timestamp that the node may issue without first syncing a new upper bound to disk.
 func Ceiling(db *kvstore.DB) uint64 {
 	saving := field[run.Semaphore](&Store(db).Clock, "saving")
 	saving.Lock()
@@ -87,7 +87,7 @@ func Ceiling(db *kvstore.DB) uint64 {
 	return *field[uint64](&Store(db).Clock, "ceiling")
 }
 
-// Reached returns the highest timestamp of the second node that the first node has recorded.
+// HighestStampSeen returns the highest timestamp that observer has recorded for peer.
 func Reached(observer, peer *kvstore.DB) (reached uint64) {
 	mu := field[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
 	mu.Lock()
