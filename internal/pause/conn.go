@@ -74,7 +74,7 @@ func (c *conn) NetConn() net.Conn { return c.Conn }
 //
 // c should come from Watch.Listener, or be a TLS connection on top of one. Late returns false for any other
 // connection.
-func Late(c net.Conn) bool {
+func Late(c net.Conn) (waitedThroughPause bool) {
 	if secured, ok := c.(*tls.Conn); ok {
 		c = secured.NetConn()
 	}

@@ -103,7 +103,7 @@ func (w *Watch) checkHeartbeat(renewAfter time.Duration) (time.Time, *heartbeat)
 
 // Lately reports whether a process pause ended so recently that a request starting now may have waited through it.
 // It is for servers that cannot use Listener.
-func (w *Watch) Lately() bool {
+func (w *Watch) Lately() (recentlyPaused bool) {
 	now, b := w.checkHeartbeat(Longest)
 	return b.justResumed(now)
 }

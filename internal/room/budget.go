@@ -49,7 +49,7 @@ func (b *Budget) Add(n int64) (all int64) {
 func (b *Budget) Load() int64 { return b.Add(0) }
 
 // Beside returns the number of bytes charged with Add, outside of any claim.
-func (b *Budget) Beside() int64 { return b.unclaimed.Load() }
+func (b *Budget) Beside() (unclaimedBytes int64) { return b.unclaimed.Load() }
 
 // Acquire waits until it can reserve need() bytes, and returns that amount. The result of need may change during
 // the wait. The caller must release the bytes with Free.

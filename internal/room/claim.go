@@ -87,7 +87,7 @@ func (c *Claim) Take(n int) bool {
 
 // Cover ensures that the claim is charged for bytesRead, the total read since Release, and reports whether that
 // fits in the budget. Use it after reading from a store that may not charge claims itself.
-func (c *Claim) Cover(bytesRead int) bool {
+func (c *Claim) Cover(bytesRead int) (fitsInBudget bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ok := c.growLocked(max(c.mu.used, int64(bytesRead)))
@@ -170,7 +170,7 @@ func (c *Claim) Keep(bytesInUse int) {
 func (c *Claim) Release() { c.Keep(0) }
 
 // Held returns the number of bytes that the claim has reserved in the budget.
-func (c *Claim) Held() int64 {
+func (c *Claim) Held() (reservedBytes int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.held
@@ -186,7 +186,7 @@ func (c *Claim) Hurry(noWait bool) {
 }
 
 // Hurried reports whether reads fail instead of waiting for memory. See Hurry.
-func (c *Claim) Hurried() bool {
+func (c *Claim) Hurried() (noWait bool) {
 	if c == nil {
 		return false
 	}
@@ -196,7 +196,7 @@ func (c *Claim) Hurried() bool {
 }
 
 // Short reports whether a read has failed since the last Release because it was not allowed to wait for memory.
-func (c *Claim) Short() bool {
+func (c *Claim) Short() (ranOutOfMemory bool) {
 	if c == nil {
 		return false
 	}

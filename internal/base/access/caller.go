@@ -92,10 +92,10 @@ func (c *Caller) Grant() string {
 }
 
 // SeesAll reports whether the caller may read every key.
-func (c *Caller) SeesAll() bool { return c.May(Follow, "") }
+func (c *Caller) SeesAll() (canReadAllKeys bool) { return c.May(Follow, "") }
 
 // Readable returns the sorted key prefixes that the caller may read.
-func (c *Caller) Readable() []string {
+func (c *Caller) Readable() (prefixes []string) {
 	if r := c.rights(); r != nil {
 		return r.read.list()
 	}
@@ -103,19 +103,19 @@ func (c *Caller) Readable() []string {
 }
 
 // HasAll reports whether the caller may read and write every key.
-func (c *Caller) HasAll() bool {
+func (c *Caller) HasAll() (hasFullAccess bool) {
 	r := c.rights()
 	return r != nil && r.read.coversAll() && r.write.coversAll()
 }
 
 // Sees reports whether a listing may show the caller a key.
-func (c *Caller) Sees(key string) bool { return c.May(Read, key) }
+func (c *Caller) Sees(key string) (canRead bool) { return c.May(Read, key) }
 
 // Narrow returns the longest extension of a scan's prefix that still matches every key that the caller may read.
 // The owners then send fewer keys that have to be discarded. The results must still be filtered with Sees.
 //
 // The empty prefix is never extended: keys in a group are authorized by the group's name, but do not start with it.
-func (c *Caller) Narrow(prefix string) string {
+func (c *Caller) Narrow(prefix string) (longerPrefix string) {
 	if prefix == "" {
 		return ""
 	}
@@ -260,7 +260,7 @@ func RedactKeys(text string) string { return quotedString.ReplaceAllString(text,
 
 // Conceal redacts keys from the error of a scan or watch, unless the caller may read all keys. Such an error may
 // name the key that the node was reading.
-func (c *Caller) Conceal(err error) error {
+func (c *Caller) Conceal(err error) (redacted error) {
 	if err == nil || c.SeesAll() {
 		return err
 	}
@@ -280,7 +280,7 @@ func (e redactedError) Unwrap() error { return e.error }
 // Returning endToken itself could leak a key that the caller may not read, because a short key can be recovered
 // from its hash. Unless the caller may read all keys, Blur therefore rounds endToken down by less than 1/16 of the
 // scanned range. The next page reads that part again.
-func (c *Caller) Blur(startToken, endToken uint64) uint64 {
+func (c *Caller) Blur(startToken, endToken uint64) (roundedToken uint64) {
 	if endToken <= startToken || c.SeesAll() {
 		return endToken
 	}

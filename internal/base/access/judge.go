@@ -68,7 +68,7 @@ func (j *Judge) RefuseChange(invalidGrantsErr error) {
 }
 
 // RefusedChange returns why the last change of the grants was rejected, or "" if it was not.
-func (j *Judge) RefusedChange() string {
+func (j *Judge) RefusedChange() (reason string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.mu.refusal == nil {
@@ -89,7 +89,7 @@ func (j *Judge) Changed() <-chan struct{} {
 func (j *Judge) HasGrants() bool { return j.policy.Load() != nil }
 
 // Sum returns a checksum of the grants, for comparison between nodes. It returns 0 before the first Set.
-func (j *Judge) Sum() uint64 {
+func (j *Judge) Sum() (grantsChecksum uint64) {
 	if p := j.policy.Load(); p != nil {
 		return p.checksum
 	}

@@ -18,7 +18,9 @@ const (
 
 // Bound returns the size to use for a buffer: fullSizeBytes, scaled down if the process has less than 1 GiB of
 // memory.
-func Bound(fullSizeBytes int64) int64 { return scaleToMemory(fullSizeBytes, memoryLimit()) }
+func Bound(fullSizeBytes int64) (scaledBytes int64) {
+	return scaleToMemory(fullSizeBytes, memoryLimit())
+}
 
 func scaleToMemory(full, memory int64) int64 {
 	return max(full*min(memory, fullSizeMemory)/fullSizeMemory, full/maxShrinkFactor)

@@ -27,15 +27,15 @@ type Allowance struct{ step atomic.Int32 }
 type Step int32
 
 // Next returns the backoff level for a new request.
-func (a *Allowance) Next() Step { return Step(a.step.Load()) }
+func (a *Allowance) Next() (backoffLevel Step) { return Step(a.step.Load()) }
 
 // After returns the backoff level for retrying a request that timed out at the given level. The result is at least
 // one level higher, up to maxBackoffLevel, even if other requests have lowered the shared level meanwhile.
-func (a *Allowance) After(timedOutLevel Step) Step {
+func (a *Allowance) After(timedOutLevel Step) (retryLevel Step) {
 	return max(min(timedOutLevel+1, maxBackoffLevel), a.Next())
 }
 
-// TimedOut records that a request at level s timed out. Concurrent requests at the same level raise the backoff
+// TimedOut records that a request at backoffLevel timed out. Concurrent requests at the same level raise the backoff
 // level only once.
 func (a *Allowance) TimedOut(backoffLevel Step) {
 	for {
@@ -59,11 +59,11 @@ func (a *Allowance) Answered(s Step, took, baseTimeout time.Duration) {
 func (s Step) IsLast() bool { return s == maxBackoffLevel }
 
 // Time returns the timeout at level s, given the timeout at level 0.
-func (s Step) Time(baseTimeout time.Duration) time.Duration { return baseTimeout << s }
+func (s Step) Time(baseTimeout time.Duration) (scaledTimeout time.Duration) { return baseTimeout << s }
 
 // Shape returns the number of messages in flight and the message size at level s. Each level halves the window
 // until one message remains. Further levels halve the message size, down to minSize.
-func (s Step) Shape(window, size, minSize int) (int, int) {
+func (s Step) Shape(window, size, minSize int) (scaledWindow, scaledSize int) {
 	for range s {
 		if window > 1 {
 			window /= 2
