@@ -85,7 +85,8 @@ func NewNetwork(o *NetworkOptions) *Network {
 // Addresses are arbitrary strings, and Config.Listen is used unchanged.
 func (n *Network) Transport(name string) Transport { return memTransport{n, name} }
 
-// Outside is like Transport, but returns a client's transport, which can reach all groups of a Partition.
+// Outside is like Transport, but the endpoint is not affected by Network.Partition. Use it for a client that can
+// reach both sides of a network partition.
 func (n *Network) Outside(name string) Transport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -128,8 +129,8 @@ func (n *Network) isLinkCut(l Link) bool {
 	return n.mu.cut[l] || (n.mu.groups[l.From] != n.mu.groups[l.To] && !n.mu.outside[l.From] && !n.mu.outside[l.To])
 }
 
-// transmit simulates one message on l. It calls arrive for each delivery, which may be never or several times. It
-// calls done, if not nil, once no further delivery can follow.
+// transmit simulates sending one message over l. It calls onDelivery for each copy that arrives: never if the
+// message is dropped, and several times if it is duplicated. It then calls onDone, unless that is nil.
 func (n *Network) transmit(l Link, onDelivery, onDone func()) {
 	n.transmitBytes(l, 0, onDelivery, onDone)
 }
