@@ -9,13 +9,13 @@ import (
 	"example.com/kvstore"
 )
 
-// A caller makes one call after the other.
+// A caller makes sequential calls on the key of its round.
 type caller struct {
 	*round
 	dice        dice
 	own         *row
-	toldVersion []*op // its ops that were told a version, the latest last
-	events      int   // that its watches have told after their beginning
+	toldVersion []*op // the caller's ops that returned a version, oldest first
+	events      int   // the number of watch events received after catching up
 	conns       map[*host]*redisConn
 }
 
@@ -23,7 +23,7 @@ func (r *round) newCaller(d dice) *caller {
 	return &caller{round: r, dice: d, conns: map[*host]*redisConn{}}
 }
 
-// remember leaves a version that the op has told to the later ops of its caller.
+// remember saves the version that o returned, for use by the caller's later ops.
 func (o *op) remember(v kvstore.Version) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -38,12 +38,13 @@ func (c *caller) withVersions() []*op {
 
 func (c *caller) read() { c.call(named("DB.Get")) }
 
-// call makes the call of a row, at some node.
+// call executes one row of the call table on a node or the client.
 func (c *caller) call(r *row) {
 	if r.needs == knownVersion && c.withVersions() == nil {
 		c.read()
 	}
-	time.Sleep(time.Nanosecond) // Porcupine takes calls for concurrent if one begins at the very moment at which the other ends.
+	// Porcupine treats two calls as concurrent if one begins at the instant that the other ends.
+	time.Sleep(time.Nanosecond)
 	ctx, cancel := context.WithTimeout(context.Background(), c.patience)
 	defer cancel()
 	r.run(c.begin(ctx, r, c.chooseHost(r.way)))
@@ -73,17 +74,17 @@ func (c *caller) begin(ctx context.Context, r *row, h *host) *op {
 	return o
 }
 
-// again begins a further op of the same call.
+// again begins another op that belongs to the same call as o.
 func (o *op) again() *op { return o.begin(o.ctx, o.row, o.host) }
 
-// leaveToParts takes an op out of the history, whose place the ops of its parts take.
+// leaveToParts removes o from the history, because its sub-calls are recorded as separate ops.
 func (o *op) leaveToParts() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.history.ops = slices.DeleteFunc(o.history.ops, func(other *op) bool { return other == o })
 }
 
-// redis gives the caller's connection to a host. That to a host which is down is closed from the start.
+// redis returns the caller's Redis connection to h. If h is down, the connection is already closed.
 func (c *caller) redis(h *host) *redisConn {
 	if c.conns[h] == nil {
 		conn, _ := h.redis.dial()

@@ -8,11 +8,12 @@ import (
 	"example.com/kvstore"
 )
 
-// A fault befalls a node that runs, while callers are at work.
+// A fault is a failure that is injected into a running node while calls are in progress.
 type fault struct {
 	name  string
-	nodes int // that a cluster needs for it
-	// begin gives what ends the fault. That is called after the time lasts.
+	nodes int // the minimum cluster size
+	// begin injects the fault and returns a function that ends it. That function is called after the given
+	// duration.
 	begin func(s *simulation, node int, lasts time.Duration) (end func())
 }
 
@@ -32,7 +33,7 @@ var faults = []fault{
 	{"move", 5, move},
 }
 
-// strike lets one or two faults begin among the calls of a wave, and ends them.
+// strike injects one or two faults while calls are running, and ends the faults after a random time.
 func (s *simulation) strike() {
 	var ends []func()
 	lasts := oneOf(s.dice, 3*s.pace, 20*s.pace, 300*time.Millisecond, 1500*time.Millisecond)
@@ -51,12 +52,12 @@ func (s *simulation) strike() {
 	s.note("the faults have ended")
 }
 
-// note adds a line to the story of the faults.
+// note adds a line to the fault log.
 func (s *simulation) note(format string, args ...any) {
 	s.story = append(s.story, event{s.Now(), fmt.Sprintf(format, args...)})
 }
 
-// An event is a line of that story.
+// An event is one line of the fault log.
 type event struct {
 	at   time.Duration
 	text string
@@ -70,7 +71,7 @@ func crash(s *simulation, node int, _ time.Duration) func() {
 	return func() { s.boot(node) }
 }
 
-// crashAtStep cuts the power in the place of some message, or of some change of the disk.
+// crashAtStep cuts a node's power just before a random message or disk operation.
 func crashAtStep(s *simulation, node int, lasts time.Duration) func() {
 	select {
 	case <-s.CrashAt(node, 1+s.dice.IntN(20)):
@@ -109,14 +110,14 @@ func slowDisk(s *simulation, node int, _ time.Duration) func() {
 	return func() { s.SlowDisk(node, 0) }
 }
 
-// silence takes a node away from the others and from the Go client. Its own callers still reach it.
+// silence cuts a node off from the other nodes and the Go client. Its local callers still reach it.
 func silence(s *simulation, node int, _ time.Duration) func() {
 	s.Partition([]int{node})
 	s.CutClients(node)
 	return s.Heal
 }
 
-// split makes three sides, so that some keys have no majority.
+// split partitions the network three ways, so that some keys have no majority.
 func split(s *simulation, node int, _ time.Duration) func() {
 	s.Partition([]int{node}, []int{s.another(node)})
 	return s.Heal
@@ -129,7 +130,7 @@ func cut(s *simulation, node int, _ time.Duration) func() {
 
 func (s *simulation) another(node int) int { return (node + 1 + s.dice.IntN(s.nodes-1)) % s.nodes }
 
-// join starts the spare node, which gets keys and no callers.
+// join starts the spare node, which takes over keys but receives no calls.
 func join(s *simulation, _ int, _ time.Duration) func() {
 	if !s.Node(s.nodes).Runs() {
 		s.Restart(s.nodes)
@@ -137,8 +138,8 @@ func join(s *simulation, _ int, _ time.Duration) func() {
 	return func() {}
 }
 
-// move takes most keys away from a node, which stays a member so that it can still serve callers. The change may be
-// refused, and goes on when its caller has gone.
+// move lowers a node's weight so that it loses most of its keys, but remains a member and serves callers. The
+// change may be refused. Once accepted, it continues even after its context ends.
 func move(s *simulation, node int, lasts time.Duration) func() {
 	h := s.hosts[node].Load()
 	s.background.Go(func() {

@@ -14,13 +14,14 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A host is one process of a node, with the real servers in front of it.
+// A host is one process of a node, with real HTTP and Redis servers in front of it.
 type host struct {
 	name        string
 	db          *kvstore.DB
 	http, redis *listener
 	servers     []io.Closer
-	// crashed is when its power failed. What is left of the process may still answer, but nobody would have heard that.
+	// crashed is the time at which the host lost power. Its goroutines may still answer afterwards, but a real
+	// client would not receive those answers.
 	crashed time.Duration
 }
 

@@ -11,14 +11,14 @@ import (
 	"example.com/kvstore"
 )
 
-// A history is the ops on one key.
+// A history records the ops on one key.
 type history struct {
 	ops       []*op
-	disturbed bool  // owners have failed or stalled meanwhile
-	marks     marks // those that were given out
+	disturbed bool  // owners may have failed or stalled during the history
+	marks     marks // the bits already assigned to ops
 }
 
-// newMark gives a mark that no op has yet.
+// newMark returns a bit that is not yet assigned to any op.
 func (h *history) newMark() marks {
 	h.marks |= origin
 	if h.marks == ^marks(0) {
@@ -29,7 +29,7 @@ func (h *history) newMark() marks {
 	return mark
 }
 
-// markOf gives the mark of an op, and marks it first if need be.
+// markOf returns the bit that identifies o, and assigns one if necessary.
 func (h *history) markOf(o *op) marks {
 	if o.mark == 0 {
 		o.mark = h.newMark()
@@ -37,7 +37,7 @@ func (h *history) markOf(o *op) marks {
 	return o.mark
 }
 
-// overlapping gives the other ops that may have been at work while o was.
+// overlapping returns the other ops that may have run concurrently with o.
 func (h *history) overlapping(o *op) []*op {
 	return slices.DeleteFunc(slices.Clone(h.ops), func(other *op) bool {
 		endedBefore := other.end < o.start && other.outcome != unknown
@@ -45,7 +45,7 @@ func (h *history) overlapping(o *op) []*op {
 	})
 }
 
-// judged gives copies of the ops that need a place in the order, as the excuses leave them.
+// judged returns copies of the ops that must be linearized, relaxed by the allowed exceptions to linearizability.
 func (h *history) judged(allowed []excuse) (ops []*op) {
 	scratch := history{disturbed: h.disturbed, marks: h.marks}
 	for _, original := range h.ops {
@@ -66,8 +66,8 @@ func (h *history) judged(allowed []excuse) (ops []*op) {
 	return ops
 }
 
-// markCovers lets each op know the others that were told its version, or one that covers it. It passes over plain
-// writes: one that another has superseded on its way keeps its old stamp, under which nobody has seen it.
+// markCovers sets each op's coveredBy to the other ops that returned the same version or one that covers it. It
+// skips plain writes, because a write superseded in flight keeps its old timestamp, which no reader has seen.
 func (h *history) markCovers() {
 	for _, o := range h.ops {
 		if o.outcome != answered || o.version.Equal(kvstore.Version{}) || o.class == plainWrite {
@@ -81,8 +81,8 @@ func (h *history) markCovers() {
 	}
 }
 
-// verdict is "" for a linearizable history. Of any other it tells the shortest beginning that is not, without the reads
-// that play no part.
+// verdict returns "" if the history is linearizable. Otherwise it describes the shortest failing prefix, without
+// irrelevant reads.
 func (h *history) verdict() string {
 	if h.linearizable() {
 		return ""
@@ -99,7 +99,7 @@ func (h *history) verdict() string {
 	return fmt.Sprintf("no order of these calls explains what was known when #%d ended:\n%v", first.id, short)
 }
 
-// until gives the history as it was known at some time.
+// until returns the history as it was known at the given time.
 func (h *history) until(moment time.Duration) *history {
 	known := &history{disturbed: h.disturbed, marks: h.marks}
 	for _, o := range h.ops {

@@ -7,22 +7,22 @@ import (
 	"time"
 )
 
-// marks are a set of ops, of which each has one bit. Only those ops are marked that another refers to.
+// marks is a set of ops with one bit per op. An op gets a bit only if another op refers to it.
 type marks uint64
 
-// origin marks the moment before the first op, at which the zero Version is the key's.
+// origin is the bit for the state before the first op, in which the key has the zero Version.
 const origin marks = 1
 
-// witnesses are the ops whose version still stands for something.
+// witnesses is a set of ops whose returned versions are still valid.
 //
-// The manual leaves open whether a write that keeps the content gives a new version. Such a write leaves its witnesses
-// possible, and no longer sure.
+// The manual does not specify whether a write that keeps the content changes the version. After such a write, the
+// ops remain in the possible set but leave the sure set.
 type witnesses struct{ sure, possible marks }
 
 func (w *witnesses) add(m marks) { w.sure, w.possible = w.sure|m, w.possible|m }
 func (w *witnesses) doubt()      { w.sure = 0 }
 
-// include gives the answers that are allowed to the question whether an op is among the witnesses.
+// include returns every permitted answer to whether the op m is in w.
 func (w witnesses) include(m marks) []bool {
 	switch {
 	case w.sure&m != 0:
@@ -39,17 +39,17 @@ type sibling struct {
 	seenBy witnesses
 }
 
-// A state is a key after some ops, in the one order that the model looks for.
+// A state is the model's view of a key after a sequence of ops.
 type state struct {
 	siblings []sibling // sorted by their content; only causal writes make more than one
 	facts
 }
 
-// facts are the part of a state that == can compare.
+// facts is the part of a state that can be compared with ==.
 type facts struct {
-	unchanged witnesses     // those since which the key has not been written
-	expired   bool          // the last value has expired, and the version of such a one need not match anything
-	now       time.Duration // the last op has not taken effect before this time
+	unchanged witnesses     // the ops since which the key has not been written
+	expired   bool          // the last value has expired, so its version need not match any condition
+	now       time.Duration // the earliest time at which the last op can have taken effect
 	past      marks         // the ops so far
 }
 
@@ -69,7 +69,7 @@ func (s state) hash() uint64 {
 	return h.Sum64()
 }
 
-// step gives all states to which an op can lead with the result that it has had. It gives none if the op cannot come next.
+// step returns all states that o can lead to, given its recorded result. It returns nil if o cannot come next.
 func (s state) step(o *op) (next []state) {
 	if s.past&o.follows != o.follows || s.past&o.precedes != 0 || s.now > o.end {
 		return nil
@@ -90,7 +90,8 @@ func (s state) step(o *op) (next []state) {
 	return next
 }
 
-// aged gives what expiry can make of a state by some time. What had to expire before s.now is gone in all of them.
+// aged returns the states that expiry can produce by the given time. None contains a value that had to expire
+// before s.now.
 func (s state) aged(by time.Duration) []state { return s.agedFrom(0, by) }
 
 func (s state) agedFrom(i int, by time.Duration) (all []state) {
@@ -112,7 +113,7 @@ func (s state) agedFrom(i int, by time.Duration) (all []state) {
 	return all
 }
 
-// apply is step at a moment at which nothing expires.
+// apply is like step, but assumes that no value expires.
 func (s state) apply(o *op) (next []state) {
 	for _, met := range s.shown() {
 		for _, rule := range s.rulesOf(o) {
@@ -134,7 +135,8 @@ func (s state) apply(o *op) (next []state) {
 	return next
 }
 
-// shown gives the values that a call may meet. Among siblings the timestamps decide, which the model does not know.
+// shown returns the values that a call may see. Any sibling may win, because the model does not know their
+// timestamps.
 func (s state) shown() []value {
 	if len(s.siblings) == 0 {
 		return []value{{}}
@@ -146,7 +148,8 @@ func (s state) shown() []value {
 	return all
 }
 
-// rulesOf gives an op's own rule if its version may be the key's, and its refusal if that may not be so.
+// rulesOf returns the rules that may apply to o: o.rule if its version condition may hold, and o.ifChanged if it
+// may fail.
 func (s state) rulesOf(o *op) (rules []rule) {
 	if o.ifChanged == nil {
 		return []rule{o.rule}
@@ -161,7 +164,7 @@ func (s state) rulesOf(o *op) (rules []rule) {
 	return rules
 }
 
-// after gives the states that an effect can leave.
+// after returns the states that can result from the effect e.
 func (s state) after(o *op, met value, e effect) []state {
 	if !e.writes {
 		return []state{s}
@@ -185,7 +188,8 @@ func (s state) after(o *op, met value, e effect) []state {
 	return []state{s.with(written)}
 }
 
-// replaced gives the states after a write that need not take all values away. A causal one takes those that its version has seen.
+// replaced returns the possible states after a write that may leave siblings. A causal write removes the values
+// that its version covers.
 func (s state) replaced(o *op, written sibling) (all []state) {
 	kept := [][]sibling{nil}
 	for _, old := range s.siblings {
@@ -214,7 +218,7 @@ func (s state) replaced(o *op, written sibling) (all []state) {
 	return all
 }
 
-// takesAway gives the answers that are allowed to the question whether a write removes a sibling.
+// takesAway returns every permitted answer to whether the write o removes the given sibling.
 func (o *op) takesAway(old sibling) []bool {
 	switch {
 	case o.half == arriving, slices.Contains(o.spares, old.text):
@@ -227,7 +231,7 @@ func (o *op) takesAway(old sibling) []bool {
 	return old.seenBy.include(o.basis)
 }
 
-// with adds a sibling, unless that is a delete.
+// with returns s with the sibling added. A delete adds nothing.
 func (s state) with(written sibling) state {
 	if written.kind != absent {
 		s.siblings = append(slices.Clone(s.siblings), written)
@@ -236,13 +240,13 @@ func (s state) with(written sibling) state {
 	return s
 }
 
-// reusesVersion reports whether an op was told a version for this value that is covered by one from before the value
-// was written. A condition on the older version would overwrite what its caller has never seen.
+// reusesVersion reports whether the version that o returned is covered by a version from before the current value
+// was written. A write conditional on the older version could then overwrite a value that its caller never saw.
 func (s state) reusesVersion(o *op) bool {
 	return len(s.siblings) > 0 && o.coveredBy&s.past&^s.unchanged.possible != 0
 }
 
-// witnessedBy notes that an op has told its caller the version of this state.
+// witnessedBy records that the op m returned the version of this state.
 func (s state) witnessedBy(m marks) state {
 	if m == 0 {
 		return s
@@ -258,7 +262,7 @@ func (s state) witnessedBy(m marks) state {
 	return s
 }
 
-// A sight is what an op has been shown of the value that it met. Each part is nil if the op does not tell it.
+// A sight is what an op observed of the key's value. A field is nil if the op does not report it.
 type sight struct {
 	content  *content
 	expiry   *window

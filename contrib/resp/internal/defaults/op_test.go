@@ -11,49 +11,50 @@ import (
 	"example.com/kvstore"
 )
 
-// An op is one call as it was made. The function of a row draws its arguments, makes the call, and notes the result.
+// An op records one call. A row's run function picks the arguments, makes the call and records the result.
 type op struct {
 	*caller
 	id    int
 	row   *row
 	class class
 	rule  rule
-	host  *host // that it was sent to; nil for the Go client, which chooses by itself
+	host  *host // the target; nil for the Go client, which picks a node itself
 	ctx   context.Context
 
 	arguments
 	start, end time.Duration
-	slack      time.Duration // by which the clock that has set an expiry may differ from the one that judges it
+	slack      time.Duration // the maximum skew between the clocks that set and check an expiry
 	outcome    outcome
-	answer     string          // or the error, if it was not answered
-	version    kvstore.Version // that it was told, if any
+	answer     string          // the result, or the error if the call was not answered
+	version    kvstore.Version // the version returned, if any
 	saw        sight
-	pending    bool // it had not ended by the time of a shortened history
+	pending    bool // still in progress at the end of a truncated history
 
 	mark      marks
-	follows   marks // the ops that its caller has put before it, although they overlap
-	coveredBy marks // the ops whose versions have seen all that its own has
-	precedes  marks // the ops after which it can no longer take effect
+	follows   marks // the overlapping ops that must be ordered before this op
+	coveredBy marks // the ops whose versions cover this op's version
+	precedes  marks // the ops after which this op can no longer take effect
 
-	// Only excuses set the rest.
+	// The remaining fields are set only by excuses, the allowed exceptions to linearizability.
 	half   half
 	spares []string // the values that a plain write may leave standing
-	// mayMissSibling lets the op take a sibling for expired that later ones still find.
+	// mayMissSibling lets the op treat a sibling as expired although later ops still find it.
 	mayMissSibling bool
-	// excuses let a read pass in a state that its result does not fit. It then leaves no trace.
+	// excuses accept a read in a state that does not match its result. Such a read leaves the key's state
+	// unchanged.
 	excuses []func(state) bool
 }
 
-// An outcome is what the caller has learnt of an op.
+// An outcome is what the caller knows about an op's effect.
 type outcome int
 
 const (
-	unknown    outcome = iota // it takes effect at most once
-	answered                  // it has done what its answer says, which may be a refusal
-	notApplied                // it has failed, and never takes effect
+	unknown    outcome = iota // the op takes effect at most once
+	answered                  // the op did what its answer says, which may be a refusal
+	notApplied                // the op failed and never takes effect
 )
 
-// arguments are what an op has drawn. It leaves the others zero.
+// arguments holds an op's random arguments. Unused fields are zero.
 type arguments struct {
 	text                  string
 	delta                 int64
@@ -61,14 +62,14 @@ type arguments struct {
 	request               letters
 	ttl                   time.Duration
 	keepsTTL              bool       // the expiry stays, if there is one
-	commands              [][]string // of Redis
+	commands              [][]string // Redis commands
 
-	basis     marks // the op that has shown the version of a condition, or of a causal write
+	basis     marks // the op that returned the version used by a condition or causal write
 	basisID   int
-	ifChanged rule // takes the place of the op's rule if that version is no longer the key's
+	ifChanged rule // replaces the op's rule if the key no longer has that version
 }
 
-// newText draws a value that no other op of the key writes. It is a number, so that INCR can go on from it.
+// newText picks a value that no other op on the key writes. The value is a number, so that INCR works on it.
 func (o *op) newText() string {
 	o.text = fmt.Sprint(1000 * o.unique())
 	return o.text
@@ -81,7 +82,7 @@ func (o *op) newDelta() int64 {
 	return o.delta
 }
 
-// element draws one of few, so that ops meet in it.
+// element picks one of only three set elements, so that ops often collide.
 func (o *op) element() letters { return oneOf[letters](o.dice, "a", "a", "b", "c") }
 
 func (o *op) toAdd() string {
@@ -99,16 +100,16 @@ func (o *op) toAsk() string {
 	return string(o.asked)
 }
 
-// requestID draws one of two, so that requests are repeated.
+// requestID picks one of only two request IDs, so that requests are repeated.
 func (o *op) requestID() kvstore.RequestID {
 	o.request = oneOf[letters](o.dice, "x", "y")
 	return kvstore.RequestID(o.request)
 }
 
-// longTTL outlasts the simulation, and is far from any other one of the key.
+// longTTL returns a TTL that outlasts the simulation and differs widely from the key's other TTLs.
 func (o *op) longTTL() time.Duration { return time.Duration(o.unique()) * time.Hour }
 
-// shortTTL ends while the callers of the key are at work.
+// shortTTL returns a TTL that expires while the key's callers are still running.
 func (o *op) shortTTL() time.Duration {
 	return (time.Millisecond + o.dice.upTo(8*o.pace)).Truncate(time.Millisecond)
 }
@@ -132,7 +133,7 @@ func (o *op) ttlIfNone() kvstore.ChangeOption {
 	return kvstore.TTLIfNone(o.newTTL())
 }
 
-// lastVersion bases the op on the version that its caller was shown last, and gives that.
+// lastVersion returns the version that the caller saw last, and records that o depends on it.
 func (o *op) lastVersion() kvstore.Version {
 	told := o.withVersions()
 	if told == nil {
@@ -154,7 +155,7 @@ func (o *op) ifUnchanged() kvstore.WriteOption {
 
 func (o *op) replaces() kvstore.WriteOption { return kvstore.Replaces(o.lastVersion()) }
 
-// expiry is when a value expires that the op has written with its TTL.
+// expiry returns the window in which a value written with the op's TTL expires.
 func (o *op) expiry() window {
 	if o.ttl == 0 {
 		return window{}
@@ -162,7 +163,7 @@ func (o *op) expiry() window {
 	return o.windowAfter(o.ttl)
 }
 
-// windowAfter gives the time that lies d after some moment of the op.
+// windowAfter returns the op's time span, shifted by d and widened by the clock skew.
 func (o *op) windowAfter(d time.Duration) window {
 	return window{o.start + d - o.slack, o.end + d + o.slack}
 }
@@ -177,7 +178,8 @@ func (o *op) finish(result outcome, answer string) {
 	}
 }
 
-// hasPlace reports whether the op belongs in the order of its key, or may.
+// hasPlace reports whether o takes part in the linearization, because it was answered or is a write of unknown
+// outcome.
 func (o *op) hasPlace() bool {
 	return o.outcome == answered || o.outcome == unknown && o.class.writes()
 }

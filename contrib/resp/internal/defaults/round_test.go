@@ -9,36 +9,36 @@ import (
 	"example.com/kvstore"
 )
 
-// A round is one key, on which some callers make the calls of a cast.
+// A round tests one key. Its callers make calls from a few rows of the call table, called the cast.
 type round struct {
 	*simulation
 	key     string
-	group   kvstore.Group // of the key, if any
+	group   kvstore.Group // the key's group, if any
 	cast    []*row
-	first   kind // of the value that the key begins with
+	first   kind // the kind of the key's initial value
 	fate    fate
 	callers []*caller
 
 	favourite int           // the node that takes all calls, or anyNode
-	patience  time.Duration // of a call, but for those of Redis, which has its own
+	patience  time.Duration // the timeout of a call; Redis commands use the server's timeout
 
-	// mu guards the rest, and the versions of the callers, which the renewals of a lock use too.
+	// mu guards the fields below and each caller's toldVersion, which lock renewals also use.
 	mu       sync.Mutex
 	history  history
 	begunOps int
-	causal   int   // writes of that class
+	causal   int   // the number of causal writes
 	drawn    int64 // unique numbers so far
-	unknowns int   // writes with that outcome
+	unknowns int   // the number of writes of unknown outcome
 }
 
 const (
 	nameInGroup = "k"
 	anyNode     = -1
-	// Porcupine's work grows steeply with these, so callers stop at them.
+	// Callers stop at these limits, because Porcupine's running time grows steeply with each count.
 	maxOps, maxUnknowns, maxCausal = 40, 4, 3
 )
 
-// A fate is what happens to the first value of a key before the callers come.
+// A fate is what happens to a key's initial value before the callers start.
 type fate string
 
 const (
@@ -106,7 +106,8 @@ func (r *round) markOf(o *op) marks {
 // firstWrites name the values that a key can begin with.
 var firstWrites = map[kind]string{plain: "a plain value", counter: "a counter", set: "a set", record: "a map"}
 
-// prepare gives the key its first value, and makes a caller for each row of the cast. Those that need a version read it.
+// prepare writes the key's initial value and creates a caller for each row in r.cast. Callers that need a version
+// read the key.
 func (r *round) prepare(d dice) {
 	if r.first != absent {
 		r.giveFirstValue(r.newCaller(d))
@@ -124,13 +125,13 @@ func (r *round) prepare(d dice) {
 	time.Sleep(time.Until(ready))
 }
 
-// preparation is the time in which a key gets its first value and its callers read that, if nothing fails.
+// preparation returns the time needed to write the initial value and let the callers read it, if nothing fails.
 func (r *round) preparation() time.Duration {
 	return (4 * r.pace).Truncate(time.Millisecond) + time.Millisecond
 }
 
-// swaps are the rows that write on condition of a version. They are few, and only they show what a version is worth. So
-// half of the rounds get one beside their cast.
+// swaps lists the rows whose writes are conditional on a version. Only these few rows test that versions are
+// correct, so half of the rounds get an extra one.
 var swaps = slices.DeleteFunc(slices.Clone(table), func(r *row) bool { return r.needs != knownVersion || r.class != strongWrite })
 
 func (r *round) giveFirstValue(c *caller) {
@@ -169,7 +170,8 @@ func writeFirst(o *op) {
 	}
 }
 
-// play has the callers begin their own calls together, so that these meet. Each goes on with a few calls of any row of the cast.
+// play starts all callers together so that their calls collide. Each caller then makes a few more calls from
+// r.cast.
 func (r *round) play(d dice) {
 	var callers sync.WaitGroup
 	spread, pause := oneOf(d, 0, r.delay/10, r.delay/2), oneOf(d, 0, r.delay, 2*r.pace)
@@ -189,13 +191,14 @@ func (r *round) play(d dice) {
 	callers.Wait()
 }
 
-// forgetUnheard takes the results from the ops that ended after their host had crashed.
+// forgetUnheard discards the results of ops that ended after their host had crashed.
 func (r *round) forgetUnheard() {
 	for _, o := range r.history.ops {
 		usesItsVersion := func(later *op) bool { return later.basis&o.mark != 0 }
 		switch {
 		case o.host == nil || o.end < o.host.crashed:
-		case o.outcome == answered && slices.ContainsFunc(r.history.ops, usesItsVersion): // Its caller has heard it.
+		case o.outcome == answered && slices.ContainsFunc(r.history.ops, usesItsVersion):
+			// Keep the result, because a later op used its version.
 		case o.start > o.host.crashed:
 			o.outcome, o.answer = notApplied, "the node is down"
 		default:

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// The rules of this file are those of Redis. They answer in the form of redisConn.reply.
+// This file models the Redis commands. The rules return answers in the format of redisConn.reply.
 
 const (
 	okReply        = "+OK"
@@ -28,10 +28,11 @@ func truth(b bool) string {
 
 func array(replies ...string) string { return "[" + strings.Join(replies, " ") + "]" }
 
-// plainCommand is the rule of a command that is no step, and so leaves no counter in place.
+// plainCommand models a command that overwrites the key without reading it, and therefore does not preserve a
+// counter.
 func plainCommand(o *op, v value) effect { return runCommand(o, o.commands[0], v) }
 
-// oneCommand is the rule of any other single command.
+// oneCommand models a single command that is not a plain write.
 func oneCommand(o *op, v value) effect { return keepCounter(v, runCommand(o, o.commands[0], v)) }
 
 // allCommands is the rule of a transaction, and of a script that returns the replies of its commands.
@@ -49,7 +50,7 @@ func allCommands(o *op, found value) effect {
 	return all
 }
 
-// branch gives the rule of a script that runs its second command only after a certain reply to its first.
+// branch returns the rule for a script that runs its second command only if the first returns the given reply.
 func branch(reply string) rule {
 	return func(o *op, v value) effect {
 		first := runCommand(o, o.commands[0], v)
@@ -61,7 +62,7 @@ func branch(reply string) rule {
 	}
 }
 
-// keepCounter has a counter stay one if a step sets it to a number.
+// keepCounter adjusts e so that a counter remains a counter when a read-modify-write sets it to a number.
 func keepCounter(found value, e effect) effect {
 	if found.kind == counter && e.next.isNumber() {
 		n, _ := e.next.number()
@@ -70,7 +71,7 @@ func keepCounter(found value, e effect) effect {
 	return e
 }
 
-// runCommand gives the effect of one command. To Redis an empty set is no value.
+// runCommand returns the effect of one command. Redis treats an empty set as a missing key.
 func runCommand(o *op, words []string, v value) effect {
 	if v.content == (content{kind: set}) {
 		v = value{}
@@ -107,7 +108,7 @@ func runCommand(o *op, words []string, v value) effect {
 	return onString(o, name, args, v)
 }
 
-// hasExpiry stands for the reply of TTL and its relatives. The model compares the time that they tell.
+// hasExpiry replaces the numeric reply of TTL and related commands. The model compares the time separately.
 const hasExpiry = "an expiry"
 
 func expiryReply(v value) string {
@@ -120,7 +121,7 @@ func expiryReply(v value) string {
 	return hasExpiry
 }
 
-// textOf gives a string, or the digits of a counter.
+// textOf returns a string value, or a counter in decimal.
 func textOf(v value) string {
 	if v.kind == counter {
 		return fmt.Sprint(v.count)
@@ -128,7 +129,7 @@ func textOf(v value) string {
 	return v.text
 }
 
-// textReply is the reply of GET.
+// textReply returns the reply of GET.
 func textReply(v value) string {
 	switch v.kind {
 	case absent:
@@ -143,7 +144,7 @@ func withText(v value, text string) value {
 	return value{content: content{kind: plain, text: text}, expiry: v.expiry}
 }
 
-// assign is SET with its options.
+// assign models SET and its options.
 func assign(o *op, text string, options []string, v value) effect {
 	has := func(option string) bool { return slices.Contains(options, option) }
 	holds := !(has("NX") && v.kind != absent || has("XX") && v.kind == absent)
@@ -162,7 +163,7 @@ func assign(o *op, text string, options []string, v value) effect {
 	return writes(withText(v, text), reply)
 }
 
-// A scale is the way in which a command or an option tells an expiry.
+// A scale describes how a command or option expresses an expiry.
 type scale struct {
 	unit     time.Duration
 	absolute bool
@@ -180,7 +181,7 @@ var scales = map[string]scale{
 	"PXAT": unixMillis, "PEXPIREAT": unixMillis, "PEXPIRETIME": unixMillis,
 }
 
-// moment gives the time that a number on this scale stands for, if it is read during an op.
+// moment converts a number on this scale to a time window. Relative times count from the op.
 func (s scale) moment(o *op, number string) window {
 	n, _ := strconv.ParseInt(number, 10, 64)
 	if s.absolute {
@@ -189,7 +190,7 @@ func (s scale) moment(o *op, number string) window {
 	return o.windowAfter(time.Duration(n) * s.unit)
 }
 
-// expiryIn gives the expiry that some words name, if any.
+// expiryIn returns the expiry that a command's words specify, if any.
 func expiryIn(o *op, words []string) window {
 	for i, word := range words {
 		if s, ok := scales[word]; ok {
@@ -199,7 +200,7 @@ func expiryIn(o *op, words []string) window {
 	return window{}
 }
 
-// expire is EXPIRE with its relatives. The expiries that GT and LT compare are always far apart.
+// expire models EXPIRE and related commands. The expiries that GT and LT compare are always far apart.
 func expire(o *op, name string, args []string, v value) effect {
 	had, old := v.expiry.isSet(), v.expiry
 	v.expiry = expiryIn(o, append([]string{name}, args...))
@@ -230,7 +231,7 @@ func onString(o *op, name string, args []string, v value) effect {
 		return answers(reply)
 	case name == "STRLEN":
 		return answers(integer(len(text)))
-	case name == "GETRANGE": // which is always asked for the whole string
+	case name == "GETRANGE": // The tests always request the whole string.
 		return answers("$" + text)
 	case name == "GETDEL":
 		return writes(value{}, reply)

@@ -6,15 +6,15 @@ import (
 	"example.com/kvstore/crdt"
 )
 
-// A rule says what a call does to the one value that it meets, if nothing else happens meanwhile.
+// A rule is the sequential specification of a call: its effect on a value when no other call interferes.
 type rule func(o *op, v value) effect
 
-// An effect is what a rule gives.
+// An effect is the result of applying a rule.
 type effect struct {
 	answer string
 	writes bool
-	next   value // if it writes
-	// keepsVersion says that the write is no change for conditions and causal writes.
+	next   value // the new value, if writes is set
+	// keepsVersion is set if conditions and causal writes do not count the write as a change.
 	keepsVersion bool
 }
 
@@ -23,7 +23,7 @@ func writes(next value, answer string) effect {
 	return effect{answer: answer, writes: true, next: next}
 }
 
-// These are the answers of Go's calls and of HTTP that tell no value.
+// These are the answers of Go and HTTP calls that return no value.
 const (
 	done      = "ok"
 	refused   = "refused"
@@ -31,14 +31,14 @@ const (
 	wrongType = "wrong type"
 )
 
-// look is the rule of a read of the whole item. The model compares what that has seen.
+// look is the rule for reading a whole item. The model checks the item separately, through op.saw.
 func look(*op, value) effect { return answers(done) }
 
 func refuse(*op, value) effect { return answers(refused) }
 
 func put(o *op, v value) effect { return writes(o.plainValue(o.text, v), done) }
 
-// plainValue is what a put or an Update makes in the place of v.
+// plainValue returns the value with which a Put or Update replaces v.
 func (o *op) plainValue(text string, v value) value {
 	next := value{content: content{kind: plain, text: text}, expiry: o.expiry()}
 	if o.keepsTTL && v.kind != absent {
@@ -69,7 +69,7 @@ func ifPresent(then rule) rule {
 	}
 }
 
-// successor is the value that an Update makes. It always tells what the Update has met.
+// successor returns the value that an Update writes. The result always reveals which value the Update read.
 func successor(c content, delta int64) string {
 	if n, ok := c.number(); ok {
 		return fmt.Sprint(n + delta)
@@ -90,7 +90,7 @@ func touch(o *op, v value) effect {
 	return effect{answer: done, writes: true, next: v, keepsVersion: true}
 }
 
-// ofNumbers restricts a rule to the values that package typed decodes as numbers, or to none.
+// ofNumbers restricts a rule to absent keys and to values that package typed decodes as numbers.
 func ofNumbers(then rule) rule {
 	return func(o *op, v value) effect {
 		if _, ok := v.number(); !ok || v.kind == counter {
@@ -100,7 +100,7 @@ func ofNumbers(then rule) rule {
 	}
 }
 
-// readText is the rule of a read that tells the value and nothing else.
+// readText is the rule for a read that returns only the value.
 func readText(_ *op, v value) effect {
 	if v.kind == absent {
 		return answers(notFound)
@@ -108,7 +108,7 @@ func readText(_ *op, v value) effect {
 	return answers(v.String())
 }
 
-// reading gives the rule of a read of a counter, set or map.
+// reading returns the rule for reading a counter, set or map.
 func reading(k kind, tell func(*op, value) any) rule {
 	return func(o *op, v value) effect {
 		if v.kind != absent && v.kind != k {
@@ -124,7 +124,7 @@ func itsRegister(_ *op, v value) any { return v.text }
 func itsContent(_ *op, v value) any  { return v.content }
 func hasElement(o *op, v value) any  { return v.elements.has(o.asked) }
 
-// changing gives the rule of a change of a counter, set or map.
+// changing returns the rule for changing a counter, set or map.
 func changing(k kind, change func(*op, *value)) rule {
 	return func(o *op, v value) effect {
 		if v.kind != absent && v.kind != k {
@@ -146,7 +146,7 @@ func changing(k kind, change func(*op, *value)) rule {
 	}
 }
 
-// telling has a change answer with what it has made.
+// telling wraps the rule for a change so that it answers with the resulting value.
 func telling(change rule, tell func(*op, value) any) rule {
 	return func(o *op, v value) effect {
 		e := change(o, v)
@@ -166,7 +166,7 @@ func addDelta(o *op, v *value) {
 func changeElements(o *op, v *value) { v.elements = v.elements.without(o.removed).with(o.added) }
 func assignRegister(o *op, v *value) { v.text = o.text }
 
-// removeField gives the change that removes a map's field of one kind.
+// removeField returns a change that removes the map's field of kind k.
 func removeField(k crdt.Kind) func(*op, *value) {
 	return func(_ *op, v *value) {
 		switch k {

@@ -7,19 +7,19 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// maxSteps bounds one search for an order. No history is meant to come near it.
+// maxSteps limits one search for a linearization. No history should come near it.
 const maxSteps = 1_000_000
 
-// linearizable reports whether one order of the ops explains all their results, the excuses aside. Those widen the search,
-// and are seldom needed, so it allows one more after each failure.
+// linearizable reports whether some order of the ops explains all their results, apart from the allowed exceptions
+// (excuses). Excuses enlarge the search and are rarely needed, so one more is enabled after each failure.
 //
-// Ops of unknown outcome widen it most, and excuses add up to three for each write that has a rival. An order seldom needs
-// more than two of them, but Porcupine searches depth first, and after one wrong choice tries all of them in all orders. So
-// the search deepens iteratively: it lets one take effect, and twice as many after each failure, until that bound has
-// excluded nothing.
+// Ops of unknown outcome enlarge the search most, and excuses add up to three such ops per contended write. An
+// order rarely needs more than two, but Porcupine searches depth first, and after one wrong choice tries all of
+// them in every order. The search therefore deepens iteratively: it lets one such op take effect, and doubles that
+// limit after each failure until the limit excludes nothing.
 //
-// Neither the bound nor addsNothingTo can let a wrong history pass. Both only withhold states that the model has given, so
-// an order that is found is one of the whole model.
+// Neither the limit nor addsNothingTo can make an incorrect history pass. Both only prune states, so any order
+// found is valid in the full model.
 func (h *history) linearizable() bool {
 	for bound := 1; ; bound *= 2 {
 		complete := true
@@ -39,35 +39,36 @@ func (h *history) linearizable() bool {
 // A search is one run of Porcupine.
 type search struct {
 	history  *history
-	ops      []*op // as the excuses leave them
+	ops      []*op // the ops after the excuses were applied
 	bound    int   // how many ops of unknown outcome may take effect
 	metBound bool  // the bound has excluded an order
 	steps    int
 	reached  map[bucket][]position
 }
 
-// A position is where the beginning of an order leads.
+// A position is the result of linearizing a prefix of the ops.
 type position struct {
 	state
-	answered, unknown opSet // the ops of that beginning, by their outcome
-	over              bool  // all answered ops have had their place, and the others never take effect
+	answered, unknown opSet // the ops in the prefix, by outcome
+	over              bool  // all answered ops are ordered, and the remaining ops never take effect
 }
 
-// A bucket has the positions that may differ only in their ops of unknown outcome.
+// A bucket is a map key for positions that have the same answered ops and the same state hash.
 type bucket struct {
 	answered opSet
 	hash     uint64
 }
 
-// endOfHistory follows all answered ops. An op of unknown outcome that changes nothing has its place only after this,
-// which spares the search all other places.
+// endOfHistory is a sentinel that follows all answered ops. An op of unknown outcome that changes nothing is
+// ordered only after the sentinel, so the search need not try it anywhere else.
 var endOfHistory = &op{}
 
 func (s *search) findsOrder() bool {
 	operations := []porcupine.Operation{{Input: endOfHistory, Call: int64(forever), Return: int64(forever)}}
 	for _, o := range s.ops {
 		returned := o.end
-		if o.outcome == unknown { // It may wait for endOfHistory. Before that, the model keeps it within its end.
+		if o.outcome == unknown {
+			// The op may be ordered after endOfHistory. If it comes earlier, the model still enforces o.end.
 			returned = forever
 		}
 		operations = append(operations, porcupine.Operation{Input: o, Call: int64(o.start), Return: int64(returned)})
@@ -81,7 +82,7 @@ func (s *search) findsOrder() bool {
 	return porcupine.CheckOperations(model.ToModel(), operations)
 }
 
-// step gives the positions to which an op leads, and from which the search has yet to go on.
+// step returns the positions that o leads to and that the search has not yet explored.
 func (s *search) step(from position, o *op) (next []any) {
 	s.steps++
 	if s.steps > maxSteps {
@@ -106,10 +107,10 @@ func (s *search) step(from position, o *op) (next []any) {
 	return next
 }
 
-// equal passes over the ops, since Porcupine compares only positions that have the same ones.
+// equal ignores the op sets, because Porcupine only compares positions with the same ops.
 func (p position) equal(q position) bool { return p.over == q.over && p.state.equal(q.state) }
 
-// with counts the i-th op of the search among those of a position.
+// with returns p with o, the i-th op of the search, added to its op sets.
 func (p position) with(o *op, i int) position {
 	if o.outcome == unknown {
 		p.unknown.add(i)
@@ -119,15 +120,17 @@ func (p position) with(o *op, i int) position {
 	return p
 }
 
-// addsNothingTo reports whether every order that goes on from p can go on from another position of its bucket. That is so
-// if the other has the same state, and has used up no op of unknown outcome that p has left. Such ops need never take effect.
+// addsNothingTo reports whether every continuation of p is also valid from another position in the same bucket.
+// That holds if the other position has the same state and has used a subset of p's ops of unknown outcome, because
+// such ops are optional.
 //
-// Porcupine cannot tell that. It remembers whole sets of states, and takes every op for one that must have its place.
+// Porcupine cannot prune this way. It caches whole sets of states, and assumes that every op must take effect.
 func (p position) addsNothingTo(other position) bool {
 	return p.unknown.includes(other.unknown) && p.state.equal(other.state)
 }
 
-// An opSet has a bit for each op of a search. Excuses make at most four ops of one, so it has room for more than maxOps.
+// An opSet has a bit for each op of a search. Excuses expand one op to at most four, so its capacity exceeds
+// 4*maxOps.
 type opSet [4]uint64
 
 func (s *opSet) add(i int) { s[i/64] |= 1 << (i % 64) }

@@ -12,10 +12,10 @@ import (
 	"example.com/kvstore/typed"
 )
 
-// numbers are the values of a store as JSON numbers. Any other value of the key is of the wrong type.
+// numbers returns a view of s whose values are JSON numbers. Any other value has the wrong type.
 func numbers(s store) *typed.Values[int64] { return typed.New[int64](s, nil) }
 
-// contents decode every value, so that a scan, a watch or a mirror can tell any state of the key.
+// contents is a codec that decodes every value, so that a scan, watch or mirror can report any state of the key.
 type contents struct{}
 
 func (contents) Encode(c content) ([]byte, error) { return []byte(c.text), nil }
@@ -69,7 +69,7 @@ func untyped[Typed, Raw any](all iter.Seq2[Typed, error], raw func(Typed) Raw) i
 	}
 }
 
-// mirror reads a new mirror after a while. That is a read which has begun as long ago as the mirror's Age says.
+// mirror creates a Mirror and reads it after a delay. The op is recorded as a read that began Mirror.Age ago.
 func (o *op) mirror(s store, read func(*typed.Mirror[content]) content) {
 	m, err := typed.NewMirror(o.ctx, s, contents{}, o.group)
 	if err != nil {
@@ -83,7 +83,7 @@ func (o *op) mirror(s store, read func(*typed.Mirror[content]) content) {
 	o.saw.content = new(read(m))
 }
 
-// A lock writes its key several times, so the model judges each of those writes.
+// lockCalls are the calls of package lock. A lock writes its key several times, and the model checks each write.
 var lockCalls = through(onEither, "lock", []storeCall{
 	{"Try Lock.Release", strongWrite, absent, anyKey, nil, func(o *op, _ store) { o.hold(o.ctx, lock.Try) }},
 	{"Acquire Lock.Release", strongWrite, absent, anyKey, nil, func(o *op, _ store) { o.hold(o.watching(), lock.Acquire) }},
@@ -92,7 +92,8 @@ var lockCalls = through(onEither, "lock", []storeCall{
 		o.hold(o.watching(), withNote(lock.AcquireWithNote))
 	}},
 	{"Holder", strongRead, plain, anyKey, look, func(o *op, s store) {
-		_, _, _ = lock.Holder(o.ctx, judgedGet{s, o}, o.key) // The key seldom holds a lock, so the model judges the read.
+		// The key rarely holds a lock, so the model checks the underlying read instead.
+		_, _, _ = lock.Holder(o.ctx, judgedGet{s, o}, o.key)
 	}},
 })
 
@@ -105,7 +106,7 @@ func withNote(take func(context.Context, kvstore.KV, string, time.Duration, []by
 	}
 }
 
-// A judgedGet is a store whose Get gives its result to an op.
+// A judgedGet is a store that records the result of Get in an op.
 type judgedGet struct {
 	store
 	op *op

@@ -14,7 +14,7 @@ type store interface {
 	kvstore.MutateGetter
 }
 
-// A storeCall is a row that is yet to be given its way in.
+// A storeCall is a row of the call table that is not yet bound to a node or the client.
 type storeCall struct {
 	name  string
 	class class
@@ -24,7 +24,7 @@ type storeCall struct {
 	run   func(o *op, s store)
 }
 
-// through makes rows of calls, whose names begin with that of their receiver.
+// through converts calls to rows that use the access path w, and prefixes their names with the receiver.
 func through(w way, receiver string, calls []storeCall) (rows []*row) {
 	for _, c := range calls {
 		run := func(o *op) { c.run(o, o.store()) }
@@ -50,13 +50,13 @@ var readCalls = []storeCall{
 	}},
 	{"Scan Group KeysOnly", scan, plain, groupKey, look, func(o *op, s store) {
 		o.scanned(s.Scan(o.ctx, o.group, kvstore.KeysOnly))
-		o.saw.content, o.saw.siblings = nil, nil // It tells only the expiry.
+		o.saw.content, o.saw.siblings = nil, nil // A KeysOnly scan reports only the expiry.
 	}},
 	{"Watch Key", watch, plain, anyKey, look, func(o *op, s store) { o.follow(s.Watch(o.watching(), kvstore.Key(o.key))) }},
 	{"Watch Group", watch, plain, groupKey, look, func(o *op, s store) { o.follow(s.Watch(o.watching(), o.group)) }},
 }
 
-// nodeCalls are those that the client lacks.
+// nodeCalls are the calls that DB has and the client lacks.
 var nodeCalls = []storeCall{
 	{"Pages", scan, plain, groupKey, look, func(o *op, _ store) { o.scanned(itemsOf(o.host.db.Pages(o.ctx, 0, o.group))) }},
 }
@@ -78,7 +78,7 @@ var writeCalls = []storeCall{
 	}},
 	{"Put Replaces", causalWrite, plain, knownVersion, put, func(o *op, s store) {
 		_, err := s.Put(o.ctx, o.key, o.newValue(), o.replaces())
-		o.ended(err) // Its version does not stand for the siblings that it has left.
+		o.ended(err) // The returned version does not cover the remaining siblings.
 	}},
 	{"Delete", plainWrite, plain, anyKey, remove, func(o *op, s store) { o.ended(s.Delete(o.ctx, o.key)) }},
 	{"Delete Strong", strongWrite, plain, anyKey, remove, func(o *op, s store) { o.ended(s.Delete(o.ctx, o.key, kvstore.Strong)) }},
@@ -102,11 +102,11 @@ var writeCalls = []storeCall{
 		o.ended(s.Apply(o.ctx, &b))
 	}},
 	{"Scan Group.DeleteAll", scan, plain, groupKey, look, func(o *op, _ store) {
-		_ = o.group.DeleteAll(o.ctx, o.inParts()) // Its parts have the errors.
+		_ = o.group.DeleteAll(o.ctx, o.inParts()) // The ops of the sub-calls record the errors.
 	}},
 }
 
-// errDeclined is the error of an Update's function that writes nothing.
+// errDeclined is returned by an Update callback that chooses not to write.
 var errDeclined = errors.New("declined")
 
 var updateCalls = []storeCall{
@@ -123,7 +123,7 @@ var updateCalls = []storeCall{
 	}},
 }
 
-// succeed gives the function of an Update that follows the rule update.
+// succeed returns an Update callback that writes the successor of the current value.
 func (o *op) succeed() func(kvstore.Item) ([]byte, error) {
 	delta := o.newDelta()
 	return func(it kvstore.Item) ([]byte, error) { return []byte(successor(contentOfItem(it), delta)), nil }

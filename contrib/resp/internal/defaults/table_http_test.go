@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// route makes the row of an HTTP request. Its name is the request: the method, the path, and then parameters and headers.
-// One without a value gets that from op.fill.
+// route returns the row for an HTTP request. The name lists the method, the path, and then parameters and headers.
+// op.fill supplies any value that the name omits.
 func route(name string, c class, suits kind, needs need, r rule, body func(*op) string, note func(*op, *response)) *row {
 	words := strings.Fields(strings.Split(name, ",")[0])
 	run := func(o *op) { o.exchange(words, body, note) }

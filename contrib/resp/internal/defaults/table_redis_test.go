@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// The names of these rows are their commands. op.words draws the arguments that are in lower case.
+// Each Redis row is named after its command. op.words replaces the lower-case placeholders with random arguments.
 
 var redisCalls = slices.Concat(stepCommands, otherCommands, transactions, scripts)
 
-// stepCommands are also those that transactions and scripts are drawn from.
+// stepCommands are the commands that are tested both alone and inside transactions and scripts.
 var stepCommands = slices.Concat(
 	commands(plainRead, plain, "GET key", "MGET key", "STRLEN key", "GETRANGE key 0 -1", "EXISTS key", "TYPE key"),
 	commands(plainWrite, plain, "SET key text", "SET key text EX seconds", "SET key text PX millis", "SET key text EXAT unix-seconds",
@@ -61,7 +61,7 @@ var otherCommands = []*row{
 func anyClass(class) bool       { return true }
 func readingClass(c class) bool { return !c.writes() }
 
-// anyCommands draws two or three commands. Most suit the value that the key has begun with.
+// anyCommands picks two or three commands. Most match the type of the key's initial value.
 func (o *op) anyCommands(allowed func(class) bool) (rows []*row) {
 	for wanted := 2 + o.dice.IntN(2); len(rows) < wanted; {
 		r := oneOf(o.dice, stepCommands...)
@@ -72,7 +72,7 @@ func (o *op) anyCommands(allowed func(class) bool) (rows []*row) {
 	return rows
 }
 
-// drawCommands gives the op some commands of the table, with their arguments.
+// drawCommands adds a few random commands, with arguments, to o.
 func (o *op) drawCommands(allowed func(class) bool) {
 	for _, r := range o.anyCommands(allowed) {
 		o.words(r.name)

@@ -2,7 +2,7 @@ package defaults
 
 import "slices"
 
-// table has every call that reads or changes a key. TestTableHasEveryCall sees to that.
+// table lists every call that reads or changes a key. TestTableHasEveryCall checks that it is complete.
 var table = slices.Concat(
 	through(onNode, "DB", storeCalls),
 	through(onClient, "Client", storeCalls),
@@ -15,17 +15,17 @@ var table = slices.Concat(
 
 // A row is one call, with the options that change its meaning.
 type row struct {
-	// name has the call and its options as the product spells them, since the two are compared word by word.
+	// name spells the call and its options exactly as the API does, because a test compares them word by word.
 	name  string
 	class class
-	suits kind // of value, on which it does most
+	suits kind // the kind of value that exercises the call best
 	rule  rule
 	way   way
 	run   func(*op)
 	needs need
 }
 
-// A class is what docs/guarantees.md takes a call for.
+// A class is the category of a call in docs/guarantees.md.
 type class int
 
 const (
@@ -41,7 +41,7 @@ const (
 
 func (c class) writes() bool { return c >= plainWrite }
 
-// A way leads into the store.
+// A way is an access path to the store.
 type way int
 
 const (
@@ -52,13 +52,13 @@ const (
 	overRedis
 )
 
-// A need is what a call wants of its key, or of its caller.
+// A need is a call's requirement on its key or its caller.
 type need int
 
 const (
 	anyKey       need = iota
 	groupKey          // a key in a group
-	ordinaryKey       // a key in none, as prefixes and the Redis protocol need
+	ordinaryKey       // a key outside any group, as prefixes and the Redis protocol require
 	knownVersion      // a version, which the caller reads first if it has none
 )
 
@@ -67,7 +67,7 @@ func canMeet(a, b *row) bool {
 	return !(a.needs == groupKey && b.needs == ordinaryKey || a.needs == ordinaryKey && b.needs == groupKey)
 }
 
-// named gives the row with a name.
+// named returns the row with the given name.
 func named(name string) *row {
 	return table[slices.IndexFunc(table, func(r *row) bool { return r.name == name })]
 }

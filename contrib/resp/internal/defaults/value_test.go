@@ -25,19 +25,19 @@ const (
 // Every map has the same three fields at most.
 const counterField, setField, registerField = "n", "s", "r"
 
-// A content is what a read can tell of a value, but for its expiry. A map uses all fields.
+// A content is the observable part of a value, except for its expiry. A map uses all fields.
 type content struct {
 	kind     kind
-	text     string // of a plain value, or of a map's register
+	text     string // a plain value, or a map's register
 	count    int64
 	counts   bool // there is a count, even if that is 0
 	elements letters
 }
 
-// A value is what the model takes a key to hold. The zero value is none.
+// A value is the model of what a key holds. The zero value means that the key is absent.
 type value struct {
 	content
-	requests letters // the ids that its counter has counted
+	requests letters // the request IDs that the counter has applied
 	expiry   window
 }
 
@@ -71,7 +71,7 @@ func contentOfState(state crdt.State) (c content) {
 	return c
 }
 
-// number gives a count, the number that a plain value spells, or 0 for no value.
+// number returns a counter's value, a plain value parsed as a number, or 0 for an absent key.
 func (c content) number() (n int64, ok bool) {
 	if c.kind != plain {
 		return c.count, c.kind == counter || c.kind == absent
@@ -106,7 +106,7 @@ func (c content) String() string {
 	return fmt.Sprintf("map(%s,%s,%s)", count, c.elements, c.text)
 }
 
-// letters are a set of one-letter names, in their order. Unlike a slice they can be compared.
+// letters is a sorted set of one-letter names. Unlike a slice, it can be compared with ==.
 type letters string
 
 func lettersOf(names ...string) letters { return letters("").with(letters(strings.Join(names, ""))) }
@@ -123,17 +123,17 @@ func (l letters) without(some letters) letters {
 	return letters(slices.DeleteFunc([]byte(l), func(b byte) bool { return some.has(letters(rune(b))) }))
 }
 
-// A window bounds a moment that is not known exactly. Times count from the start of the cluster. As an expiry, the zero
-// window is none.
+// A window is an interval around a time that is not known exactly, measured from the cluster's start. The zero
+// window means no expiry.
 type window struct{ from, to time.Duration }
 
-// forever is the end of a call whose outcome is unknown. Times can still be added to it.
+// forever is the end time of a call of unknown outcome. Durations can be added to it without overflow.
 const forever = time.Duration(math.MaxInt64 / 2)
 
 // rounding is how far an expiry may be off, since nodes and protocols count in whole milliseconds.
 const rounding = 2 * time.Millisecond
 
-// around gives the window of a moment that was rounded by some amount.
+// around returns the window that extends the given distance on both sides of a moment.
 func around(moment, by time.Duration) window { return window{moment - by, moment + by} }
 
 func (w window) isSet() bool { return w != window{} }

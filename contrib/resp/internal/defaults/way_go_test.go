@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore"
 )
 
-// store gives the node or the client that the op goes to.
+// store returns the node or client that o calls.
 func (o *op) store() store {
 	if o.host == nil {
 		return o.client
@@ -18,11 +18,11 @@ func (o *op) store() store {
 	return o.host.db
 }
 
-// ended notes the result of a call that tells only an error.
+// ended records the result of a call that returns only an error.
 func (o *op) ended(err error) { o.told(done, err) }
 
-// told notes the result of a call. An error that neither a fault nor the key's value explains becomes an answer, which
-// no rule gives.
+// told records the result of a call. An unexpected error is recorded as an answer that no rule produces, so the
+// check fails.
 func (o *op) told(answer any, err error) {
 	conflict, isConflict := errors.AsType[*kvstore.ConflictError](err)
 	switch {
@@ -69,7 +69,7 @@ func (o *op) gotFirst(items []kvstore.Item, err error) {
 	o.got(items[0], nil)
 }
 
-// sawItem notes all that an item tells, and leaves its version to the caller's next conditions.
+// sawItem records the item as observed, and saves its version for the caller's later conditions.
 func (o *op) sawItem(it kvstore.Item) {
 	o.saw = o.sightOf(it)
 	o.remember(it.Version)
@@ -109,7 +109,7 @@ func (o *op) wrote(v kvstore.Version, err error) {
 	}
 }
 
-// updated notes the result of an Update. The item that a declined one returns is the one that its function has seen.
+// updated records the result of an Update. A declined Update returns the item that its callback saw.
 func (o *op) updated(it kvstore.Item, err error) {
 	o.told(string(it.Value), err)
 	switch {
@@ -129,8 +129,8 @@ func (o *op) touched(err error) {
 	o.ended(err)
 }
 
-// scanned notes the result of a scan that can find only the op's key. No condition is based on its version, since a
-// scan may show a write that loses.
+// scanned records what a scan returned for the op's key. The version is not saved for conditions, because a scan
+// may show a write that later loses.
 func (o *op) scanned(items iter.Seq2[kvstore.Item, error]) {
 	var found kvstore.Item
 	for it, err := range items {
@@ -164,7 +164,7 @@ func itemsOf(pages iter.Seq2[kvstore.Page, error]) iter.Seq2[kvstore.Item, error
 	}
 }
 
-// watching gives the context of a watch, which ends soon after the other callers of the key have.
+// watching returns a context for a watch. It ends soon after the key's other callers finish.
 func (o *op) watching() context.Context {
 	ctx, cancel := context.WithTimeout(o.ctx, 30*o.pace)
 	context.AfterFunc(o.ctx, cancel)
@@ -174,8 +174,8 @@ func (o *op) watching() context.Context {
 // maxEvents is how many changes a watch follows, which keeps its history short.
 const maxEvents = 2
 
-// follow notes the events of a watch. The state at its first CaughtUp is a read that has begun at AsOf, and so is each
-// later event. They come in the order of the watch.
+// follow records the events of a watch. The state at the first CaughtUp and each later event count as reads that
+// began at AsOf. These reads must be linearized in the order of the events.
 func (o *op) follow(events iter.Seq2[kvstore.Event, error]) {
 	var told kvstore.Item
 	var last *op

@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore"
 )
 
-// nameOverHTTP is the key, or its name within the group that the request names.
+// nameOverHTTP returns the key as a request spells it. For a key in a group, that is its name within the group.
 func (r *round) nameOverHTTP() string {
 	if r.group != "" {
 		return nameInGroup
@@ -78,13 +78,13 @@ func (o *op) fill(name string) string {
 	panic("no value is known for " + name)
 }
 
-// A response is one that has no error but those which tell of the key's value.
+// A response is an HTTP response that succeeded, or failed only because of the key's value.
 type response struct {
 	*http.Response
 	answer string
 }
 
-// exchange sends a request over a connection of its own, and has note look at the response.
+// exchange sends a request over a new connection and passes the response to note.
 func (o *op) exchange(words []string, body func(*op) string, note func(*op, *response)) {
 	request, err := o.newRequest(words, body)
 	if err != nil {
@@ -98,7 +98,7 @@ func (o *op) exchange(words []string, body func(*op) string, note func(*op, *res
 	defer conn.Close()
 	if request.URL.Path == "/watch" {
 		deadline, _ := o.watching().Deadline()
-		_ = conn.SetDeadline(deadline) // A pipe takes any.
+		_ = conn.SetDeadline(deadline) // A pipe accepts any deadline.
 	}
 	var got *http.Response
 	if err = request.Write(conn); err == nil {
@@ -116,7 +116,8 @@ func (o *op) exchange(words []string, body func(*op) string, note func(*op, *res
 	note(o, &response{got, answer})
 }
 
-// resultOf judges a response by its status. An error that no fault explains becomes an answer, which no rule gives.
+// resultOf classifies a response by its status. An unexpected error becomes an answer that no rule produces, so the
+// check fails.
 func resultOf(r *http.Response) (outcome, string) {
 	if r.StatusCode < http.StatusMultipleChoices {
 		return answered, done
@@ -140,7 +141,7 @@ func resultOf(r *http.Response) (outcome, string) {
 
 func noteStatus(o *op, r *response) { o.finish(answered, r.answer) }
 
-// noteWrite also notes the ETag, which a write has if it was a put or was refused.
+// noteWrite records the status and the ETag. A write has an ETag if it was a put or was refused.
 func noteWrite(o *op, r *response) {
 	noteStatus(o, r)
 	tags := r.Header["Etag"]
@@ -155,7 +156,7 @@ func noteWrite(o *op, r *response) {
 	o.remember(version)
 }
 
-// noteHeaders notes what the headers of a read of /kv/ tell.
+// noteHeaders records the expiry and version from the headers of a read of /kv/.
 func noteHeaders(o *op, r *response) {
 	var expiry window
 	if expires, err := time.Parse(time.RFC3339Nano, r.Header.Get("Value-Expires")); err == nil {
@@ -180,7 +181,7 @@ func noteValue(o *op, r *response) {
 
 // A jsonItem is an item, or the error that takes its place.
 type jsonItem struct {
-	Key      string // or the name in a group
+	Key      string // the key, or its name within a group
 	Value    *jsonBytes
 	Version  kvstore.Version
 	Expires  time.Time
@@ -188,7 +189,7 @@ type jsonItem struct {
 	Error    string
 }
 
-// jsonBytes are a string, or an object with the field base64.
+// jsonBytes decodes from a JSON string, or from an object with a base64 field.
 type jsonBytes []byte
 
 func (b *jsonBytes) UnmarshalJSON(data []byte) error {

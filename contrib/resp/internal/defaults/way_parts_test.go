@@ -10,20 +10,21 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// parts are the store for a call that makes several calls of its own. Each of those on the key becomes an op.
+// parts wraps a store for a compound call, such as taking a lock. It records each sub-call on the key as a separate
+// op.
 type parts struct {
 	store
 	bridge.Observer
 	whole *op
 }
 
-// inParts leaves the op itself out of the history, and gives the store that puts its parts there.
+// inParts removes o from the history, and returns a store that records its sub-calls instead.
 func (o *op) inParts() parts {
 	o.leaveToParts()
 	return parts{o.store(), bridge.Observer{Store: o.store()}, o}
 }
 
-// begin gives the op of a write, with the condition and the TTL in its options.
+// begin starts the op for a sub-call, using the condition and TTL from its options.
 func (p parts) begin(c class, write rule, call kvstore.Call) *op {
 	o := p.whole.again()
 	o.class, o.rule, o.ttl = c, write, call.TTL
@@ -41,7 +42,7 @@ func (p parts) begin(c class, write rule, call kvstore.Call) *op {
 	return o
 }
 
-// errEnough ends the repetitions of a lock, once its key has as many unknown outcomes as can be judged.
+// errEnough stops a lock's retries once the key's history is as large as the checker can handle.
 var errEnough = fmt.Errorf("the history is long enough: %w", kvstore.ErrClosed)
 
 func (p parts) Put(ctx context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
@@ -73,7 +74,8 @@ func (p parts) Delete(ctx context.Context, key string, opts ...kvstore.DeleteOpt
 	return err
 }
 
-// Apply takes a batch for deletes, which is all that DeleteAll sends. It may also have the queue of a lock.
+// Apply records the batch as a delete, because DeleteAll sends only deletes. The batch may also contain a lock's
+// queue.
 func (p parts) Apply(ctx context.Context, b *kvstore.Batch, opts ...kvstore.BatchOption) error {
 	if _, hasKey := maps.Collect(b.All())[p.whole.key]; !hasKey {
 		return p.store.Apply(ctx, b, opts...)

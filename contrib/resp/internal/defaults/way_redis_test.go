@@ -12,7 +12,7 @@ import (
 	"github.com/tidwall/redcon"
 )
 
-// words draws the arguments of a command, and adds it to those of the op.
+// words fills a command's placeholders with random arguments, and appends the command to o.commands.
 func (o *op) words(line string) []string {
 	words := strings.Fields(line)
 	for i, word := range words {
@@ -41,7 +41,7 @@ func (o *op) words(line string) []string {
 	return words
 }
 
-// A redisConn is a client's end of a connection. It repeats nothing.
+// A redisConn is a minimal Redis client that never retries.
 type redisConn struct {
 	net.Conn
 	in *bufio.Reader
@@ -50,7 +50,7 @@ type redisConn struct {
 // brokenReply stands for the replies that a connection did not deliver.
 const brokenReply = "-UNCERTAIN the connection has ended"
 
-// pipe sends commands at once, and gives their replies.
+// pipe sends the commands in one write and returns their replies.
 func (c *redisConn) pipe(commands ...[]string) (replies []string) {
 	var out []byte
 	for _, words := range commands {
@@ -67,7 +67,8 @@ func (c *redisConn) pipe(commands ...[]string) (replies []string) {
 	return replies
 }
 
-// reply reads one reply, as in "[$text :1 nil +OK]". Of an error that the key's value explains it keeps only the kind.
+// reply reads one reply and formats it like "[$text :1 nil +OK]". An error caused by the key's value is reduced to
+// its kind.
 func (c *redisConn) reply() (string, error) {
 	line, err := c.in.ReadString('\n')
 	if err != nil {
@@ -96,10 +97,11 @@ func (c *redisConn) reply() (string, error) {
 	return line, nil
 }
 
-// send gives the reply to one command.
+// send sends one command and returns its reply.
 func (o *op) send(words []string) string { return o.redis(o.host).pipe(words)[0] }
 
-// replied notes the reply to the op. An error that no fault explains becomes an answer, which no rule gives.
+// replied records the reply to o. An unexpected error is recorded as an answer that no rule produces, so the check
+// fails.
 func (o *op) replied(reply string) {
 	code, _, _ := strings.Cut(reply, " ")
 	switch {
@@ -112,7 +114,7 @@ func (o *op) replied(reply string) {
 	}
 }
 
-// askExpiry sends TTL or one of its relatives, and notes the moment that it tells.
+// askExpiry sends TTL or a related command, and records the expiry that it reports.
 func askExpiry(o *op) {
 	words := o.words(o.row.name)
 	o.replied(o.send(words))
@@ -123,7 +125,7 @@ func askExpiry(o *op) {
 	}
 }
 
-// listKeys sends KEYS, or SCAN until its end, and answers how often the key was listed.
+// listKeys sends KEYS or runs a complete SCAN, and records how often the key was listed.
 func listKeys(o *op) {
 	words, listed := o.words(o.row.name), 0
 	for {
@@ -142,7 +144,7 @@ func listKeys(o *op) {
 	}
 }
 
-// countKeys sends DBSIZE. Its number is of all keys, so the model of one key can only ask that there is a number.
+// countKeys sends DBSIZE. The reply counts all keys, so the single-key model only checks that it is a number.
 func countKeys(o *op) {
 	reply := o.send(o.words(o.row.name))
 	if reply[0] == ':' {
@@ -151,7 +153,8 @@ func countKeys(o *op) {
 	o.replied(reply)
 }
 
-// pipeline sends commands at once. Each is an op of its own, and follows those before it that have been answered.
+// pipeline sends several commands in one write. Each is a separate op that must be ordered after the earlier
+// answered commands.
 func (o *op) pipeline(rows []*row) {
 	o.leaveToParts()
 	var ops []*op
@@ -171,7 +174,8 @@ func (o *op) pipeline(rows []*row) {
 	}
 }
 
-// watch sends WATCH, which is a strong read of the version. It gives the op of the transaction, or nil after a failure.
+// watch sends WATCH, which is a strong read of the version. It returns the op for the transaction, or nil after a
+// failure.
 func (o *op) watch() (exec *op) {
 	o.class, o.rule = strongRead, func(*op, value) effect { return answers(okReply) }
 	o.replied(o.send(o.words("WATCH key")))
@@ -192,7 +196,7 @@ func (o *op) execute() {
 	o.replied(o.redis(o.host).pipe(all...)[len(all)-1])
 }
 
-// evaluate sends a script with one of the four commands for that.
+// evaluate runs a script with EVAL, EVALSHA or one of their read-only variants.
 func (o *op) evaluate(command, script string) {
 	if strings.HasPrefix(command, "EVALSHA") {
 		reply := o.send([]string{"SCRIPT", "LOAD", script})

@@ -8,14 +8,14 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// A world is what a seed draws for its whole cluster. The nodes themselves have default options.
+// A world is the random environment of one run. The nodes themselves use default options.
 type world struct {
 	nodes       int
-	delay, sync time.Duration // of a message and of a disk, at most
+	delay, sync time.Duration // the maximum message delay and disk sync time
 	// pace is about the time of one write. Pauses and short TTLs are multiples of it.
 	pace   time.Duration
-	skew   time.Duration // how far a clock is off at most, which stays within MaxClockOffset
-	faults []fault       // the kinds that happen; none in half of the worlds
+	skew   time.Duration // the maximum clock error, within MaxClockOffset
+	faults []fault       // the kinds of fault to inject; nil in half of the worlds
 	loss   float64
 }
 
@@ -53,7 +53,7 @@ func (w world) String() string {
 		w.nodes, w.delay, w.sync, w.skew, w.loss, w.faults)
 }
 
-// dice draw all that is left to chance. Each goroutine has its own.
+// dice is a seeded random source. Each goroutine has its own.
 type dice struct{ *rand.Rand }
 
 func newDice(seed uint64) dice { return dice{rand.New(rand.NewPCG(seed, 0xdefa))} }
