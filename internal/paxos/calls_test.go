@@ -90,7 +90,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// A choice models the decision type of package coord.
+// A choice models the callDecision type of package coord.
 type choice struct {
 	write, renew *Value
 	replace      *vclock.Set
