@@ -335,11 +335,26 @@ func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error)
 	}
 	allowance := &owner.Health.Allowances.Listings
 	for step := allowance.Next(); ; step = allowance.After(step) {
-		a := h.cluster.AskStep(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
+		a := h.askAcrossEpochs(q, func(q replica.ScanRequest) cluster.Answer {
+			return h.cluster.AskStep(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
+		})
 		h.cluster.NoteStep(allowance, step, a)
 		if a.Err != errs.Timeout || step.IsLast() || !s.isStillNeeded() {
 			return cluster.Decode(a, replica.DecodeScanReply)
 		}
+	}
+}
+
+// askAcrossEpochs requests a page with ask, and repeats the request in each newer epoch that has changed no owners.
+// Every restart of a member makes such epochs. Links outlast them, so listings and loads can too.
+func (h *Hub) askAcrossEpochs(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
+	for {
+		a := ask(q)
+		v := h.cluster.View()
+		if a.Err != errs.Stale || v.Number == q.Epoch || !ownersUnchangedSince(v.Place, q.Epoch) {
+			return a
+		}
+		q.Epoch = v.Number
 	}
 }
 

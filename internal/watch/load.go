@@ -355,7 +355,10 @@ func (f *feed) addAgreedRecordLocked(key string, r replica.Record, at time.Time)
 func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.Listed, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
-		return cluster.Decode(h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline), owner.DecodeListed)
+		a := h.askAcrossEpochs(q, func(q replica.ScanRequest) cluster.Answer {
+			return h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline)
+		})
+		return cluster.Decode(a, owner.DecodeListed)
 	}
 	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
 		return owner.Listed{}, errs.NotReady

@@ -41,3 +41,27 @@ func TestSimManyWatchesOutlastNewEpochs(t *testing.T) {
 		}
 	})
 }
+
+// Each restart in a deploy makes epochs, just when the watches of clients move to other nodes and load their keys.
+func TestSimQueuedLoadsOutlastNewEpochs(t *testing.T) {
+	o := &kvtest.Options{
+		Spares:    1,
+		MinDelay:  20 * time.Millisecond,
+		MaxDelay:  21 * time.Millisecond,
+		Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 },
+	}
+	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		sim.AwaitChanges(c)
+		began := time.Now()
+		followers := make([]*follower, 800)
+		for i := range followers {
+			followers[i] = follow(c, c.Node(0).DB(), kvstore.Group(fmt.Sprint("inbox", i)))
+		}
+		c.Restart(3)
+		// Eight loads at a time take 100 round trips. Separate listings, after failed loads, take twice as many.
+		time.Sleep(5*time.Second - time.Since(began))
+		for _, f := range followers {
+			require.Equal(t, []string{"caught_up"}, f.told())
+		}
+	})
+}
