@@ -40,6 +40,7 @@ turn_of() {
 	case $1 in
 	TestSimDefaults) echo $((others > 0 ? others : 60)) ;; # as long as all others have taken since its last turn
 	TestSimEverything) echo 60 ;;
+	TestEveryday) echo 30 ;;
 	TestSimArchive | TestSimPlatform | TestSimDeployment | TestSimMachines) echo 15 ;;
 	*) echo 1 ;;
 	esac
@@ -47,10 +48,11 @@ turn_of() {
 
 # try runs the test $2 of the package $1 with the next seed.
 try() {
-	local kept=$HUNT_DIR/$2-$seed.log
-	if ! (cd "$1" && exec "$(binary "$1")" -test.run="^$2\$" -test.timeout=10m -seed="$seed") >"$work/log" 2>&1; then
+	local kept=$HUNT_DIR/$2-$seed.log sample=
+	[[ $2 != TestEveryday ]] || sample=-sample=10 # All runs of one seed would take minutes.
+	if ! (cd "$1" && exec "$(binary "$1")" -test.run="^$2\$" -test.timeout=10m -seed="$seed" $sample) >"$work/log" 2>&1; then
 		mkdir -p "$HUNT_DIR"
-		echo "at commit $commit: tools/replayable.sh $1 -count=1 -run '^$2\$' -seed $seed" | cat - "$work/log" >"$kept"
+		echo "at commit $commit: tools/replayable.sh $1 -count=1 -run '^$2\$' -seed $seed${sample:+ $sample}" | cat - "$work/log" >"$kept"
 		echo "FAIL $2, see $kept"
 		failures=$((failures + 1))
 	fi

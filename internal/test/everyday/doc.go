@@ -1,0 +1,16 @@
+// Package everyday runs the usage patterns of ordinary services on a healthy cluster, in simulated time.
+// The other simulations accept a failed or slow call as long as the history is consistent. Here no call may
+// fail, and each pattern has a budget for its latency, messages and disk writes.
+//
+//	everyday  the test, and the phases of one run
+//	patterns  the table of patterns, with their loads and budgets
+//	world     the cluster, the instances of the service, and the rolling deploy
+//	volume    the latencies of a healthy disk
+//	traffic   the arrival of requests
+//	figures   what is measured, and its comparison with a budget
+//	recipes   the workloads of docs/recipes.md
+//	caches    workloads that read, or whose values expire
+//	groups    workloads that list and delete groups
+//	hotkeys   workloads that contend for one key or lock
+//	watches   workloads that wait for changes
+package everyday

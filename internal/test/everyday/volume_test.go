@@ -1,0 +1,61 @@
+package everyday
+
+import (
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"example.com/kvstore/lsm/vfs"
+)
+
+// These are the latencies of a healthy network volume in a cloud.
+const (
+	minRead = 2 * ms
+	maxRead = 6 * ms
+	minSync = 2 * ms
+	maxSync = 8 * ms
+
+	// One in hiccupEvery reads, and one in as many syncs, takes longer by hiccup.
+	hiccup      = 150 * ms
+	hiccupEvery = 1000
+)
+
+// A volume delays the operations of one node's disk. It serves any number of them at once, so it never queues.
+// Hiccups come at a fixed distance, so that no seed makes a healthy disk a bad one.
+type volume struct {
+	mu     sync.Mutex
+	random *rand.Rand
+	reads  int
+	syncs  int
+}
+
+func newVolume(seed uint64) *volume {
+	random := rand.New(rand.NewPCG(seed, 0))
+	return &volume{random: random, reads: random.IntN(hiccupEvery), syncs: random.IntN(hiccupEvery)}
+}
+
+// delay is a vfs.Hook.
+func (v *volume) delay(op vfs.Op) error {
+	time.Sleep(v.nextLatency(op.Kind))
+	return nil
+}
+
+// nextLatency leaves out the usual time of a sync, which kvtest adds.
+func (v *volume) nextLatency(kind vfs.Kind) (latency time.Duration) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	switch {
+	case kind == vfs.OpRead:
+		v.reads++
+		latency = minRead + time.Duration(v.random.Int64N(int64(maxRead-minRead)))
+		if v.reads%hiccupEvery == 0 {
+			latency += hiccup
+		}
+	case kind.Syncs():
+		v.syncs++
+		if v.syncs%hiccupEvery == 0 {
+			latency = hiccup
+		}
+	}
+	return latency
+}
