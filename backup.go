@@ -131,11 +131,11 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 		return BackupInfo{}, err
 	}
 	dir = vfs.Abs(db.opts.FS, dir)
-	var done store.IncrementalResult
+	var done store.IncrementalBackupResult
 	err := db.runBackup(ctx, dir, func(ctx context.Context, note store.BackupMetadata) (err error) {
 		if db.cluster.View() == nil {
 			// A node that has not joined has no data, and its empty backups would displace useful ones.
-			return db.cluster.NotReady()
+			return db.cluster.NotReadyError()
 		}
 		done, err = db.store.BackupIncremental(ctx, dir, keep, note)
 		return err
@@ -154,7 +154,7 @@ func (db *DB) PruneBackups(ctx context.Context, backup string, keep int) (Backup
 		return BackupInfo{}, err
 	}
 	backup = vfs.Abs(db.opts.FS, backup)
-	var done store.IncrementalResult
+	var done store.IncrementalBackupResult
 	err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {
 		done, err = db.store.PruneBackups(ctx, backup, keep)
 		return err
@@ -170,7 +170,7 @@ func checkBackupsToKeep(keep int) error {
 }
 
 // reportBackup logs a backup's warnings and converts its result to a BackupInfo.
-func (db *DB) reportBackup(done store.IncrementalResult) BackupInfo {
+func (db *DB) reportBackup(done store.IncrementalBackupResult) BackupInfo {
 	for _, warning := range done.Warnings {
 		db.life.Logger.Warn("kvstore: " + warning)
 	}
@@ -362,15 +362,15 @@ func (s ArchiveStatus) String() (lines string) {
 func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus {
 	// If the origin cannot be parsed, Restored stays zero.
 	origin, _ := archive.ParseOrigin(v.Origin)
-	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterOf(v.Epoch), Restored: archive.Time(origin.Reached)}
+	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterIDOf(v.Epoch), Restored: archive.TimeFromMillis(origin.Reached)}
 	if s.Enabled {
 		found := db.archiver.Status(ctx, v)
-		s.RestorableFrom = archive.Time(found.From)
-		s.RestorableUntil = archive.Time(found.Until)
+		s.RestorableFrom = archive.TimeFromMillis(found.From)
+		s.RestorableUntil = archive.TimeFromMillis(found.Until)
 		s.Behind = found.Behind
 		s.Fault = found.Fault
 		for _, g := range found.Gaps {
-			s.Gaps = append(s.Gaps, Gap{archive.Time(g.From), archive.Time(g.Through)})
+			s.Gaps = append(s.Gaps, Gap{archive.TimeFromMillis(g.From), archive.TimeFromMillis(g.Through)})
 		}
 	}
 	s.Fault = cmp.Or(s.Fault, db.restorer.PartialRestoreWarning())
@@ -440,7 +440,7 @@ func (db *DB) openArchive() {
 		source := &archiver.Source{
 			Backups:      slices.Clone(r.Backups),
 			FS:           o.FS,
-			At:           archive.MillisOf(r.At),
+			At:           archive.TimeToMillis(r.At),
 			ClusterID:    r.ClusterID,
 			IfArchived:   r.IfArchived,
 			AllowPartial: r.AllowPartial,

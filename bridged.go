@@ -76,9 +76,9 @@ func (b bridgedDB) Judge() *access.Judge { return b.db.access }
 
 func (b bridgedDB) View() *cluster.View { return b.db.cluster.View() }
 
-func (b bridgedDB) Hold() { b.db.cluster.Hold() }
+func (b bridgedDB) Hold() { b.db.cluster.HoldSends() }
 
-func (b bridgedDB) Release() { b.db.cluster.Release() }
+func (b bridgedDB) Release() { b.db.cluster.ReleaseSends() }
 
 func (b bridgedDB) Step(ctx context.Context, key string, step *coord.Step, fn func(Item) ([]byte, error), level Consistency) error {
 	_, err := b.db.update(ctx, coord.Write{Key: key, Options: coord.Options{Level: coord.Level(level)}, Step: step}, fn)
@@ -94,7 +94,7 @@ func (b bridgedDB) ReadBase(ctx context.Context, key string, level Consistency) 
 		return Item{Key: key}, err
 	}
 	defer db.life.Calls.Leave()
-	base, err := db.coord.ReadBase(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
+	base, err := db.coord.ReadBeforeWrite(ctx, key, &coord.Options{Level: coord.Level(cmp.Or(level, db.opts.Write))})
 	if err != nil {
 		return Item{Key: key}, db.toPublicError(err)
 	}

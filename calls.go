@@ -240,7 +240,7 @@ func (clientOptions) deleteOption() {}
 //
 // Scan ignores sessions, because it cannot detect that the owners it asks are missing a key. A Scan at Quorum still
 // includes everything written at Quorum.
-func WithSession(ctx context.Context) context.Context { return session.With(ctx) }
+func WithSession(ctx context.Context) context.Context { return session.NewContext(ctx) }
 
 type ttlIfNoneOption time.Duration
 

@@ -102,7 +102,9 @@ func toPublicProgress(p move.Progress) Progress {
 // AbortChange cancels all membership changes that are still moving data, whoever started them. The data stays with
 // its previous owners, and no writes are lost. Nodes that were joining are removed, and need Options.Rejoin or an
 // empty directory to join again.
-func (db *DB) AbortChange(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Abort) }
+func (db *DB) AbortChange(ctx context.Context) error {
+	return db.runUntilClose(ctx, db.move.AbortChanges)
+}
 
 // Leave hands this node's data over to the other members and removes the node from the cluster permanently. The
 // node serves until the data has moved. For MaxRequest after that, its calls fail with a [Retryable] ErrNotReady,
@@ -158,7 +160,7 @@ func (r Recovery) String() string {
 // network split, which may still be acknowledging writes.
 func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r Recovery, err error) {
 	err = db.runUntilClose(ctx, func(ctx context.Context) error {
-		loss, err := db.move.Recover(ctx, gone)
+		loss, err := db.move.ForceRecover(ctx, gone)
 		if loss.Ring != nil {
 			r = Recovery{loss.Unsure.List(), loss.Gone.List(), loss.Ring.Partitions()}
 		}
@@ -178,7 +180,9 @@ func (db *DB) ForceRecoverWithDataLoss(ctx context.Context, gone ...string) (r R
 // A majority of the members, and of the members with data, must be up. All members must be known to run a version
 // later than 0.2.0; otherwise Upgrade returns ErrNotReady and names those that are not. It rewrites no data and
 // does not interrupt calls.
-func (db *DB) Upgrade(ctx context.Context) error { return db.runUntilClose(ctx, db.move.Upgrade) }
+func (db *DB) Upgrade(ctx context.Context) error {
+	return db.runUntilClose(ctx, db.move.UpgradeClusterFormat)
+}
 
 // A Plan describes what a Change would do.
 type Plan struct {
@@ -224,7 +228,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 	}
 	v := db.cluster.View()
 	if v == nil {
-		return Plan{}, db.cluster.NotReady()
+		return Plan{}, db.cluster.NotReadyError()
 	}
 	next, report, err := (*move.Request)(&change).Plan(v.Epoch)
 	if err != nil {
@@ -235,7 +239,7 @@ func (db *DB) Plan(ctx context.Context, change Change) (Plan, error) {
 		Epoch:   v.Number,
 		Moves:   report.Moves,
 		Members: plannedMembers(v, after),
-		AtRisk:  append(report.Unmet, inspect.Risks(wording.For(ctx), v, after, change.Remove)...),
+		AtRisk:  append(report.Unmet, inspect.MembershipChangeWarnings(wording.For(ctx), v, after, change.Remove)...),
 	}
 	for _, n := range change.Add {
 		if after.Nodes()[after.Index(n.ID)].Weight == 0 {
@@ -401,9 +405,9 @@ func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progre
 func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
 	piece := repair.Chunk{Partitions: v.Shared(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
-		var r repair.Result
+		var r repair.ExchangeResult
 		err := db.runUntilClose(ctx, func(ctx context.Context) (err error) {
-			r, err = db.repair.ExchangeAcrossRounds(ctx, n.UID, piece)
+			r, err = db.repair.ExchangeWithRetries(ctx, n.UID, piece)
 			return err
 		})
 		p.Differed = r.Tokens
@@ -427,5 +431,5 @@ func (db *DB) runUntilClose(ctx context.Context, work func(context.Context) erro
 	if ctx == nil {
 		return errNoContext
 	}
-	return errs.ToPublic(db.life.Background(ctx, work))
+	return errs.ToPublic(db.life.RunUntilStop(ctx, work))
 }

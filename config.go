@@ -190,10 +190,10 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 	}
 }
 
-func (o *Options) repairEvents() repair.Events {
-	return repair.Events{
-		Damaged: func(e repair.Event) { emit(o.Events.Damaged, DamageInfo(e)) },
-		Healed:  func(e repair.Event) { emit(o.Events.Healed, DamageInfo(e)) },
+func (o *Options) repairEvents() repair.DataLossCallbacks {
+	return repair.DataLossCallbacks{
+		Damaged: func(e repair.DataLossEvent) { emit(o.Events.Damaged, DamageInfo(e)) },
+		Healed:  func(e repair.DataLossEvent) { emit(o.Events.Healed, DamageInfo(e)) },
 	}
 }
 
@@ -291,7 +291,7 @@ func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.unknownVariables = slices.Concat(settings.Unknown(), settings.ServeOnly(), settings.DuplicateSecretWarnings(),
+	o.unknownVariables = slices.Concat(settings.UnknownVariableWarnings(), settings.ServeOnlyWarnings(), settings.DuplicateSecretWarnings(),
 		o.overriddenVariables())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
@@ -307,7 +307,7 @@ func (o *Options) FromEnv() (dir string, err error) {
 		return "", errs.Invalidf("KVSTORE_WEIGHT is 0; for a node without data set KVSTORE_PROXY=true")
 	}
 	if o.Expect == 0 && settings.Variable("EXPECT") == "" && !o.Bootstrap {
-		o.Expect = settings.Expect(o.Seeds, o.Listen, o.Advertise)
+		o.Expect = settings.DefaultExpect(o.Seeds, o.Listen, o.Advertise)
 	}
 	return cmp.Or(settings.Variable("DIR"), "data"), nil
 }
@@ -368,15 +368,15 @@ func (o *Options) archiveFromEnv() error {
 	err := errors.Join(
 		settings.FillSecret(&key, "ARCHIVE_KEY"),
 		settings.FillSecret(&second, "SECOND_ARCHIVE_KEY"),
-		settings.Fill(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive") }),
-		settings.Fill(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.Bool),
-		settings.Fill(&a.Keep, "ARCHIVE_KEEP", settings.Duration),
-		settings.Fill(&a.Every, "ARCHIVE_EVERY", settings.Duration),
-		settings.Fill(&r.Bucket, "RESTORE_FROM", source),
-		settings.Fill(&r.At, "AT", settings.Time),
-		settings.Fill(&r.IfArchived, "IF_ARCHIVED", settings.Bool),
-		settings.Fill(&r.AllowPartial, "ALLOW_PARTIAL", settings.Bool),
-		settings.Fill(&r.ClusterID, "CLUSTER_ID", settings.Text),
+		settings.FillFromEnv(&a.Bucket, "ARCHIVE", func(url string) (Bucket, error) { return openBucketURL(url, "Archive") }),
+		settings.FillFromEnv(&a.Unencrypted, "ARCHIVE_UNENCRYPTED", settings.Bool),
+		settings.FillFromEnv(&a.Keep, "ARCHIVE_KEEP", settings.Duration),
+		settings.FillFromEnv(&a.Every, "ARCHIVE_EVERY", settings.Duration),
+		settings.FillFromEnv(&r.Bucket, "RESTORE_FROM", source),
+		settings.FillFromEnv(&r.At, "AT", settings.Time),
+		settings.FillFromEnv(&r.IfArchived, "IF_ARCHIVED", settings.Bool),
+		settings.FillFromEnv(&r.AllowPartial, "ALLOW_PARTIAL", settings.Bool),
+		settings.FillFromEnv(&r.ClusterID, "CLUSTER_ID", settings.Text),
 	)
 	if a.Keys == nil {
 		a.Keys = settings.Keys(key, second)

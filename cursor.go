@@ -19,7 +19,7 @@ type Cursor string
 func (Cursor) scanOption() {}
 
 // Cursor returns the item's position in the order of a Scan.
-func (it Item) Cursor() Cursor { return Cursor(cursor.Of(it.Key)) }
+func (it Item) Cursor() Cursor { return Cursor(cursor.FromKey(it.Key)) }
 
 // Text returns the cursor in a form for URLs, which has only ASCII letters, digits, '-' and '_'. Convert it back with
 // Cursor(text). The text includes a checksum, but does not hide the key. It is empty for the zero Cursor.
@@ -50,7 +50,7 @@ func (c *Cursor) UnmarshalText(text []byte) error {
 	if err != nil {
 		return err
 	}
-	*c = Cursor(cursor.Of(key))
+	*c = Cursor(cursor.FromKey(key))
 	return nil
 }
 

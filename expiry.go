@@ -33,7 +33,7 @@ func (db *DB) itemAtLevel(level Consistency, key string, rec replica.Record, clo
 // before returning.
 func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record) bool {
 	if it.found {
-		return db.coord.HasJustThinnedOut(it.Key, coord.Level(level), rec)
+		return db.coord.HasSiblingJustExpired(it.Key, coord.Level(level), rec)
 	}
 	return db.coord.HasJustExpired(it.Key, coord.Level(level), *rec)
 }
@@ -82,7 +82,7 @@ func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved 
 		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.got, expired, attempt)
 		unresolved = append(partlyExpired, db.reread(ctx, r, unconfirmed)...)
 	}
-	run.ForEachParallel(coord.OneByOne, unresolved, func(i int) {
+	run.ForEachParallel(coord.MaxParallelKeys, unresolved, func(i int) {
 		r.items[i], r.failed[i] = db.deleteOrReread(ctx, r.level, r.items[i], r.got[i])
 	})
 }
@@ -129,7 +129,7 @@ func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, go
 		}
 		// Decoding cannot fail, because itemAtLevel has already decoded the record.
 		set, _ := got.Set()
-		mustRead := it.found && attempt < maxRereads && siblings.ThinsOut(set, began, db.cluster.Time())
+		mustRead := it.found && attempt < maxRereads && siblings.LosesSiblingBetween(set, began, db.cluster.Time())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)
 		if !mustRead && !mustDelete {
 			return it, nil

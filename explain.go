@@ -79,7 +79,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	owners := v.Ring.Owners(e.Partition)
 	began := run.Now()
 	e.Replicas = make([]ReplicaState, len(owners))
-	reports := db.inspect.Explain(v, []byte(key), deadline)
+	reports := db.inspect.ExplainKey(v, []byte(key), deadline)
 	var reads sync.WaitGroup
 	for n, i := range owners {
 		reads.Go(func() {

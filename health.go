@@ -70,7 +70,7 @@ func (db *DB) Health(ctx context.Context) error {
 	if err == nil {
 		db.wasHealthy.Store(true)
 	}
-	db.move.SetHeldBack(errors.Is(err, errWaitingForOwner))
+	db.move.SetReadinessWithheld(errors.Is(err, errWaitingForOwner))
 	return err
 }
 
@@ -104,14 +104,14 @@ func (db *DB) checkServingState() error {
 	switch {
 	case err != nil:
 		return err
-	case db.clients.Draining() || db.move.Stopping():
+	case db.clients.IsDraining() || db.move.IsStopping():
 		return notReadyf("this node is closing")
 	case v.Self < 0 || v.Standing(int(v.Self)).Leaving:
 		return notReadyf("this node is leaving the cluster")
 	case v.Standing(int(v.Self)).Joining && !db.opts.Proxy:
 		return notReadyf("this node is joining, and has not got its data yet")
-	case db.cluster.Confined() && !db.opts.usesLocalLevels():
-		return db.cluster.NotReady()
+	case db.cluster.IsConfinedToCentre() && !db.opts.usesLocalLevels():
+		return db.cluster.NotReadyError()
 	case refuses && !db.currentHealthProbe().othersRefuseWrites():
 		return notReadyf("this node takes no writes: its volume is full or has failed")
 	}
@@ -121,7 +121,7 @@ func (db *DB) checkServingState() error {
 			return err
 		}
 	}
-	lacking := db.store.Damage.Incomplete()
+	lacking := db.store.Damage.IncompletePartitions()
 	if !refuses {
 		// Missed writes count only if the node has the disk space to receive them.
 		lacking = db.repair.PendingLocalRepairs().Union(lacking)
@@ -293,7 +293,7 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint64) error {
 	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousTook <= 2*probeSyncTimeout
 	fastEnough := took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout)
-	if fastEnough || (took <= db.inspect.StalledAfter() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
+	if fastEnough || (took <= db.inspect.WALStallThreshold() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
 		return nil
 	}
 	return notReadyf("the log takes %v or more to sync; check the disk", took.Round(time.Millisecond))

@@ -146,7 +146,7 @@ func (db *DB) itemFromRecord(key string, rec replica.Record) (Item, error) {
 
 func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time.Time) (Item, error) {
 	if rec.Dot.Strong() {
-		rec = paxos.ShownRecord(rec)
+		rec = paxos.VisibleRecord(rec)
 	}
 	switch {
 	case !rec.Found():
@@ -180,7 +180,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 	case len(set.Siblings) == 0:
 		return Item{Key: key, Version: Version{version}}
 	case len(alive) == 0:
-		newest := paxos.Shown(set.Siblings[0])
+		newest := paxos.VisibleSibling(set.Siblings[0])
 		if newest.Dot.IsZero() {
 			// The key was never written. Its record is only a Paxos no-op.
 			return Item{Key: key, Version: Version{version}}

@@ -120,7 +120,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	if err := db.initAccessControl(db.opts.Logger); err != nil {
 		return nil, err
 	}
-	db.opts.Logger = db.journal.Tap(db.opts.Logger)
+	db.opts.Logger = db.journal.WrapLogger(db.opts.Logger)
 	for _, variable := range given.ignoredVariables() {
 		db.opts.Logger.Warn("kvstore: " + variable)
 	}
@@ -173,8 +173,8 @@ func (db *DB) openComponents(dir string, given *Options) (err error) {
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
-	if db.cluster.ReadsFormat(3) {
-		db.watches.Serve()
+	if db.cluster.SupportsEpochFormat(3) {
+		db.watches.RegisterHandler()
 	}
 	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.loadGauges(), db.access.Sum)
 	db.inspect.AnnounceSettings(o.sharedSettings())
@@ -205,7 +205,7 @@ func (db *DB) Ready(ctx context.Context) error {
 	if err := db.cluster.AwaitReady(ctx); err != nil {
 		return errs.ToPublic(err)
 	}
-	db.move.AwaitOptions(ctx)
+	db.move.AwaitOptionsAgreed(ctx)
 	return nil
 }
 
@@ -314,7 +314,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	if ctx == nil {
 		return errors.Join(errNoContext, db.Close())
 	}
-	if db.store.Loading.Pending() != nil {
+	if db.store.Loading.PendingPartitions() != nil {
 		// A node that is still restoring has accepted no writes, so it has nothing to hand over.
 		return db.Close()
 	}
@@ -335,7 +335,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	var unsafe error
 	fullStop := false
 	// The error of Background is ignored because it only means that the node is already closed.
-	_ = db.life.Background(ctx, func(ctx context.Context) error {
+	_ = db.life.RunUntilStop(ctx, func(ctx context.Context) error {
 		var v *cluster.View
 		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)
 		if unsafe == nil && db.holdsEphemeralData(v) {

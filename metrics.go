@@ -134,20 +134,20 @@ func (db *DB) Metrics() Metrics {
 		Damages: r.Damages.Load(), Healed: r.Healed.Load(), Missing: r.Missing.Load(),
 
 		MovedInBytes: db.move.Counts.BytesIn.Load(), MovedOutBytes: db.move.Counts.BytesOut.Load(),
-		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.Incomplete().Len(),
+		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.IncompletePartitions().Len(),
 		Engine: db.store.Engine().Metrics(), Expired: db.cluster.ExpiredRequests.Load(), Transport: db.cluster.Metrics(),
 		Latencies: db.histograms(), DroppedLogLines: db.log.Dropped(), DroppedEvents: db.events.Dropped(),
 	}
 	m.Denied, _ = db.access.Refusals()
 	m.DroppedAuditLines = db.droppedAuditLines()
-	m.HorizonAge = db.store.Horizons.Age()
+	m.HorizonAge = db.store.Horizons.OldestHorizonAge()
 	m.HintAge = db.hints.BacklogAge()
 	m.CatchUpAge = db.repair.CatchUpAge()
 	m.MoveAge = db.move.StreamingAge()
 	m.Limits = db.readLimits(wording.Own(), true)
 	m.Ballots = c.Ballots.Load()
 	m.Outbid = c.Outbid.Load()
-	m.Seals = c.Seals.Load()
+	m.Seals = c.NoOps.Load()
 	w := db.watches.Metrics()
 	m.Watches = w.Watches
 	m.StaleWatches = w.Stale
@@ -155,7 +155,7 @@ func (db *DB) Metrics() Metrics {
 	m.WatchBytes = w.Bytes
 	m.WatchReports = db.watches.Counts.Reports.Load()
 	m.WatchListings = db.watches.Counts.Listings.Load()
-	for _, kept := range db.hints.Pending() {
+	for _, kept := range db.hints.Backlogs() {
 		m.PendingHints += kept.Hints
 		m.PendingHintBytes += kept.Bytes
 	}

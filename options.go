@@ -382,7 +382,7 @@ func newOptionRow[T any](name string, field *T, variable string, parse func(stri
 		}
 		return ""
 	}
-	return optionRow{name, *field, func() error { return settings.Fill(field, variable, parse) }, overridden}
+	return optionRow{name, *field, func() error { return settings.FillFromEnv(field, variable, parse) }, overridden}
 }
 
 // optionRows lists the options in the order in which String prints them.

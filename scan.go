@@ -29,7 +29,7 @@ const KeysOnly detailOption = detailOption(owner.Keys)
 // statesOnly is the scan option exposed as bridge.StatesOnlyOption.
 const statesOnly = detailOption(owner.States)
 
-type detailOption owner.Detail
+type detailOption owner.ValueDetail
 
 func (detailOption) scanOption() {}
 
@@ -38,7 +38,7 @@ func buildScanQuery(call *Call, opts []ScanOption) coord.Query {
 	q := coord.Query{Prefix: strings.TrimSuffix(call.Prefix, call.NamePrefix), NamePrefix: call.NamePrefix, After: string(call.Cursor)}
 	for _, o := range opts {
 		if detail, ok := o.(detailOption); ok {
-			q.Detail = owner.Detail(detail)
+			q.Detail = owner.ValueDetail(detail)
 		}
 	}
 	return q
@@ -115,7 +115,7 @@ func setItem(dst, it *Item) { *dst = *it }
 func newItems(n int) []Item { return make([]Item, n) }
 
 // scannedItem converts a scanned record, whose values may have been omitted, to an Item.
-func (db *DB) scannedItem(r *coord.Scanned, detail owner.Detail) (it Item, err error) {
+func (db *DB) scannedItem(r *coord.Scanned, detail owner.ValueDetail) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
 		resolver.merge = func(newest, _ []byte) []byte { return newest } // The user's function needs whole values.

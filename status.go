@@ -151,12 +151,12 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	if db.life.Closing.Load() {
 		return Status{}, ErrClosed
 	}
-	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.ReadyAtDefaults(), KeepsSiblings: db.KeepsSiblings()}
+	s := Status{NodeID: db.store.Self.ID, Cluster: db.opts.Cluster, Ready: db.cluster.CanServeDefaultLevels(), KeepsSiblings: db.KeepsSiblings()}
 	s.Limits = db.readLimits(wording.For(ctx), false)
 	s.GrantsFault = db.access.RefusedChange()
 	var trouble error
 	if !s.Ready {
-		trouble = db.cluster.NotReady()
+		trouble = db.cluster.NotReadyError()
 	}
 	v := db.cluster.View()
 	if v == nil {
@@ -168,13 +168,13 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	s.N = v.Ring.N()
 	s.MissingReplicas = wanted - held
 	s.Format = v.Format()
-	s.HorizonAge = db.store.Horizons.Age()
+	s.HorizonAge = db.store.Horizons.OldestHorizonAge()
 	s.HintAge = db.hints.BacklogAge()
 	s.CatchUpAge = db.repair.CatchUpAge()
 	s.MoveAge = db.move.StreamingAge()
 	s.CompactionAge = db.store.Engine().Metrics().DebtAge
-	states := db.cluster.Gossip()
-	kept := db.hints.Pending()
+	states := db.cluster.GossipStates()
+	kept := db.hints.Backlogs()
 	now := run.Now()
 	var asking sync.WaitGroup
 	if !v.Settled() && v.Self >= 0 {
@@ -183,18 +183,18 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 	asking.Go(func() { s.Archive = db.archiveStatus(ctx, v) })
 	var otherSettings []error
 	asking.Go(func() { otherSettings = db.compareSettings(ctx, v) })
-	conditions, atRisk, noQuorum := db.inspect.Conditions(ctx, v)
+	conditions, atRisk, noQuorum := db.inspect.PollMemberConditions(ctx, v)
 	asking.Wait()
 	s.AtRisk = atRisk
 	s.NoQuorum = noQuorum
-	s.EstimatedKeys = db.inspect.Keys(v, conditions)
+	s.EstimatedKeys = db.inspect.EstimateKeysFrom(v, conditions)
 	seen := make([]move.MemberHealth, len(conditions))
 	for i, n := range v.Members {
 		c := &conditions[i]
-		seen[i] = move.MemberHealth{Answers: !c.Silent(), Replacement: c.Replacement, Incomplete: c.Incomplete()}
+		seen[i] = move.MemberHealth{Answers: !c.IsUnresponsive(), Replacement: c.Replacement, Incomplete: c.IncompletePartitions()}
 		m := MemberStatus{ID: n.ID, Addr: v.Nodes[i].Addr, Zone: n.Zone, DataCenter: n.DataCenter, Weight: n.Weight, State: stateUnknown,
 			Partitions: c.Partitions, Primary: c.Primary, Lacking: c.Lacking, SafeToStop: c.SafeToStop,
-			Silent: c.Silent(), RefusesWrites: c.RefusesWrites(),
+			Silent: c.IsUnresponsive(), RefusesWrites: c.RefusesWrites(),
 			Standby: v.Standing(i).Standby, Stopping: v.Standing(i).Stop != 0,
 			Joining: v.Standing(i).Joining, Leaving: v.Standing(i).Leaving, Self: n.ID == s.NodeID, Kept: HintStatus(kept[n.UID])}
 		if g, ok := states[n.ID]; ok {
@@ -223,7 +223,7 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
-		trouble = cmp.Or(move.WithOwnersHint(v, db.move.Advice(ctx, v, seen, archiveInDoubt)), trouble)
+		trouble = cmp.Or(move.WithOwnersOptionAdvice(v, db.move.OperatorAdvice(ctx, v, seen, archiveInDoubt)), trouble)
 	}
 	s.Advice = db.buildAdvice(ctx, &s, append([]error{trouble}, otherSettings...)...)
 	return s, nil
@@ -425,7 +425,7 @@ func (s Status) CheckSafeToStop(nodeID string) error {
 // Services can find it on any member. The announcement lasts until Close, or until an empty address withdraws it.
 //
 // Deprecated: This serves contrib/resp, and keeps working. Keep the address of a service in a key with a TTL.
-func (db *DB) Announce(service, addr string) { db.inspect.Announce(service, addr) }
+func (db *DB) Announce(service, addr string) { db.inspect.AnnounceService(service, addr) }
 
 // Services returns the addresses that members have announced for a service, by node ID. It omits members that are
 // down, run an older version, or take more than half a second. The service name must have 1 to 128 bytes.
@@ -439,7 +439,7 @@ func (db *DB) Services(ctx context.Context, service string) (map[string]string, 
 		return nil, err
 	}
 	defer db.life.Calls.Leave()
-	return db.inspect.Services(ctx, service)
+	return db.inspect.ServiceAddrs(ctx, service)
 }
 
 // A Link describes the connection from one member to another. Each member dials its own connections, so each pair
@@ -533,7 +533,7 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 		return nil, errs.Invalidf("the interval for Loads is %v; use at least 100ms", over)
 	}
 	err = db.runUntilClose(ctx, func(ctx context.Context) error {
-		measured, err := db.inspect.Loads(ctx, over)
+		measured, err := db.inspect.MeasureLoads(ctx, over)
 		for _, l := range measured {
 			loads = append(loads, Load(l))
 		}
@@ -547,7 +547,7 @@ func (db *DB) loadGauges() inspect.Gauges {
 	o := &db.coord.Owner().Counts
 	return inspect.Gauges{
 		Calls: func() uint64 {
-			return db.coord.Reads() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load() + c.ServedForwards.Load() + o.Writes.Load()
+			return db.coord.ReadCount() + c.Puts.Load() + c.Deletes.Load() + c.Updates.Load() + c.ServedForwards.Load() + o.Writes.Load()
 		},
 		FreeBytes: func() (int64, error) { return db.opts.FS.Free(db.store.Dir()) },
 		NoCPU:     db.opts.Seed != 0,

@@ -148,7 +148,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 	if err != nil {
 		return err
 	}
-	teller, err := watch.NewTeller[watch.Read](filter, string(call.WatchCursor))
+	teller, err := watch.NewDiffer[watch.ReadResult](filter, string(call.WatchCursor))
 	if err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 		return err
 	}
 	defer w.Close()
-	tell := func(e watch.Event[watch.Read]) bool {
+	tell := func(e watch.Event[watch.ReadResult]) bool {
 		event := Event{Kind: EventKind(e.Kind), AsOf: e.AsOf, Position: WatchCursor(e.Cursor)}
 		if e.Cause != nil {
 			event.Cause = db.toPublicError(e.Cause)
@@ -170,7 +170,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 	}
 	for {
 		news, err := w.Await(ctx, woken)
-		if err != nil || !teller.Tell(news, tell) {
+		if err != nil || !teller.EmitEvents(news, tell) {
 			return err
 		}
 	}
@@ -194,18 +194,18 @@ func (db *DB) startWatcher(filter wire.Filter, level Consistency, heartbeat bool
 }
 
 // watchedItem converts a record read by a watch to an Item, copying the value.
-func (db *DB) watchedItem(key string, r watch.Read) Item {
+func (db *DB) watchedItem(key string, r watch.ReadResult) Item {
 	r.Record.Value = append([]byte{}, r.Record.Value...)
 	// Decoding cannot fail, because the watch has already decoded this record.
 	it, _ := db.opts.Conflicts.itemFromRecord(key, r.Record, func() time.Time { return r.At })
 	return it
 }
 
-func (s clientHandler) Watch(begin wire.Step, wake func()) (*watch.Watcher, error) {
+func (s clientHandler) Watch(begin wire.WatchStep, wake func()) (*watch.Watcher, error) {
 	return s.db.startWatcher(begin.Filter, Consistency(begin.Level), begin.Heartbeat, wake)
 }
 
-func (s clientHandler) Watched(state *watch.State[watch.Read]) wire.Item {
+func (s clientHandler) Watched(state *watch.State[watch.ReadResult]) wire.Item {
 	it := s.db.watchedItem(state.Key, state.Value)
 	sent := it.toWire()
 	sent.Key = state.Key

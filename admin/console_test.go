@@ -95,19 +95,19 @@ func (c probed) awaitVerdict(words string) finding {
 	for began := c.Now(); ; time.Sleep(time.Second) {
 		c.Node(0).DB().Put(ctx, "k", nil, kvstore.One)
 		get(h, "/console/api/loads")
-		first := ask[consoleState](c.T, h, "state").Verdict[0]
-		if strings.Contains(first.Says, words) {
+		first := ask[consoleState](c.T, h, "state").Findings[0]
+		if strings.Contains(first.Summary, words) {
 			return first
 		}
-		require.Less(c.T, c.Now()-began, 2*time.Minute, first.Says)
+		require.Less(c.T, c.Now()-began, 2*time.Minute, first.Summary)
 	}
 }
 
 func TestVerdicts(t *testing.T) {
 	withProbes(t, kvtest.Options{Nodes: 3}, func(c probed) {
-		require.Equal(c.T, severityOK, c.awaitVerdict("All is well: all 3 members").Tone)
+		require.Equal(c.T, severityOK, c.awaitVerdict("All is well: all 3 members").Severity)
 		c.SlowDisk(1, 400*time.Millisecond)
-		require.Equal(c.T, severityWarning, c.awaitVerdict("n1 is slow: its writes wait for its disk").Tone)
+		require.Equal(c.T, severityWarning, c.awaitVerdict("n1 is slow: its writes wait for its disk").Severity)
 		c.SlowDisk(1, 4*time.Second)
 		c.awaitVerdict("n1 takes no writes")
 		c.SlowDisk(1, 0)
@@ -116,7 +116,7 @@ func TestVerdicts(t *testing.T) {
 		c.Stop(2)
 		require.Contains(c.T, c.awaitVerdict("n2 does not answer; calls go on, but one more failure").Remedy, "kvctl remove")
 		c.Stop(1)
-		require.Equal(c.T, severityError, c.awaitVerdict("Some keys have no quorum, because n1 and n2 do not answer").Tone)
+		require.Equal(c.T, severityError, c.awaitVerdict("Some keys have no quorum, because n1 and n2 do not answer").Severity)
 		c.Restart(1)
 		c.Restart(2)
 		c.awaitVerdict("All is well")
@@ -132,7 +132,7 @@ func TestANodeThatHasNotJoined(t *testing.T) {
 		c.Restart(0)
 		require.NotEmpty(c.T, c.awaitVerdict("n0 is not ready").Remedy)
 		h := Handler(c.Node(0).DB(), &Options{Keys: &Credentials{}})
-		require.Empty(c.T, ask[ringLayout](c.T, h, "ring").Runs)
+		require.Empty(c.T, ask[ringLayout](c.T, h, "ring").Segments)
 		for _, path := range []string{"place?key=k", "key?key=k", "keys"} {
 			require.Equal(c.T, 503, get(h, "/console/api/"+path).Code, path)
 		}
@@ -156,7 +156,7 @@ func TestFindingsComeWorstFirst(t *testing.T) {
 	}
 	var said []string
 	for _, f := range diagnoseCluster(s, nil, metrics, now) {
-		said = append(said, f.Says)
+		said = append(said, f.Summary)
 	}
 	require.Equal(t, []string{"The node certificate expired on 30 April 2030 at 00:00 UTC.", "a is at 90 % of its limit of memory.",
 		"The members are changing, and data is moving to its new owners."}, said)
@@ -200,10 +200,10 @@ func TestJourneyFindsAStaleCopyAndLeavesIt(t *testing.T) {
 
 		// The needle points into a run that has the key's owners.
 		l, position := ask[ringLayout](c.T, h, "ring"), j.Place.Position
-		for position >= l.Runs[0].Count {
-			position, l.Runs = position-l.Runs[0].Count, l.Runs[1:]
+		for position >= l.Segments[0].Count {
+			position, l.Segments = position-l.Segments[0].Count, l.Segments[1:]
 		}
-		for i, owner := range l.Runs[0].Owners {
+		for i, owner := range l.Segments[0].Owners {
 			require.Equal(c.T, j.Place.Owners[i], l.Members[owner])
 		}
 		c.SlowDisk(2, 0)

@@ -27,9 +27,9 @@ var worstFirst = []severity{severityError, severityWarning, severityTransient, s
 
 // A finding is one sentence about the cluster, and what to do about it.
 type finding struct {
-	Tone   severity `json:"tone"`
-	Says   string   `json:"says"`
-	Remedy string   `json:"remedy"`
+	Severity severity `json:"tone"`
+	Summary  string   `json:"says"`
+	Remedy   string   `json:"remedy"`
 }
 
 // certExpiryWarningPeriod is how long before a certificate expires the console starts to warn.
@@ -50,7 +50,9 @@ func diagnoseCluster(s *kvstore.Status, members []memberView, metrics []Metric, 
 	if len(all) == 0 {
 		return []finding{healthyFinding(s, members)}
 	}
-	slices.SortStableFunc(all, func(a, b finding) int { return slices.Index(worstFirst, a.Tone) - slices.Index(worstFirst, b.Tone) })
+	slices.SortStableFunc(all, func(a, b finding) int {
+		return slices.Index(worstFirst, a.Severity) - slices.Index(worstFirst, b.Severity)
+	})
 	return all
 }
 
@@ -163,7 +165,7 @@ func diagnoseLimits(s *kvstore.Status) (all []finding) {
 
 // diagnoseDataMovement reports a membership change in progress, or members that are catching up.
 func diagnoseDataMovement(s *kvstore.Status, members []memberView) []finding {
-	switch behind := selectMembers(members, func(m *memberView) bool { return m.Lacking > 0 && m.Tone == severityTransient }); {
+	switch behind := selectMembers(members, func(m *memberView) bool { return m.Lacking > 0 && m.Severity == severityTransient }); {
 	case s.Change != nil && s.Change.Waiting != "":
 		return []finding{{severityWarning, "A change of the members is held up.", toSentence(s.Change.Waiting)}}
 	case s.Change != nil:

@@ -33,7 +33,7 @@ func eventsFromLog(lines []slog.Record) []logEvent {
 // eventFromRecord converts a log record to a console event. It redacts keys, because a caller who may see events
 // may lack permission to see keys.
 func eventFromRecord(line slog.Record) logEvent {
-	e := logEvent{finding: finding{Tone: severityOK, Says: toSentence(line.Message)}, Time: line.Time.UnixMilli(), Count: 1}
+	e := logEvent{finding: finding{Severity: severityOK, Summary: toSentence(line.Message)}, Time: line.Time.UnixMilli(), Count: 1}
 	attrs := map[string]string{}
 	var details []string
 	for a := range line.Attrs {
@@ -45,12 +45,12 @@ func eventFromRecord(line slog.Record) logEvent {
 		e.finding = describeMemberChange(attrs["peer"], attrs["state"], attrs["before"])
 		return e
 	case line.Message == "kvstore: new epoch":
-		e.Says = "The members have agreed on who owns what."
+		e.Summary = "The members have agreed on who owns what."
 	case line.Level >= slog.LevelError:
-		e.Tone = severityError
+		e.Severity = severityError
 		e.Remedy = remedyFor(line.Message)
 	case line.Level >= slog.LevelWarn:
-		e.Tone = severityWarning
+		e.Severity = severityWarning
 		e.Remedy = remedyFor(line.Message)
 	}
 	e.Detail = strings.Join(details, "; ")
@@ -65,9 +65,9 @@ func describeMemberChange(id, state, before string) finding {
 	case state == "dead":
 		return finding{severityError, id + " is taken for dead.", "Start it again. If it is gone for good, take it out with kvctl remove."}
 	case state == "alive" && (before == "suspect" || before == "dead"):
-		return finding{Tone: severityOK, Says: id + " is back."}
+		return finding{Severity: severityOK, Summary: id + " is back."}
 	}
-	return finding{Tone: severityOK, Says: id + " is " + state + "."}
+	return finding{Severity: severityOK, Summary: id + " is " + state + "."}
 }
 
 // remedies maps phrases in a logged warning to advice for the operator. The first match is used.

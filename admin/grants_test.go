@@ -52,7 +52,7 @@ func TestTheVerdictNamesMembersWithOtherGrants(t *testing.T) {
 	require.Empty(t, diagnoseGrants(&kvstore.Status{NodeID: "a"}))
 	found := diagnoseCluster(&kvstore.Status{NodeID: "a", Ready: true, OtherGrants: []string{"b", "c"}}, nil, nil, time.Time{})
 	require.Len(t, found, 1)
-	require.Equal(t, "The grants of b, c differ from those of a.", found[0].Says)
+	require.Equal(t, "The grants of b, c differ from those of a.", found[0].Summary)
 }
 
 func TestTheVerdictTellsOfFaultyGrants(t *testing.T) {

@@ -51,10 +51,10 @@ type clockEntry struct {
 // An itemPreview is a kvstore.Item whose value may be truncated for display.
 type itemPreview struct {
 	itemjson.Item[itemjson.Text]
-	Size     int           `json:"size"`
-	Cut      bool          `json:"cut,omitempty"`
-	Query    string        `json:"query,omitempty"` // the URL query that selects this key
-	Siblings []itemPreview `json:"siblings,omitempty"`
+	Size      int           `json:"size"`
+	Truncated bool          `json:"cut,omitempty"`
+	Query     string        `json:"query,omitempty"` // the URL query that selects this key
+	Siblings  []itemPreview `json:"siblings,omitempty"`
 }
 
 const (
@@ -68,12 +68,12 @@ const (
 // newItemPreview returns a preview with at most limit bytes of the value. A counter, set or map is decoded and
 // shown as JSON.
 func newItemPreview(it kvstore.Item, limit int) itemPreview {
-	out := itemPreview{Item: itemjson.Of[itemjson.Text](it), Size: len(it.Value)}
+	out := itemPreview{Item: itemjson.FromItem[itemjson.Text](it), Size: len(it.Value)}
 	if !it.Found() {
 		return out
 	}
 	value := it.Value
-	if s, ok := itemjson.State(value); ok {
+	if s, ok := itemjson.DecodeCRDT(value); ok {
 		value, _ = json.Marshal(itemjson.Content[itemjson.Text](s)) // cannot fail for numbers and strings
 	}
 	if len(value) > limit {
@@ -82,7 +82,7 @@ func newItemPreview(it kvstore.Item, limit int) itemPreview {
 			end--
 		}
 		value = value[:end]
-		out.Cut = true
+		out.Truncated = true
 	}
 	out.Value = new(itemjson.Text(value))
 	for _, sibling := range it.Siblings() {

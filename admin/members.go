@@ -11,8 +11,8 @@ import (
 type memberView struct {
 	*kvstore.MemberStatus `json:"-"`
 	// Label describes the member's state in a word or two, and Severity ranks that state.
-	Word string   `json:"word"`
-	Tone severity `json:"tone"`
+	Label    string   `json:"word"`
+	Severity severity `json:"tone"`
 	// Load is nil if there is no recent measurement of the member.
 	Load        *kvstore.Load `json:"load"`
 	SlowDisk    bool          `json:"slowDisk"`
@@ -60,7 +60,7 @@ func buildMemberViews(s *kvstore.Status, loads []kvstore.Load) []memberView {
 			m.SlowAnswers = isSlowOutlier(l.RoundTrip, trips[m.DataCenter])
 			m.ShortOfDisk = l.FreeBytes >= 0 && l.FreeBytes < max(lowDiskBytes, l.UsedBytes/10)
 		}
-		m.Word, m.Tone = m.stateLabel()
+		m.Label, m.Severity = m.stateLabel()
 	}
 	return all
 }

@@ -17,7 +17,7 @@ type ringLayout struct {
 	Epoch      uint64        `json:"epoch"`
 	Partitions int           `json:"partitions"`
 	Members    []string      `json:"members"`
-	Runs       []ringSegment `json:"runs"`
+	Segments   []ringSegment `json:"runs"`
 }
 
 // A ringSegment is a group of partitions with the same owners. Owners holds indexes into ringLayout.Members.
@@ -37,7 +37,7 @@ func partitionsInDrawingOrder(r *ring.Ring) []int {
 }
 
 func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
-	l := ringLayout{Members: []string{}, Runs: []ringSegment{}}
+	l := ringLayout{Members: []string{}, Segments: []ringSegment{}}
 	if r := h.db.Ring(); r != nil {
 		l.Epoch = r.Epoch()
 		l.Partitions = r.Partitions()
@@ -45,10 +45,10 @@ func (h *handler) serveRing(w http.ResponseWriter, _ *http.Request) {
 			l.Members = append(l.Members, n.ID)
 		}
 		for _, p := range partitionsInDrawingOrder(r) {
-			if len(l.Runs) == 0 || !slices.Equal(l.Runs[len(l.Runs)-1].Owners, r.Owners(p)) {
-				l.Runs = append(l.Runs, ringSegment{Owners: r.Owners(p)})
+			if len(l.Segments) == 0 || !slices.Equal(l.Segments[len(l.Segments)-1].Owners, r.Owners(p)) {
+				l.Segments = append(l.Segments, ringSegment{Owners: r.Owners(p)})
 			}
-			l.Runs[len(l.Runs)-1].Count++
+			l.Segments[len(l.Segments)-1].Count++
 		}
 	}
 	writeJSON(w, l, nil)

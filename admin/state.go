@@ -19,16 +19,16 @@ import (
 // A consoleState is the snapshot of the cluster that the console polls. The browser keeps the history and computes
 // rates, so the node does no work for the console while no page is open.
 type consoleState struct {
-	Time      int64             `json:"time"` // Unix milliseconds, like all times in the console
-	Pace      int64             `json:"pace"` // milliseconds until the next poll
-	Verdict   []finding         `json:"verdict"`
-	Status    kvstore.Status    `json:"status"`
-	Members   []memberView      `json:"members"` // in the order of Status.Members
-	Metrics   []Metric          `json:"metrics"`
-	Latencies []kvstore.Latency `json:"latencies"`
-	Events    []logEvent        `json:"events"`
-	ShowsKeys bool              `json:"showsKeys"`
-	Module    string            `json:"module,omitempty"`
+	Time       int64             `json:"time"` // Unix milliseconds, like all times in the console
+	PollMillis int64             `json:"pace"` // milliseconds until the next poll
+	Findings   []finding         `json:"verdict"`
+	Status     kvstore.Status    `json:"status"`
+	Members    []memberView      `json:"members"` // in the order of Status.Members
+	Metrics    []Metric          `json:"metrics"`
+	Latencies  []kvstore.Latency `json:"latencies"`
+	Events     []logEvent        `json:"events"`
+	ShowsKeys  bool              `json:"showsKeys"`
+	Module     string            `json:"module,omitempty"`
 }
 
 // pollIntervalFor returns how often the console polls. Each poll contacts all members, so the interval grows with
@@ -72,7 +72,7 @@ func (h *handler) readState(ctx context.Context) (*consoleState, error) {
 	samples = slices.DeleteFunc(samples, func(m Metric) bool { return math.IsNaN(m.Value) || math.IsInf(m.Value, 0) })
 	members := buildMemberViews(&status, h.loads.peek(2*h.pollInterval()+loadGracePeriod))
 	return &consoleState{
-		Time: now.UnixMilli(), Pace: h.pollInterval().Milliseconds(), Verdict: diagnoseCluster(&status, members, samples, now),
+		Time: now.UnixMilli(), PollMillis: h.pollInterval().Milliseconds(), Findings: diagnoseCluster(&status, members, samples, now),
 		Status: status, Members: members, Metrics: samples, Latencies: m.Latencies,
 		Events:    eventsFromLog(bridge.MemberOf(h.db).RecentLog()),
 		ShowsKeys: h.keyGuard != nil, Module: h.opts.ConsoleModule,

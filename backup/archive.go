@@ -60,11 +60,11 @@ func (a *Archive) viewAt(ctx context.Context, t time.Time) (*archive.View, error
 		return nil, errs.Invalidf("the context is nil")
 	}
 	c := a.catalog.Load()
-	at := archive.MillisOf(t)
+	at := archive.TimeToMillis(t)
 	if v, err := c.View(a.cluster, at, 0); err == nil && v.Reached == at {
 		return v, nil
 	}
-	c, err := c.RefreshFor(ctx, at, run.Now)
+	c, err := c.RefreshUntilCovered(ctx, at, run.Now)
 	if err != nil {
 		return nil, err
 	}
@@ -89,13 +89,13 @@ type Contents struct {
 func (a *Archive) Check(ctx context.Context) (Contents, error) {
 	c, objects, bytes, err := a.remote.Check(ctx, a.cluster)
 	found := Contents{Objects: objects, Bytes: bytes}
-	covered := c.Covered(a.cluster)
+	covered := c.RestorableTimes(a.cluster)
 	if covered != nil {
-		found.RestorableFrom = archive.Time(covered[0].From)
-		found.RestorableUntil = archive.Time(covered.Last())
+		found.RestorableFrom = archive.TimeFromMillis(covered[0].From)
+		found.RestorableUntil = archive.TimeFromMillis(covered.Last())
 	}
 	for _, g := range covered.Gaps() {
-		found.Gaps = append(found.Gaps, kvstore.Gap{After: archive.Time(g.From), Before: archive.Time(g.Through)})
+		found.Gaps = append(found.Gaps, kvstore.Gap{After: archive.TimeFromMillis(g.From), Before: archive.TimeFromMillis(g.Through)})
 	}
 	for _, h := range c.Histories {
 		found.Clusters = append(found.Clusters, h.Cluster)

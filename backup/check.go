@@ -92,7 +92,7 @@ func Check(dirs []string, o *Options) (Set, error) {
 		dirs = filename.AllPortable(dirs)
 		cold = filename.Portable(cold)
 	}
-	dirs, err := series.Choose(fsys, dirs, o.Before)
+	dirs, err := series.ChooseBackups(fsys, dirs, o.Before)
 	if err != nil {
 		return Set{}, err
 	}
@@ -100,11 +100,11 @@ func Check(dirs []string, o *Options) (Set, error) {
 	defer life.Stop()
 	var (
 		set    Set
-		intact []*store.Contents
+		intact []*store.DirSummary
 		failed []error
 	)
 	for _, dir := range restore.DistinctDirs(dirs) {
-		c, files, err := store.Inspect(life, fsys, dir, cold)
+		c, files, err := store.InspectDir(life, fsys, dir, cold)
 		if err != nil {
 			set.Copies = append(set.Copies, Copy{Dir: dir, Err: err, Files: files})
 			failed = append(failed, err)

@@ -44,7 +44,7 @@ type Comparison struct {
 // String returns a one-line summary.
 func (c Comparison) String() string {
 	return fmt.Sprintf("compared %d keys with the cluster: %d differ, and %d have changed since %s",
-		c.Keys, c.Differing, c.Changed, archive.FormatTime(archive.MillisOf(c.At)))
+		c.Keys, c.Differing, c.Changed, archive.FormatTime(archive.TimeToMillis(c.At)))
 }
 
 // progressEvery is the number of keys compared between calls of CompareOptions.Progress.

@@ -165,7 +165,7 @@ func (c *archiveComparer) reportDifferences(ctx context.Context, suspects []susp
 }
 
 func (c *archiveComparer) describeDifference(archived, live kvstore.Item) string {
-	written := func(it kvstore.Item) string { return archive.FormatTime(archive.MillisOf(it.Modified)) }
+	written := func(it kvstore.Item) string { return archive.FormatTime(archive.TimeToMillis(it.Modified)) }
 	switch {
 	case !archived.Found():
 		return "the archive lacks the value of " + written(live)

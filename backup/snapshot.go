@@ -52,7 +52,7 @@ func (s *Snapshot) Reached(ctx context.Context) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
-	return archive.Time(v.Reached), nil
+	return archive.TimeFromMillis(v.Reached), nil
 }
 
 var errStopIteration = errors.New("the caller has ended the loop")

@@ -14,7 +14,7 @@ import (
 )
 
 func TestAdministration(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		cl, db := c.Client(nil, 3), c.Node(0).DB()
 		k := keyAt(cl.Ring(), 4)
 		version := put(t, cl, k, "v", kvstore.All)
@@ -72,7 +72,7 @@ func TestNodeThatIsNotReady(t *testing.T) {
 }
 
 func TestMemberIsPreferredAmongSeeds(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
 		asked := func(seeds ...int) string {
 			cl := c.Client(nil, seeds...)
 			defer cl.Close()
@@ -100,7 +100,7 @@ func TestMemberIsPreferredAmongSeeds(t *testing.T) {
 }
 
 func TestAwaitSafeToStop(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil, 0)
 		await := func(id string) error {
 			ctx, cancel := context.WithTimeout(ctx, 30*time.Second)

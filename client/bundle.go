@@ -64,7 +64,7 @@ func (b *bundlingState) noteRequest(q *wire.Request) {
 	}
 	switch {
 	case !isWeak || b.weakReads.Load():
-	case q.Op.Reads():
+	case q.Op.IsRead():
 		b.weakReads.Store(true)
 	default:
 		b.resumeAt.Store(int64(monotonicNow() + assumedReplicationDelay))
@@ -93,7 +93,7 @@ func (c *Client) canBundleNow() bool {
 
 // canBundleBatch reports whether each entry of a batch may be sent to any of its owners.
 func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool {
-	if len(entries) > maxBundledBatchKeys || session.In(ctx) || !c.canBundleNow() {
+	if len(entries) > maxBundledBatchKeys || session.InContext(ctx) || !c.canBundleNow() {
 		return false
 	}
 	for i := range entries {

@@ -40,7 +40,7 @@ func putTogether(c *kvtest.Cluster, cl *client.Client, n int, opts ...kvstore.Pu
 }
 
 func TestBundles(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		require.Equal(t, []int{96, 0, 0}, putTogether(c, cl, 96, kvstore.IfAbsent))
 		require.Equal(t, []int{7, 0, 0}, putTogether(c, cl, 7), "too few")
@@ -80,7 +80,7 @@ func TestNoBundles(t *testing.T) {
 		func(_ int, o *kvstore.Options) { o.Write = kvstore.One },
 		func(_ int, o *kvstore.Options) { o.Conflicts = kvstore.KeepSiblings },
 	} {
-		sim.Settled(t, &kvtest.Options{Nodes: 3, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Nodes: 3, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 			require.Equal(t, []int{96, 0, 0}, putTogether(c, c.Client(nil), 96))
 		})
 	}
@@ -116,7 +116,7 @@ func batchTogether(c *kvtest.Cluster, cl *client.Client, n int, level kvstore.Co
 }
 
 func TestBatchesAreBundled(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		atFirstOwners := func(n int) []int {
 			counts := make([]int, 3)
@@ -147,7 +147,7 @@ func TestBatchesAreBundled(t *testing.T) {
 
 // Bundles go to owners only, and keep the order of the writes to a key.
 func TestBundledBatchAmongManyNodes(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 6}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 6}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		var b kvstore.Batch
 		var keys []string

@@ -141,7 +141,7 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 			errs.NotReady, r.Node)
 	}
 	t.client.bundling.noteRequest(q)
-	if !q.Op.Writes() {
+	if !q.Op.IsWrite() {
 		return t.roundTrip(r, q, p)
 	}
 	// If the node rejects a write as late while the client is still waiting, the estimate of the node's clock was
@@ -149,10 +149,10 @@ func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
 	for again := false; ; again = true {
 		q.Deadline = r.clock.toNodeDeadline(t.deadline)
 		err := t.roundTrip(r, q, p)
-		if err == nil || p.Reading == 0 {
+		if err == nil || p.ClockReading == 0 {
 			return err
 		}
-		r.clock.addReading(p.Reading, monotonicNow())
+		r.clock.addReading(p.ClockReading, monotonicNow())
 		if again {
 			return t.noReplyError(r, errs.Timeout, false)
 		}
@@ -175,7 +175,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 		return t.noReplyError(r, err, false)
 	}
 	// The first request of an Update only reads. The write is sent in a later wire.Next.
-	mutates := !q.Op.Reads() && q.Op != wire.Update && q.Op != wire.Stop
+	mutates := !q.Op.IsRead() && q.Op != wire.Update && q.Op != wire.Stop
 	if err := t.awaitReply(k, q.Op, mutates); err != nil {
 		return t.noReplyError(r, err, mutates)
 	}
@@ -191,7 +191,7 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 		k.to[i].health.noteLatency(now, now-k.sent[i])
 	}
 	*p = a.Reply
-	if p.Session != nil && session.In(t.ctx) {
+	if p.Session != nil && session.InContext(t.ctx) {
 		p.Session.AddTo(t.ctx)
 	}
 	return errorFromWire(t.key, p.Err)
@@ -296,7 +296,7 @@ func (c *Client) sweepSlowCalls() {
 			}
 		}
 		c.sweeper.asleep.Store(true)
-		if c.life.Calls.Inside() > 0 {
+		if c.life.Calls.ActiveCalls() > 0 {
 			// Calls that started before asleep was set have not signalled the alarm, so signal it for them.
 			c.sweeper.wake()
 		}

@@ -31,10 +31,10 @@ func TestConformance(t *testing.T) {
 		"mergeable": testMergeable, "failures": testFailures, "closed": testClosed,
 	} {
 		t.Run(name+"/embedded", func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) { test(t, c, c.Node(0).DB()) })
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) { test(t, c, c.Node(0).DB()) })
 		})
 		t.Run(name+"/client", func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) { test(t, c, c.Client(nil)) })
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) { test(t, c, c.Client(nil)) })
 		})
 	}
 }
@@ -205,7 +205,7 @@ func testClosed(t testing.TB, _ *kvtest.Cluster, kv store) {
 }
 
 func TestSessionsSpanClientsAndNodes(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		o := &client.Options{SeedsOnly: true, Read: kvstore.One, Write: kvstore.One, Timeout: time.Second}
 		ahead, behind := c.Client(o, 0), c.Client(o, 2)
 		put(t, ahead, "k", "old", kvstore.All)

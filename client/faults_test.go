@@ -100,7 +100,7 @@ func TestRollingRestartOverTCP(t *testing.T) {
 }
 
 func TestTheOnlyNodeRestarts(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		underLoad(t, cl, 4, func() {
 			time.Sleep(50 * time.Millisecond)
@@ -120,7 +120,7 @@ func TestTheOnlyNodeRestarts(t *testing.T) {
 }
 
 func TestUpdateOutlastsItsNode(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		stop := sync.OnceFunc(func() { c.Stop(1) })
 		it, err := cl.Update(ctx, keyAt(cl.Ring(), 1), func(it kvstore.Item) ([]byte, error) { stop(); return lengthen(it) })
@@ -130,7 +130,7 @@ func TestUpdateOutlastsItsNode(t *testing.T) {
 }
 
 func TestWriteWithoutAnswerIsNotSentAgain(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		counter := cl.Counter(keyAt(cl.Ring(), 1))
 		c.SlowDisk(1, 100*time.Millisecond)
@@ -149,7 +149,7 @@ func TestWriteWithoutAnswerIsNotSentAgain(t *testing.T) {
 }
 
 func TestFrozenNode(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		k := keyAt(cl.Ring(), 1)
 		put(t, cl, k, "v", kvstore.All)
@@ -170,7 +170,7 @@ func TestFrozenNode(t *testing.T) {
 }
 
 func TestBudgets(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		const calls = 400
 		cl := c.Client(&client.Options{Read: kvstore.One})
 		k := keyAt(cl.Ring(), 1)

@@ -92,7 +92,7 @@ func TestOddRequestsAreAnswered(t *testing.T) {
 			q.Entries = append(q.Entries, entry())
 		}
 		if random.IntN(4) == 0 {
-			q.Session = &session.Excerpt{Keys: []session.Seen{{Key: pick("", "a", "c")}}}
+			q.Session = &session.Excerpt{Keys: []session.KeyHistory{{Key: pick("", "a", "c")}}}
 		}
 		require.NotErrorIs(t, callRaw(peer, uint8(q.Op), q.Append(nil)), transport.ErrDown, "%+v", q)
 	}

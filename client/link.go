@@ -70,7 +70,7 @@ func (l *link) reconnectLoop() {
 // pollLayout long-polls the node for changes to the cluster layout and applies them, until a request fails.
 func (l *link) pollLayout(peer *transport.Peer) error {
 	for q := (wire.Request{Op: wire.AwaitLayout}); ; {
-		q.Value, _ = json.Marshal(wire.Known{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
+		q.Value, _ = json.Marshal(wire.LayoutRequest{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
 		var a answer
 		answers, err := sendAsync(peer, &q, run.Now().Add(heartbeatTimeout))
 		if errors.Is(err, transport.ErrBusy) && l.life.Pause(minRedialBackoff) {
@@ -85,13 +85,13 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 		if a.Body != nil || l.route == nil {
 			var layout wire.Layout
 			if err = json.Unmarshal(a.Body, &layout); err == nil {
-				l.update(func() { err = l.applyLayoutLocked(l, peer, layout, a.Reading) })
+				l.update(func() { err = l.applyLayoutLocked(l, peer, layout, a.ClockReading) })
 			}
 			if err != nil {
 				return err
 			}
 		} else {
-			l.route.clock.addReading(a.Reading, monotonicNow())
+			l.route.clock.addReading(a.ClockReading, monotonicNow())
 		}
 		l.route.health.noteReply(monotonicNow())
 		peer.Ping()

@@ -253,13 +253,13 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 		Value:   []byte(prefix),
 		Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))},
 	}
-	wishes := wire.Wishes{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
+	wishes := wire.ScanOptions{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {
 		if bad != nil {
 			yield(kvstore.Item{}, bad)
 			return
 		}
-		for q := (wire.Request{Op: wire.Scan, Entry: start, Wishes: wishes}); ; {
+		for q := (wire.Request{Op: wire.Scan, Entry: start, ScanOptions: wishes}); ; {
 			var p wire.Reply
 			err := c.do(ctx, coord.OpScan, &q, &p)
 			for i := range p.Results {

@@ -33,7 +33,7 @@ func valueFor(key string) []byte { return bytes.Repeat([]byte(key), int(key[len(
 // TestItemsOutlastLaterCalls: calls for many keys use their memory again, but never that of the items which they have given.
 func TestItemsOutlastLaterCalls(t *testing.T) {
 	const keysEach, rounds = 60, 4
-	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		var callers sync.WaitGroup
 		for caller, kv := range []kvstore.KV{cl, cl, cl, c.Node(0).DB(), c.Node(1).DB()} {
@@ -64,7 +64,7 @@ func TestItemsOutlastLaterCalls(t *testing.T) {
 
 // TestBatchOutlastsItsMessage: an owner at which a batch waits for a ballot still has the records afterwards.
 func TestBatchOutlastsItsMessage(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		keys, b := batchOf("g", 20, valueFor)
 		promised := make(chan struct{})
 		tell := sync.OnceFunc(func() { close(promised) })
@@ -92,7 +92,7 @@ func TestGarbageOfManyKeys(t *testing.T) {
 	if effort.Race {
 		t.Skip("under the race detector a sync.Pool drops things by chance")
 	}
-	sim.Settled(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 3}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil)
 		keys, b := batchOf("g", 100, func(string) []byte { return make([]byte, 100) })
 		require.NoError(t, cl.Apply(ctx, b, kvstore.All))

@@ -65,7 +65,7 @@ func readBy(t testing.TB, cl *client.Client) func(string) {
 }
 
 func TestRoutingDynamoDB(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 5, Spares: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5, Spares: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(nil, 3)
 		first := func(k string) int32 { return owners(c.Node(0).DB().Ring(), k)[0] }
 		countHops(c, "straight to the first owner", readBy(t, cl), first)
@@ -88,7 +88,7 @@ func TestRoutingDynamoDB(t *testing.T) {
 }
 
 func TestRoutingCassandra(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		for i := range 4 {
 			c.CutClients(i)
 		}
@@ -151,7 +151,7 @@ func (c spyConn) Send(head, body []byte) error  { c.note(body); return c.Conn.Se
 func (c spyConn) Queue(head, body []byte) error { c.note(body); return c.Conn.Queue(head, body) }
 
 func TestRoutingScyllaDB(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		for _, n := range []int{1, 4, 8} {
 			cl := c.Client(&client.Options{Connections: n})
 			countHops(c, fmt.Sprint(n, " connections to each node"), readBy(t, cl), func(k string) int32 { return owners(cl.Ring(), k)[0] })
@@ -170,7 +170,7 @@ func TestRoutingScyllaDB(t *testing.T) {
 
 func TestRoutingRiak(t *testing.T) {
 	effort.Long(t)
-	sim.Settled(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 5}, func(t *testing.T, c *kvtest.Cluster) {
 		var clients []*client.Client
 		var gateways []http.Handler
 		for i, n := range c.Nodes() {
@@ -216,7 +216,7 @@ func TestRoutingRiak(t *testing.T) {
 }
 
 func TestRoutingMongoDB(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(&client.Options{SeedsOnly: true}, 3)
 		countHops(c, "through a proxy", readBy(t, cl), func(string) int32 { return 3 })
 		require.EqualValues(t, routedKeys, cl.Metrics().Indirect)
@@ -227,7 +227,7 @@ func TestRoutingMongoDB(t *testing.T) {
 }
 
 func TestLocalLevelsStayInTheDataCentre(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 2, Configure: func(i int, o *kvstore.Options) { o.DataCenter = fmt.Sprint("dc", i) }}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 2, Configure: func(i int, o *kvstore.Options) { o.DataCenter = fmt.Sprint("dc", i) }}, func(t *testing.T, c *kvtest.Cluster) {
 		cl := c.Client(&client.Options{DataCenter: "dc1"}, 0)
 		countHops(c, "to the own data centre", readBy(t, cl), func(string) int32 { return 1 })
 		c.Stop(1)

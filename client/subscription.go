@@ -32,7 +32,7 @@ type subscription struct {
 
 	// watches maps watch IDs to their inboxes. Capacity 1 is enough, because the node sends one update per request.
 	watches map[uint64]chan<- watchUpdate
-	steps   []wire.Step
+	steps   []wire.WatchStep
 
 	// done is closed when the subscription ends. Other goroutines may read err and lastReplyAt only after that.
 	done        chan struct{}
@@ -43,12 +43,12 @@ type subscription struct {
 // A watchUpdate is a node's message for one watch, with the time at which the Listen request that fetched it was
 // sent.
 type watchUpdate struct {
-	wire.News
+	wire.WatchUpdate
 	requestedAt time.Time
 }
 
 // subscribe starts a watch on the node at r. Updates are delivered to inbox.
-func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- watchUpdate) (*subscription, error) {
+func (c *Client) subscribe(r *route, begin wire.WatchStep, inbox chan<- watchUpdate) (*subscription, error) {
 	if !c.life.Calls.Enter() {
 		return nil, errs.Closed
 	}
@@ -72,7 +72,7 @@ func (c *Client) subscribe(r *route, begin wire.Step, inbox chan<- watchUpdate) 
 }
 
 // queueStep queues a request to fetch a watch's next update or to end the watch.
-func (s *subscription) queueStep(step wire.Step) {
+func (s *subscription) queueStep(step wire.WatchStep) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
 	s.steps = append(s.steps, step)
@@ -94,7 +94,7 @@ func (s *subscription) run() {
 	_, _ = sendAsync(s.route.peer, s.newSubscribeRequest(false, nil), run.Now().Add(heartbeatTimeout))
 }
 
-func (s *subscription) newSubscribeRequest(first bool, steps []wire.Step) *wire.Request {
+func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchStep) *wire.Request {
 	return &wire.Request{Op: wire.Subscribe, Number: s.number, Entry: wire.Entry{Value: wire.AppendSteps(nil, first, steps)}}
 }
 
@@ -148,7 +148,7 @@ func (s *subscription) sendAsync(q *wire.Request) (<-chan answer, error) {
 
 // takeSteps dequeues the steps for the next Subscribe request. If no watches remain, it unregisters the
 // subscription so that no new watch can join it.
-func (s *subscription) takeSteps() (steps []wire.Step, hasWatches bool) {
+func (s *subscription) takeSteps() (steps []wire.WatchStep, hasWatches bool) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
 	if len(s.watches) == 0 {
@@ -164,7 +164,7 @@ func (s *subscription) takeSteps() (steps []wire.Step, hasWatches bool) {
 }
 
 func (s *subscription) deliverUpdates(a *answer, asked time.Time) error {
-	all, err := wire.DecodeNews(a.Body)
+	all, err := wire.DecodeWatchUpdates(a.Body)
 	if err = cmp.Or(a.transportErr, a.Err, err); err != nil {
 		return err
 	}

@@ -164,7 +164,7 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 			if inZone {
 				return !t.inZone(i)
 			}
-			return cluster.Distant(routes[i].peer.RoundTrip(), shortest)
+			return cluster.IsMuchFarther(routes[i].peer.RoundTrip(), shortest)
 		}
 		if w.bundled {
 			isEligible := func(i int32) bool {

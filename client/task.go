@@ -82,7 +82,7 @@ func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.R
 }
 
 func (t *task) addSession(q *wire.Request) {
-	if session.In(t.ctx) {
+	if session.InContext(t.ctx) {
 		q.Session = session.ExcerptOf(t.ctx, q.Keys())
 	}
 }

@@ -57,7 +57,7 @@ type updateTask struct {
 // not be a timeout, because the node gives up slightly before the deadline.
 func (u *updateTask) blameSlowFunc(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
-	slow := u.watch.Blame(u.deadline)
+	slow := u.watch.SlowFunctionError(u.deadline)
 	if !ok || slow == nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (u *updateTask) attempt(r *route) error {
 		u.item = itemFromWire(u.key, &p.Item)
 		began := run.Now()
 		value, declined := u.fn(u.item)
-		u.watch.Ran(began)
+		u.watch.NoteRun(began)
 		deletes := errors.Is(declined, kvstore.DeleteKey)
 		if deletes {
 			value = nil

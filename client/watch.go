@@ -54,8 +54,8 @@ type watcher struct {
 	routeCriteria
 	ctx    context.Context
 	yield  func(kvstore.Event, error) bool
-	begin  wire.Step
-	teller *watch.Teller[*wire.Item]
+	begin  wire.WatchStep
+	teller *watch.Differ[*wire.Item]
 
 	asOf time.Time
 	// current is set if the last status event sent to the caller was CaughtUp, and stale if it was Stale.
@@ -72,7 +72,7 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 	if w.ctx == nil {
 		return errNoContext
 	}
-	w.begin = wire.Step{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
+	w.begin = wire.WatchStep{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
 	w.unconfirmedSince = run.Now()
 	w.begin.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
@@ -90,7 +90,7 @@ func (w *watcher) prepare(call *kvstore.Call) (err error) {
 		// All clients that watch the same keys pick the same node, which can then share the work.
 		w.token = ring.Token(w.begin.Key)
 	}
-	w.teller, err = watch.NewTeller[*wire.Item](w.begin.Filter, string(call.WatchCursor))
+	w.teller, err = watch.NewDiffer[*wire.Item](w.begin.Filter, string(call.WatchCursor))
 	return err
 }
 
@@ -153,11 +153,11 @@ func (w *watcher) watchAtNode(r *route) error {
 	if err != nil {
 		return err
 	}
-	defer s.queueStep(wire.Step{Watch: w.begin.Watch, End: true})
+	defer s.queueStep(wire.WatchStep{Watch: w.begin.Watch, End: true})
 	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
 	var states []*watch.State[*wire.Item]
 	// If the caller has no earlier state to compare with, the initial snapshot is yielded as it arrives.
-	inParts := w.teller.Blank()
+	inParts := w.teller.KnowsNoKeys()
 	for {
 		n, ok, err := w.awaitUpdate(inbox, s.done, nil)
 		switch {
@@ -172,7 +172,7 @@ func (w *watcher) watchAtNode(r *route) error {
 		}
 		if n.More {
 			// Request the next part now, so that the node prepares it while the caller processes this one.
-			s.queueStep(wire.Step{Watch: w.begin.Watch})
+			s.queueStep(wire.WatchStep{Watch: w.begin.Watch})
 		}
 		states = appendStates(states, n.States)
 		n.Whole = n.Whole && !inParts
@@ -193,12 +193,12 @@ func (w *watcher) watchAtNode(r *route) error {
 			return nil
 		}
 		if !n.More {
-			s.queueStep(wire.Step{Watch: w.begin.Watch})
+			s.queueStep(wire.WatchStep{Watch: w.begin.Watch})
 		}
 	}
 }
 
-// appendStates converts received key states to the form that watch.Teller takes. The results point into received.
+// appendStates converts received key states to the form that watch.Differ takes. The results point into received.
 func appendStates(all []*watch.State[*wire.Item], received []wire.State) []*watch.State[*wire.Item] {
 	all = slices.Grow(all, len(received))
 	made := make([]watch.State[*wire.Item], len(received))
@@ -225,8 +225,8 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 
 // applyUpdate records a node's update and returns what to report to the caller. It suppresses a repeated CaughtUp,
 // such as after a failover, unless the caller asked for heartbeats.
-func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.News[*wire.Item] {
-	told := watch.News[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
+func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
+	told := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
 		// n.AsOf is relative to the arrival of the Listen request, so adding it to the send time gives a safe lower
 		// bound. The start of the watch on this node is another lower bound.
@@ -258,8 +258,8 @@ func laterTime(a, b time.Time) time.Time {
 	return b
 }
 
-func (w *watcher) yieldEvents(n watch.News[*wire.Item]) error {
-	more := w.teller.Tell(n, func(e watch.Event[*wire.Item]) bool {
+func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
+	more := w.teller.EmitEvents(n, func(e watch.Event[*wire.Item]) bool {
 		event := kvstore.Event{Kind: kvstore.EventKind(e.Kind), AsOf: e.AsOf, Cause: e.Cause, Position: kvstore.WatchCursor(e.Cursor)}
 		if e.State != nil {
 			event.Item = itemFromWire(e.State.Key, cmp.Or(e.State.Value, &noItem))
@@ -298,7 +298,7 @@ func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, over <-chan struct{}, pa
 			w.current = false
 			w.stale = true
 			w.staleNeedsOperator = needsOperator(w.lastErr)
-			err = w.yieldEvents(watch.News[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
+			err = w.yieldEvents(watch.Update[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
 		case <-w.ctx.Done():
 		case <-w.client.life.Context().Done():
 		}

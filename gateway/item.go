@@ -38,7 +38,7 @@ func itemTemplate(it kvstore.Item) (l jsonTemplate) {
 
 // extractValues appends the item's values to t.values, and returns its JSON form without them.
 func (t *jsonTemplate) extractValues(it kvstore.Item) jsonItem {
-	out := jsonItem{Item: itemjson.Of[jsonBytes](it)}
+	out := jsonItem{Item: itemjson.FromItem[jsonBytes](it)}
 	if it.Found() {
 		t.values = append(t.values, it.Value)
 	}

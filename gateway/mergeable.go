@@ -16,7 +16,7 @@ var kindRoutes = map[crdt.Kind]string{crdt.CounterKind: "/counters/", crdt.SetKi
 // setValueKindHeader sets the Value-Kind header if value is an encoded counter, set or map. The header names the
 // kind and the route that decodes it.
 func (c *call) setValueKindHeader(value []byte) {
-	state, ok := itemjson.State(value)
+	state, ok := itemjson.DecodeCRDT(value)
 	if !ok {
 		return
 	}

@@ -17,7 +17,7 @@ import (
 func stepWall(d time.Duration) { lock.WallAhead.Add(int64(d)) }
 
 func TestHolderNoticesThatItsMachineSlept(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l := try(t, c.Node(0))
 		stepWall(ttl)
 		require.True(t, lost(l), "one that asks is told at once")
@@ -34,7 +34,7 @@ func TestHolderNoticesThatItsMachineSlept(t *testing.T) {
 }
 
 func TestLockOutlastsShortSleeps(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l, err := lock.Try(ctx, c.Node(0), name, time.Hour)
 		require.NoError(t, err)
 		for range 5 {
@@ -46,7 +46,7 @@ func TestLockOutlastsShortSleeps(t *testing.T) {
 }
 
 func TestWallClockThatIsSetBackExtendsNoLock(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l, began := try(t, c.Node(0)), c.Now()
 		c.Partition([]int{0})
 		stepWall(-time.Hour)
@@ -56,7 +56,7 @@ func TestWallClockThatIsSetBackExtendsNoLock(t *testing.T) {
 }
 
 func TestAnswerFromBeforeASleepIsNotTakenForTheLock(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		_, err := lock.Try(ctx, &line{KV: c.Node(0), put: func(send func() error) error {
 			defer stepWall(ttl)
 			return send()

@@ -26,7 +26,7 @@ func TestCostOfAHandOver(t *testing.T) {
 		transfers.Add(1) // twice for each message
 		return kvtest.Link{}
 	}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		once(t, c.Node(0).DB()) // The first strong call of a cluster waits for more.
 		began, before := time.Now(), transfers.Load()
 		var all sync.WaitGroup
@@ -54,7 +54,7 @@ func (s sluggish) Update(ctx context.Context, key string, fn func(kvstore.Item) 
 }
 
 func TestHolderLeavesTheQueueBetweenAcquireAndRelease(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		const held = 500 * time.Millisecond
 		first, began := try(t, c.Node(0)), time.Now()
 		time.AfterFunc(held, func() { assert.NoError(t, first.Release(ctx)) })
@@ -84,7 +84,7 @@ func (w *watchTimer) Watch(ctx context.Context, opts ...kvstore.WatchOption) ite
 }
 
 func TestLockThatIsFreedBeforeTheWatchIsTakenAtOnce(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder, watches := try(t, c.Node(0)), &watchTimer{Watcher: c.Node(1)}
 		var tried time.Time
 		once(t, struct {
@@ -101,7 +101,7 @@ func TestLockThatIsFreedBeforeTheWatchIsTakenAtOnce(t *testing.T) {
 }
 
 func TestOverloadedNodeIsNotAskedAgainAtOnce(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var tried []time.Time
 		once(t, &line{KV: c.Node(0), put: func(send func() error) error {
 			tried = append(tried, time.Now())

@@ -25,7 +25,7 @@ func TestHolderTellsNoteAndToken(t *testing.T) {
 	notes := [][]byte{[]byte("10.0.0.7:80"), nil, bytes.Repeat([]byte("\n1 \xff"), 256)}
 	for _, resolver := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings} {
 		configure := func(_ int, o *kvstore.Options) { o.Conflicts = resolver }
-		sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 			ways := []kvstore.KV{c.Node(0).DB(), c.Node(1), c.Client(nil)}
 			for i, kv := range ways {
 				_, _, err := lock.Holder(ctx, kv, name)
@@ -50,7 +50,7 @@ func TestHolderTellsNoteAndToken(t *testing.T) {
 
 // Waiters of all versions read each line of the queue as an entry, so a note must stay out of it.
 func TestNoteOfAWaiterAppearsWithItsLock(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		first, err := lock.AcquireWithNote(ctx, c.Node(0), name, ttl, []byte("Ann"))
 		require.NoError(t, err)
 		var second *lock.Lock

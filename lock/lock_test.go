@@ -20,7 +20,7 @@ import (
 func TestOneHolderThroughAnyWayIn(t *testing.T) {
 	for _, resolver := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings} {
 		configure := func(_ int, o *kvstore.Options) { o.Conflicts, o.Read, o.Write = resolver, kvstore.One, kvstore.One }
-		sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 			var last uint64
 			ways := []kvstore.KV{c.Node(0).DB(), c.Node(1), c.Client(nil)}
 			for _, kv := range ways {
@@ -48,7 +48,7 @@ func TestOneHolderThroughAnyWayIn(t *testing.T) {
 }
 
 func TestAcquireWaits(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		first := try(t, c.Node(0))
 		_, err := lock.Acquire(within(t, 2*ttl), c.Node(1), name, ttl)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -73,7 +73,7 @@ func TestHolderIsToldBeforeTheNextBegins(t *testing.T) {
 		"crashed": func(c *kvtest.Cluster) { c.Crash(0) },
 	} {
 		t.Run(fault, func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				first := try(t, c.Node(0))
 				var told atomic.Int64
 				context.AfterFunc(first.Context(), func() { told.Store(int64(c.Now())) })
@@ -95,7 +95,7 @@ func TestHolderIsToldBeforeTheNextBegins(t *testing.T) {
 }
 
 func TestClientKeepsItsLockWhileOneNodeFails(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l := try(t, c.Client(nil))
 		for i := range 3 {
 			c.Freeze(i, 2*ttl)
@@ -112,7 +112,7 @@ func TestClientKeepsItsLockWhileOneNodeFails(t *testing.T) {
 }
 
 func TestLockThatWasBroken(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		first := try(t, c.Node(0))
 		require.NoError(t, c.Node(1).Delete(ctx, name))
 		second := try(t, c.Node(1))
@@ -127,7 +127,7 @@ func TestLockThatWasBroken(t *testing.T) {
 }
 
 func TestReleaseOfALostLockIsBrief(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		l := try(t, c.Node(0))
 		c.Crash(1)
 		c.Crash(2)
@@ -153,7 +153,7 @@ func mute(n int64) func(func() error) error {
 func dropped(func() error) error { return kvstore.ErrPartial }
 
 func TestLostAnswers(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		require.NoError(t, try(t, &line{db, mute(2), mute(1)}).Release(ctx), "of taking and of releasing")
 		free(t, db)
@@ -191,7 +191,7 @@ func TestLostAnswers(t *testing.T) {
 }
 
 func TestGivingUpLeavesNoLockBehind(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
 			for d := time.Duration(0); d < 12*time.Millisecond; d += 300 * time.Microsecond {
 				l, err := lock.Acquire(within(t, d), kv, name, ttl)
@@ -209,7 +209,7 @@ func TestGivingUpLeavesNoLockBehind(t *testing.T) {
 
 // A write that was cancelled on its way begins after the claim has given up.
 func TestCancelledClaimTellsOfItsWrite(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		cancelled, cancel := context.WithCancel(ctx)
 		defer cancel()
 		var delayed func() error
@@ -231,7 +231,7 @@ type observer struct {
 
 // A node begins its writes at once, so a claim that is cancelled at any moment can undo them.
 func TestCancelledClaimAtANodeIsUndone(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		for _, kv := range []kvstore.KV{db, observer{db, bridge.Observer{Store: db}}, struct{ kvstore.KV }{db}} {
 			for after := time.Duration(0); ; after += 200 * time.Microsecond {
@@ -250,7 +250,7 @@ func TestCancelledClaimAtANodeIsUndone(t *testing.T) {
 }
 
 func TestCancelledClaimOfAClientIsInDoubt(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		kv, inDoubt := struct{ kvstore.KV }{c.Client(nil)}, 0
 		for after := time.Duration(0); ; after += 200 * time.Microsecond {
 			cancelled, cancel := context.WithCancel(ctx)
@@ -271,7 +271,7 @@ func TestCancelledClaimOfAClientIsInDoubt(t *testing.T) {
 }
 
 func TestLateAnswerIsNotTakenForTheLock(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var other *lock.Lock
 		late := func(send func() error) error {
 			err := send()
@@ -290,7 +290,7 @@ func TestLateAnswerIsNotTakenForTheLock(t *testing.T) {
 // A write that was given up arrives after others have held the lock. The holder must not go on with it
 // under its old token.
 func TestLateClaimRenewsNothing(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var delayed func() error
 		first := try(t, &line{KV: c.Node(0).DB(), put: func(send func() error) error {
 			if delayed == nil {
@@ -329,7 +329,7 @@ func (c careless) Delete(ctx context.Context, key string, opts ...kvstore.Delete
 }
 
 func TestErrorsNameALockInAGroup(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Partition([]int{0}, []int{1, 2})
 		_, err := lock.Try(ctx, c.Node(0), kvstore.Group("jobs").Key("nightly"), ttl)
 		require.ErrorContains(t, err, `"nightly" of group "jobs"`)
@@ -338,7 +338,7 @@ func TestErrorsNameALockInAGroup(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		l := try(t, db)
 		for _, kv := range []kvstore.KV{careless{db, true}, careless{db, false}} {
@@ -363,7 +363,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestReleaseDuringARenewal(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
 			for d := time.Duration(0); d < 12*time.Millisecond; d += 500 * time.Microsecond {
 				due := time.After(ttl/4 + d)
@@ -378,7 +378,7 @@ func TestReleaseDuringARenewal(t *testing.T) {
 }
 
 func TestManyWaitersAllGetTheirTurn(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var holders atomic.Int32
 		var waiters sync.WaitGroup
 		for i := range 48 {
@@ -397,7 +397,7 @@ func TestManyWaitersAllGetTheirTurn(t *testing.T) {
 }
 
 func TestPlainDeleteByASlowerClockFreesTheLock(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, 200*time.Millisecond)
 		c.Skew(1, -200*time.Millisecond)
 		for i := range 20 {

@@ -32,7 +32,7 @@ func (r *readRecorder) GetMany(ctx context.Context, keys []string, opts ...kvsto
 }
 
 func TestUncontendedLockReadsOneKey(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		kv := &readRecorder{KV: c.Node(0)}
 		once(t, kv)
 		require.NoError(t, try(t, kv).Release(ctx))
@@ -41,7 +41,7 @@ func TestUncontendedLockReadsOneKey(t *testing.T) {
 }
 
 func TestTryDoesNotOvertakeTheOverflow(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		const count = 210
 		db := c.Node(0).DB()
 		holder := try(t, db)
@@ -75,7 +75,7 @@ func TestLockRecoversAfterItsBacklogEnds(t *testing.T) {
 	effort.Long(t)
 	for _, end := range []string{"gives up", "dies"} {
 		t.Run(end, func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				db := c.Node(0).DB()
 				holder := try(t, db)
 				remote := c.Client(nil)

@@ -61,7 +61,7 @@ func TestBurstDoesNotSlowHandOvers(t *testing.T) {
 			if way != "client" {
 				effort.Long(t)
 			}
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				clients := []*client.Client{c.Client(nil), c.Client(nil), c.Client(nil)}
 				timePerWaiter := func(n int) time.Duration {
 					began := time.Now()
@@ -94,7 +94,7 @@ func TestBurstDoesNotSlowHandOvers(t *testing.T) {
 const arrivalGap = 30 * time.Millisecond
 
 func TestOverflowKeepsTheOrder(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		ways := []kvstore.KV{c.Node(1).DB(), c.Client(nil)}
 		patient := within(t, time.Minute)
@@ -125,7 +125,7 @@ func TestOverflowKeepsTheOrder(t *testing.T) {
 }
 
 func TestDeadWaitersInAllSegmentsDelayOthersOnce(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		doomed := c.Client(nil)
 		ways := []kvstore.KV{c.Node(1).DB(), doomed, doomed, doomed}
@@ -145,7 +145,7 @@ func TestDeadWaitersInAllSegmentsDelayOthersOnce(t *testing.T) {
 }
 
 func TestBacklogDrainsAfterAnOutage(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		var waiters crowd
 		for i := range 220 {
@@ -162,7 +162,7 @@ func TestBacklogDrainsAfterAnOutage(t *testing.T) {
 }
 
 func TestLockWorksWithoutItsOverflow(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		_, err := db.Put(ctx, queueName+".next", []byte("a user's"))
 		require.NoError(t, err)

@@ -58,7 +58,7 @@ func (u *unsure) Update(ctx context.Context, key string, fn func(kvstore.Item) (
 
 func TestHolderThatAsksAgainStarvesNobody(t *testing.T) {
 	for _, take := range []func(context.Context, kvstore.KV, string, time.Duration) (*lock.Lock, error){lock.Acquire, lock.Try} {
-		sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 			var turns atomic.Int32
 			var worker sync.WaitGroup
 			working, stop := context.WithCancel(ctx)
@@ -85,7 +85,7 @@ func TestHolderThatAsksAgainStarvesNobody(t *testing.T) {
 }
 
 func TestWaitersAreServedInOrder(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		var served atomic.Int32
 		var waiters sync.WaitGroup
@@ -116,7 +116,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 }
 
 func TestDeadWaitersDelayOthersForOneLease(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder, doomed := try(t, c.Node(0)), c.Client(nil)
 		var waiters sync.WaitGroup
 		for range 10 {
@@ -146,7 +146,7 @@ func TestDeadWaitersDelayOthersForOneLease(t *testing.T) {
 }
 
 func TestWaiterThatGivesUpLeavesTheQueue(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(1).DB(), c.Client(nil)} {
 			for d := time.Millisecond; d < 30*time.Millisecond; d += time.Millisecond {
 				holder := try(t, c.Node(0))
@@ -159,7 +159,7 @@ func TestWaiterThatGivesUpLeavesTheQueue(t *testing.T) {
 }
 
 func TestWaiterThatCannotWriteHoldsUpNobody(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		var broken atomic.Bool
 		var waiter sync.WaitGroup
@@ -183,7 +183,7 @@ func TestWaiterThatCannotWriteHoldsUpNobody(t *testing.T) {
 }
 
 func TestLockWorksWithoutItsQueue(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		_, err := db.Put(ctx, queueName, []byte("a user's"))
 		require.NoError(t, err)
@@ -202,7 +202,7 @@ func TestLockWorksWithoutItsQueue(t *testing.T) {
 }
 
 func TestMoreWaitersThanTheQueueHolds(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		holder := try(t, c.Node(0))
 		var waiters sync.WaitGroup
 		for i := range 140 {

@@ -21,7 +21,7 @@ import (
 func TestTokensGrowInQuickTurnsAtOneNode(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		quick := &kvtest.Options{Nodes: nodes, MinDelay: time.Microsecond, MaxDelay: 5 * time.Microsecond, MinSync: time.Microsecond, MaxSync: 5 * time.Microsecond}
-		sim.Settled(t, quick, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, quick, func(t *testing.T, c *kvtest.Cluster) {
 			var last atomic.Uint64
 			var contenders sync.WaitGroup
 			for range 4 {
@@ -61,7 +61,7 @@ func holdsRecord(db *kvstore.DB) bool {
 }
 
 func TestTokensGrowAcrossPurgeRestartAndRecovery(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var last uint64
 		grows := func(i int, after string) {
 			token := once(t, c.Node(i))
@@ -93,7 +93,7 @@ func TestTokensGrowAcrossPurgeRestartAndRecovery(t *testing.T) {
 // The restored node's clock is behind all tokens, so that only the backup can tell of them.
 func TestTokensGrowAcrossRestore(t *testing.T) {
 	for _, purged := range []bool{false, true} {
-		sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 			began := c.Now()
 			token := once(t, c.Node(0))
 			if purged {

@@ -14,7 +14,7 @@ import (
 
 // TestWaiterWatches: it writes nothing while the lock is held, and has it soon after its release.
 func TestWaiterWatches(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(1), c.Client(nil)} {
 			holder, writes := try(t, c.Node(0)), 0
 			waiter := struct {

@@ -166,7 +166,7 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 		}
 	}
 	timerIdle := t.sync.timer != nil && !t.sync.armed
-	if timerIdle && t.log.Unsynced() {
+	if timerIdle && t.log.HasUnsyncedWrites() {
 		t.sync.armed = true
 		t.sync.timer.Reset(t.o.Sync.every)
 	}
@@ -203,7 +203,7 @@ func (t *Tree) waitForSpace(g *wal.Group, cause error) {
 	}
 	// Wake the writers that wait for buffer space. This is repeated on every call, because a writer may have
 	// started to wait just after logBlocked was set.
-	t.queue.Unpark()
+	t.queue.WakeSpaceWaiters()
 	t.completeRotationRequests(nil, cause)
 	if t.o.GroupDone != nil {
 		t.o.GroupDone()

@@ -80,7 +80,7 @@ func TestDivide(t *testing.T) {
 func TestBudgetHolds(t *testing.T) {
 	effort.Long(t)
 	const budget, keys = 8 << 20, 20_000
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	tree, err := Open(t.TempDir(), &Options{MemoryBytes: budget, Sync: SyncNever})
 	require.NoError(t, err)
 	var most atomic.Int64
@@ -94,7 +94,7 @@ func TestBudgetHolds(t *testing.T) {
 				return
 			default:
 			}
-			most.Store(max(most.Load(), offheap.Live()-before))
+			most.Store(max(most.Load(), offheap.AllocatedBytes()-before))
 			runtime.Gosched()
 		}
 	}()
@@ -126,7 +126,7 @@ func TestBudgetHolds(t *testing.T) {
 	// A reader may still be in a memtable that was flushed.
 	require.LessOrEqual(t, most.Load(), int64(budget+budget*15/100))
 	require.NoError(t, tree.Close())
-	require.Equal(t, before, offheap.Live())
+	require.Equal(t, before, offheap.AllocatedBytes())
 }
 
 // TestCacheGivesWay requires that the cache shrinks while indexes and filters need

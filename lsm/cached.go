@@ -86,13 +86,13 @@ func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
 		defer t.cache.UnblockFills()
 	}
 	if s.lo <= s.hi {
-		t.cache.ForgetRange(s.lo, s.hi)
+		t.cache.EvictRange(s.lo, s.hi)
 	}
 	if len(s.spans) > 0 {
-		t.cache.ForgetSpans(s.spans)
+		t.cache.EvictSpans(s.spans)
 	}
 	for _, token := range s.tokens {
-		t.cache.Forget(token)
+		t.cache.EvictToken(token)
 	}
 	return edit()
 }
@@ -176,7 +176,7 @@ const (
 
 // countReadForWarming counts a read of f and reports whether this read should also cache the neighbouring records.
 func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
-	if !t.cache.Fits(v.records, v.rawBytes) {
+	if !t.cache.CanHold(v.records, v.rawBytes) {
 		return false
 	}
 	every := max(warmEvery*smallRecordBytes/max(f.RawBytes/max(f.Count, 1), smallRecordBytes), warmLargeEvery)
@@ -186,7 +186,7 @@ func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
 
 // cacheNearbyRecords fills the cache with the records near token in f, a table of version v.
 func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot int, token uint64) {
-	it := o.NearbyBlocksOnce(token)
+	it := o.IterUnvisitedNearbyBlocks(token)
 	if it == nil {
 		return
 	}
@@ -240,7 +240,7 @@ func (t *Tree) shouldCacheAll(m *memTable, view *memtable.View, read *base.Bits)
 	}
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
-	return n*cacheAllDivisor >= view.Len() && t.cache.Fits(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
+	return n*cacheAllDivisor >= view.Len() && t.cache.CanHold(v.records+uint64(m.Count()), v.rawBytes+uint64(m.Bytes()))
 }
 
 // cacheFlushedRecords caches the records that are likely to be read again after memtable m is flushed. It must run

@@ -208,7 +208,7 @@ func TestCachedTwin(t *testing.T) {
 	require.Positive(t, total.CacheHits)
 	require.Positive(t, total.CacheDropped)
 	require.Positive(t, total.Purged)
-	require.Zero(t, offheap.Live())
+	require.Zero(t, offheap.AllocatedBytes())
 }
 
 // TestCacheDefences: each rule is needed. Without it some run gives a wrong answer.

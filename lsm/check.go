@@ -185,7 +185,7 @@ func (c *dirChecker) checkTable(m manifest.Table) error {
 	return errors.Join(r.Verify(func(int) error { return nil }), r.Close())
 }
 
-func (c *dirChecker) checkLog(extent wal.Extent, logs []uint64) error {
+func (c *dirChecker) checkLog(extent wal.ExpectedBounds, logs []uint64) error {
 	found, err := wal.Replay(c.fsys, c.dir, extent, logs, func(segment uint64, off int64, b []byte) error {
 		for len(b) > 0 {
 			_, n, err := base.DecodeRecord(b)

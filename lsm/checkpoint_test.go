@@ -207,7 +207,7 @@ func TestRestoreExtra(t *testing.T) {
 // set aside.
 func TestDamagedCopy(t *testing.T) {
 	disk, c := damagedDisk(t, 60)
-	live := offheap.Live()
+	live := offheap.AllocatedBytes()
 	tree := open(t, isolating(noLinks{vfs.Faulty(disk, func(op vfs.Op) error {
 		if op.Kind == vfs.OpSync && strings.HasPrefix(op.Name, "bad/") && strings.HasSuffix(op.Name, ".table") {
 			return disk.Corrupt(op.Name, 60, 1)
@@ -229,7 +229,7 @@ func TestDamagedCopy(t *testing.T) {
 	require.NoError(t, tree.quarantineCorruptTables())
 	require.Len(t, tree.Damaged(), 1)
 	require.NoError(t, tree.Close())
-	require.Equal(t, live, offheap.Live())
+	require.Equal(t, live, offheap.AllocatedBytes())
 }
 
 func reversed(s []string) []string {

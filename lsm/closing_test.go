@@ -23,7 +23,7 @@ import (
 // without it; it then succeeds or gives ErrClosed, and the directory is well.
 func TestCloseDuring(t *testing.T) {
 	disk, _ := bottomDisk(t)
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	more := content{"more": "v", "and": "w"}
 	calls := map[string]func(*Tree) error{
 		"Ingest":     func(tree *Tree) error { return tree.Ingest(slices.Values(more.ordered(1 << 40))) },
@@ -43,7 +43,7 @@ func TestCloseDuring(t *testing.T) {
 				break
 			}
 		}
-		require.Equal(t, before, offheap.Live(), name)
+		require.Equal(t, before, offheap.AllocatedBytes(), name)
 		t.Logf("%s: %d times ended by Close", name, closed)
 	}
 }

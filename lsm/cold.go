@@ -170,7 +170,7 @@ func (t *Tree) installColdCopy(r *run, f, cold *tableFile) error {
 	}
 	e := manifest.Edit{Remove: []uint64{f.ID}, Add: []manifest.Table{cold.Table}}
 	for _, span := range t.manifest.State().Dropped[f.ID] {
-		e.Drop = append(e.Drop, manifest.Part{File: f.ID, Span: span})
+		e.Drop = append(e.Drop, manifest.FileSpan{File: f.ID, Span: span})
 	}
 	err := t.commitEditLocked(e, func(v *version) {
 		f.obsolete.Store(true)
@@ -278,7 +278,7 @@ func (t *Tree) compactionPickOptions(availableBytes int64) compaction.PickOption
 	if t.writesBottomToCold() {
 		return compaction.PickOptions{Cold: true}
 	}
-	return compaction.PickOptions{Slack: t.upperRunAllowance(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
+	return compaction.PickOptions{SlackBytes: t.upperRunAllowance(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
 }
 
 // checkColdDir returns errColdGone and marks the volume unreachable if the cold directory cannot be listed.

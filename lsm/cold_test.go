@@ -397,7 +397,7 @@ func TestColdBottomShare(t *testing.T) {
 // left for the flushes that are under way.
 func TestColdBottomThrottles(t *testing.T) {
 	runs := []compaction.Run{{Bytes: 21}, {Level: compaction.Bottom, Bytes: 100}}
-	require.Equal(t, 1.0, compaction.Pressure([][]compaction.Run{runs}, maxRuns, compaction.PickOptions{Cold: true}))
+	require.Equal(t, 1.0, compaction.WritePressure([][]compaction.Run{runs}, maxRuns, compaction.PickOptions{Cold: true}))
 }
 
 // TestColdBottomFaults tries every fault while cold bottoms and hot runs become new cold bottoms.

@@ -81,7 +81,7 @@ func (t *Tree) closeLog() {
 	}
 	// Take the last entries from the queue, which Close or fail has already closed. It is empty unless the tree has
 	// failed.
-	t.queue.Take()
+	t.queue.TakeGroup()
 	t.completeRemainingWrites(t.failure())
 	if t.sync.timer != nil {
 		t.sync.timer.Stop()
@@ -154,7 +154,7 @@ func (t *Tree) prepareMemtable() error {
 
 // takeCommitGroup takes all submitted batches from the queue. The group is valid until the next call.
 func (t *Tree) takeCommitGroup() wal.Group {
-	g := t.queue.Take()
+	g := t.queue.TakeGroup()
 	t.severalWriters = len(g.Entries) > 1
 	return g
 }
@@ -249,9 +249,9 @@ func (t *Tree) appendToLog(group []byte) error {
 	if t.log.Segment() == 0 {
 		return t.log.Write(group)
 	}
-	if t.log.Fits(len(group)) {
+	if t.log.FitsInSegment(len(group)) {
 		err := t.log.Write(group)
-		if !errors.Is(err, ErrNoSpace) || !t.log.NextHasSpace(len(group)) {
+		if !errors.Is(err, ErrNoSpace) || !t.log.NextSegmentHasSpace(len(group)) {
 			return err
 		}
 	}
@@ -273,7 +273,7 @@ func (t *Tree) appendToLog(group []byte) error {
 
 // syncLog syncs the WAL if it has unsynced writes.
 func (t *Tree) syncLog() error {
-	if !t.log.Unsynced() {
+	if !t.log.HasUnsyncedWrites() {
 		return nil
 	}
 	if err := t.log.Sync(); err != nil {
@@ -373,7 +373,7 @@ func requestsNoSync(e *wal.Entry) bool { return !e.Sync }
 
 // completeRemainingWrites reports err to the writers of the last commit group that have no result yet.
 func (t *Tree) completeRemainingWrites(err error) {
-	completeMatchingEntries(t.queue.LastTaken(), matchAllEntries, err)
+	completeMatchingEntries(t.queue.LastTakenGroup(), matchAllEntries, err)
 }
 
 func completeMatchingEntries(g wal.Group, chosen func(*wal.Entry) bool, err error) {

@@ -233,15 +233,15 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 // updateCompactionBacklog records how far compactions are behind. The backlog determines how fast compactions run
 // and how much writers are throttled.
 func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compaction.PickOptions) {
-	due := compaction.Debt(runsBySlice, c)
+	due := compaction.BacklogBytes(runsBySlice, c)
 	t.pacing.pending.Store(int64(due))
 	t.pacing.waiting.update(t.elapsed(), t.stats.readBytes.Load(), due)
 	// Start throttling writers about one flush after a compaction becomes due.
-	c.Slack = uint64(2*t.o.MemtableBytes) + c.Slack/2
+	c.SlackBytes = uint64(2*t.o.MemtableBytes) + c.SlackBytes/2
 	if c.Cold {
-		c.Slack = uint64(t.o.MemtableBytes / 4)
+		c.SlackBytes = uint64(t.o.MemtableBytes / 4)
 	}
-	t.pacing.tablePressure.Store(math.Float64bits(compaction.Pressure(runsBySlice, maxRuns, c)))
+	t.pacing.tablePressure.Store(math.Float64bits(compaction.WritePressure(runsBySlice, maxRuns, c)))
 }
 
 // spaceForCompaction returns how many bytes a new compaction may write: the free space minus what running
@@ -330,14 +330,14 @@ func (t *Tree) beginCompactionLocked(
 func (t *Tree) pickCompactionLocked(
 	runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64,
 ) (compaction.Job, error) {
-	c.Resting = t.activity.idle.Load()
-	c.Held = t.awaitsManualCompactionLocked
+	c.Idle = t.activity.idle.Load()
+	c.SkipSlice = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(runsBySlice, c)
 	if ok && j.Level == compaction.Bottom && t.needsChunking(sumRunBytes(runsBySlice[j.Slice], j.Runs)) {
 		// This bottom compaction will run as a long series of chunks. Let any due compaction of the upper levels go
 		// first, so that it is not starved.
 		others := func(s int) bool { return s != j.Slice }
-		if tier, due := t.o.pick(runsBySlice, compaction.PickOptions{NoBottoms: true, Held: others, Cold: c.Cold}); due {
+		if tier, due := t.o.pick(runsBySlice, compaction.PickOptions{NoBottoms: true, SkipSlice: others, Cold: c.Cold}); due {
 			j = tier
 		}
 	}
@@ -385,7 +385,7 @@ func sumRunBytes(slice []compaction.Run, chosen []int) (n uint64) {
 // reclaimsSpace reports whether j is a bottom compaction of a slice in which sampling found much garbage. Such a
 // job may use the disk space preallocated for compactions.
 func reclaimsSpace(runsBySlice [][]compaction.Run, j compaction.Job) bool {
-	return j.Level == compaction.Bottom && runsBySlice[j.Slice][0].Wasteful
+	return j.Level == compaction.Bottom && runsBySlice[j.Slice][0].HasMuchGarbage
 }
 
 // compactionFitsOnDisk reports whether the estimated output of a compaction, or of its next chunk, fits into the

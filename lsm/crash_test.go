@@ -208,8 +208,8 @@ func TestCrash(t *testing.T) {
 	sweep(t)
 	defer func(n int64) { manifest.MinRewriteBytes = n }(manifest.MinRewriteBytes)
 	manifest.MinRewriteBytes = 0
-	defer func(n int64) { wal.FirstCapacity = n }(wal.FirstCapacity)
-	wal.FirstCapacity = 1 << 10
+	defer func(n int64) { wal.InitialSegmentBytes = n }(wal.InitialSegmentBytes)
+	wal.InitialSegmentBytes = 1 << 10
 	w := cutEverywhere(t, sized[uint64](5, 1, 1), 4)
 	require.Greater(t, w.mu.rewrites, 1)
 	step, nest := sized(1, 1, 17), sized(1, 149, 1700)

@@ -38,12 +38,12 @@ func (r Range) String() string {
 	return fmt.Sprintf("tokens %016x to %016x of file %d", r.Lo, r.Hi, r.File)
 }
 
-func damagedRange(d manifest.Damage) Range {
+func damagedRange(d manifest.DamagedSpan) Range {
 	return Range{File: d.File, Lo: d.Lo, Hi: d.Hi, MaxDot: d.MaxDot}
 }
 
-func (r Range) fileSpan() manifest.Part {
-	return manifest.Part{File: r.File, Span: base.Span{Lo: r.Lo, Hi: r.Hi}}
+func (r Range) fileSpan() manifest.FileSpan {
+	return manifest.FileSpan{File: r.File, Span: base.Span{Lo: r.Lo, Hi: r.Hi}}
 }
 
 func (r Range) corruptionError() error {
@@ -74,7 +74,7 @@ func (t *Tree) Healed(ranges ...Range) error {
 		if r.Lo > r.Hi {
 			return fmt.Errorf("%w: a range of tokens from %016x to %016x", ErrInvalid, r.Lo, r.Hi)
 		}
-		e.Heal = append(e.Heal, r.fileSpan())
+		e.ClearDamage = append(e.ClearDamage, r.fileSpan())
 	}
 	if !t.tryBlockClose() {
 		return ErrClosed
@@ -102,11 +102,11 @@ func (t *Tree) Doubt(lo, hi uint64, unsynced bool) error {
 	if err := t.checkWritable(); err != nil {
 		return err
 	}
-	part := manifest.Part{Span: base.Span{Lo: lo, Hi: hi}}
+	part := manifest.FileSpan{Span: base.Span{Lo: lo, Hi: hi}}
 	if !unsynced {
 		part.File = t.allocFileNumber()
 	}
-	e := manifest.Edit{Damage: []manifest.Damage{{Part: part, MaxDot: unknownDot}}}
+	e := manifest.Edit{Damage: []manifest.DamagedSpan{{FileSpan: part, MaxDot: unknownDot}}}
 	return t.editAndInvalidateCache(staleTokens{lo: lo, hi: hi}, func() error { return t.commitEdit(e, nil) })
 }
 
@@ -282,9 +282,9 @@ func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 }
 
 // lostRanges returns the token ranges that losing f damages: its whole range, except for the dropped spans.
-func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.Damage) {
+func (f *tableFile) lostRanges(dropped base.Spans) (lost []manifest.DamagedSpan) {
 	for _, span := range f.remainingSpans(dropped) {
-		lost = append(lost, manifest.Damage{Part: manifest.Part{File: f.ID, Span: span}, MaxDot: f.MaxDot})
+		lost = append(lost, manifest.DamagedSpan{FileSpan: manifest.FileSpan{File: f.ID, Span: span}, MaxDot: f.MaxDot})
 	}
 	return lost
 }

@@ -92,7 +92,7 @@ func (d *dropPlan) applyTo(v *version) {
 	}
 }
 
-func (d *dropPlan) isEmpty() bool { return len(d.runs) == 0 && len(d.edit.Heal) == 0 }
+func (d *dropPlan) isEmpty() bool { return len(d.runs) == 0 && len(d.edit.ClearDamage) == 0 }
 
 // planDrop plans the removal of the token ranges in set. The caller holds t.editLock. Partly dropped runs are
 // replaced by new ones, which invalidates any compaction that is reading them.
@@ -101,7 +101,7 @@ func (t *Tree) planDrop(set base.Spans) *dropPlan {
 	state := t.manifest.State()
 	for _, x := range state.Damaged {
 		for _, span := range set.Overlapping(x.Span) {
-			d.edit.Heal = append(d.edit.Heal, manifest.Part{File: x.File, Span: span})
+			d.edit.ClearDamage = append(d.edit.ClearDamage, manifest.FileSpan{File: x.File, Span: span})
 		}
 	}
 	v := t.acquireVersion(0)
@@ -132,7 +132,7 @@ func (d *dropPlan) dropFromTable(f *tableFile, remaining, spans base.Spans) {
 	}
 	for _, span := range spans {
 		if len(remaining.Overlapping(span)) > 0 {
-			d.edit.Drop = append(d.edit.Drop, manifest.Part{File: f.ID, Span: span})
+			d.edit.Drop = append(d.edit.Drop, manifest.FileSpan{File: f.ID, Span: span})
 		}
 	}
 }

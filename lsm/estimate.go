@@ -94,7 +94,7 @@ func (f *tableFile) fractionInSpan(span base.Span) float64 {
 func (f *tableFile) fractionUpToToken(token uint64) float64 {
 	topIndex := f.topIndex.Load()
 	if topIndex == nil {
-		return f.span().ShareUpTo(token)
+		return f.span().FractionUpTo(token)
 	}
 	in := f.t.metadata.rcu.enter(0)
 	defer leaveRCU(in)
@@ -102,5 +102,5 @@ func (f *tableFile) fractionUpToToken(token uint64) float64 {
 	if p := f.index.Load(); p != nil {
 		index = p.index
 	}
-	return topIndex.ShareUpTo(index, token)
+	return topIndex.FractionUpTo(index, token)
 }

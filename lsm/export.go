@@ -100,7 +100,7 @@ func (f *tableFile) exportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte
 	if err != nil {
 		return dst, hi, err
 	}
-	dst, end, err = o.AppendExcerpt(dst, lo, hi, limit)
+	dst, end, err = o.ExportBlocks(dst, lo, hi, limit)
 	return dst, end, errors.Join(f.noteReadError(err), o.release())
 }
 
@@ -110,7 +110,7 @@ func (b Blocks) Records() iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		var memory table.Block
 		for encoded := b.Encoded; len(encoded) > 0; {
-			e, rest, err := table.CutExcerpt(encoded)
+			e, rest, err := table.DecodeExportedBlocks(encoded)
 			if err != nil {
 				yield(Record{}, errors.Join(ErrInvalid, err))
 				return

@@ -247,7 +247,7 @@ func TestIngestBulk(t *testing.T) {
 			c[string(key(i))] = strings.Repeat("v", 500)
 		}
 		require.NoError(t, tree.Ingest(slices.Values(c.ordered(1))))
-		for i := range 2 * compaction.Width {
+		for i := range 2 * compaction.RunsPerTier {
 			c = c.plus(fill(t, tree, 5000+i, 1))
 			require.NoError(t, tree.Flush())
 		}

@@ -218,7 +218,7 @@ func (t *Tree) releaseLog(first uint64) {
 	if invariants.Enabled {
 		t.checkSegmentsReleasable(first)
 	}
-	t.log.Release(first)
+	t.log.ReleaseSegmentsBefore(first)
 }
 
 // commitEdit makes a manifest edit durable, and then installs a new version modified by the change function. It
@@ -327,7 +327,7 @@ func (b *pendingTable) finish(t *Tree) {
 	if err == nil {
 		b.Meta = meta
 		b.table = &tableFile{t: t, Table: b.Table, firstUnpurged: b.firstUnpurged, onlyPlainUserRecords: !b.hasCausalOrSystem}
-		if err = b.table.loadMetadata(table.WithTail(b.file, meta)); err != nil {
+		if err = b.table.loadMetadata(table.WithCachedTail(b.file, meta)); err != nil {
 			_ = b.table.discard() // This only frees memory, so it cannot fail.
 		}
 	}
@@ -362,7 +362,7 @@ func (o *runWriter) write(r *Record) error {
 
 // addBlock adds a block that another tree has exported. If the current table cannot store the block without
 // re-encoding it, addBlock starts a new table, unless the current table is still small.
-func (o *runWriter) addBlock(e *table.Excerpt, b *table.Block) error {
+func (o *runWriter) addBlock(e *table.ExportedBlocks, b *table.Block) error {
 	first := b.Records[0].Token
 	last := b.Records[len(b.Records)-1].Token
 	if o.t.sliceIndex(first) != o.t.sliceIndex(last) {
@@ -375,7 +375,7 @@ func (o *runWriter) addBlock(e *table.Excerpt, b *table.Block) error {
 		return nil
 	}
 	full := o.t.o.maxTableBytes
-	if o.current != nil && !o.current.writer.TryAdoptActors(e) {
+	if o.current != nil && !o.current.writer.TryAdoptActorDictionary(e) {
 		full /= 16
 	}
 	if err := o.ensureTableFor(first, full); err != nil {

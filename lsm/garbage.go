@@ -232,7 +232,7 @@ func (t *Tree) garbageThreshold() float64 {
 		return minGarbageShare
 	}
 	needed := float64(t.space.shortfall.Load()) / float64(max(t.version.Load().bytes, 1))
-	return min(max(needed, minGarbageShare), compaction.IdleShare)
+	return min(max(needed, minGarbageShare), compaction.IdleUpperRatio)
 }
 
 // A garbageEstimate is the result of sampling all slices. Sizes are in bytes.

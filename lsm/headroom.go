@@ -248,7 +248,7 @@ func (v *version) bytesToDelete(free int64) int64 {
 func (t *Tree) statHeadroomFile() {
 	t.space.fileLock <- struct{}{}
 	defer func() { <-t.space.fileLock }()
-	info, err := t.o.FS.Stat(path.Join(t.dir, base.RoomName))
+	info, err := t.o.FS.Stat(path.Join(t.dir, base.HeadroomName))
 	switch {
 	case err == nil:
 		t.space.fileBytes.Store(info.Size)
@@ -296,7 +296,7 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 // resizeHeadroomFile resizes the headroom file and reports whether it succeeded. It resizes in place: recreating
 // the file would briefly free its space, and a compaction might count on that. The caller holds t.space.fileLock.
 func (t *Tree) resizeHeadroomFile(size int64) bool {
-	name := path.Join(t.dir, base.RoomName)
+	name := path.Join(t.dir, base.HeadroomName)
 	held := t.space.fileBytes.Load()
 	open := t.o.FS.OpenReadWrite
 	if held == 0 {
@@ -326,7 +326,7 @@ func (t *Tree) releaseHeadroom() {
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Swap(0)
 	if held > 0 {
-		t.o.FS.Remove(path.Join(t.dir, base.RoomName))
+		t.o.FS.Remove(path.Join(t.dir, base.HeadroomName))
 	}
 }
 

@@ -163,7 +163,7 @@ func TestReleasedSegmentsGoToMerges(t *testing.T) {
 			require.NoError(t, tree.Delete(longKey(i)))
 			time.Sleep(10 * time.Millisecond)
 			synctest.Wait()
-			_, idle := tree.log.Segments()
+			_, idle := tree.log.SegmentCounts()
 			require.LessOrEqual(t, idle, 1, "only the next segment may be idle after delete %d", i)
 		}
 		require.Greater(t, tree.stats.flushes.Load(), flushes)
@@ -333,7 +333,7 @@ func TestReserveComesBack(t *testing.T) {
 
 // TestRoomFileIsMadeAgain has an operator empty or delete the file, which looks useless.
 func TestRoomFileIsMadeAgain(t *testing.T) {
-	const name = "db/" + base.RoomName
+	const name = "db/" + base.HeadroomName
 	for harm, do := range map[string]func(vfs.FS) error{
 		"deleted": func(disk vfs.FS) error { return disk.Remove(name) },
 		"emptied": func(disk vfs.FS) error {
@@ -411,7 +411,7 @@ func TestLogBorrowsFromTheReserve(t *testing.T) {
 func leaveOnlyTheReserve(t *testing.T, disk *vfs.Mem, tree *Tree) {
 	t.Helper()
 	beginBareSegment(t, tree)
-	require.NoError(t, tree.log.Shrink())
+	require.NoError(t, tree.log.ShrinkSegments())
 	disk.SetCapacity(disk.Used())
 }
 
@@ -510,7 +510,7 @@ func TestOpenLeavesRoomToFlush(t *testing.T) {
 			require.NoError(t, tree.Put(key(i), noise(i)))
 		}
 		synctest.Wait()
-		require.NoError(t, tree.log.DropNext())
+		require.NoError(t, tree.log.RemovePreparedSegment())
 		require.NoError(t, disk.SyncDir("db"))
 		crashed := disk.Strict()
 		require.NoError(t, tree.Close())
@@ -528,7 +528,7 @@ func TestOpenLeavesRoomToFlush(t *testing.T) {
 func beginBareSegment(t *testing.T, tree *Tree) {
 	t.Helper()
 	synctest.Wait()
-	require.NoError(t, tree.log.Shrink())
+	require.NoError(t, tree.log.ShrinkSegments())
 	tree.reserve.released.Store(true)
 	require.NoError(t, tree.flushAll(&rotationRequest{force: true}))
 	tree.reserve.released.Store(false)
@@ -570,7 +570,7 @@ func TestRoomFileLendsAgain(t *testing.T) {
 		defer tree.Close()
 		fillUntilRefused(t, tree, noise)
 		beginBareSegment(t, tree)
-		require.NoError(t, tree.log.Shrink())
+		require.NoError(t, tree.log.ShrinkSegments())
 		time.Sleep(time.Minute) // The merges end.
 		tree.releaseHeadroom()
 		time.Sleep(2 * spaceCheckInterval) // The file is made anew, at just the size that is wanted.

@@ -262,9 +262,9 @@ func (in *Intake) checkOrderAndAdvance(l *ingestStream, records []Record, size i
 // as Add does.
 func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	for i, rest := 0, b.Encoded; len(rest) > 0 && in.err == nil; i++ {
-		var e *table.Excerpt
-		if e, rest, err = table.CutExcerpt(rest); err != nil || i == maxLayers {
-			in.err = fmt.Errorf("%w: %w", ErrInvalid, table.ErrExcerpt)
+		var e *table.ExportedBlocks
+		if e, rest, err = table.DecodeExportedBlocks(rest); err != nil || i == maxLayers {
+			in.err = fmt.Errorf("%w: %w", ErrInvalid, table.ErrMalformedBlocks)
 			break
 		}
 		var n int
@@ -274,7 +274,7 @@ func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	return records, in.err
 }
 
-func (in *Intake) addExportedBlocks(l *ingestStream, e *table.Excerpt, source *Blocks) (records int, err error) {
+func (in *Intake) addExportedBlocks(l *ingestStream, e *table.ExportedBlocks, source *Blocks) (records int, err error) {
 	for b, err := range e.Blocks(&in.block) {
 		if err != nil {
 			return records, fmt.Errorf("%w: %w", ErrInvalid, err)

@@ -88,12 +88,12 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 	for _, m := range e.Add {
 		s := t.ghost.disk.State(t.tableName(&m))
-		invariants.Check(s.Synced && s.Named && s.AtRisk.Len() == 0, "table-before-manifest",
+		invariants.Check(s.Synced && s.DirEntryDurable && s.AtRisk.Len() == 0, "table-before-manifest",
 			"table %d is to be named, but is %+v", m.ID, s)
 	}
 	if e.LogFrom > max(t.manifest.State().LogFrom, t.ghost.proven) {
 		s := t.ghost.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
-		invariants.Check(s.Synced && s.Named, "log-with-memtable", "segment %d is to be the first, but is %+v", e.LogFrom, s)
+		invariants.Check(s.Synced && s.DirEntryDurable, "log-with-memtable", "segment %d is to be the first, but is %+v", e.LogFrom, s)
 	}
 }
 

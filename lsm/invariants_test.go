@@ -10,7 +10,7 @@ import (
 // brokenRules runs f, which breaks a rule on purpose, and returns the rules whose checks failed.
 func brokenRules(f func()) (rules []string) {
 	var mu sync.Mutex
-	restore := invariants.Observe(func(v invariants.Violation) {
+	restore := invariants.ObserveViolations(func(v invariants.Violation) {
 		mu.Lock()
 		defer mu.Unlock()
 		if !slices.Contains(rules, v.Rule) {

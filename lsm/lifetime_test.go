@@ -17,7 +17,7 @@ import (
 // TestMemtableLifetime requires that a memtable's memory lasts as long as a
 // reader may be in it, and no longer. With -tags=invariants freed memory faults.
 func TestMemtableLifetime(t *testing.T) {
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	o := small(vfs.NewMem(1))
 	o.MemtableBytes = 1 << 20
 	tree := open(t, o)
@@ -54,12 +54,12 @@ func TestMemtableLifetime(t *testing.T) {
 	requireGet(t, tree, key(7), "value 7")
 
 	require.NoError(t, tree.Close())
-	require.Equal(t, before, offheap.Live(), "memory is left after Close")
+	require.Equal(t, before, offheap.AllocatedBytes(), "memory is left after Close")
 }
 
 // TestFailedOpenFrees requires that an Open that fails late keeps no memory.
 func TestFailedOpenFrees(t *testing.T) {
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	fs := vfs.NewMem(1)
 	tree := open(t, small(fs))
 	for i := range 100 {
@@ -81,10 +81,10 @@ func TestFailedOpenFrees(t *testing.T) {
 		}
 		failures++
 		require.ErrorIs(t, err, boom)
-		require.Equal(t, before, offheap.Live(), "after a failure of operation %d", n)
+		require.Equal(t, before, offheap.AllocatedBytes(), "after a failure of operation %d", n)
 	}
 	require.Greater(t, failures, 20)
-	require.Equal(t, before, offheap.Live())
+	require.Equal(t, before, offheap.AllocatedBytes())
 }
 
 // TestEmptyBatch: nothing is written, and nothing goes wrong.

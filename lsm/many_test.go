@@ -122,7 +122,7 @@ func spentCPU(t *testing.T) time.Duration {
 func watchMemory() (grown func() int64) {
 	used := anonymous
 	if raceEnabled {
-		used = offheap.Live
+		used = offheap.AllocatedBytes
 	}
 	debug.FreeOSMemory()
 	before, peak := used(), int64(0)

@@ -96,7 +96,7 @@ type metadataCache struct {
 	extra  int64
 	files  int
 	rcu    rcuState
-	shared table.Shared
+	shared table.SharedReadState
 	// available[r] is the memory that remains for loading a resource of rank r, after the top-level indexes and all
 	// resources of equal or higher priority. It is not maintained for ranks below indexRank.
 	available [fileRank]atomic.Int64
@@ -150,7 +150,7 @@ func (m *metadataCache) add(p *tableResource) (free []*tableResource, ok bool) {
 }
 
 // addTopIndex installs a table's top-level index. It returns evicted resources that the caller must release.
-func (m *metadataCache) addTopIndex(f *tableFile, o *table.Outline) (free []*tableResource) {
+func (m *metadataCache) addTopIndex(f *tableFile, o *table.TopIndex) (free []*tableResource) {
 	m.mu.Lock()
 	if f.topIndex.CompareAndSwap(nil, o) {
 		f.topIndexBytes = o.Bytes()
@@ -391,14 +391,14 @@ func (f *tableFile) filterRank() evictionRank {
 
 // filterPartsToLoad returns how many sixteenths of the filter to load now. It returns 0 if the filter is loaded or
 // does not fit.
-func (f *tableFile) filterPartsToLoad(o *table.Outline) int {
+func (f *tableFile) filterPartsToLoad(o *table.TopIndex) int {
 	if f.filter.Load() != nil {
 		return 0
 	}
 	return f.t.metadata.filterPartsThatFit(f.filterRank(), o)
 }
 
-func (f *tableFile) shouldLoadIndex(o *table.Outline) bool {
+func (f *tableFile) shouldLoadIndex(o *table.TopIndex) bool {
 	return f.index.Load() == nil && f.t.metadata.fits(indexRank, o.IndexBytes())
 }
 
@@ -420,7 +420,7 @@ func (f *tableFile) unloadedBytes() (bytes int64) {
 	if p := f.filter.Load(); p != nil {
 		parts = p.filterParts
 	}
-	bytes = o.FilterBytes(table.WholeFilter) - o.FilterBytes(parts)
+	bytes = o.FilterBytes(table.FilterParts) - o.FilterBytes(parts)
 	if f.index.Load() == nil {
 		bytes += o.IndexBytes()
 	}
@@ -432,7 +432,7 @@ func (f *tableFile) unloadedBytes() (bytes int64) {
 func (f *tableFile) loadMetadata(file vfs.File) error {
 	defer f.t.resizeCache()
 	if m := &f.t.metadata; f.topIndex.Load() == nil {
-		o, err := table.ReadOutline(file, f.Meta, &m.shared)
+		o, err := table.ReadTopIndex(file, f.Meta, &m.shared)
 		if err != nil {
 			return err
 		}
@@ -523,14 +523,14 @@ func (f *tableFile) removeOrQuarantine() {
 // second filter would yield 50 %.
 
 // filterSizes holds the total size of a set of filters, indexed by how many sixteenths of each are loaded.
-type filterSizes [table.WholeFilter + 1]int64
+type filterSizes [table.FilterParts + 1]int64
 
 // A partly loaded filter is reloaded once it could grow by minFilterRegrowth sixteenths. With a lower threshold, large
 // filters would be reread whenever small runs come and go.
 const minFilterRegrowth = 3
 
 // countFilterLocked adds a table's filter size to the total of its level, or subtracts it if sign is -1.
-func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign int64) {
+func (m *metadataCache) countFilterLocked(r evictionRank, o *table.TopIndex, sign int64) {
 	if r >= indexRank {
 		return
 	}
@@ -540,12 +540,12 @@ func (m *metadataCache) countFilterLocked(r evictionRank, o *table.Outline, sign
 }
 
 // filterPartsThatFit returns how many sixteenths of an unloaded filter fit in memory.
-func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.Outline) int {
+func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.TopIndex) int {
 	switch {
 	case r < indexRank:
 		return int(m.filterParts[r].Load())
-	case m.fits(r, o.FilterBytes(table.WholeFilter)):
-		return table.WholeFilter
+	case m.fits(r, o.FilterBytes(table.FilterParts)):
+		return table.FilterParts
 	}
 	return 0
 }
@@ -555,12 +555,12 @@ func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.Outline) int
 // size.
 func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
-	parts := table.WholeFilter
+	parts := table.FilterParts
 	for parts > 0 && sizes[parts] > availableBytes {
 		parts--
 	}
 	m.filterParts[r].Store(int32(parts))
-	ample := sizes[table.WholeFilter]+sizes[minFilterRegrowth] <= availableBytes
+	ample := sizes[table.FilterParts]+sizes[minFilterRegrowth] <= availableBytes
 	for i := len(m.mu.parts[r]) - 1; i >= 0 && m.mu.bytes[r] > availableBytes; i-- {
 		if p := m.mu.parts[r][i]; p.filterParts > parts {
 			m.evictLocked(p)

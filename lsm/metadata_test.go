@@ -71,7 +71,7 @@ func manyTables(t *testing.T, fs vfs.FS) (o *Options, keys int) {
 func TestMetadataBounds(t *testing.T) {
 	sweep(t)
 	const readers = 4
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	disk := vfs.NewMem(1)
 	o, keys := manyTables(t, disk)
 	tree := open(t, o)
@@ -104,7 +104,7 @@ func TestMetadataBounds(t *testing.T) {
 				require.LessOrEqual(t, tally.most.Load()-pinned-closing, int64(tree.metadata.files))
 				require.LessOrEqual(t, m.MetadataBytes, tree.metadata.limit+maxRetired*each)
 				if !offheap.TrapsUseAfterFree { // With traps even the smallest filter has a page of its own.
-					require.LessOrEqual(t, offheap.Live()-before, m.MemoryBudget+pinned*each)
+					require.LessOrEqual(t, offheap.AllocatedBytes()-before, m.MemoryBudget+pinned*each)
 				}
 			}
 			require.Zero(t, tally.most.Load(), "tables are opened when they are needed")
@@ -150,7 +150,7 @@ func TestMetadataBounds(t *testing.T) {
 			require.Zero(t, tally.now.Load(), "open tables after Close")
 		})
 	}
-	require.Equal(t, before, offheap.Live(), "memory is left after Close")
+	require.Equal(t, before, offheap.AllocatedBytes(), "memory is left after Close")
 }
 
 // TestDamagedMetadata requires an error, and neither absence nor a crash, when an
@@ -369,7 +369,7 @@ func TestFiltersShareMemory(t *testing.T) {
 	m := &tree.metadata
 	allow := func(shares int64) {
 		m.mu.Lock()
-		m.limit = m.mu.topIndexBytes + m.mu.upper[0][table.WholeFilter]*shares/table.WholeFilter
+		m.limit = m.mu.topIndexBytes + m.mu.upper[0][table.FilterParts]*shares/table.FilterParts
 		m.evictToLimitLocked()
 		tree.releaseResources(m.unlockAndReclaim()...)
 	}
@@ -393,7 +393,7 @@ func TestFiltersShareMemory(t *testing.T) {
 	require.InDelta(t, 1, inVain(), 0.01)
 	allow(9)
 	inVain()
-	allow(4 * table.WholeFilter)
+	allow(4 * table.FilterParts)
 	require.Less(t, inVain(), 0.03)
 	require.Zero(t, tree.Metrics().LeftOutBytes)
 }

@@ -117,9 +117,9 @@ func (t *Tree) Metrics() Metrics {
 	m.CacheDropped = c.Dropped
 	m.CacheRecords = c.Records
 	m.CacheBytes = c.Bytes
-	m.Segments, m.IdleSegments = t.log.Segments()
+	m.Segments, m.IdleSegments = t.log.SegmentCounts()
 	m.MemoryBudget = t.o.MemoryBytes
-	m.IdleMemoryBytes = t.memory.Bytes()
+	m.IdleMemoryBytes = t.memory.IdleBytes()
 	m.LogBufferBytes = t.queue.MemoryBytes()
 	m.CacheCapacity = t.cache.Capacity()
 	m.MetadataBytes, m.OutlineBytes, m.OpenTables = t.metadata.usage()

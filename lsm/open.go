@@ -108,8 +108,8 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	t.metadata.limit = opts.metadataBytes
 	t.metadata.extra = opts.extraFilterBytes
 	t.metadata.files = maxOpenTables(opts.MaxOpenFiles, vfs.MaxFiles())
-	t.metadata.shared.Around = t.isSmallEnoughForReadahead
-	t.metadata.shared.Large = make(chan struct{}, maxLargeReads)
+	t.metadata.shared.AllowReadahead = t.isSmallEnoughForReadahead
+	t.metadata.shared.LargeReadSlots = make(chan struct{}, maxLargeReads)
 	r := recovery{t: t}
 	if err := r.run(); err != nil {
 		r.free()
@@ -317,8 +317,8 @@ func (r *recovery) openManifest() error {
 
 // expectedLogBounds returns the expected start and end of the WAL, according to the manifest and the directory's file
 // names.
-func expectedLogBounds(state *manifest.State, names []string) wal.Extent {
-	extent := wal.Extent{
+func expectedLogBounds(state *manifest.State, names []string) wal.ExpectedBounds {
+	extent := wal.ExpectedBounds{
 		From: state.LogFrom, Closed: state.LogEnd, ClosedBeforeFrom: state.EndedBeforeFrom,
 		DeclaredEmpty: slices.Contains(names, base.LogName(state.LogFrom)+base.EmptySuffix),
 	}
@@ -329,7 +329,7 @@ func expectedLogBounds(state *manifest.State, names []string) wal.Extent {
 }
 
 // replay reads the log into memtables and begins a new segment.
-func (r *recovery) replay(extent wal.Extent) error {
+func (r *recovery) replay(extent wal.ExpectedBounds) error {
 	t := r.t
 	from := extent.From
 	i, _ := slices.BinarySearch(r.logs, from)
@@ -369,7 +369,7 @@ func (r *recovery) replay(extent wal.Extent) error {
 	}
 	t.log = wal.NewWriter(wal.WriterOptions{
 		FS: t.o.FS, Dir: t.dir, SegmentBytes: t.o.MemtableBytes, Number: t.allocFileNumber, Salt: t.o.Random, Remove: t.removeOrRetryLater,
-		Ahead: !t.o.Sync.async, Segments: t.o.MaxMemtables + 2,
+		ZeroFillAhead: !t.o.Sync.async, Segments: t.o.MaxMemtables + 2,
 	}, found.At, found.Live, idle)
 	switch {
 	case damaged:
@@ -389,12 +389,12 @@ func (r *recovery) replay(extent wal.Extent) error {
 //
 // Invariant: the first commit group in a memtable's first segment is known to be durable. A flush records that
 // segment as the start of the WAL, and recovery treats an empty first segment as corruption.
-func (r *recovery) startNewSegment(from uint64, found wal.Recovered) error {
+func (r *recovery) startNewSegment(from uint64, found wal.ReplayResult) error {
 	t := r.t
 	if len(r.mems) == 0 {
 		r.mems = []*memTable{t.newMemtable(0, 0)}
 	}
-	first, err := found.Tail.Append(make([]byte, wal.GroupHeaderBytes))
+	first, err := found.Tail.AppendRecords(make([]byte, wal.GroupHeaderBytes))
 	if err != nil {
 		return err
 	}
@@ -446,7 +446,7 @@ func (r *recovery) salvageLog(damaged uint64, logs []uint64) error {
 // skipEmptyFirstSegment continues recovery without the first WAL segment, which never received a group. A disk that
 // loses synced writes could leave the same state, so a replicated tree marks all tokens as damaged to have them
 // repaired.
-func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.Recovered) error {
+func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.ReplayResult) error {
 	t := r.t
 	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on without it. "+
 		"If a sync has failed in this directory before, nothing is lost. If none has, the disk has lost writes: check it, and restore a backup",
@@ -470,7 +470,7 @@ func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.Recovered) er
 
 // markLogLost marks all tokens as damaged, since a lost WAL segment may have held any key.
 func (r *recovery) markLogLost(segment uint64) {
-	r.loss.Damage = append(r.loss.Damage, manifest.Damage{Part: manifest.Part{File: segment, Span: base.AllTokens}, MaxDot: unknownDot})
+	r.loss.Damage = append(r.loss.Damage, manifest.DamagedSpan{FileSpan: manifest.FileSpan{File: segment, Span: base.AllTokens}, MaxDot: unknownDot})
 }
 
 // commitEdit applies a manifest edit during recovery, when there is no version to update.
@@ -494,7 +494,7 @@ func (r *recovery) replayGroup(segment uint64, off int64, b []byte) error {
 		}
 	}
 	switch {
-	case m == nil || (segment != r.lastSegment && m.Full()):
+	case m == nil || (segment != r.lastSegment && m.IsFull()):
 		keys := 0
 		if m != nil {
 			keys = m.Count()
@@ -710,7 +710,7 @@ func (q *replayQueue) highestStamp() uint64 {
 // openOnFullVolume retries opening on a full volume: first after releasing the reserved space,
 // then in a mode that needs no space.
 func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir string, err error) (*Tree, error) {
-	for _, name := range []string{base.ReserveName, base.RoomName} {
+	for _, name := range []string{base.ReserveName, base.HeadroomName} {
 		if o.FS.Remove(path.Join(dir, name)) == nil {
 			o.Logger.Warn("lsm: the volume is full; releasing reserved space", "file", name, "error", err)
 			t, again := open(false)
@@ -730,14 +730,14 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 // The possibly unsynced tail of the WAL must be durable before it becomes visible. It is rewritten in place now,
 // and again in the first group of the next segment. Even an empty group is rewritten if a memtable starts with it
 // (see startNewSegment).
-func (r *recovery) startWithoutSegment(from uint64, found wal.Recovered, cause error) error {
+func (r *recovery) startWithoutSegment(from uint64, found wal.ReplayResult, cause error) error {
 	t := r.t
 	onlyLacksSpace := t.o.volumeFull && errors.Is(cause, ErrNoSpace) && t.log.Err() == nil
 	needsManifestEdit := from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0
 	if !onlyLacksSpace || needsManifestEdit {
 		return cause
 	}
-	tail, err := found.Tail.Append(nil)
+	tail, err := found.Tail.AppendRecords(nil)
 	if err != nil {
 		return err
 	}

@@ -93,12 +93,12 @@ func TestMalformedGroup(t *testing.T) {
 		require.True(t, ok)
 		logs = append(logs, n)
 	}
-	found, err := wal.Replay(disk, "db", wal.Extent{From: logs[0]}, logs, func(uint64, int64, []byte) error { return nil })
+	found, err := wal.Replay(disk, "db", wal.ExpectedBounds{From: logs[0]}, logs, func(uint64, int64, []byte) error { return nil })
 	require.NoError(t, err)
 	next := uint64(1000)
 	w := wal.NewWriter(wal.WriterOptions{FS: disk, Dir: "db", SegmentBytes: 1 << 16, Segments: 9, Number: func() uint64 { return next }, Salt: systemRandom},
 		found.At, found.Live, nil)
-	group, err := found.Tail.Append(make([]byte, wal.GroupHeaderBytes))
+	group, err := found.Tail.AppendRecords(make([]byte, wal.GroupHeaderBytes))
 	require.NoError(t, err)
 	require.NoError(t, w.Rotate(append(group, 0xff, 0xff)))
 	require.NoError(t, w.Close())
@@ -139,7 +139,7 @@ func TestOpenWithoutRoom(t *testing.T) {
 						disk = killed
 					}
 					for range 3 {
-						for _, name := range []string{base.ReserveName, base.RoomName} {
+						for _, name := range []string{base.ReserveName, base.HeadroomName} {
 							_ = disk.Remove("db/" + name)
 						}
 						disk.SetCapacity(disk.Used())

@@ -15,7 +15,7 @@ import (
 // 0 (none) to 1 (full):
 //
 //	memtables   from memtablePressureStart to memtablePressureFull of their total capacity
-//	tables      compaction.Pressure: runs per slice, and bytes above the bottom runs
+//	tables      compaction.WritePressure: runs per slice, and bytes above the bottom runs
 //
 // Under pressure, writers are limited to the flush rate times a factor that falls as pressure rises. The write rate
 // thus settles at what background work can sustain.
@@ -107,7 +107,7 @@ type pacingState struct {
 	lastFillTime atomic.Int64
 	// flushRate is the measured flush throughput in bytes per second.
 	flushRate atomic.Uint64
-	// tablePressure holds the result of compaction.Pressure, as float64 bits.
+	// tablePressure holds the result of compaction.WritePressure, as float64 bits.
 	tablePressure atomic.Uint64
 	// pending is the input size of the compactions that are due but have not started.
 	pending atomic.Int64
@@ -307,7 +307,7 @@ func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 	if t.o.Rest != nil {
 		return t.o.Rest(worked)
 	}
-	load := pace.Load{Callers: !t.activity.idle.Load() || t.projectedFillTime() > 0}
+	load := pace.Load{HasActiveCallers: !t.activity.idle.Load() || t.projectedFillTime() > 0}
 	return pace.Decide(load, pace.Routine, 0).PauseAfter(worked)
 }
 

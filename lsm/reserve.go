@@ -148,7 +148,7 @@ func (t *Tree) prepareSegment() error {
 	if t.reserve.file == nil {
 		return nil
 	}
-	return t.log.Prepare()
+	return t.log.PrepareNextSegment()
 }
 
 // beginSegment rotates the WAL. While the flush reserve is released, the new segment is not preallocated, since it
@@ -279,7 +279,7 @@ func (t *Tree) shrinkLogAndReserve() error {
 	if !t.isLogOversized() {
 		return nil
 	}
-	if err := t.log.Shrink(); err != nil {
+	if err := t.log.ShrinkSegments(); err != nil {
 		return err
 	}
 	if t.flushAll(&rotationRequest{lowPriority: true, force: true}) != nil {

@@ -372,7 +372,7 @@ func TestMergePutOff(t *testing.T) {
 		o.Events = &EventListener{NoSpace: func(SpaceInfo) { told.Add(1) }}
 		tree := open(t, o)
 		c := content{}
-		for i := range compaction.Width {
+		for i := range compaction.RunsPerTier {
 			c = c.plus(fill(t, tree, 1000*i, 1000))
 			require.NoError(t, tree.Flush())
 		}

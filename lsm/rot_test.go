@@ -41,7 +41,7 @@ func newSpecimen(t testing.TB, killed bool) *specimen {
 		return nil
 	})
 	if killed {
-		_, err := wal.Replay(s.disk, "db", wal.Extent{From: s.state(t).LogFrom}, s.logs(t), func(_ uint64, off int64, b []byte) error {
+		_, err := wal.Replay(s.disk, "db", wal.ExpectedBounds{From: s.state(t).LogFrom}, s.logs(t), func(_ uint64, off int64, b []byte) error {
 			if len(b) > 0 { // not the first of the segment
 				s.ends = append(s.ends, off+int64(len(b)))
 			}

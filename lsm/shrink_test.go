@@ -43,7 +43,7 @@ func TestShrinksAtRest(t *testing.T) {
 					write(t, tree)
 					time.Sleep(2 * time.Minute)
 					require.Less(t, disk.Used(), most)
-					require.Less(t, tree.active.Load().Bytes()+tree.memory.Bytes(), int64(1<<20))
+					require.Less(t, tree.active.Load().Bytes()+tree.memory.IdleBytes(), int64(1<<20))
 
 					flushed := tree.flushed.Load()
 					time.Sleep(5 * time.Minute)

@@ -61,7 +61,7 @@ func (r *recovery) spillIfDue(n int) error {
 
 // exceededMemory reports whether the WAL was too large for the memory budget. The unsynced tail counts twice, since
 // startNewSegment makes a copy of it.
-func (r *recovery) exceededMemory(tail wal.Tail) bool {
+func (r *recovery) exceededMemory(tail wal.UnsyncedTail) bool {
 	return len(r.spills.tables) > 0 || (tail.Bytes > r.spareMemory() && !r.t.o.volumeFull)
 }
 

@@ -233,7 +233,7 @@ func (t *Tree) shutDown() error {
 	t.cache.Close()
 	err := t.discardUnusedTables()
 	t.releaseResources(t.metadata.close()...)
-	err = errors.Join(err, t.recordLogEnd(), t.log.Shrink())
+	err = errors.Join(err, t.recordLogEnd(), t.log.ShrinkSegments())
 	t.removeLeftovers()
 	return errors.Join(err, t.manifest.Close(), t.unlockColdDir(), t.lock.Close())
 }
@@ -241,18 +241,18 @@ func (t *Tree) shutDown() error {
 // recordLogEnd records the end of the log in the manifest, so that the next Open detects
 // truncation, and then trims the log's unused space. On a full volume it is skipped.
 func (t *Tree) recordLogEnd() error {
-	at := t.log.At()
+	at := t.log.EndPosition()
 	end := base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}
 	// Never record an end of the WAL that lies before its first segment. Recovery would conclude that the segment
 	// never held data, and could overlook lost writes.
 	state := t.manifest.State()
-	if t.failure() != nil || t.log.Unsynced() || state.LogEnd == end || end.Segment < state.LogFrom {
+	if t.failure() != nil || t.log.HasUnsyncedWrites() || state.LogEnd == end || end.Segment < state.LogFrom {
 		return nil
 	}
 	err := t.applyEdit(manifest.Edit{LogEnd: end, NextFile: t.nextFile.Load()})
 	switch {
 	case err == nil:
-		return t.log.Trim()
+		return t.log.TruncateUnusedSpace()
 	case vfs.Lacking(err):
 		return nil
 	}

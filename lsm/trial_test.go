@@ -217,7 +217,7 @@ func randomPick(seed uint64) func([][]compaction.Run, compaction.PickOptions) (c
 					free = append(free, k)
 				}
 			}
-			if !c.Held(i) && len(free) > len(most) {
+			if !c.SkipSlice(i) && len(free) > len(most) {
 				s, most = i, free
 			}
 		}

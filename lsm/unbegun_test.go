@@ -206,7 +206,7 @@ func nameEmptySegmentOnFullVolume(t *testing.T, then aftermath) (rebooted *vfs.M
 		c = c.plus(fill(t, tree, 1000, 1))
 	}
 	if then.closed { // Those releases recorded the log's end even before its first segment.
-		at := tree.log.At()
+		at := tree.log.EndPosition()
 		require.NoError(t, tree.applyEdit(manifest.Edit{LogEnd: base.LogEnd{Segment: at.Segment, Sequence: at.Sequence}}))
 		require.NoError(t, tree.Close())
 	}

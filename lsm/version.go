@@ -78,7 +78,7 @@ type tableFile struct {
 	manifest.Table
 	t *Tree
 
-	topIndex            atomic.Pointer[table.Outline]
+	topIndex            atomic.Pointer[table.TopIndex]
 	file, filter, index atomic.Pointer[tableResource]
 	topIndexBytes       int64        // guarded by metadataCache.mu
 	countedRank         evictionRank // rank under which the filter is accounted; guarded by metadataCache.mu
@@ -428,12 +428,12 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 				c.Records += f.Count
 				c.Purgeable += min(f.Count, t.estimatePurgeable(f)+v.droppedRecords(f))
 				if proven.Less(f.MaxDot) {
-					c.Unproven += f.Bytes
+					c.BytesAboveHorizon += f.Bytes
 				}
 			}
 			if i < len(found) && slices.Contains(s, found[i].largest) {
 				// The sampled estimate is still valid. Convert its share of bytes to a record count for the picker.
-				c.Wasteful = true
+				c.HasMuchGarbage = true
 				c.Purgeable = max(c.Purgeable, uint64(math.Ceil(found[i].share*float64(c.Records))))
 			}
 			all[i][j] = c

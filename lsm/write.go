@@ -17,11 +17,11 @@ type writeWaiter struct {
 	err   error
 	ready chan struct{} // capacity 1, never closed
 	done  func(error)   // the complete method, bound once to avoid allocations
-	park  *wal.Parker
+	park  *wal.SpaceWaiter
 }
 
 func newWaiter() any {
-	w := &writeWaiter{ready: make(chan struct{}, 1), park: wal.NewParker()}
+	w := &writeWaiter{ready: make(chan struct{}, 1), park: wal.NewSpaceWaiter()}
 	w.done = w.complete
 	return w
 }
@@ -195,7 +195,7 @@ func (t *Tree) enqueue(e wal.Entry) (leads bool, err error) {
 	if t.o.Sync.async {
 		return false, t.queue.Append(e)
 	}
-	return t.queue.AppendAndTryLead(e)
+	return t.queue.AppendAndTryLeadCommit(e)
 }
 
 // waitForBuffer blocks a writer that has found the log's buffer full.
@@ -216,7 +216,7 @@ func (t *Tree) commitAsLeader() {
 			err := t.fail(errors.New("lsm: a writer panicked while it committed a group"))
 			t.completeRemainingWrites(fmt.Errorf("%w: %w", ErrUncertain, err))
 		}
-		t.queue.EndLead(!t.severalWriters)
+		t.queue.FinishLeadingCommit(!t.severalWriters)
 	}()
 	t.commitNext()
 	returned = true

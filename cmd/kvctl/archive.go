@@ -151,7 +151,7 @@ func backupDirsAt(source string) []string {
 		return nil
 	}
 	dirs := expandBackupSets([]string{dir})
-	if isURL(source) && dirs[0] == dir && !containsIncrementalBackups(dir) && !series.IsEngine(vfs.OS, filepath.Join(dir, "data")) {
+	if isURL(source) && dirs[0] == dir && !containsIncrementalBackups(dir) && !series.IsEngineDir(vfs.OS, filepath.Join(dir, "data")) {
 		return nil
 	}
 	return dirs

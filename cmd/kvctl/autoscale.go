@@ -22,7 +22,7 @@ func parseAutoscalePolicy(text string) (_ *autoscale.Policy, err error) {
 	}
 	for _, pair := range settings.List(text) {
 		name, value, _ := strings.Cut(pair, "=")
-		switch field := fields[settings.Fold(name)].(type) {
+		switch field := fields[settings.NormalizeName(name)].(type) {
 		case *int:
 			*field, err = settings.Int(value)
 		case *time.Duration:

@@ -123,7 +123,7 @@ func (c *config) flags() *pflag.FlagSet {
 func (c *config) load(flags *pflag.FlagSet) (err error) {
 	c.warnDuplicateSecrets(flags, "the command line", func(f *pflag.Flag) bool { return f.Changed })
 	c.warnDuplicateSecrets(flags, "the environment", func(f *pflag.Flag) bool { return os.Getenv(envVariableOf(f)) != "" })
-	for _, unknown := range settings.Unknown() {
+	for _, unknown := range settings.UnknownVariableWarnings() {
 		c.warnf("%s", unknown)
 	}
 	err = setFlagsFromEnv(flags)

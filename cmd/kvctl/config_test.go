@@ -153,7 +153,7 @@ func TestVariablesMeanTheSameToTheLibrary(t *testing.T) {
 			var c config
 			require.NoError(t, setFlagsFromEnv(c.flags()))
 			require.NoError(t, c.archive.apply(&c.node))
-			if settings.ServeOnly() != nil { // The library warns of such a variable, so it must set no option here either.
+			if settings.ServeOnlyWarnings() != nil { // The library warns of such a variable, so it must set no option here either.
 				t.Setenv(envVariableOf(f), "")
 			}
 			var o kvstore.Options

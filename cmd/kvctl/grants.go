@@ -129,7 +129,7 @@ func parseGrants(text []byte, reserved []string) ([]kvstore.Grant, error) {
 		}
 		checked[i] = access.Grant(grants[i])
 	}
-	if fault, ok := errors.AsType[*access.Fault](access.Check(checked, reserved...)); ok {
+	if fault, ok := errors.AsType[*access.GrantError](access.Check(checked, reserved...)); ok {
 		return nil, errorAtLine(lineOfGrantError(resolveAlias(list[fault.Grant]), fault), "%s: %s", fault.Field, fault.Why)
 	}
 	return grants, nil
@@ -237,7 +237,7 @@ func parseScalarList(field string, n *yaml.Node) (all []string, err error) {
 	return all, nil
 }
 
-func lineOfGrantError(grant *yaml.Node, fault *access.Fault) int {
+func lineOfGrantError(grant *yaml.Node, fault *access.GrantError) int {
 	for pair := range slices.Chunk(grant.Content, 2) {
 		if value := resolveAlias(pair[1]); strings.EqualFold(pair[0].Value, fault.Field) {
 			if value.Kind == yaml.SequenceNode {

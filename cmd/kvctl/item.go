@@ -41,7 +41,7 @@ func (t jsonText) MarshalJSON() ([]byte, error) {
 
 func itemToJSON(it kvstore.Item) itemJSON {
 	named := records.Record{Key: it.Key}.Object()
-	j := itemJSON{Group: named.Group, Key: named.Key, Item: itemjson.Of[jsonText](it), Version: it.Version, Modified: it.Modified.UTC()}
+	j := itemJSON{Group: named.Group, Key: named.Key, Item: itemjson.FromItem[jsonText](it), Version: it.Version, Modified: it.Modified.UTC()}
 	j.Value = new(jsonText(it.Value))
 	if s, ok := decodeCRDT(it); ok {
 		j.Type = j.Kind
@@ -58,7 +58,7 @@ func itemToRecord(it kvstore.Item) records.Record {
 }
 
 // decodeCRDT decodes the item's value if it is a counter, set or map.
-func decodeCRDT(it kvstore.Item) (crdt.State, bool) { return itemjson.State(it.Value) }
+func decodeCRDT(it kvstore.Item) (crdt.State, bool) { return itemjson.DecodeCRDT(it.Value) }
 
 // unmergedSiblings returns the item's concurrent values, or nil if they are CRDT states that merge automatically.
 func unmergedSiblings(it kvstore.Item) []kvstore.Item {

@@ -69,7 +69,7 @@ func optionOf(f *pflag.Flag) string {
 		return "`" + option + "`"
 	}
 	for field := range reflect.TypeFor[kvstore.Options]().Fields() {
-		if field.IsExported() && settings.Spells(field.Name, f.Name) {
+		if field.IsExported() && settings.MatchesFlagName(field.Name, f.Name) {
 			return "`" + field.Name + "`"
 		}
 	}

@@ -102,7 +102,7 @@ func expandBackupSets(dirs []string) (expanded []string) {
 			}
 		}
 		data := filepath.Join(dir, "data")
-		ofNodeNamedData := isMember(data) && !series.IsEngine(vfs.OS, data)
+		ofNodeNamedData := isMember(data) && !series.IsEngineDir(vfs.OS, data)
 		if containsIncrementalBackups(dir) || (isCopy(dir) && !ofNodeNamedData) || !slices.ContainsFunc(inside, isMember) {
 			inside = []string{dir}
 		}

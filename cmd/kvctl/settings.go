@@ -131,7 +131,7 @@ var flagTypeDescriptions = map[string]string{
 // lookUpFlag finds a flag by any accepted spelling of its name, or by the name of the corresponding Go option.
 func lookUpFlag(flags *pflag.FlagSet, name string) (found *pflag.Flag) {
 	flags.VisitAll(func(f *pflag.Flag) {
-		if settings.Spells(name, f.Name) {
+		if settings.MatchesFlagName(name, f.Name) {
 			found = f
 		}
 	})

@@ -302,7 +302,7 @@ func TestCausalHistories(t *testing.T) {
 				}
 				judged++
 				rules := map[string]bool{}
-				violations := check.All(f.ops, []check.Op{f.final})
+				violations := check.RunAll(f.ops, []check.Op{f.final})
 				for _, v := range violations {
 					require.NotEmpty(t, v.String())
 					rules[v.Rule] = true

@@ -319,7 +319,7 @@ func TestHistories(t *testing.T) {
 				}
 				judged++
 				rules := map[string]bool{}
-				violations := check.All(r.ops, r.final)
+				violations := check.RunAll(r.ops, r.final)
 				for _, v := range violations {
 					require.NotEmpty(t, v.String())
 					rules[v.Rule] = true
@@ -349,14 +349,14 @@ func (r *register) deleteBefore(o check.Op) int {
 func TestValue(t *testing.T) {
 	for id := range 100 {
 		v := check.Value("key", id, 50+id)
-		require.True(t, check.Intact("key", v))
-		require.False(t, check.Intact("ke", v))
+		require.True(t, check.IsIntact("key", v))
+		require.False(t, check.IsIntact("ke", v))
 		for i := range v {
 			bad := slices.Clone(v)
 			bad[i]++
-			require.False(t, check.Intact("key", bad))
+			require.False(t, check.IsIntact("key", bad))
 		}
-		require.False(t, check.Intact("key", v[:len(v)-1]))
+		require.False(t, check.IsIntact("key", v[:len(v)-1]))
 	}
-	require.False(t, check.Intact("", nil))
+	require.False(t, check.IsIntact("", nil))
 }

@@ -159,29 +159,29 @@ func TestLiveness(t *testing.T) {
 	for _, p := range []struct {
 		name   string
 		broken bool
-		plant  func(draw *rand.Rand, ops []check.Op, e *check.LivenessGoals)
+		plant  func(draw *rand.Rand, ops []check.Op, e *check.LivenessRequirements)
 	}{
-		{"clean", false, func(*rand.Rand, []check.Op, *check.LivenessGoals) {}},
-		{"too many calls fail", true, func(draw *rand.Rand, ops []check.Op, _ *check.LivenessGoals) {
+		{"clean", false, func(*rand.Rand, []check.Op, *check.LivenessRequirements) {}},
+		{"too many calls fail", true, func(draw *rand.Rand, ops []check.Op, _ *check.LivenessRequirements) {
 			for i := range ops[:21] {
 				ops[i].Outcome = check.Outcome(1 + draw.IntN(2))
 			}
 		}},
-		{"calls are slow", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessGoals) {
+		{"calls are slow", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessRequirements) {
 			for i := range ops[:30] {
 				ops[i].End = ops[i].Start + second
 			}
 		}},
-		{"there are few calls", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessGoals) {
+		{"there are few calls", true, func(_ *rand.Rand, ops []check.Op, _ *check.LivenessRequirements) {
 			for i := range ops[:21] {
 				ops[i].Start += 100 * second
 			}
 		}},
-		{"there are none", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessGoals) {
-			e.Phases[0].From, e.Phases[0].To, e.Phases[0].Calls = 50*second, 60*second, 0
+		{"there are none", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessRequirements) {
+			e.Phases[0].From, e.Phases[0].To, e.Phases[0].MinCalls = 50*second, 60*second, 0
 		}},
-		{"a bound is passed", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessGoals) { e.Peaks[0].Value = 101 }},
-		{"what should happen did not", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessGoals) { e.Sometimes["crash"] = 0 }},
+		{"a bound is passed", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessRequirements) { e.Peaks[0].Value = 101 }},
+		{"what should happen did not", true, func(_ *rand.Rand, _ []check.Op, e *check.LivenessRequirements) { e.RequiredEvents["crash"] = 0 }},
 	} {
 		t.Run(p.name, func(t *testing.T) {
 			for seed := range uint64(histories()) {
@@ -196,10 +196,10 @@ func TestLiveness(t *testing.T) {
 					i := 80 + draw.IntN(10)
 					ops[i].End = ops[i].Start + second
 				}
-				e := check.LivenessGoals{
-					Phases:    []check.Phase{{Name: "calm", To: 10 * second, Calls: 80, Success: 0.9, Within: 100 * time.Millisecond, Quantile: 0.85}},
-					Peaks:     []check.Peak{{Name: "queue", Value: draw.Int64N(101), Most: 100}},
-					Sometimes: map[string]uint64{"crash": 1 + draw.Uint64N(5)},
+				e := check.LivenessRequirements{
+					Phases:         []check.Phase{{Name: "calm", To: 10 * second, MinCalls: 80, MinSuccessRate: 0.9, MaxLatency: 100 * time.Millisecond, Quantile: 0.85}},
+					Peaks:          []check.Peak{{Name: "queue", Value: draw.Int64N(101), Limit: 100}},
+					RequiredEvents: map[string]uint64{"crash": 1 + draw.Uint64N(5)},
 				}
 				p.plant(draw, ops, &e)
 				violations := check.Liveness(ops, e)

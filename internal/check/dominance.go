@@ -16,7 +16,7 @@ import (
 //
 // The calls of each key are processed in time order, accumulating the versions of those that have ended. A call
 // that starts at the instant when another ends counts as concurrent with it.
-func Dominance(history []Op) []Violation {
+func QuorumMonotonicity(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
 		violations = append(violations, checkMonotonic("K2", ops, ops, func(o *Op) bool { return o.Strict })...)

@@ -172,12 +172,12 @@ func (v Violation) String() string {
 
 // RunAll runs every checker that needs only a history (K1 to K4, K6, K7 and K10). final must contain reads of every
 // key, made after all faults and all calls in the history had ended.
-func All(history, final []Op) []Violation {
-	v := Conditions(history)
+func RunAll(history, final []Op) []Violation {
+	v := ConditionalWrites(history)
 	history = withRenewals(history)
 	all := slices.Concat(history, final)
 	v = append(v, Durability(history, final)...)
-	v = append(v, Dominance(all)...)
+	v = append(v, QuorumMonotonicity(all)...)
 	v = append(v, Sessions(all)...)
 	v = append(v, Linearizability(all)...)
 	v = append(v, Integrity(all)...)

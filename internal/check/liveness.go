@@ -11,32 +11,32 @@ type Phase struct {
 	Name     string
 	From, To time.Duration // To is excluded
 	// MinCalls is the minimum number of calls in the phase.
-	Calls int
+	MinCalls int
 	// MinSuccessRate is the minimum fraction of calls that must succeed.
-	Success float64
+	MinSuccessRate float64
 	// MaxLatency is the maximum latency of the successful calls at the given Quantile. Zero means no limit.
-	Within   time.Duration
-	Quantile float64
+	MaxLatency time.Duration
+	Quantile   float64
 }
 
 // A Peak holds the highest observed Value of a quantity, and the Limit that it must not exceed.
 type Peak struct {
-	Name        string
-	Value, Most int64
+	Name         string
+	Value, Limit int64
 }
 
 // LivenessRequirements holds the requirements that Liveness checks.
-type LivenessGoals struct {
+type LivenessRequirements struct {
 	Phases []Phase
 	Peaks  []Peak
 	// RequiredEvents counts events that must occur at least once for the test to be meaningful, such as an injected
 	// fault or a safety rule taking effect.
-	Sometimes map[string]uint64
+	RequiredEvents map[string]uint64
 }
 
 // Liveness checks that each phase meets its success rate and latency, that no peak exceeds its limit, and that
 // every required event occurred (K8).
-func Liveness(history []Op, e LivenessGoals) []Violation {
+func Liveness(history []Op, e LivenessRequirements) []Violation {
 	var violations []Violation
 	broken := func(format string, args ...any) {
 		violations = append(violations, Violation{"K8", Op{}, fmt.Sprintf(format, args...)})
@@ -52,32 +52,32 @@ func Liveness(history []Op, e LivenessGoals) []Violation {
 				}
 			}
 		}
-		if calls < p.Calls || calls == 0 {
-			broken("%s: %d calls, at least %d were to come", p.Name, calls, max(p.Calls, 1))
+		if calls < p.MinCalls || calls == 0 {
+			broken("%s: %d calls, at least %d were to come", p.Name, calls, max(p.MinCalls, 1))
 			continue
 		}
-		if float64(len(took)) < p.Success*float64(calls) {
-			broken("%s: %d of %d calls succeeded, less than %v of them", p.Name, len(took), calls, p.Success)
+		if float64(len(took)) < p.MinSuccessRate*float64(calls) {
+			broken("%s: %d of %d calls succeeded, less than %v of them", p.Name, len(took), calls, p.MinSuccessRate)
 		}
-		if p.Within > 0 && len(took) > 0 {
+		if p.MaxLatency > 0 && len(took) > 0 {
 			slices.Sort(took)
-			if at := took[min(int(p.Quantile*float64(len(took))), len(took)-1)]; at > p.Within {
-				broken("%s: the quantile %v of %d calls is %v, above %v", p.Name, p.Quantile, len(took), at, p.Within)
+			if at := took[min(int(p.Quantile*float64(len(took))), len(took)-1)]; at > p.MaxLatency {
+				broken("%s: the quantile %v of %d calls is %v, above %v", p.Name, p.Quantile, len(took), at, p.MaxLatency)
 			}
 		}
 	}
 	for _, p := range e.Peaks {
-		if p.Value > p.Most {
-			broken("%s: %d, at most %d was allowed", p.Name, p.Value, p.Most)
+		if p.Value > p.Limit {
+			broken("%s: %d, at most %d was allowed", p.Name, p.Value, p.Limit)
 		}
 	}
 	var names []string
-	for name := range e.Sometimes {
+	for name := range e.RequiredEvents {
 		names = append(names, name)
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		if e.Sometimes[name] == 0 {
+		if e.RequiredEvents[name] == 0 {
 			broken("never: %s", name)
 		}
 	}

@@ -42,7 +42,7 @@ func (c Change) String() string {
 //
 // CRDTStates skips removed map fields and the keys for which deleted(key) is true. The callback must return true
 // for keys that were deleted, overwritten or expired.
-func Merged(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
+func CRDTStates(changes []Change, final map[string]crdt.State, deleted func(key string) bool) []Violation {
 	type place struct {
 		key   string
 		field crdt.Field

@@ -23,7 +23,7 @@ func checksum(b []byte) uint64 {
 }
 
 // IsIntact reports whether b is an uncorrupted result of Value for the given key.
-func Intact(key string, b []byte) bool {
+func IsIntact(key string, b []byte) bool {
 	i := len(b) - 17
 	return i >= 0 && bytes.Equal(b[i:], fmt.Appendf(nil, "=%016x", checksum(b[:i]))) && bytes.HasPrefix(b, []byte(key+" #"))
 }

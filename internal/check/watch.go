@@ -28,7 +28,7 @@ const (
 
 // A WatchEvent is one event at the consumer of a watch. Its times use the same clock as the history.
 type WatchEvent struct {
-	Step     WatchEventKind
+	Kind     WatchEventKind
 	At, AsOf time.Duration
 	Key      string
 	Value    []byte
@@ -42,7 +42,7 @@ type WatchEvent struct {
 //
 // The history must contain all writes of the watched keys, and those must be plain or conditional. The cost is
 // proportional to the number of events times the number of operations.
-func Watched(history []Op, events []WatchEvent) (found []Violation) {
+func WatchEvents(history []Op, events []WatchEvent) (found []Violation) {
 	byKey := map[string]*watchedKey{}
 	for _, o := range history {
 		if byKey[o.Key] == nil {
@@ -61,21 +61,21 @@ func Watched(history []Op, events []WatchEvent) (found []Violation) {
 			}
 		}
 		switch k := byKey[s.Key]; {
-		case s.Step == Began:
+		case s.Kind == Began:
 			began = s.At
-		case s.Step == Reset:
+		case s.Kind == Reset:
 			for _, k := range byKey {
 				k.live = false
 			}
-		case s.Step == CaughtUp && (s.AsOf < began || s.AsOf > s.At):
+		case s.Kind == CaughtUp && (s.AsOf < began || s.AsOf > s.At):
 			report("", fmt.Sprintf("that began at %v has caught up as of %v", began, s.AsOf))
-		case s.Step == CaughtUp:
+		case s.Kind == CaughtUp:
 			for _, key := range keys {
 				report(key, byKey[key].checkFreshness(s.AsOf, s.At))
 			}
 		case k == nil:
 			report(s.Key, "tells of a key that it does not follow")
-		case s.Step == Stored:
+		case s.Kind == Stored:
 			report(s.Key, k.checkStored(&s, began))
 		default:
 			report(s.Key, k.checkGone(s.At))

@@ -23,7 +23,7 @@ func TestWatched(t *testing.T) {
 	history := []Op{refused, write(Put, 10*s, "a", 0), unknown, read, write(Put, 20*s, "b", 0), write(Delete, 30*s, "", 0),
 		write(Put, 40*s, "brief", 5*s), write(Put, 43*s, "renewed", 10*s)}
 	stored := func(at time.Duration, value string) WatchEvent {
-		told := WatchEvent{Step: Stored, At: at, Key: "k", Value: []byte(value)}
+		told := WatchEvent{Kind: Stored, At: at, Key: "k", Value: []byte(value)}
 		for _, o := range history {
 			if o.Kind == Put && string(o.Value) == value {
 				told.Version = o.Version
@@ -31,11 +31,11 @@ func TestWatched(t *testing.T) {
 		}
 		return told
 	}
-	gone := func(at time.Duration) WatchEvent { return WatchEvent{Step: Gone, At: at, Key: "k"} }
-	asOf := func(at time.Duration) WatchEvent { return WatchEvent{Step: CaughtUp, At: at, AsOf: at} }
+	gone := func(at time.Duration) WatchEvent { return WatchEvent{Kind: Gone, At: at, Key: "k"} }
+	asOf := func(at time.Duration) WatchEvent { return WatchEvent{Kind: CaughtUp, At: at, AsOf: at} }
 
-	require.Empty(t, Watched(history, []WatchEvent{asOf(10 * s), stored(11*s, "a"), asOf(21 * s), gone(31 * s), asOf(35 * s),
-		stored(44*s, "renewed"), {Step: Began, At: 45 * s}, {Step: Reset}, stored(46*s, "renewed"), asOf(53 * s), gone(53 * s), asOf(60 * s)}))
+	require.Empty(t, WatchEvents(history, []WatchEvent{asOf(10 * s), stored(11*s, "a"), asOf(21 * s), gone(31 * s), asOf(35 * s),
+		stored(44*s, "renewed"), {Kind: Began, At: 45 * s}, {Kind: Reset}, stored(46*s, "renewed"), asOf(53 * s), gone(53 * s), asOf(60 * s)}))
 	for why, steps := range map[string][]WatchEvent{
 		"no write has stored":  {stored(6*s, "refused")},
 		"a later read":         {stored(11*s, "unknown")},
@@ -44,15 +44,15 @@ func TestWatched(t *testing.T) {
 		"has nothing":          {asOf(12 * s)},
 		"has \"a\" as of 22s":  {stored(11*s, "a"), asOf(22 * s)},
 		"has \"b\" as of 32s":  {stored(21*s, "b"), asOf(32 * s)},
-		"has \"b\" as of 33s":  {{Step: Began, At: 33 * s}, stored(34*s, "b")},
+		"has \"b\" as of 33s":  {{Kind: Began, At: 33 * s}, stored(34*s, "b")},
 		"which had expired":    {stored(44*s, "renewed"), asOf(55 * s)},
 		"the end of \"a\"":     {stored(11*s, "a"), gone(15 * s)},
 		"the end of \"brief\"": {stored(41*s, "brief"), gone(45 * s)},
 		"has not told":         {gone(31 * s)},
-		"that began at":        {{Step: Began, At: 2 * s}, asOf(s)},
-		"does not follow":      {{Step: Stored, Key: "other"}},
+		"that began at":        {{Kind: Began, At: 2 * s}, asOf(s)},
+		"does not follow":      {{Kind: Stored, Key: "other"}},
 	} {
-		found := Watched(history, steps)
+		found := WatchEvents(history, steps)
 		require.Len(t, found, 1, why)
 		require.Contains(t, found[0].Why, why)
 	}

@@ -22,7 +22,7 @@ type Answer struct {
 	Err error
 	// Unsure is set if the node may have executed the request despite Err.
 	Unsure bool
-	// Took is the latency of the request. Only AskAll and AskStep set it.
+	// Took is the latency of the request. Only AskAll and AskWithAdaptiveTimeout set it.
 	Took time.Duration
 }
 
@@ -87,7 +87,7 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 // AskWithAdaptiveTimeout is like AskWhileUp, for background requests that may carry large records. step selects the
 // timeout, and grows when requests time out. After a timeout, requests use the bulk connection so that they do not
 // delay foreground requests.
-func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
+func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
 	deadline := began.Add(step.Time(c.life.MaxRequest))
 	a := c.sendAndWaitWhileUp(ctx, uid, epoch, func(to *Node, done func(Answer)) error {
@@ -100,10 +100,10 @@ func (c *Cluster) AskStep(ctx context.Context, step pace.Step, uid, epoch uint64
 	return a
 }
 
-// NoteStep updates a job's adaptive timeout with the result of AskStep. The transport closes a connection that one
+// UpdateAdaptiveTimeout updates a job's adaptive timeout with the result of AskWithAdaptiveTimeout. The transport closes a connection that one
 // message has blocked for a long time, possibly before the request times out. A late disconnect therefore also
 // counts as a timeout.
-func (c *Cluster) NoteStep(allowance *pace.Allowance, step pace.Step, a Answer) {
+func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.Allowance, step pace.Step, a Answer) {
 	blocked := errs.Is(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
 	case a.Err == nil:
@@ -191,9 +191,9 @@ func (c *Cluster) AskAll(v *View, op replica.Op, key []byte, own <-chan Answer, 
 	}
 }
 
-// HandleAll registers the handler for requests that other nodes send with AskAll. answer runs on a worker.
-func (c *Cluster) HandleAll(op replica.Op, answer func(v *View, key []byte) []byte) {
-	c.HandleLater(op, func(r Request) {
+// HandleBroadcast registers the handler for requests that other nodes send with AskAll. answer runs on a worker.
+func (c *Cluster) HandleBroadcast(op replica.Op, answer func(v *View, key []byte) []byte) {
+	c.HandleOnWorker(op, func(r Request) {
 		q, err := replica.DecodeRead(r.Body)
 		if v := r.Admit(err, q.To, q.Epoch, q.Stamp); v != nil {
 			r.Reply(answer(v, q.Key), nil)
@@ -220,9 +220,9 @@ func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
 	}
 }
 
-// Hold buffers outgoing requests until ReleaseSends, so that callers that wake up together share one network write. See
+// HoldSends buffers outgoing requests until ReleaseSends, so that callers that wake up together share one network write. See
 // transport.Mux.Hold.
-func (c *Cluster) Hold() { c.mux.Hold() }
+func (c *Cluster) HoldSends() { c.mux.Hold() }
 
-// Release ends the buffering that HoldSends started.
-func (c *Cluster) Release() { c.mux.Release() }
+// ReleaseSends ends the buffering that HoldSends started.
+func (c *Cluster) ReleaseSends() { c.mux.Release() }

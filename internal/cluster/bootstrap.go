@@ -44,8 +44,8 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 	if err != nil {
 		return nil, errs.Invalidf("%w", err)
 	}
-	first.Ballots = m.cluster.ReadsFormat(3)
-	first.Roles = m.cluster.ReadsFormat(4)
+	first.Ballots = m.cluster.SupportsEpochFormat(3)
+	first.Roles = m.cluster.SupportsEpochFormat(4)
 	first.Policy = m.cluster.cfg.Policy
 	if m.seeds.mayHaveOtherNodes() {
 		m.firstEpoch = first
@@ -244,8 +244,8 @@ func (m *membership) notFormedError(waiting error) error {
 
 func sortedUnique(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
 
-// An Origin chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
-type Origin interface {
+// An InitialDataSource chooses and loads the initial data of a new cluster. Package archiver has the only implementation.
+type InitialDataSource interface {
 	// Choose selects the archived data to restore, and returns its description for topology.Epoch.Origin and
 	// topology.Terms.Source. If mayWait is false, it returns NotReady until the choice is made. Errors other than
 	// NotReady and Unavailable are permanent.
@@ -270,7 +270,7 @@ func (f restoreFailure) Unwrap() error { return f.error }
 func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailure{err}) }
 
 // isLoadingRestore reports whether this node still has restored data to load (rule: load-first).
-func (c *Cluster) isLoadingRestore() bool { return c.store.Loading.Pending() != nil }
+func (c *Cluster) isLoadingRestore() bool { return c.store.Loading.PendingPartitions() != nil }
 
 // publishNewEpoch notifies Config.Origin of the epoch that was just installed, and publishes a view of the epoch.
 func (m *membership) publishNewEpoch() {

@@ -13,20 +13,22 @@ import (
 // therefore serves the local consistency levels as if it had never stopped, and no cluster-wide decision depends on
 // it (rule: confined).
 
-// Confined reports whether this node is restricted to its own data centre, because since starting it has reached a
+// IsConfinedToCentre reports whether this node is restricted to its own data centre, because since starting it has reached a
 // majority of the voters there but not of the whole cluster.
-func (c *Cluster) Confined() bool { return c.confined.Load() }
+func (c *Cluster) IsConfinedToCentre() bool { return c.confined.Load() }
 
-// ReadyAtDefaults reports whether this node can serve its default consistency levels. Unlike Ready, it returns
+// CanServeDefaultLevels reports whether this node can serve its default consistency levels. Unlike Ready, it returns
 // false if the node is confined to its data centre and those levels need other centres.
-func (c *Cluster) ReadyAtDefaults() bool { return c.Ready() && (!c.Confined() || c.cfg.LocalLevels) }
+func (c *Cluster) CanServeDefaultLevels() bool {
+	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
+}
 
 // TrustedInCentre reports whether members in the same data centre may read from this node.
-func (c *Cluster) TrustedInCentre() bool { return c.Confined() || c.Trusted() }
+func (c *Cluster) TrustedInCentre() bool { return c.IsConfinedToCentre() || c.IsDirectoryTrusted() }
 
 // SenderMayRead reports whether the sender of the request may read from this node.
 func (r Request) SenderMayRead() bool {
-	return (r.cluster.Confined() && r.FromSameCentre()) || r.cluster.Trusted()
+	return (r.cluster.IsConfinedToCentre() && r.FromSameCentre()) || r.cluster.IsDirectoryTrusted()
 }
 
 // FromSameCentre reports whether the sender is a member in this node's data centre.
@@ -55,19 +57,19 @@ func (v *View) votersInCentre() (n int) {
 // runs on a backup is never confined, because its whole centre may have been restored.
 func (m *membership) updateConfinement() {
 	v := m.cluster.View()
-	if v == nil || (!m.cluster.Confined() && m.admitted) {
+	if v == nil || (!m.cluster.IsConfinedToCentre() && m.admitted) {
 		return
 	}
 	confined := !m.admitted && m.isCurrentMember() &&
 		!m.cluster.isLoadingRestore() && m.fatal.Load() == nil && !m.cluster.isDeparting()
-	if !m.cluster.Confined() {
+	if !m.cluster.IsConfinedToCentre() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
 			m.cluster.clocks.hasCentreQuorum(v) &&
 			m.cluster.clocks.uncomparedReadings() == nil // check last: new clock readings arrive concurrently
 	}
 	switch {
-	case confined != m.cluster.Confined():
+	case confined != m.cluster.IsConfinedToCentre():
 		m.cluster.ready.Store(m.cluster.Ready() && m.admitted)
 		m.cluster.confined.Store(confined)
 		m.confinedAt = run.Now()
@@ -80,7 +82,7 @@ func (m *membership) updateConfinement() {
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
 	}
-	if m.cluster.ReadyAtDefaults() {
+	if m.cluster.CanServeDefaultLevels() {
 		m.startupOnce.Do(func() {
 			m.readyAt = run.Now()
 			close(m.startupDone)

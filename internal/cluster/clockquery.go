@@ -91,7 +91,7 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		r.shared = true
 	}
 	r.horizons, r.fromCopy = decodeHorizons(body[min(len(body), 40):])
-	if !defences.OldCopy || !c.cluster.store.Clock.RolledBack(uint64At(body, 1)) {
+	if !defences.OldCopy || !c.cluster.store.Clock.IsDirectoryRolledBack(uint64At(body, 1)) {
 		c.recordReading(id, r)
 		return
 	}
@@ -115,12 +115,12 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	case len(request) < 32:
 		return encodeUint64s(wall, reached)
 	}
-	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
-	reply := encodeUint64s(wall, reached, stamp, boolToUint64(shared), c.cluster.store.Head(replica.OK).Epoch)
+	stamp, shared := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready())
+	reply := encodeUint64s(wall, reached, stamp, boolToUint64(shared), c.cluster.store.ReplyHeader(replica.OK).Epoch)
 	if uint64At(request, 3) == formWithHorizons {
 		reply = c.appendHorizons(reply, uint64At(request, 0))
 	}
-	if !c.cluster.Trusted() || c.cluster.store.Clock.StartupDelay() > 0 {
+	if !c.cluster.IsDirectoryTrusted() || c.cluster.store.Clock.StartupDelay() > 0 {
 		reply = append(reply, 1)
 	}
 	return reply
@@ -210,7 +210,7 @@ func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	}
 	size := len(v.Nodes)
 	due := map[int]bool{}
-	if confirmed && c.cluster.Ready() && !c.cluster.Confined() && c.cluster.members.currentDuplicate() == nil {
+	if confirmed && c.cluster.Ready() && !c.cluster.IsConfinedToCentre() && c.cluster.members.currentDuplicate() == nil {
 		size = sampleSize
 		s.lastSampledAt = run.Now()
 	}
@@ -232,7 +232,7 @@ func (c *clockMonitor) isSamplingLocked() bool {
 
 // quorumLocked returns the number of clock readings that counts as a majority of the voters.
 func (c *clockMonitor) quorumLocked() int {
-	if c.cluster.Confined() {
+	if c.cluster.IsConfinedToCentre() {
 		return replica.Majority(c.cluster.View().votersInCentre())
 	}
 	if c.isSamplingLocked() {

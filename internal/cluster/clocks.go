@@ -101,19 +101,19 @@ func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// ClockCompared reports whether the local clock has been checked against other members. Until then it must not be
+// HasComparedClock reports whether the local clock has been checked against other members. Until then it must not be
 // used to date a data loss or a repair request, or to set the clock's upper bound. A clock that is fast at boot
 // would make the node wait out the error, and a slow clock would make it miss writes (rule: compared-first).
-func (c *Cluster) ClockCompared() bool {
-	if c.Trusted() || !defences.ComparedClock {
+func (c *Cluster) HasComparedClock() bool {
+	if c.IsDirectoryTrusted() || !defences.ComparedClock {
 		return true
 	}
-	_, shared := c.store.Clock.Position(false)
-	return c.Confined() && shared
+	_, shared := c.store.Clock.StampAndSyncState(false)
+	return c.IsConfinedToCentre() && shared
 }
 
-// ClockWrong reports whether this node's wall clock is far from most others.
-func (c *Cluster) ClockWrong() bool { return c.clocks.wrong.Load() }
+// IsClockWrong reports whether this node's wall clock is far from most others.
+func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 
 // Time returns the time used to evaluate TTLs. It is the wall time, unless another member has already seen a later
 // TTL deadline pass.
@@ -121,7 +121,7 @@ func (c *Cluster) Time() time.Time { return c.atLeastWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
 func (c *Cluster) wallTime() time.Time {
-	if c.ClockWrong() {
+	if c.IsClockWrong() {
 		return c.life.Clock().Add(time.Duration(c.clocks.offset.Load()))
 	}
 	return c.life.Clock()
@@ -156,7 +156,7 @@ func (c *Cluster) CheckTime() error {
 // CheckWallClock returns an error if this node's wall clock is too inaccurate to evaluate TTLs. The node must not
 // coordinate reads then.
 func (c *Cluster) CheckWallClock() error {
-	if !c.ClockWrong() || c.View().Alone() {
+	if !c.IsClockWrong() || c.View().Alone() {
 		return nil
 	}
 	return wording.Errorf("%w: this node's wall clock is more than {Options.MaxClockOffset|--max-clock-offset} (%v) from most of "+
@@ -166,7 +166,7 @@ func (c *Cluster) CheckWallClock() error {
 // CheckStamps returns an error if this node must not coordinate writes, because its wall clock is wrong or other
 // members would reject its timestamps.
 func (c *Cluster) CheckStamps() error {
-	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.ClockWrong() {
+	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.IsClockWrong() {
 		return c.CheckWallClock()
 	}
 	if lead := c.store.Clock.ExcessSkew(c.store.Clock.Last()); lead > 0 {
@@ -303,7 +303,7 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	c.split.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
-	if c.cluster.Confined() {
+	if c.cluster.IsConfinedToCentre() {
 		// Require all clocks to agree, because a majority in one data centre may be a minority of the cluster.
 		majority = len(offsets)
 	}
@@ -326,7 +326,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 		// Without a quorum, keep extrapolating the previous shared time.
 		return
 	}
-	stamp, shared := c.cluster.store.Clock.Position(c.cluster.Ready())
+	stamp, shared := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready())
 	byShared := map[bool][]time.Time{}
 	add := func(stamps clock.SharedTime, shared bool) {
 		if stamps != (clock.SharedTime{}) {
@@ -358,7 +358,7 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 func (c *clockMonitor) beginSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, shared := c.cluster.store.Clock.Position(false)
+	_, shared := c.cluster.store.Clock.StampAndSyncState(false)
 	if shared || len(c.mu.readings) == 0 || !defences.ComparedClock {
 		return
 	}
@@ -390,7 +390,7 @@ func (c *clockMonitor) knownClockCount() int {
 		isLiveVoter := !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID)
 		return isLiveVoter && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
 	}
-	if stamp, _ := c.cluster.store.Clock.Position(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
+	if stamp, _ := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
 	}
 	return c.countClocksLocked()
@@ -399,7 +399,7 @@ func (c *clockMonitor) knownClockCount() int {
 // neverHeardOf reports whether gossip has not mentioned a member since this node started, and the failure detection
 // timeout has passed. Gossip never marks a member as dead if it died before all the others started.
 func (c *clockMonitor) neverHeardOf(id string) bool {
-	_, heard := c.cluster.Gossip()[id]
+	_, heard := c.cluster.GossipStates()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.deadAfter()
 }
 

@@ -48,7 +48,7 @@ type Config struct {
 	// Policy is the ownership policy to use if this node bootstraps a cluster.
 	Policy topology.Policy
 	// Origin chooses the initial data if this node bootstraps a cluster.
-	Origin Origin
+	Origin InitialDataSource
 	// Archives is set if the node uploads to an archive.
 	Archives bool
 	// RestoresAutomatically is set if the nodes have no persistent volumes, and empty nodes restore the archive
@@ -163,7 +163,7 @@ func (c *Cluster) openMux() (err error) {
 		Preview:      c.prefetchKeys,
 		Refused:      m.rejected.record,
 		Seed:         c.randomSeed(),
-		Clients:      c.cfg.clientAdmission(c.clients.Keeper()),
+		Clients:      c.cfg.clientAdmission(c.clients.Authenticator()),
 		GetClientCAs: c.cfg.GetClientCAs,
 		Departed:     c.clients.Departed,
 		Arrived:      m.queueInboundConn,
@@ -180,8 +180,8 @@ func (c *Cluster) openMux() (err error) {
 	return err
 }
 
-// ReadsFormat reports whether this node advertises support for the given epoch format.
-func (c *Cluster) ReadsFormat(format int) bool {
+// SupportsEpochFormat reports whether this node advertises support for the given epoch format.
+func (c *Cluster) SupportsEpochFormat(format int) bool {
 	return c.cfg.UpToFormat == 0 || format <= c.cfg.UpToFormat
 }
 
@@ -229,11 +229,11 @@ func (c *Cluster) Close() error {
 	return c.mux.Close()
 }
 
-// Listens reports whether other nodes can reach this one.
-func (c *Cluster) Listens() bool { return c.mux != nil }
+// IsListening reports whether other nodes can reach this one.
+func (c *Cluster) IsListening() bool { return c.mux != nil }
 
-// Archives reports whether the node keeps an archive.
-func (c *Cluster) Archives() bool { return c.cfg.Archives }
+// HasArchive reports whether the node keeps an archive.
+func (c *Cluster) HasArchive() bool { return c.cfg.Archives }
 
 // Metrics returns the transport's metrics.
 func (c *Cluster) Metrics() transport.Metrics {
@@ -247,8 +247,8 @@ func (c *Cluster) Metrics() transport.Metrics {
 type ClientServer interface {
 	Handle(*transport.Request)
 	Departed(transport.Conn)
-	// Keeper returns the authenticator for client connections.
-	Keeper() transport.Keeper
+	// Authenticator returns the authenticator for client connections.
+	Authenticator() transport.Keeper
 }
 
 // ServeClients sets the server for client requests. It must be called before Listen.

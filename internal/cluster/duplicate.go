@@ -55,7 +55,7 @@ func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 	if n.Dead || n.Peer.Remote().Node != "" || isConnRefused(n.Peer.Err()) {
 		return false
 	}
-	g := c.Gossip()[n.ID]
+	g := c.GossipStates()[n.ID]
 	connected := time.Unix(0, n.Health.connectedAt.Load())
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }

@@ -23,21 +23,21 @@ func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, st
 	config := topology.Config{
 		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.randomSeed(),
 		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.deadAfter(),
-		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.cluster.store.JoinFence.Awaited,
+		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
 		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isNotReplacing,
 		Terms: m.bootstrapTerms(), Survey: m.describeSeeds,
 	}
-	if m.cluster.ReadsFormat(2) {
+	if m.cluster.SupportsEpochFormat(2) {
 		config.Upgraded = m.gossipFlagChecker(flagFormat2)
 	}
-	if m.cluster.ReadsFormat(3) {
+	if m.cluster.SupportsEpochFormat(3) {
 		config.ReadsBallots = m.gossipFlagChecker(flagFormat3)
 	}
-	if m.cluster.ReadsFormat(4) {
+	if m.cluster.SupportsEpochFormat(4) {
 		config.ReadsRoles = m.gossipFlagChecker(flagFormat4)
 	}
 	m.agent, err = topology.NewAgent(config)
-	if m.cluster.store.Damage.KeysLost() && errors.Is(err, topology.ErrCorrupt) {
+	if m.cluster.store.Damage.HasLostSystemKeys() && errors.Is(err, topology.ErrCorrupt) {
 		// The saved agent state belongs to an epoch that was lost to corruption. Start without the state.
 		config.State = nil
 		m.agent, err = topology.NewAgent(config)
@@ -187,7 +187,7 @@ func (m *membership) checkMembership() {
 // shouldRejoin reports whether a removed node with the Rejoin option should join again. A node that was told to
 // leave while this process was running stays out, unless a policy manages the members.
 func (m *membership) shouldRejoin() bool {
-	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.Trusted())
+	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDirectoryTrusted())
 }
 
 // askSeedForEpoch asks the next seed for a newer epoch if this node cannot reach a majority of the voters. Under a
@@ -232,15 +232,15 @@ var ErrReopen = wording.Errorf("{close it and open it again|it starts again}, an
 // proposeTimeout is how long ProposeEpoch waits. The topology agent keeps trying after the timeout.
 const proposeTimeout = 2 * time.Second
 
-// Propose asks the members to agree on next, which must be derived from v's epoch (see topology.Agent). It returns
+// ProposeEpoch asks the members to agree on next, which must be derived from v's epoch (see topology.Agent). It returns
 // nil as soon as any newer epoch is installed, even a different one. It returns Timeout after proposeTimeout, but
 // next may still be chosen later.
-func (c *Cluster) Propose(ctx context.Context, v *View, next *topology.Epoch, despite ...string) error {
+func (c *Cluster) ProposeEpoch(ctx context.Context, v *View, next *topology.Epoch, despite ...string) error {
 	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
 }
 
-// Force is like ProposeEpoch but does not need the other members' agreement.
-func (c *Cluster) Force(ctx context.Context, v *View, next *topology.Epoch) error {
+// ForceEpoch is like ProposeEpoch but does not need the other members' agreement.
+func (c *Cluster) ForceEpoch(ctx context.Context, v *View, next *topology.Epoch) error {
 	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Force(now, next) })
 }
 
@@ -288,7 +288,7 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 // isNotReplacing reports whether a member is known not to be rebuilding the data of a node that it replaced.
 func (m *membership) isNotReplacing(member topology.Member) bool {
 	if member.UID == m.cluster.store.Self.UID {
-		return !m.cluster.store.Damage.Replacing()
+		return !m.cluster.store.Damage.IsReplacingLostNode()
 	}
 	g, _ := m.gossipState(member)
 	return (len(g.Meta) >= metaLen && !gossipMeta(g.Meta).hasFlag(flagReplacing)) || !defences.OneReplacement
@@ -336,11 +336,11 @@ func (m *membership) expiredValueCutoff() int64 {
 	if agreed == nil {
 		return 0
 	}
-	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.cluster.store.Horizons.Lowest()), m.cluster.store.Self.Starts <= 1)
+	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.cluster.store.Horizons.LowestHorizon()), m.cluster.store.Self.Starts <= 1)
 	older := func(g gossip.Member) bool {
 		return len(g.Meta) > 0 && !gossipMeta(g.Meta).hasFlag(flagStrips) && v.Ring.Index(g.ID) >= 0
 	}
-	if m.cluster.store.Horizons.Age() < stalledHorizonAge || slices.ContainsFunc(m.gossip.Members(), older) {
+	if m.cluster.store.Horizons.OldestHorizonAge() < stalledHorizonAge || slices.ContainsFunc(m.gossip.Members(), older) {
 		return 0
 	}
 	now := min(m.cluster.life.Clock().UnixMilli(), agreed.Time.Add(run.Since(agreed.At)).UnixMilli(), elapsed.UnixMilli())

@@ -371,7 +371,7 @@ func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, 
 		return false, nil
 	}
 	if id, ok := m.findOwnMemberID(e, from); ok {
-		return true, m.retireAsMemberOfOtherCluster(store.Claim{ID: id, Epoch: e})
+		return true, m.retireAsMemberOfOtherCluster(store.MembershipClaim{ID: id, Epoch: e})
 	}
 	return true, nil
 }
@@ -410,7 +410,7 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 
 // retireAsMemberOfOtherCluster takes the node out of service because another cluster lists it as a member. It saves the claim so
 // that it survives restarts, and returns the error to report.
-func (m *membership) retireAsMemberOfOtherCluster(c store.Claim) error {
+func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
 	if err := m.cluster.store.SaveClaim(c); err != nil {
@@ -425,7 +425,7 @@ func (m *membership) retireAsMemberOfOtherCluster(c store.Claim) error {
 
 // claimError returns instructions for the operator when another cluster lists this node as a member and the node
 // cannot rejoin automatically.
-func (m *membership) claimError(c store.Claim) error {
+func (m *membership) claimError(c store.MembershipClaim) error {
 	writes := ""
 	if !m.cluster.store.HasNoUserData() {
 		writes = wording.Of(" The writes that it has taken are only in this directory: " +
@@ -445,7 +445,7 @@ func (m *membership) someMemberAddrs(e *topology.Epoch) []string {
 
 // savedClaimError returns an error if an earlier run found that another cluster lists this node as a member.
 func (m *membership) savedClaimError() error {
-	if c, ok := m.cluster.store.Claim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
+	if c, ok := m.cluster.store.LoadClaim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
 		return m.claimError(c)
 	}
 	return nil

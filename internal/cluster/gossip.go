@@ -65,17 +65,17 @@ func (m *membership) ownMeta() gossipMeta {
 		epoch = place.Number
 	}
 	var flags, moreFlags byte
-	if m.cluster.ReadsFormat(2) {
+	if m.cluster.SupportsEpochFormat(2) {
 		flags |= flagFormat2
 	}
-	if m.cluster.ReadsFormat(3) {
+	if m.cluster.SupportsEpochFormat(3) {
 		flags |= flagFormat3 | flagStrips
 	}
-	if m.cluster.ReadsFormat(4) {
+	if m.cluster.SupportsEpochFormat(4) {
 		flags |= flagFormat4
 		moreFlags |= moreFlagWatermarks
 	}
-	if m.cluster.store.Damage.Replacing() {
+	if m.cluster.store.Damage.IsReplacingLostNode() {
 		flags |= flagReplacing
 	}
 	if m.slowWAL.degraded {
@@ -137,8 +137,8 @@ func (m *membership) snapshotGossip() {
 	m.gossipSnapshot.Store(&all)
 }
 
-// Gossip returns a recent snapshot of each node's gossip state, keyed by node ID.
-func (c *Cluster) Gossip() map[string]gossip.Member {
+// GossipStates returns a recent snapshot of each node's gossip state, keyed by node ID.
+func (c *Cluster) GossipStates() map[string]gossip.Member {
 	states := map[string]gossip.Member{}
 	if all := c.members.gossipSnapshot.Load(); all != nil {
 		for _, g := range *all {
@@ -248,7 +248,7 @@ func (m *membership) saveAddresses() {
 		}
 	}
 	if moved != nil && !slices.Equal(moved, m.savedAddresses()) {
-		_ = m.cluster.store.Keys.Set(store.Bytes(keyAddresses, []byte(strings.Join(moved, "\n"))))
+		_ = m.cluster.store.Keys.Set(store.BytesSetting(keyAddresses, []byte(strings.Join(moved, "\n"))))
 	}
 }
 

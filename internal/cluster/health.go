@@ -154,7 +154,7 @@ func (h *Health) RetryDue(now time.Time) bool {
 
 // IsHung reports whether a member is hung, probing it if necessary. Once a member has been found hung, IsHung returns
 // without waiting until the member replies again.
-func (c *Cluster) Hangs(ctx context.Context, n *Node) bool {
+func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 	switch {
 	case !defences.Probe:
 		return false

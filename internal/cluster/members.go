@@ -131,7 +131,7 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 		return err
 	}
 	if len(chain) > 0 {
-		if err := m.cluster.store.Resume(chain, m.agent.State()); err != nil {
+		if err := m.cluster.store.ResumeFromEpochs(chain, m.agent.State()); err != nil {
 			return err
 		}
 	}
@@ -276,11 +276,11 @@ func (m *membership) tick() error {
 	// Do not persist a clock upper bound before the wall clock has been compared with other members. An owner
 	// already accepts writes at that point. If its clock is fast, the bound would block writes after the next
 	// restart for the length of the error (rule: compared-first).
-	if !m.cluster.ClockCompared() {
+	if !m.cluster.HasComparedClock() {
 		return nil
 	}
 	// A hung disk blocks the loop here, so that the other members declare this node dead.
-	if err := m.cluster.store.Clock.Refresh(); !isDiskUnwritable(err) {
+	if err := m.cluster.store.Clock.RefreshCeiling(); !isDiskUnwritable(err) {
 		return err
 	}
 	return nil

@@ -28,7 +28,7 @@ func (c *Cluster) Ready() bool { return c.ready.Load() }
 // IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy.
 // The check uses the peers' GC horizons and the timestamps that they remember from this node. Until then, quorum
 // reads do not use this node (rule: older-copy).
-func (c *Cluster) Trusted() bool { return c.trusted.Load() }
+func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 
 // IsStrandedWithoutMajority reports whether this member has reached no majority since it started, and the failure
 // detection timeout has passed. It then serves reads at level One, which may be stale anyway, so that the surviving
@@ -57,13 +57,13 @@ func (c *Cluster) ServingView() (*View, error) {
 	if c.Ready() {
 		return c.View(), nil
 	}
-	return nil, c.NotReady()
+	return nil, c.NotReadyError()
 }
 
-// FinishingView is like ServingView, for a call that is already in progress. A departing node accepts no new calls,
+// ViewForRunningCall is like ServingView, for a call that is already in progress. A departing node accepts no new calls,
 // but it is not removed until it has finished its current calls, which may already have written data.
-func (c *Cluster) FinishingView() (*View, error) {
-	if c.isDeparting() && c.Trusted() && c.members.fatal.Load() == nil {
+func (c *Cluster) ViewForRunningCall() (*View, error) {
+	if c.isDeparting() && c.IsDirectoryTrusted() && c.members.fatal.Load() == nil {
 		return c.View(), nil
 	}
 	return c.ServingView()
@@ -90,7 +90,7 @@ func (c *Cluster) awaitsData(v *View) bool {
 
 // AwaitReady waits until the node is ready, or never will be, or ctx ends.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
-	err := c.life.Background(ctx, func(ctx context.Context) error {
+	err := c.life.RunUntilStop(ctx, func(ctx context.Context) error {
 		_, err := run.Wait(ctx, run.Forever, c.members.startupDone)
 		if err == nil {
 			c.awaitJoined(ctx)
@@ -105,14 +105,14 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		return err
 	case c.Ready() && c.centreAwaitsData(c.View()) && err != nil:
 		return fmt.Errorf("%w: this node's data centre has not got the data yet: %w", errs.NotReady, ctx.Err())
-	case c.ReadyAtDefaults():
+	case c.CanServeDefaultLevels():
 		return nil
 	case err != nil:
-		return fmt.Errorf("%w: %w", c.NotReady(), ctx.Err())
+		return fmt.Errorf("%w: %w", c.NotReadyError(), ctx.Err())
 	case fatal != nil && (errors.Is(*fatal, errs.JoinRefused) || errors.As(*fatal, new(restoreFailure))):
 		return *fatal
 	}
-	return c.NotReady()
+	return c.NotReadyError()
 }
 
 // checkReady marks the node as ready once it is a member, has compared clocks, epochs and horizons with a majority
@@ -122,7 +122,7 @@ func (m *membership) checkReady() {
 	// Compare horizons even after the node is ready, because some members reply late.
 	m.cluster.clocks.compareHorizons()
 	v := m.cluster.View()
-	fullyReady := m.cluster.Ready() && !m.cluster.Confined()
+	fullyReady := m.cluster.Ready() && !m.cluster.IsConfinedToCentre()
 	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.clusterMayHaveGrown(v) {
 		return
 	}
@@ -131,14 +131,14 @@ func (m *membership) checkReady() {
 		// The order of the three checks matters, because clock readings arrive concurrently.
 		return
 	}
-	if !m.cluster.Trusted() {
+	if !m.cluster.IsDirectoryTrusted() {
 		m.cluster.clocks.beginSharedTime()
 		m.cluster.store.Ballots.SetStartTime(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromCopy {
 			// If this write fails, the next start merely distrusts the data unnecessarily.
-			_ = m.cluster.store.ConfirmCopy()
+			_ = m.cluster.store.ClearStartedFromBackup()
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
@@ -180,7 +180,7 @@ func (m *membership) checkReady() {
 // awaitsStartingVoters reports whether this node is still in the short period in which it waits for voters that
 // started at the same time.
 func (m *membership) awaitsStartingVoters() bool {
-	return !m.cluster.Ready() && m.cluster.Trusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
+	return !m.cluster.Ready() && m.cluster.IsDirectoryTrusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
 }
 
 // setFatalError records and logs why this node cannot take part in the cluster. Only the first error is kept.
@@ -195,8 +195,8 @@ func (m *membership) setFatalError(err error) {
 	}
 }
 
-// NotReady returns an error that explains why the node does not coordinate calls, and what to do about it.
-func (c *Cluster) NotReady() error {
+// NotReadyError returns an error that explains why the node does not coordinate calls, and what to do about it.
+func (c *Cluster) NotReadyError() error {
 	if c.life.Closing.Load() {
 		return errs.Closed
 	}
@@ -215,7 +215,7 @@ func (c *Cluster) NotReady() error {
 	if c.isLoadingRestore() {
 		return fmt.Errorf("%w: %w", errs.NotReady, c.cfg.Origin.Progress())
 	}
-	if _, starting := c.clocks.respondingVoters(); v.Origin != "" && c.Trusted() && len(starting) > 0 {
+	if _, starting := c.clocks.respondingVoters(); v.Origin != "" && c.IsDirectoryTrusted() && len(starting) > 0 {
 		slices.Sort(starting)
 		return fmt.Errorf("%w: waiting for members that are starting or restoring: %s", errs.NotReady, strings.Join(starting, ", "))
 	}
@@ -461,7 +461,7 @@ func (m *membership) logProblems(t time.Time) {
 	v := m.cluster.View()
 	if !m.cluster.ready.Load() && m.fatal.Load() == nil && !t.Before(r.notReady) {
 		r.notReady = t.Add(notReadyEvery)
-		log.Warn("kvstore: still not ready", "err", m.cluster.NotReady())
+		log.Warn("kvstore: still not ready", "err", m.cluster.NotReadyError())
 	}
 	if v == nil {
 		return

@@ -79,7 +79,7 @@ func (m *membership) isAbandoned() bool {
 	case !m.cluster.mayBeAbandoned(v) || !m.isCurrentMember():
 		return false
 	}
-	heardOf := m.cluster.Gossip()
+	heardOf := m.cluster.GossipStates()
 	mayOwn := func(id transport.Identity) bool {
 		i := v.Ring.Index(id.Node)
 		if i < 0 {

@@ -87,7 +87,7 @@ func decodeRelay(b []byte) (label, owners, request []byte, ok bool) {
 func (rs *relayMatcher) serveRelay(r Request) {
 	label, owners, request, ok := decodeRelay(r.Body)
 	if !ok {
-		r.Answer(replica.Invalid)
+		r.ReplyWithStatus(replica.Invalid)
 		return
 	}
 	for uid := range slices.Chunk(owners, 8) {

@@ -43,12 +43,12 @@ func (c *Cluster) Handle(op replica.Op, serve func(Request)) {
 	c.handlers[op] = serve
 }
 
-// HandleLater is like Handle but runs serve on a worker, so serve may block.
-func (c *Cluster) HandleLater(op replica.Op, serve func(Request)) {
+// HandleOnWorker is like Handle but runs serve on a worker, so serve may block.
+func (c *Cluster) HandleOnWorker(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) { r.ServeOnWorker(serve) })
 }
 
-// HandleQueued is like HandleLater, for requests that arrive in bursts and wait in a queue inside serve. They do
+// HandleQueued is like HandleOnWorker, for requests that arrive in bursts and wait in a queue inside serve. They do
 // not occupy the workers that reads need.
 func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
@@ -111,10 +111,10 @@ func (c *Cluster) prefetchKeys(calls []transport.Preview) {
 	c.store.Prefetch(tokens...)
 }
 
-// Answer replies with a status and nothing else.
-func (r Request) Answer(s replica.Status) {
+// ReplyWithStatus replies with a status and nothing else.
+func (r Request) ReplyWithStatus(s replica.Status) {
 	var head [64]byte
-	p := r.cluster.store.Head(s)
+	p := r.cluster.store.ReplyHeader(s)
 	r.Reply(p.AppendHead(head[:0]), nil)
 }
 
@@ -122,8 +122,10 @@ func (r Request) Answer(s replica.Status) {
 // workers are busy it answers Overloaded.
 func (r Request) ServeOnWorker(serve func(Request)) { r.runOnWorker(serve, r.cluster.life.Workers.Run) }
 
-// ReadLater is like ServeOnWorker, for an application read that may have to queue for the disk.
-func (r Request) ReadLater(serve func(Request)) { r.runOnWorker(serve, r.cluster.store.GoForPeer) }
+// ServeOnReadWorker is like ServeOnWorker, for an application read that may have to queue for the disk.
+func (r Request) ServeOnReadWorker(serve func(Request)) {
+	r.runOnWorker(serve, r.cluster.store.StartPeerRead)
+}
 
 func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
 	if r.onWorker {
@@ -134,18 +136,18 @@ func (r Request) runOnWorker(serve func(Request), start func(func()) bool) {
 	kept.Body = bytes.Clone(r.Body)
 	kept.onWorker = true
 	if !start(func() { serve(kept) }) {
-		r.Answer(replica.Overloaded)
+		r.ReplyWithStatus(replica.Overloaded)
 	}
 }
 
-// Waited reports whether the request was handed to a worker, so that time may have passed since it arrived.
-func (r Request) Waited() bool { return r.onWorker }
+// IsOnWorker reports whether the request was handed to a worker, so that time may have passed since it arrived.
+func (r Request) IsOnWorker() bool { return r.onWorker }
 
 // RetryAfter calls wait on a worker and then handles the request again. If wait fails, it answers NotReady.
 func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
 	r.runOnWorker(func(r Request) {
 		if wait(r.cluster.life.Context(), r.Deadline) != nil {
-			r.Answer(replica.NotReady)
+			r.ReplyWithStatus(replica.NotReady)
 			return
 		}
 		r.cluster.handlers[r.Op](r)
@@ -159,19 +161,19 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 	c := r.cluster
 	switch v := c.View(); {
 	case malformed != nil:
-		r.Answer(replica.Invalid)
+		r.ReplyWithStatus(replica.Invalid)
 	case v == nil || c.life.Closing.Load():
-		r.Answer(replica.NotReady)
-	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.Expired(r.Deadline): // a request that has just arrived needs no clock read
-		r.Answer(replica.Overloaded)
+		r.ReplyWithStatus(replica.NotReady)
+	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.CountIfExpired(r.Deadline): // a request that has just arrived needs no clock read
+		r.ReplyWithStatus(replica.Overloaded)
 	case c.store.Clock.Observe(stamp) != nil:
-		r.Answer(replica.ClockSkew)
+		r.ReplyWithStatus(replica.ClockSkew)
 	case to != c.store.Self.UID:
 		// The request is meant for a member that previously had this address.
-		r.Answer(replica.NotOwner)
+		r.ReplyWithStatus(replica.NotOwner)
 	case epoch < v.Number && r.Op != replica.OpReport && v.Ring.Index(r.sender) < 0:
 		// The sender has been removed from the cluster, which version 0.1.0 never finds out by itself.
-		r.Answer(replica.Stale)
+		r.ReplyWithStatus(replica.Stale)
 	case epoch > v.Number:
 		c.members.notePeerEpoch(r.From, epoch)
 		r.RetryAfter(func(ctx context.Context, deadline time.Time) error { return c.AwaitEpoch(ctx, epoch, deadline) })
@@ -188,14 +190,14 @@ func (r Request) AdmitKey(malformed error, q *replica.Request) *View {
 		return nil
 	}
 	if s := v.Admit(q.Epoch, v.Partition(q.Key)); s != replica.OK {
-		r.Answer(s)
+		r.ReplyWithStatus(s)
 		return nil
 	}
 	return v
 }
 
-// Expired reports whether the deadline of queued work has passed, and if so increments ExpiredRequests.
-func (c *Cluster) Expired(deadline time.Time) bool {
+// CountIfExpired reports whether the deadline of queued work has passed, and if so increments ExpiredRequests.
+func (c *Cluster) CountIfExpired(deadline time.Time) bool {
 	if !defences.Expiry || !run.Now().After(deadline) {
 		return false
 	}

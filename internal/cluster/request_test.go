@@ -13,5 +13,5 @@ func TestOperationHasOneHandler(t *testing.T) {
 	c.Handle(replica.OpRead, serve)
 	c.Handle(replica.OpWrite, serve)
 	require.Panics(t, func() { c.Handle(replica.OpRead, serve) })
-	require.Panics(t, func() { c.HandleLater(replica.OpWrite, serve) })
+	require.Panics(t, func() { c.HandleOnWorker(replica.OpWrite, serve) })
 }

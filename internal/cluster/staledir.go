@@ -24,7 +24,7 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	}
 	// Include horizons that this node reset after finding its own directory stale. They can still expose an even
 	// older directory.
-	proven := c.cluster.store.Horizons.ProvenDots()
+	proven := c.cluster.store.Horizons.LastProvenHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]
@@ -95,11 +95,11 @@ func (c *clockMonitor) compareHorizons() {
 // returns "" if r proves nothing.
 func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) string {
 	unchanged := v.Ring.Select(func(p int) bool { return v.Ring.Changed(p) <= r.epoch })
-	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.Incomplete())
+	partitions := v.Shared(uid).Intersect(unchanged).Without(c.cluster.store.Damage.IncompletePartitions())
 	switch {
-	case c.cluster.store.Horizons.AboveClosed(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
+	case c.cluster.store.Horizons.AnyAboveClosedTimestamp(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
-	case c.cluster.store.Self.FromCopy && !r.fromCopy && !c.cluster.Trusted() && partitions.Len() > 0 && v.Ring.Replicated():
+	case c.cluster.store.Self.FromCopy && !r.fromCopy && !c.cluster.IsDirectoryTrusted() && partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"
 	}
 	return ""

@@ -24,7 +24,7 @@ const (
 
 // IsMuchFarther reports whether roundTrip is significantly longer than the shortest round-trip time. For smaller
 // differences it is better to spread the load evenly. A zero duration means unknown.
-func Distant(roundTrip, shortest time.Duration) bool {
+func IsMuchFarther(roundTrip, shortest time.Duration) bool {
 	return shortest > 0 && roundTrip > shortest+min(shortest, 5*time.Millisecond)+time.Millisecond
 }
 
@@ -147,7 +147,7 @@ func (t *Target) isPreferredTo(u *Target) bool {
 // nearerThan reports whether even the best round trip to u is longer than the typical round trip to t. Until t has
 // enough samples, its best time is tripled, because the first samples may have been unusually fast.
 func (t *Target) nearerThan(u *Target) bool {
-	return !t.Local() && Distant(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
+	return !t.Local() && IsMuchFarther(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }
 
 // maxNetworkDelay caps ExtraNetworkDelay and NetworkTimeout, and thus how long a hung member can delay a request to

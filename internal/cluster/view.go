@@ -75,9 +75,9 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 	return nil
 }
 
-// FollowEpoch is like AwaitEpoch, for a call that Close waits for. It fails after AnnounceClose, because the node
+// AwaitEpochUntilClose is like AwaitEpoch, for a call that Close waits for. It fails after AnnounceClose, because the node
 // learns no more epochs from then on.
-func (c *Cluster) FollowEpoch(ctx context.Context, n uint64, deadline time.Time) error {
+func (c *Cluster) AwaitEpochUntilClose(ctx context.Context, n uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(c.presenceCtx, cancel)
@@ -211,7 +211,7 @@ func (m *membership) publishView() {
 		}
 		m.snapshotGossip()
 	}
-	states := m.cluster.Gossip()
+	states := m.cluster.GossipStates()
 	for i, member := range place.Members {
 		n := Node{
 			ID:     member.ID,
@@ -234,7 +234,7 @@ func (m *membership) publishView() {
 			v.AnyBeforeWatermarks = v.AnyBeforeWatermarks || gossipMeta(g.Meta).lacksWatermarkSupport()
 		}
 		n.Dead = n.Dead || place.Standing(i).Expelled
-		n.OffLimits = !n.Near && m.cluster.Confined()
+		n.OffLimits = !n.Near && m.cluster.IsConfinedToCentre()
 		if int32(i) != place.Self {
 			n.Peer = m.cluster.mux.Peer(n.Addr)
 		}

@@ -50,13 +50,13 @@ type ballot struct {
 
 // prepare asks a majority of the owners to promise the ballot. After success, the caller must call accept or
 // releaseBallot. The error is errPreempted, errPossiblyPurged, or a failure built from f.
-func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.Found, error) {
+func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.PrepareResult, error) {
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
-		return paxos.Found{}, err
+		return paxos.PrepareResult{}, err
 	}
 	call := c.reads.Get()
 	if call == nil {
-		return paxos.Found{}, f.Because(errTooManyReads)
+		return paxos.PrepareResult{}, f.Because(errTooManyReads)
 	}
 	call.prepared = b.Prepare
 	call.prepared.Lease = min(b.Lease+leaseRoundTrips*cluster.LongestRoundTrip(b.targets), paxos.MaxLease)
@@ -71,7 +71,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	promised := out.Verdict == replica.Done && err == nil && !out.possiblyPurged
 	if promised {
 		holders := holdersNeeded(b.targets, Quorum, b.need, out.behindHorizon)
-		found := paxos.Found{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
+		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
 		if invariants.Enabled {
 			c.checkFindsChosen(b.Key, &found)
 		}
@@ -83,7 +83,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case out.neededMemory > 0:
 		err = room.Of(ctx).Wait(ctx, deadline, out.neededMemory)
 	case out.possiblyPurged:
-		return paxos.Found{}, errPossiblyPurged
+		return paxos.PrepareResult{}, errPossiblyPurged
 	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
@@ -92,13 +92,13 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
-	return paxos.Found{}, c.failureOrPreempted(ctx, f, deadline, err)
+	return paxos.PrepareResult{}, c.failureOrPreempted(ctx, f, deadline, err)
 }
 
 // mergeLowLevelWrites reads all live owners and merges their records into found, so that a no-op does not supersede
 // a write that only a minority holds. It does so only if a promise has pushed the ballot well above the record
 // (rule: low-seal).
-func (c *Coordinator) mergeLowLevelWrites(ctx context.Context, b *ballot, found *paxos.Found, deadline time.Time) {
+func (c *Coordinator) mergeLowLevelWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
 	if gap < hedgePrepareAfter || len(live) <= replica.Majority(len(b.targets)) {
@@ -118,11 +118,11 @@ func (c *Coordinator) mergeLowLevelWrites(ctx context.Context, b *ballot, found 
 // chooseAcceptors finds the owners of the key, and fails if fewer than a majority are up.
 func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (err error) {
 	if f.Unknown {
-		b.view, err = c.cluster.FinishingView()
+		b.view, err = c.cluster.ViewForRunningCall()
 	} else {
-		b.view, err = c.Readable(ctx, Quorum, deadline)
+		b.view, err = c.ViewForRead(ctx, Quorum, deadline)
 	}
-	if err == nil && c.cluster.Confined() { // rule: confined
+	if err == nil && c.cluster.IsConfinedToCentre() { // rule: confined
 		err = errs.Unavailable
 	}
 	if err == nil {
@@ -145,7 +145,7 @@ func (c *Coordinator) followEpochOrFail(
 	ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict,
 ) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
-		return c.cluster.FollowEpoch(ctx, newest, deadline)
+		return c.cluster.AwaitEpochUntilClose(ctx, newest, deadline)
 	}
 	for _, r := range f.Replicas {
 		if r.Err == errs.Stale || r.Err == errs.Behind { // The owner is entering an epoch, or has closed the partition up to the ballot.

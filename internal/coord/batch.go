@@ -31,12 +31,12 @@ const (
 // the queue's turn owns the batch, except for the fields that Coordinator.queues guards.
 type batch struct {
 	ballot
-	isLowBallot  bool        // the ballot is the lowest that the owners allow
-	aheadOfClock bool        // the ballot is a timestamp in the near future
-	readOnly     bool        // no call in the batch can write
-	found        paxos.Found // the records that came with the promises
-	began        time.Time   // when the ballot was promised, by run.Now
-	now          time.Time   // the time against which the calls check expiry
+	isLowBallot  bool                // the ballot is the lowest that the owners allow
+	aheadOfClock bool                // the ballot is a timestamp in the near future
+	readOnly     bool                // no call in the batch can write
+	found        paxos.PrepareResult // the records that came with the promises
+	began        time.Time           // when the ballot was promised, by run.Now
+	now          time.Time           // the time against which the calls check expiry
 
 	// calls were all queued before the prepare was sent (see appendBatchCalls). calls[:next] have had their turn to
 	// decide.
@@ -45,12 +45,12 @@ type batch struct {
 	oneCall [1]*strongCall // inline storage for calls
 
 	// The following fields accumulate the calls' decisions.
-	pending   paxos.Draft // what the next call sees
-	lastWrite *vclock.Set // the record after the most recent write
-	bytes     int         // total size of the written values
-	writers   int         // number of calls that have written
-	expire    bool        // an expired value must be deleted
-	replace   *vclock.Set // if not nil, proposed instead of found
+	pending   paxos.PendingRecord // what the next call sees
+	lastWrite *vclock.Set         // the record after the most recent write
+	bytes     int                 // total size of the written values
+	writers   int                 // number of calls that have written
+	expire    bool                // an expired value must be deleted
+	replace   *vclock.Set         // if not nil, proposed instead of found
 
 	// uncancellable means that the batch is sent even if one of its writers leaves. See leaveQueueLocked.
 	uncancellable bool
@@ -140,15 +140,15 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	}
 	// Start over if a sibling expired during the prepare, because a plain write may have replaced all siblings
 	// before that (rule: sibling-expiry). Reads check this themselves.
-	if !b.readOnly && siblings.ThinsOut(b.found.Set, asked, b.now) {
+	if !b.readOnly && siblings.LosesSiblingBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
 	// Each call needs a timestamp for its version, between the record that was found and the ballot.
-	b.calls = b.calls[:min(len(b.calls), max(b.found.Room(), 1))]
+	b.calls = b.calls[:min(len(b.calls), max(b.found.BatchCapacity(), 1))]
 	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
-	receiptsFrom := p.coord.store.Clock.StampIn(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
-	b.pending = paxos.NewDraft(b.found, p.coord.store.Self.Actor, receiptsFrom)
+	receiptsFrom := p.coord.store.Clock.StampFromNow(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
+	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.coord.queues.Lock()
 	q.batch = b
 	p.coord.queues.Unlock()
@@ -191,7 +191,7 @@ func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
 		full := b.next > 0 && (b.bytes > maxBatchBytes || run.Since(b.began) > maxBatchTime)
-		if c.queue != nil && (!full || c.proposal.InDoubt()) {
+		if c.queue != nil && (!full || c.proposal.HasSentWrite()) {
 			return c
 		}
 	}
@@ -201,10 +201,10 @@ func (b *batch) nextCallLocked() *strongCall {
 // decideInBatch obtains the call's decision and applies it to the batch's pending record.
 func (c *strongCall) decideInBatch(b *batch) error {
 	b.next++
-	b.pending.Next(len(b.calls) - b.next)
+	b.pending.BeginCall(len(b.calls) - b.next)
 	d, err := c.decideUnlessApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
-	if err == nil && b.view.AnyFull && addsValue && !c.proposal.InDoubt() {
+	if err == nil && b.view.AnyFull && addsValue && !c.proposal.HasSentWrite() {
 		err = c.coord.checkFreeSpace(b.targets, b.need, &c.failure)
 	}
 	switch {
@@ -236,11 +236,11 @@ func (c *strongCall) decideInBatch(b *batch) error {
 		b.writers++
 	case d.renew != nil:
 		b.write(*d.renew)
-	case d.expire && b.pending.Wrote():
+	case d.expire && b.pending.HasWrite():
 		c.out.held = *b.write(deletion)
 	case d.expire:
 		b.expire = true
-		c.out.held = b.found.Expire()
+		c.out.held = b.found.ExpiryRecord()
 	case d.replace != nil:
 		b.replace = d.replace
 		b.pending.Set = *d.replace

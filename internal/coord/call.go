@@ -46,14 +46,14 @@ func (c *call) wakeIfOwnerReconnectedLocked(answers []Answer, start, now time.Ti
 func (c *call) wakeLocked() {
 	if c.waiting {
 		c.waiting = false
-		c.coord.cluster.Hold()
+		c.coord.cluster.HoldSends()
 		c.decided <- struct{}{}
 	}
 }
 
 // awaitAndLock waits until the call is decided or done is closed, and returns with mu held.
 func (c *call) awaitAndLock(done <-chan struct{}) {
-	defer c.coord.cluster.Release()
+	defer c.coord.cluster.ReleaseSends()
 	if done == nil {
 		<-c.decided
 		c.mu.Lock()
@@ -104,7 +104,7 @@ func (c *Coordinator) runWatchdog() {
 			r.checkTimeouts(now)
 		}
 		s.asleep.Store(true)
-		if c.life.Calls.Inside() > 0 {
+		if c.life.Calls.ActiveCalls() > 0 {
 			// A call that began just now may have seen the watchdog awake, and not signalled it.
 			s.wake()
 		}

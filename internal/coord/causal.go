@@ -31,7 +31,7 @@ type callResult struct {
 // putCausal performs a causal put or delete. A delete without a version first reads the key to get one.
 func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, error) {
 	if w.Op == OpDelete && !w.Replaces {
-		got, err := c.ReadBase(ctx, w.Key, &w.Options)
+		got, err := c.ReadBeforeWrite(ctx, w.Key, &w.Options)
 		set, decodeErr := got.Set()
 		err = cmp.Or(err, decodeErr)
 		if err != nil || !got.Found() {
@@ -103,12 +103,12 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 		// Use a separate name, or the mutation would cancel the precedence of an Update from the same node.
 		who += " mutation"
 	}
-	if err := c.precedence.Await(ctx, w.Key, who, deadline); err != nil {
+	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
 		return callResult{}, w.failure().Because(err)
 	}
 	out, err := c.storeCausal(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
-		c.precedence.Stay(w.Key, who)
+		c.precedence.ReserveTurn(w.Key, who)
 	} else {
 		c.precedence.Leave(w.Key, who)
 	}
@@ -152,7 +152,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		}
 		// The write is stored locally, so any failure from here on has an unknown outcome.
 		f.Unknown = true
-		doubts := c.store.Ballots.Doubts(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
+		doubts := c.store.Ballots.DoubtsAboutRecord(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
 		call.localContested = doubts.Any()
 		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsBallot(w.Key, &step, ownersHold)
@@ -190,7 +190,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 				held = step.record
 			}
 			return callResult{step.version, Found{Record: held}}, nil
-		case step.dot.Stamp <= c.store.Horizons.At(p).Promised:
+		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
 			// The clock has jumped. The floor may come from an owner that retired this actor, rather than from a
 			// plain write.
 			return callResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
@@ -214,7 +214,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 // needsMajority reports whether a causal write needs a majority of its owners, and is therefore ordered with strong
 // calls.
 func (w *Write) needsMajority(v *cluster.View) bool {
-	return !w.Sloppy && w.Level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
+	return !w.Sloppy && w.Level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(w.Key)))))
 }
 
 // replicate sends a locally synced causal record to the other owners, or a repair to all owners, and retries in
@@ -296,10 +296,10 @@ func (c *Coordinator) applyCausal(
 		unlock()
 		synced <- cmp.Or(err, errs.FromStatus(local.Answers[0].Status))
 	}
-	verdict := c.store.Take(local)
+	verdict := c.store.ApplyWrite(local)
 	if verdict != store.Handled {
 		unlock()
-		_ = c.store.AwaitOpen(ctx, deadline) // Wait, so that the next attempt uses the new epoch.
+		_ = c.store.AwaitEpochChange(ctx, deadline) // Wait, so that the next attempt uses the new epoch.
 		return step, refusal{errs.Stale}
 	}
 	failed, err := run.Wait(ctx, deadline, synced)
@@ -319,7 +319,7 @@ func (c *Coordinator) applyCausal(
 // isAttemptStillValid reports whether the horizon, actor and epoch of an attempt are still current. If the horizon
 // has moved, the values that the attempt read may have been deleted and purged.
 func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAttempt) bool {
-	h := c.store.Horizons.At(p)
+	h := c.store.Horizons.ForPartition(p)
 	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
 	takeOverLapsed := step.tookOver && h.Promised != step.horizon
 	if late || takeOverLapsed {
@@ -333,12 +333,12 @@ func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAt
 func (c *Coordinator) buildCausalRecord(
 	ctx context.Context, v *cluster.View, w *Write, deadline time.Time,
 ) (step causalAttempt, err error) {
-	if c.cluster.Expired(deadline) {
+	if c.cluster.CountIfExpired(deadline) {
 		return step, errs.Timeout
 	}
-	step.forgetCount = c.store.Ballots.Drops()
-	step.horizon = c.store.Horizons.At(v.Partition(bytesOf(w.Key))).Recorded
-	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
+	step.forgetCount = c.store.Ballots.ForgetCount()
+	step.horizon = c.store.Horizons.ForPartition(v.Partition(bytesOf(w.Key))).Recorded
+	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
 		return step, asRefusal(err)
 	}
 	if s := c.store.WriteAdmission(); s != replica.OK || v.Number != c.store.Place().Number {
@@ -350,7 +350,7 @@ func (c *Coordinator) buildCausalRecord(
 	}
 	if set.Floor.Stamp <= step.horizon {
 		// Drop a late plain write now, because it cannot be recognized after Retire raises the floor.
-		set = paxos.WithoutLate(set)
+		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
 	if w.Mutation != nil {
@@ -359,7 +359,7 @@ func (c *Coordinator) buildCausalRecord(
 	now := c.cluster.AgreedTime()
 	seen := w.Seen
 	unseen := func(s vclock.Sibling) bool { return !seen.Contains(s.Dot) && !siblings.Expired(s, now) }
-	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeen(set, seen).Siblings, unseen) {
+	if w.failOnUnseen && slices.ContainsFunc(paxos.WithoutSeenNoOps(set, seen).Siblings, unseen) {
 		return step, &Conflict{Key: w.Key, Held: replica.FromSet(set)}
 	}
 	step.dot, err = c.newCausalDot(ctx, max(w.above.Stamp, seen.Max().Stamp, set.Max().Stamp), deadline)
@@ -388,7 +388,7 @@ func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *
 	if replaces && !w.needsMajority(v) {
 		c.owner.AwaitLease(ctx, bytesOf(w.Key), deadline)
 	}
-	c.owner.AwaitFree(ctx, bytesOf(w.Key), deadline)
+	c.owner.AwaitLeaseBriefly(ctx, bytesOf(w.Key), deadline)
 }
 
 // newCausalDot issues the dot of a causal write. It must be called after the local copy was read:
@@ -409,9 +409,9 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 	}
 	var own store.LocalRecord
 	read := make(chan error, 1)
-	started := c.store.Go(func() {
+	started := c.store.StartRead(func() {
 		var err error
-		own, err = c.store.ReadForCall(bytesOf(key), deadline)
+		own, err = c.store.ReadWithDeadline(bytesOf(key), deadline)
 		read <- err
 	})
 	if !started {
@@ -436,7 +436,7 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 		return true
 	}
 	hidden := step.dot.Less(theirs.Floor)
-	return hidden && c.store.Ballots.MayObject(ring.Token(key), step.dot, true)
+	return hidden && c.store.Ballots.MayReject(ring.Token(key), step.dot, true)
 }
 
 // resolveCausalWithBallot gets a causal write chosen under a ballot of its own, after a conflict with another
@@ -461,7 +461,7 @@ func (c *Coordinator) resolveCausalWithBallot(
 		return made, false, call.failure.Because(err)
 	}
 	var standing bool // the write is part of what the key holds, and was not superseded unseen
-	call.decide = func(f *paxos.Found, _ time.Time) (callDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
 		standing = f.Floor.Less(step.dot)
 		if standing && f.MayHaveReplaced(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
@@ -471,16 +471,16 @@ func (c *Coordinator) resolveCausalWithBallot(
 			return callDecision{}, nil
 		}
 		if standing {
-			joined := f.Including(own, w.Seen)
+			joined := f.MergeCausalWrite(own, w.Seen)
 			again = false
 			return callDecision{replace: &joined}, nil
 		}
 		// touched means that a Touch has preserved a value that this write meant to replace.
-		touched := len(paxos.WithoutSeen(f.Set, w.Seen).Siblings) < len(f.Siblings)
+		touched := len(paxos.WithoutSeenNoOps(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveSeen(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
-		again = !f.BuiltOn(step.dot) || touched
+		again = !f.IsBuiltOn(step.dot) || touched
 		return callDecision{}, nil
 	}
 	out, err := call.run()

@@ -55,7 +55,7 @@ func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
 	}
 	key := c.clusterKey(b.Key)
 	record := replica.FromSet(set)
-	ghost.Note(ghostParentWrite{key, paxos.BaseOf(&record)})
+	ghost.Note(ghostParentWrite{key, paxos.ParentWriteOf(&record)})
 	if last, ok := ghost.Load(ghostLastChosen(key)); !ok || last.(uint64) < b.Ballot {
 		ghost.Store(ghostLastChosen(key), b.Ballot)
 	}
@@ -64,7 +64,7 @@ func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
 // checkFindsChosen asserts the central property of Paxos: a successful prepare finds every record chosen under a
 // lower ballot, or its successor (I11). It is skipped under an asynchronous sync policy, where a crash may lose the
 // record.
-func (c *Coordinator) checkFindsChosen(key string, found *paxos.Found) {
+func (c *Coordinator) checkFindsChosen(key string, found *paxos.PrepareResult) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil || c.store.SyncsAsynchronously() {
 		return
@@ -90,7 +90,7 @@ func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
 
 // checkOwnWriteAbsent asserts that found contains no write that the call considers lost. It compares dots, as an
 // independent check of the receipts.
-func (c *strongCall) checkOwnWriteAbsent(found *paxos.Found) {
+func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writtenUnder(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {
 		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)

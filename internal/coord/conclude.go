@@ -64,10 +64,10 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 // sent.
 func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
-		b.found.Replace(*b.replace)
+		b.found.ReplaceSet(*b.replace)
 	}
-	if b.pending.Wrote() {
-		*b.lastWrite = b.pending.Record()
+	if b.pending.HasWrite() {
+		*b.lastWrite = b.pending.Finish()
 	}
 	q := p.queue
 	found := b.found
@@ -85,10 +85,10 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 		b.markWritesSentLocked(q)
 		record = *b.lastWrite
 	case paxos.BatchSendExpiry:
-		record = found.Expire()
-	case paxos.BatchSendSeal:
-		p.coord.Counts.Seals.Add(1)
-		record = found.Seal()
+		record = found.ExpiryRecord()
+	case paxos.BatchSendNoOp:
+		p.coord.Counts.NoOps.Add(1)
+		record = found.NoOpRecord()
 	}
 	return record, step
 }
@@ -96,20 +96,20 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 // factsLocked summarizes a batch, and the calls of the queue that have decided in it.
 func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
-		Writes:   b.pending.Wrote(),
-		Low:      b.isLowBallot,
-		Lapsed:   run.Since(b.began) > b.Lease,
-		Settled:  !b.expire && b.replace == nil,
-		Sealable: b.found.Sealable(),
-		Expires:  b.expire,
+		Writes:           b.pending.HasWrite(),
+		Low:              b.isLowBallot,
+		LeaseExpired:     run.Since(b.began) > b.Lease,
+		CanSkipAccept:    !b.expire && b.replace == nil,
+		HasStampsForNoOp: b.found.HasStampsForNoOp(),
+		Expires:          b.expire,
 	}
 	var inDoubt, someLate, someAwait bool
 	for _, call := range q.calls {
 		if call.decidedIn != b {
 			continue
 		}
-		facts.Settled = facts.Settled && call.proposal.NeedsNoSeal(&b.found, call.absenceIsFinal)
-		inDoubt = inDoubt || call.proposal.InDoubt()
+		facts.CanSkipAccept = facts.CanSkipAccept && call.proposal.CanSkipAccept(&b.found, call.absenceIsFinal)
+		inDoubt = inDoubt || call.proposal.HasSentWrite()
 		if run.Since(call.deadline) > 0 {
 			someLate = true
 		} else {
@@ -117,8 +117,8 @@ func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 		}
 	}
 	// No write is sent after its call's deadline (rule: not-late), unless the batch is uncancellable.
-	facts.Void = b.cancelled || !someAwait || (someLate && !b.uncancellable)
-	facts.MaySealLow = !inDoubt && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
+	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
+	facts.CanUseLowBallot = !inDoubt && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
@@ -136,7 +136,7 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 	for _, call := range q.calls {
 		switch {
 		case call.decidedIn != b:
-			call.proposal.Interrupt()
+			call.proposal.NoteInterrupted()
 		case call.out.wrote != nil:
 			call.noteSent(b.Ballot)
 		}
@@ -150,7 +150,7 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 //  2. Ballot 10 finds it at A, and takes it into its record. That reaches only A, where it would replace the change.
 //  3. B and C choose ballot 20, which has seen neither. It supersedes the record of ballot 10, and the change would be gone.
 func (b *batch) recordToSend(record vclock.Set) vclock.Set {
-	whole := b.found.Beside(record)
+	whole := b.found.WithCausalSiblings(record)
 	if len(whole.Siblings) > len(record.Siblings) && len(replica.FromSet(whole).Value) > store.MaxRecordBytes {
 		return record
 	}
@@ -183,11 +183,11 @@ func (b *batch) noteNotChosenLocked(q *keyQueue, mayBeStored bool) {
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decidedIn == b
-		if !tookPart || call.out.wrote == nil || !b.pending.Wrote() {
+		if !tookPart || call.out.wrote == nil || !b.pending.HasWrite() {
 			continue
 		}
 		if neverSeen {
-			call.proposal.Overtaken()
+			call.proposal.NoteSupersededUnseen()
 		}
 		call.failure.Unknown = call.failure.Unknown || mayBeStored
 	}

@@ -18,8 +18,8 @@ const ownNode = 7
 
 // sendWrite has one of the calls of a queue write on what a ballot has found, and gives the batch when it is sent.
 func sendWrite(q *keyQueue, c *strongCall, ballot uint64, found vclock.Set) *batch {
-	b := &batch{calls: []*strongCall{c}, found: paxos.Found{Ballot: ballot, Set: found}}
-	b.Ballot, b.pending = ballot, paxos.NewDraft(b.found, ownNode, 0)
+	b := &batch{calls: []*strongCall{c}, found: paxos.PrepareResult{Ballot: ballot, Set: found}}
+	b.Ballot, b.pending = ballot, paxos.NewPendingRecord(b.found, ownNode, 0)
 	c.decidedIn, c.out.wrote = b, b.write(paxos.Value{})
 	b.markWritesSentLocked(q)
 	return b
@@ -33,8 +33,8 @@ func queueOf(calls int) *keyQueue {
 	return q
 }
 
-func fateOf(c *strongCall, found vclock.Set) paxos.Fate {
-	fate, _ := c.proposal.Fate(&paxos.Found{Set: found})
+func fateOf(c *strongCall, found vclock.Set) paxos.Outcome {
+	fate, _ := c.proposal.Outcome(&paxos.PrepareResult{Set: found})
 	return fate
 }
 
@@ -56,7 +56,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 	for name, c := range map[string]struct {
 		found     vclock.Set
 		overtaken bool
-		want      paxos.Fate
+		want      paxos.Outcome
 	}{
 		"no value":       {vclock.Set{}, true, paxos.Lost},
 		"a plain value":  {vclock.Plain(old), true, paxos.Lost},
@@ -78,7 +78,7 @@ func openBatch(decisions ...func() error) *keyQueue {
 	for i, c := range q.calls {
 		c.coord, c.turn = coordinator, run.NewSignal()
 		c.ctx, c.deadline = context.Background(), run.Now().Add(time.Hour)
-		c.decide = func(*paxos.Found, time.Time) (callDecision, error) { return callDecision{}, decisions[i]() }
+		c.decide = func(*paxos.PrepareResult, time.Time) (callDecision, error) { return callDecision{}, decisions[i]() }
 	}
 	// The batch never becomes too old for further calls.
 	q.batch = &batch{calls: slices.Clone(q.calls), began: run.Now().Add(time.Hour)}

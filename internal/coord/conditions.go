@@ -31,7 +31,9 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.blind = !w.IfAbsent && !w.IfUnchanged
-	call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) { return decidePut(&w, f.Set, now), nil }
+	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+		return decidePut(&w, f.Set, now), nil
+	}
 	out, err := call.run()
 	switch {
 	case err != nil:
@@ -65,7 +67,7 @@ func (c *Coordinator) conditionFailsLocally(w *Write) (refused bool) {
 	if !hasCopy {
 		return false
 	}
-	c.store.Peek(key, func(own store.LocalRecord) {
+	c.store.VisitInMemory(key, func(own store.LocalRecord) {
 		if w.IfUnchanged && own.Dot.Less(w.Seen.Max()) {
 			// The local copy is stale, for example because two other owners acknowledged the last write.
 			return
@@ -91,7 +93,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
-	case siblings.AllExpired(set, now), siblings.ThinsOut(set, asked, now): // A value has expired meanwhile, so a ballot must decide.
+	case siblings.AllExpired(set, now), siblings.LosesSiblingBetween(set, asked, now): // A value has expired meanwhile, so a ballot must decide.
 		return nil
 	case err == errs.Conflict:
 		return &Conflict{Key: w.Key, Held: got.Record, At: now}
@@ -143,7 +145,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
 	}
-	newest := paxos.Shown(set.Siblings[0])
+	newest := paxos.VisibleSibling(set.Siblings[0])
 	mayNameSeal := len(v.Past.V) > 0 && v.Max().Strong()
 	endOfTime := time.UnixMilli(math.MaxInt64)
 	switch {

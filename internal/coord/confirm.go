@@ -50,7 +50,7 @@ func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBe
 // attempt counts from 0, and each one waits twice as long for silent owners.
 func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
-	v, err := c.Readable(ctx, Quorum, deadline)
+	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
 		return expired
 	}

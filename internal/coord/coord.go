@@ -46,7 +46,7 @@ type Coordinator struct {
 		Gets, Puts, Deletes, Updates, FailedGets, FailedWrites atomic.Uint64
 		Restamps, WriteBacks, SpareReads, DigestMisses         atomic.Uint64
 		Reruns, Forwards, ServedForwards                       atomic.Uint64
-		Ballots, Outbid, Seals                                 atomic.Uint64
+		Ballots, Outbid, NoOps                                 atomic.Uint64
 	}
 
 	life    *run.Lifecycle
@@ -79,7 +79,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	c.writes = run.NewPool(MaxInFlight, c.newWriteCall)
 	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.alarm = run.NewSignal()
-	st.Throttle.SetReadCounter(c.Reads)
+	st.Throttle.SetReadCounter(c.ReadCount)
 	cl.Handle(replica.OpForward, c.serveForward)
 	return c
 }
@@ -94,7 +94,7 @@ func (c *Coordinator) Close() { c.forwarded.Wait() }
 func (c *Coordinator) Owner() *owner.Owner { return c.owner }
 
 // ReadCount returns the number of reads that this node has coordinated or answered.
-func (c *Coordinator) Reads() uint64 { return c.Counts.Gets.Load() + c.owner.Counts.Reads.Load() }
+func (c *Coordinator) ReadCount() uint64 { return c.Counts.Gets.Load() + c.owner.Counts.Reads.Load() }
 
 // beginCall returns the view and the deadline of a call.
 func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, error) {
@@ -108,10 +108,10 @@ func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, 
 
 // viewAtEpoch waits until this node knows the epoch, and returns the cluster view for a retry.
 func (c *Coordinator) viewAtEpoch(ctx context.Context, epoch uint64, deadline time.Time) (*cluster.View, error) {
-	if err := c.cluster.FollowEpoch(ctx, epoch, deadline); err != nil {
+	if err := c.cluster.AwaitEpochUntilClose(ctx, epoch, deadline); err != nil {
 		return nil, err
 	}
-	return c.cluster.FinishingView()
+	return c.cluster.ViewForRunningCall()
 }
 
 // hasTime reports whether a call may go on: its context has not ended, and its deadline has not come.

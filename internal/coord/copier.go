@@ -21,7 +21,7 @@ const (
 type resultCopier struct {
 	packing Packing
 	keys    strings.Builder
-	values  owner.Memory // is never freed
+	values  owner.Arena // is never freed
 }
 
 func (c *resultCopier) reserveKeyBytes(keyBytes int) {

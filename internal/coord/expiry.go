@@ -29,13 +29,13 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	if !c.asksMajority(key, level) {
 		return false
 	}
-	if c.cluster.View().Alone() && !c.store.Ballots.Contests(ring.Token(key), rec.Dot) {
+	if c.cluster.View().Alone() && !c.store.Ballots.HasPromiseAbove(ring.Token(key), rec.Dot) {
 		// A single node has only one clock and knows all ballots, so the value cannot reappear.
 		return false
 	}
 	// Skip plain values written below a majority. Deleting one with a ballot could discard other such writes
 	// unseen.
-	if !rec.Causal && !rec.Dot.Strong() && paxos.FinalityOf(rec.Dot) == paxos.Low {
+	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
 		return false
 	}
 	set, _ := rec.Set() // The read has already validated the encoding.
@@ -48,7 +48,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 //  1. The owners answer with the siblings a and b, of which b is the key's value.
 //  2. While their answers are on their way, a put of c is acknowledged.
 //  3. b expires. The read would show a, which has never been the key's value.
-func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Record) bool {
+func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replica.Record) bool {
 	if !rec.Causal {
 		return false
 	}
@@ -58,7 +58,7 @@ func (c *Coordinator) HasJustThinnedOut(key string, level Level, rec *replica.Re
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.ThinsOut(set, c.oldestCallStart(), c.cluster.Time()) && c.asksMajority(key, level)
+	return siblings.LosesSiblingBetween(set, c.oldestCallStart(), c.cluster.Time()) && c.asksMajority(key, level)
 }
 
 // DeadlineAfter returns the deadline for the work that follows a read of one key.
@@ -85,7 +85,7 @@ func (c *Coordinator) oldestCallStart() time.Time {
 
 func (c *Coordinator) asksMajority(key string, level Level) bool {
 	v := c.cluster.View()
-	return level.Majority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
+	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
 }
 
 // DeleteExpired uses a ballot to delete the expired value that a read found, unless it was replaced or renewed. It
@@ -103,7 +103,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 		// write.
 		call.readOnly = !read.Causal
 		call.blind = true // The caller learns nothing of the expired value, so a later write may overtake the delete.
-		call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
+		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
 		return call
 	})
 	if err != nil {
@@ -117,9 +117,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 // deleteIfExpired is like decideWithoutWrite, but uses a causal delete for a causal value, which spares concurrent
 // writes. The exception is a value that hides siblings it has absorbed: they would reappear next to the tombstone
 // until it is chosen (rule: replace-when-chosen).
-func deleteIfExpired(f *paxos.Found, now time.Time) callDecision {
+func deleteIfExpired(f *paxos.PrepareResult, now time.Time) callDecision {
 	d := decideWithoutWrite(f.Set, now, nil)
-	if d.expire && !f.IsPlain() && !siblings.HidesSome(f.Set) {
+	if d.expire && !f.IsPlain() && !siblings.HasMergedSiblings(f.Set) {
 		return callDecision{write: &paxos.Value{Sibling: deletion.Sibling, Causal: true, Expiry: true}}
 	}
 	return d

@@ -16,20 +16,20 @@ import (
 // trimmed that number away. The counter expires, and a ballot that does not find it chosen deletes it.
 func TestDeleteOfExpiredCounterShowsNoOlderValue(t *testing.T) {
 	number := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("7")})
-	first := paxos.Found{Ballot: paxos.BallotAbove(1, 0), Set: number}
+	first := paxos.PrepareResult{Ballot: paxos.BallotAbove(1, 0), Set: number}
 	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.Dot(first.Ballot))
 	require.NoError(t, err)
 	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
-	untrimmed := first.Beside(new(paxos.Proposal).Write(&first, value))
+	untrimmed := first.WithCausalSiblings(new(paxos.Proposal).Write(&first, value))
 
-	second := paxos.Found{Ballot: paxos.BallotAbove(first.Ballot, 1), Set: untrimmed}
+	second := paxos.PrepareResult{Ballot: paxos.BallotAbove(first.Ballot, 1), Set: untrimmed}
 	d := deleteIfExpired(&second, time.UnixMilli(2000))
 	require.True(t, d.expire || d.write != nil, "the counter is deleted")
-	record := second.Expire()
+	record := second.ExpiryRecord()
 	if d.write != nil {
 		record = new(paxos.Proposal).Write(&second, *d.write)
 	}
-	stored := vclock.Join(untrimmed, second.Beside(record))
+	stored := vclock.Join(untrimmed, second.WithCausalSiblings(record))
 	require.Empty(t, siblings.Alive(stored, time.UnixMilli(1)), "not even a slow clock finds the counter or the number")
 }
 

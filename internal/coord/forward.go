@@ -75,7 +75,7 @@ func (c *Coordinator) tryCoordinators(
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
-		if i < n && !t.Down && c.cluster.Hangs(ctx, t.Node) {
+		if i < n && !t.Down && c.cluster.IsHung(ctx, t.Node) {
 			candidates = append(candidates, t)
 			continue
 		}
@@ -134,7 +134,7 @@ func (c *Coordinator) forward(
 	q := w.forwardRequest()
 	q.To = to.UID
 	q.Epoch = v.Number
-	q.Stamp = c.store.Clock.SendStamp()
+	q.Stamp = c.store.Clock.StampForMessage()
 	if w.Expires != 0 {
 		// The message carries only a TTL, so convert the absolute expiry.
 		q.TTL = max(time.UnixMilli(w.Expires).Sub(c.cluster.AgreedTime()), 1)
@@ -189,7 +189,7 @@ func (c *Coordinator) awaitForwardedWrite(
 		nextCheck = nextCheck.Add(cluster.HangsAfter)
 		if a, err := run.Wait(ctx, nextCheck, answer); err == nil {
 			return a, nil
-		} else if ctx.Err() == nil && c.cluster.Hangs(ctx, to) {
+		} else if ctx.Err() == nil && c.cluster.IsHung(ctx, to) {
 			onHang()
 			break
 		}
@@ -271,15 +271,15 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	switch {
 	case v == nil: // The request was refused and has already been answered.
 	case !c.cluster.Ready():
-		r.Answer(replica.NotReady)
+		r.ReplyWithStatus(replica.NotReady)
 	case c.cluster.CheckStamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:
-		r.Answer(replica.ClockSkew)
-	case q.Stamp != 0 && c.cluster.Expired(r.Deadline):
-		r.Answer(replica.Overloaded)
+		r.ReplyWithStatus(replica.ClockSkew)
+	case q.Stamp != 0 && c.cluster.CountIfExpired(r.Deadline):
+		r.ReplyWithStatus(replica.Overloaded)
 	default:
 		started := c.forwarded.Run(func() { c.coordinateForwarded(r, v, &w) })
 		if !started {
-			r.Answer(replica.Overloaded)
+			r.ReplyWithStatus(replica.Overloaded)
 		}
 	}
 }
@@ -296,7 +296,7 @@ func (c *Coordinator) sendersDeadline(sent uint64, deadline time.Time) time.Time
 
 func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w *Write) {
 	if !c.life.Calls.Enter() {
-		r.Answer(replica.NotReady)
+		r.ReplyWithStatus(replica.NotReady)
 		return
 	}
 	defer c.life.Calls.Leave()
@@ -318,7 +318,7 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 }
 
 func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error) {
-	p := replica.ForwardReply{Reply: c.store.Head(replica.OK), Version: out.version, Held: out.Record}
+	p := replica.ForwardReply{Reply: c.store.ReplyHeader(replica.OK), Version: out.version, Held: out.Record}
 	if !out.Found.Found() {
 		// Send the horizon only for an absent key, because released versions take it to mean that the key is absent.
 		p.Dot.Stamp = out.horizon

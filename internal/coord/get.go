@@ -50,7 +50,7 @@ func foundFromSet(set vclock.Set, horizon uint64) Found {
 }
 
 // MemoryToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
-func RoomFor(rec *replica.Record) int {
+func MemoryToRead(rec *replica.Record) int {
 	if rec.Causal {
 		return 2 * len(rec.Value)
 	}
@@ -143,9 +143,9 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 	var targetBuf targetBuffer
 	for attempt := 0; attempt < MaxAttempts+r.polls+r.overwritten; attempt++ {
 		var v *cluster.View
-		waited := attempt > 0 || c.store.JoinFence.Raised()
+		waited := attempt > 0 || c.store.JoinFence.IsRaised()
 		if err == nil {
-			v, err = c.Readable(ctx, level, r.deadline)
+			v, err = c.ViewForRead(ctx, level, r.deadline)
 		}
 		if err != nil {
 			return Found{}, f.Because(err)
@@ -153,7 +153,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 		if waited {
 			start = run.Now()
 		}
-		f.stranded = c.Stranded(level)
+		f.stranded = c.ServesStrandedRead(level)
 		targets, need, failed := chooseTargets(v, v.Ring.Partition(token), f, targetBuf[:0])
 		if failed != nil {
 			return Found{}, failed
@@ -187,7 +187,7 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
 		if err != nil && epoch > v.Number && hasTime(ctx, r.deadline) {
-			err = c.cluster.FollowEpoch(ctx, epoch, r.deadline)
+			err = c.cluster.AwaitEpochUntilClose(ctx, epoch, r.deadline)
 		}
 	}
 	return Found{}, f.Because(cmp.Or(err, fmt.Errorf("%w: its owners changed, or took long to repair, %d times in a row",
@@ -363,7 +363,7 @@ func (c *Coordinator) collectReadFacts(
 		facts.possiblyPurged, err = r.disputedHolders.addDisputedHolders(targets, out.holders, holders, &r.failure)
 		r.noDigests = true
 	}
-	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.Proposed(&out.Record))
+	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.HasProposedValue(&out.Record))
 	facts.mustBeChosen = facts.strong || mayLoseToBallot
 	if facts.mustBeChosen {
 		facts.chosen = c.isChosen(targets, holders, out)
@@ -391,7 +391,7 @@ func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, r
 // getFromMemory answers a read that needs only this node's memory. It never blocks, and reads
 // no clock.
 func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level) (Found, bool) {
-	if !c.cluster.Ready() || c.store.JoinFence.Raised() {
+	if !c.cluster.Ready() || c.store.JoinFence.IsRaised() {
 		return Found{}, false
 	}
 	v := c.cluster.View()
@@ -403,14 +403,14 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 }
 
 // ViewForRead returns the cluster view for a read. It waits while the join fence blocks requests.
-func (c *Coordinator) Readable(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
-	if c.Stranded(level) {
+func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
+	if c.ServesStrandedRead(level) {
 		return c.cluster.View(), nil
 	}
 	if !c.cluster.Ready() {
-		return nil, c.cluster.NotReady()
+		return nil, c.cluster.NotReadyError()
 	}
-	if err := c.store.JoinFence.Await(ctx, deadline); err != nil {
+	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
 		return nil, err
 	}
 	return c.cluster.ServingView()
@@ -418,7 +418,7 @@ func (c *Coordinator) Readable(ctx context.Context, level Level, deadline time.T
 
 // ServesStrandedRead reports whether this node serves a read at the level although it has reached no majority since
 // it started. Only single-copy reads qualify.
-func (c *Coordinator) Stranded(level Level) bool {
+func (c *Coordinator) ServesStrandedRead(level Level) bool {
 	return (level == One || level == LocalOne || level == AtLeast+1) && c.cluster.IsStrandedWithoutMajority()
 }
 
@@ -426,23 +426,23 @@ func (c *Coordinator) Stranded(level Level) bool {
 // diskUntil is set. If ok is false, the caller should ask the owners.
 func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.Time) (got Found, ok bool) {
 	take := func(own store.LocalRecord) {
-		ok = !own.MayBeContested() && room.Take(ctx, RoomFor(&own.Record))
+		ok = !own.MayBeContested() && room.Take(ctx, MemoryToRead(&own.Record))
 		if ok {
 			got = cloneFound(own.Record, own.Horizon.Stamp)
 		}
 	}
-	inMemory := c.store.Peek(bytesOf(key), take)
+	inMemory := c.store.VisitInMemory(bytesOf(key), take)
 	if inMemory || diskUntil == nil {
 		return got, ok
 	}
-	err := c.store.VisitForCall(bytesOf(key), *diskUntil, take)
+	err := c.store.VisitWithDeadline(bytesOf(key), *diskUntil, take)
 	return got, ok && err == nil
 }
 
 // levelForSession returns level, raised to Quorum if the session is too full to track the key. s may be nil.
 func (c *Coordinator) levelForSession(s *session.Session, key string, level Level) Level {
 	v := c.cluster.View()
-	if s.HasRoom(key) || v == nil {
+	if s.CanTrack(key) || v == nil {
 		return level
 	}
 	owners := len(v.Ring.Owners(v.Partition(bytesOf(key))))
@@ -455,7 +455,7 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 // getInSession reads at the level, and then at higher ones while the answer lacks what the
 // context's session has seen.
 func (c *Coordinator) getInSession(ctx context.Context, key string, level Level) (Found, error) {
-	s := session.Of(ctx)
+	s := session.FromContext(ctx)
 	if s == nil {
 		return c.get(ctx, key, level)
 	}
@@ -471,7 +471,7 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		// A write that the session saw may have been purged, and is then missing from newer causal histories. So
 		// the horizon counts too.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
-		if s.Covered(key, vclock.Version{Past: set.History.Join(purged)}) {
+		if s.IsCoveredBy(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.NoteRecord(ctx, key, got.Record)
 			return got, nil
 		}

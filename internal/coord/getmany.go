@@ -29,12 +29,12 @@ func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, p
 
 // ReadMany reads the keys at the indexes in todo as GetMany does, but as part of a call that is already counted.
 func (c *Coordinator) ReadMany(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found, failed []error) {
-	oneByOne := level == Strong || session.Of(ctx) != nil || len(todo) <= 1
-	if !oneByOne && !c.mustForwardReads() && !c.Stranded(level) {
+	oneByOne := level == Strong || session.FromContext(ctx) != nil || len(todo) <= 1
+	if !oneByOne && !c.mustForwardReads() && !c.ServesStrandedRead(level) {
 		todo = c.getBatched(ctx, keys, level, packing, todo, got)
 	}
 	claim := room.Of(ctx)
-	run.ForEachParallel(OneByOne, todo, func(i int) {
+	run.ForEachParallel(MaxParallelKeys, todo, func(i int) {
 		if claim.Short() {
 			failed[i] = room.ErrFull
 			return
@@ -116,7 +116,7 @@ func (k *keyRead) copyTo(got *Found, c *resultCopier) {
 		return
 	}
 	got.Record = *k.record
-	isCopy := k.own && !owner.Shares(got.Value)
+	isCopy := k.own && !owner.FitsInArena(got.Value)
 	if !isCopy {
 		got.Value = c.copyValue(got.Value)
 	}
@@ -154,7 +154,7 @@ func (g *readGroup) askNext(n int, all *ownerBatches, expected int) {
 // individually, to repair a difference or to get an exact error.
 func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level, packing Packing, todo []int, got []Found) (left []int) {
 	deadline, ended := c.life.Deadline(ctx)
-	v, err := c.Readable(ctx, level, deadline)
+	v, err := c.ViewForRead(ctx, level, deadline)
 	if ended != nil || err != nil {
 		return todo
 	}

@@ -110,7 +110,7 @@ func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []r
 
 // NeedsMajority reports whether the level requires at least a majority of the owners. It is false for One, even
 // with a single owner.
-func (c Level) Majority(owners int) bool {
+func (c Level) NeedsMajority(owners int) bool {
 	if c > AtLeast+1 {
 		return int(c-AtLeast) >= replica.Majority(owners)
 	}

@@ -39,7 +39,7 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record,
 }
 
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (made replica.Record, err error) {
-	w.Level = c.levelForSession(session.Of(ctx), w.Key, w.Level)
+	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
 	// A ballot reads only a majority. A preceding read repairs that majority with what the session or a higher read
 	// level would see.
@@ -49,7 +49,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 		ctx, cancel = context.WithDeadline(ctx, deadline)
 		defer cancel()
 		c.probeFirstOwner(w.Key)
-		w.priorRead, err = c.ReadBase(ctx, w.Key, &w.Options)
+		w.priorRead, err = c.ReadBeforeWrite(ctx, w.Key, &w.Options)
 	}
 	if err == nil && proposes && w.Reports {
 		err = c.readRepairIfLevelAll(ctx, w)
@@ -69,10 +69,10 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.Reports
 	change := strongMutation{Mutation: w.Mutation}
-	call.confirm = func(f *paxos.Found, now time.Time) (callDecision, error) { return change.confirm(call, f, now) }
+	call.confirm = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return change.confirm(call, f, now) }
 	defer change.value.release()
 	strictType := w.StrictType // The function does not refer to w, which can then stay on its caller's stack.
-	call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) {
+	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.memoryFor(totalValueBytes(f.Siblings))
 		next, err := c.mutatedValue((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
@@ -86,7 +86,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		switch {
 		case err != nil, removesNothing:
 			return callDecision{answer: err}, nil
-		case next.Tombstone && siblings.HidesSome(f.Set):
+		case next.Tombstone && siblings.HasMergedSiblings(f.Set):
 			return deleteIfExpired(f, now), nil
 		}
 		*memory = next.Value
@@ -104,7 +104,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	if out.wrote == nil {
 		return noteReadInSession(ctx, w.Key, out.held), nil
 	}
-	session.Of(ctx).Note(w.Key, vclock.Version{Past: out.wrote.History})
+	session.FromContext(ctx).NoteVersion(w.Key, vclock.Version{Past: out.wrote.History})
 	if !w.Reports {
 		return replica.Record{}, nil
 	}
@@ -124,7 +124,7 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	}
 	out, err := c.routeCausal(ctx, &w)
 	if err == nil {
-		session.Of(ctx).Note(w.Key, out.version)
+		session.FromContext(ctx).NoteVersion(w.Key, out.version)
 	}
 	return out.Record, err
 }
@@ -243,7 +243,7 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 	}
 	if next.Tombstone {
 		// A second removal must not lose what the first has removed. A ballot writes nothing in that case.
-		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptied)
+		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
 			return vclock.Sibling{Dot: next.Dot, Tombstone: true}, nil

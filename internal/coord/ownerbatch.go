@@ -13,7 +13,7 @@ import (
 )
 
 // MaxParallelKeys limits the concurrency of a multi-key call that falls back to single-key requests.
-const OneByOne = 32
+const MaxParallelKeys = 32
 
 // An ownerBatch is the part of a multi-key call that is sent to one owner.
 type ownerBatch struct {
@@ -24,7 +24,7 @@ type ownerBatch struct {
 	keyBytes int
 	sent     time.Time
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
-	memory *owner.Memory
+	memory *owner.Arena
 
 	// reply is the owner's answer. It is valid only if failed.err is nil.
 	reply  replica.ManyReply
@@ -44,7 +44,7 @@ func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
 	if i := slices.IndexFunc(*ss, func(s *ownerBatch) bool { return s.to == n && s.owners == owners }); i >= 0 {
 		return (*ss)[i]
 	}
-	*ss = append(*ss, &ownerBatch{to: n, owners: owners, memory: owner.NewSmallMemory()})
+	*ss = append(*ss, &ownerBatch{to: n, owners: owners, memory: owner.NewSmallArena()})
 	return (*ss)[len(*ss)-1]
 }
 
@@ -92,7 +92,7 @@ func (s *ownerBatch) add(at keySlot, key string, rec replica.Record) {
 // replyMemory returns the memory that the values of the reply take.
 func (s *ownerBatch) replyMemory() (n int) {
 	for i := range s.reply.Answers {
-		n += RoomFor(&s.reply.Answers[i].Record)
+		n += MemoryToRead(&s.reply.Answers[i].Record)
 	}
 	return n
 }
@@ -126,7 +126,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all owner
 		case !s.to.Local():
 			err = c.sendOwnerBatch(s, op, deadline, remote)
 		default:
-			started := c.store.Go(func() {
+			started := c.store.StartRead(func() {
 				run.GrowStack()
 				if op == owner.OpConfirmExpiry {
 					s.reply = c.owner.ConfirmExpiry(q, deadline)
@@ -147,7 +147,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all owner
 
 // sendOwnerBatch sends a batch to another node. The reply is stored in the batch's memory.
 func (c *Coordinator) sendOwnerBatch(s *ownerBatch, op replica.Op, deadline time.Time, done func(cluster.Answer)) error {
-	request := owner.NewMemory()
+	request := owner.NewArena()
 	defer request.Free()
 	if op != replica.OpReadMany {
 		request.Message = s.request.AppendWrite(request.Message)

@@ -41,7 +41,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	v, deadline, err := c.beginCall(ctx)
 	if w.tried && errs.Is(err, errs.NotReady) {
 		// The write was already sent as part of a batch, so it may finish.
-		v, err = c.cluster.FinishingView()
+		v, err = c.cluster.ViewForRunningCall()
 	}
 	for attempt := 0; attempt < MaxAttempts+2*len(w.heard); attempt++ {
 		if err != nil {
@@ -71,7 +71,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		case step == paxos.WriteFollowEpoch:
 			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
 		default:
-			v, err = c.cluster.FinishingView()
+			v, err = c.cluster.ViewForRunningCall()
 		}
 	}
 	return none, f.Because(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
@@ -104,7 +104,7 @@ func (c *Coordinator) sendPlain(
 	case w.state == paxos.Tracing:
 		// Tracing needs every owner's rejection, so none may count as a vote.
 		heard = 0
-	case paxos.FinalityOf(w.sent.Dot) == paxos.Final:
+	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
 	}
 	call.heard = heard
@@ -117,7 +117,7 @@ func (c *Coordinator) sendPlain(
 // hasBallotAbove reports whether this node has promised a ballot above w, if w needs a majority. The node may have
 // answered w before that promise, and the ballot may have built on w.
 func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Target) bool {
-	return respectsBallots(f, targets) && c.store.Ballots.Contests(ring.Token(w.Key), w.sent.Dot)
+	return respectsBallots(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
 // stepAfterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
@@ -126,10 +126,10 @@ func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ot
 	facts := w.facts()
 	facts.Verdict = out.Verdict
 	facts.OtherOwners = otherOwners
-	facts.Outbid = out.preempted
+	facts.Preempted = out.preempted
 	facts.BallotAbove = out.ballotAbove
 	facts.InOrder = out.inOrder
-	facts.InDoubt = out.mayHaveBeenRead
+	facts.MayHaveBeenRead = out.mayHaveBeenRead
 
 	step := facts.Next()
 	switch step {
@@ -159,7 +159,7 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 	facts := w.facts()
 	facts.Covered = w.held.Contains(w.sent.Dot)
 	if facts.Covered {
-		facts.Fate = (&paxos.Found{Set: w.held}).FateOfPlain(w.sent.Dot)
+		facts.Outcome = (&paxos.PrepareResult{Set: w.held}).OutcomeOfPlainWrite(w.sent.Dot)
 	}
 	return facts.Next(), nil
 }
@@ -168,7 +168,7 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 func (w *plainWrite) facts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.remakes}
 	if w.parentReports != nil {
-		facts.Use = w.parentReports.verdict
+		facts.ParentStatus = w.parentReports.verdict
 	}
 	return facts
 }
@@ -196,7 +196,7 @@ func (c *Coordinator) finishPlainWrite(
 	switch step {
 	case paxos.WriteAcknowledge:
 		return PlainVersion(w.sent.Dot), nil
-	case paxos.WriteSpread:
+	case paxos.WriteReplicate:
 		return PlainVersion(w.sent.Dot), c.replicateBeyondMajority(ctx, f, w.held, deadline)
 	case paxos.WritePropose:
 		return c.proposePlain(ctx, w, f, deadline)
@@ -211,7 +211,7 @@ func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, de
 	call.failure.Unknown = f.Unknown
 	call.above = w.held.Max().Stamp
 	call.blind = true
-	call.decide = func(*paxos.Found, time.Time) (callDecision, error) { return callDecision{write: &value}, nil }
+	call.decide = func(*paxos.PrepareResult, time.Time) (callDecision, error) { return callDecision{write: &value}, nil }
 	out, err := call.run()
 	if err != nil {
 		return vclock.Version{}, err
@@ -224,10 +224,10 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 
 // chooseRetryClass returns the class for a write's new dot. heardEnough means that enough owners for its level have
 // already reported their newest timestamps.
-func chooseRetryClass(atMajority, heardEnough bool) paxos.Finality {
+func chooseRetryClass(atMajority, heardEnough bool) paxos.RetryClass {
 	switch {
 	case !atMajority:
-		return paxos.Low
+		return paxos.LowLevel
 	case heardEnough:
 		return paxos.Final
 	}
@@ -235,7 +235,7 @@ func chooseRetryClass(atMajority, heardEnough bool) paxos.Finality {
 }
 
 // stampPlain assigns a plain write its dot, unless it already has one (rule: one-dot).
-func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.Finality, deadline time.Time) error {
+func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.RetryClass, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}

@@ -44,9 +44,9 @@ type strongCall struct {
 	// decide is called in each batch, unless an earlier write of the call took effect. It checks expiry against
 	// now. An error ends the call at once, with an unknown outcome if a write was sent. The error must not be
 	// errPossiblyPurged, which restarts the call.
-	decide func(f *paxos.Found, now time.Time) (callDecision, error)
+	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// confirm, if not nil, is called instead of decide when an earlier write of the call took effect.
-	confirm func(f *paxos.Found, now time.Time) (callDecision, error)
+	confirm func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// runsFunction means that decide runs a function of the caller's. Otherwise decide and confirm must not
 	// block, and may run on the goroutine of another call.
 	runsFunction bool
@@ -176,17 +176,17 @@ func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
 		return callDecision{postpone: true}, nil
 	}
-	seen := &b.pending.Found
+	seen := &b.pending.PrepareResult
 	if c.runsFunction {
 		// Make a copy, because a slow function may outlive the batch.
 		seen = new(*seen)
 	}
-	switch writeOutcome, ballot := c.proposal.Fate(&b.found); {
+	switch writeOutcome, ballot := c.proposal.Outcome(&b.found); {
 	case writeOutcome == paxos.Lost:
 		if invariants.Enabled {
 			c.checkOwnWriteAbsent(&b.found)
 		}
-		c.writeMayResurface = c.proposal.InDoubt() && !c.proposal.Settled(&b.found)
+		c.writeMayResurface = c.proposal.HasSentWrite() && !c.proposal.IsResolvedBy(&b.found)
 		return c.decide(seen, b.now)
 	case writeOutcome == paxos.Applied && c.confirm != nil && defences.Renewal:
 		c.out.wrote = c.writtenUnder(ballot)
@@ -205,7 +205,7 @@ func (c *strongCall) noteSent(ballot uint64) {
 	if c.written == nil {
 		c.written = c.oneWrite[:0]
 	}
-	c.proposal.Sent(ballot)
+	c.proposal.NoteSent(ballot)
 	c.written = append(c.written, sentWrite{ballot, c.out.wrote})
 }
 

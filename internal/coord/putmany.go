@@ -19,7 +19,7 @@ import (
 // Plain writes are batched, and only the last write to each key is sent. If a key has a causal or sloppy write, all
 // its writes run individually, in order.
 func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
-	allSingly := session.Of(ctx) != nil || len(writes) == 1 || c.mustForwardWrites()
+	allSingly := session.FromContext(ctx) != nil || len(writes) == 1 || c.mustForwardWrites()
 	var sequences [][]int
 	sequence := map[string]int{}
 	last := make(map[string]int, len(writes)) // by key
@@ -54,7 +54,7 @@ func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []erro
 	for _, i := range c.putBatched(ctx, writes, together, failed) {
 		sequences = append(sequences, []int{i})
 	}
-	run.ForEachParallel(OneByOne, sequences, func(sequence []int) {
+	run.ForEachParallel(MaxParallelKeys, sequences, func(sequence []int) {
 		for _, i := range sequence {
 			_, failed[i] = c.put(ctx, &writes[i])
 		}
@@ -168,7 +168,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
 			continue
 		case paxos.WriteFollowEpoch:
-			_ = c.cluster.FollowEpoch(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
+			_ = c.cluster.AwaitEpochUntilClose(ctx, k.epoch, deadline) // If that fails, the next attempt says why.
 		}
 		left = append(left, k.index)
 	}
@@ -234,7 +234,7 @@ func (b *writeGroup) keepHints(deadline time.Time) {
 		defer b.free()
 		for n := range b.keys {
 			if k := &b.keys[n]; k.acked.Found() {
-				b.coord.hints.Keep(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.ownersNeedingHint(k.targets))
+				b.coord.hints.StoreHint(replica.KeyRecord{Key: bytesOf(k.failure.Key), Record: k.acked}, k.ownersNeedingHint(k.targets))
 			}
 		}
 	}

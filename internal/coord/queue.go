@@ -154,7 +154,7 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	i := slices.Index(q.calls, c)
 	q.calls = slices.Delete(q.calls, i, i+1)
 	c.queue = nil
-	c.proposal.Interrupt()
+	c.proposal.NoteInterrupted()
 	if len(q.calls) > 0 {
 		if q.active == c {
 			q.giveTurnLocked(q.nextActiveLocked())

@@ -33,7 +33,7 @@ func (c *Coordinator) resolveReadWithBallot(
 		call.above = above
 		call.waitsForAll = waitsForAll
 		call.absenceIsFinal = level == Strong
-		call.decide = func(f *paxos.Found, now time.Time) (callDecision, error) {
+		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 			switch {
 			case level == Strong:
 				return decideWithoutWrite(f.Set, now, nil), nil

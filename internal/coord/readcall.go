@@ -37,7 +37,7 @@ type readCall struct {
 	// self is this node's index among the targets of a prepare. notePromise caches the method value
 	// noteLocalPromise, to avoid an allocation.
 	self        int
-	notePromise owner.Answer
+	notePromise owner.PrepareCallback
 	// asksAll has the next read ask all targets at once.
 	asksAll bool
 	// optional means that the caller can do without this read, so it does not wait for unresponsive owners.
@@ -178,7 +178,7 @@ func (c *readCall) read(
 	}
 	joined := s.Joined()
 	horizon := s.Horizon()
-	if !out.agreed && isClear && paxos.HasSeal(&joined) {
+	if !out.agreed && isClear && paxos.HasNoOp(&joined) {
 		joined = c.withoutReplacedLocked(joined, &out)
 	}
 	if joined.Found() {
@@ -198,7 +198,7 @@ func (c *readCall) read(
 // (rule: missed-seal). If it removes any, it clears out.holders, because no owner holds the result.
 func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
-		left, dropped := paxos.WithoutReplaced(joined, own)
+		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
 		if dropped {
 			joined = left
 			out.holders = 0
@@ -210,7 +210,7 @@ func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult)
 // encodeRequests writes one equally sized request per target into c.head. With digests, only the first request and
 // hedged requests ask for the full record.
 func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.At(start), Key: c.key, Firm: firm, Repair: c.requestFlags.Repair}
+	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key, Firm: firm, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID
@@ -301,12 +301,12 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecor
 
 // readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
 func (c *readCall) readLocally(i int) {
-	inMemory := c.coord.store.Peek(c.key, func(own store.LocalRecord) { c.noteAnswer(i, own, 0, nil) })
+	inMemory := c.coord.store.VisitInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(i, own, 0, nil) })
 	if inMemory {
 		return
 	}
-	started := c.coord.store.Go(func() {
-		err := c.coord.store.VisitForCall(c.key, c.until, func(own store.LocalRecord) {
+	started := c.coord.store.StartRead(func() {
+		err := c.coord.store.VisitWithDeadline(c.key, c.until, func(own store.LocalRecord) {
 			c.noteAnswer(i, own, c.coord.store.Place().Number, nil)
 		})
 		if err != nil {
@@ -357,8 +357,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	switch {
 	case !c.waiting: // the coordinator may be using the merged value
-	case err == nil && !room.Take(c.caller, RoomFor(&held.Record)):
-		c.neededMemory = RoomFor(&held.Record)
+	case err == nil && !room.Take(c.caller, MemoryToRead(&held.Record)):
+		c.neededMemory = MemoryToRead(&held.Record)
 		c.wakeLocked()
 	case err == nil && held.Found():
 		held.Value = c.copyValueLocked(i, held.Value)

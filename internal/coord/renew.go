@@ -32,7 +32,7 @@ type strongMutation struct {
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // issueDot returns and remembers the mutation's dot for this attempt: f's ballot, or above+1 if that is higher.
-func (c *strongMutation) issueDot(f *paxos.Found, above uint64) vclock.Dot {
+func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.Dot {
 	d := paxos.Dot(max(f.Ballot, above+1))
 	c.dots = append(c.dots, d)
 	return d
@@ -41,7 +41,7 @@ func (c *strongMutation) issueDot(f *paxos.Found, above uint64) vclock.Dot {
 // adoptScriptValue derives the mutation from the value that a Redis script produced, and returns the value to
 // write. The script knows no ballot, so it invents dots just above the key's version. A concurrent change may
 // already cover those dots through a no-op or a lost ballot, so they are replaced by this batch's dot.
-func (c *strongMutation) adoptScriptValue(f *paxos.Found, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) adoptScriptValue(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
@@ -72,7 +72,7 @@ func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
 }
 
 // confirm implements strongCall.confirm by renewing the mutation's dot.
-func (c *strongMutation) confirm(call *strongCall, f *paxos.Found, now time.Time) (callDecision, error) {
+func (c *strongMutation) confirm(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	d, err := c.renewDot(f, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
@@ -83,7 +83,7 @@ func (c *strongMutation) confirm(call *strongCall, f *paxos.Found, now time.Time
 
 // renewDot rewrites a mutation whose receipt is in f under a new dot. applied is the dot of the record in which it
 // took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
-func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.Dot) (callDecision, error) {
+func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.leavesItem() {
 		return callDecision{}, nil
 	}
@@ -92,7 +92,7 @@ func (c *strongMutation) renewDot(f *paxos.Found, now time.Time, applied vclock.
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueDot(f, state.Context().Max().Stamp))
 	switch {
-	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptied): // A delete or an expiry ends all items.
+	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete): // A delete or an expiry ends all items.
 		return callDecision{}, nil
 	case !found && f.HasMergedSince(applied):
 		return callDecision{}, errOutcomeUnknown

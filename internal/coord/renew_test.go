@@ -31,7 +31,7 @@ func TestRenewedChange(t *testing.T) {
 	}
 	proposed := func(set vclock.Set, m crdt.Mutation, ballot uint64) vclock.Set {
 		value := paxos.Value{Sibling: changed(set, m, paxos.Dot(ballot)), Causal: true}
-		return new(paxos.Proposal).Write(&paxos.Found{Ballot: ballot, Set: set}, value)
+		return new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot, Set: set}, value)
 	}
 	onLost := proposed(vclock.Set{}, other, lost)
 	onLost = onLost.Write(onLost.History, changed(onLost, other, vclock.Dot{Stamp: low, Actor: 1}))
@@ -43,10 +43,10 @@ func TestRenewedChange(t *testing.T) {
 		alone := proposed(vclock.Set{}, m, first)
 		for how, record := range map[string]vclock.Set{"alone": alone, "followed by its like": proposed(alone, m, first+1)} {
 			t.Run(name+" "+how, func(t *testing.T) {
-				sealed := (&paxos.Found{Ballot: seal, Set: record}).Seal()
+				sealed := (&paxos.PrepareResult{Ballot: seal, Set: record}).NoOpRecord()
 				renew := func(found vclock.Set) (callDecision, error) {
 					change := strongMutation{Mutation: &m, dots: []vclock.Dot{paxos.Dot(first)}}
-					return change.renewDot(&paxos.Found{Ballot: retry, Set: found}, now, paxos.Dot(first))
+					return change.renewDot(&paxos.PrepareResult{Ballot: retry, Set: found}, now, paxos.Dot(first))
 				}
 
 				_, err := renew(vclock.Join(sealed, onLost))
@@ -65,9 +65,9 @@ func TestRenewedChange(t *testing.T) {
 				d, err := renew(sealed)
 				require.NoError(t, err)
 				require.NotNil(t, d.renew)
-				chosen := new(paxos.Proposal).Write(&paxos.Found{Ballot: retry, Set: sealed}, *d.renew)
+				chosen := new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: retry, Set: sealed}, *d.renew)
 				require.Contains(t, stateOf(vclock.Join(chosen, onLost)).Fields(), m.Field)
-				require.Equal(t, paxos.Shown(record.Siblings[0]).Dot, paxos.Shown(chosen.Siblings[0]).Dot, "the version")
+				require.Equal(t, paxos.VisibleSibling(record.Siblings[0]).Dot, paxos.VisibleSibling(chosen.Siblings[0]).Dot, "the version")
 			})
 		}
 	}

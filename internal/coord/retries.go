@@ -92,20 +92,20 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	p.coord.queues.Lock()
 	for _, call := range b.calls {
 		reads = reads && call.readOnly
-		inDoubt = inDoubt || call.proposal.InDoubt()
+		inDoubt = inDoubt || call.proposal.HasSentWrite()
 		above = max(above, call.above)
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
 	lease := min(max(q.lease, b.calls[0].leaseIn(q)), paxos.MaxLease)
 	p.coord.queues.Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.randomUint64(), Lease: lease}
-	b.asksAll = q.hasPrepared || p.coord.store.Ballots.Held(b.Token, key)
+	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
 	b.readOnly = reads
 	writesNothing := (reads || q.onlyNoOp) && !inDoubt
 	b.isLowBallot = writesNothing && q.lowBallots < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
-	switch known := max(p.coord.store.Clock.SendStamp(), q.above, above); {
+	switch known := max(p.coord.store.Clock.StampForMessage(), q.above, above); {
 	case b.isLowBallot:
 		q.lowBallots++
 		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.coord.randomUint64()%8)

@@ -40,7 +40,7 @@ type Scan struct {
 	coord *Coordinator
 
 	level   Level
-	detail  owner.Detail
+	detail  owner.ValueDetail
 	packing Packing
 	prefix  string // the key prefix that is sent to the owners
 	name    string // Query.NamePrefix, which is a suffix of prefix
@@ -66,7 +66,7 @@ type Query struct {
 	// After, if not empty, starts the scan after this key.
 	After string
 	// Detail says how much of each value is returned.
-	Detail owner.Detail
+	Detail owner.ValueDetail
 	// Packing says whether the keys and values of a page share memory.
 	Packing Packing
 	// ShortStart makes the first page of a group short, for a caller that may want only a few items.
@@ -90,7 +90,7 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 }
 
 // Detail returns the scan's Query.Detail.
-func (s *Scan) Detail() owner.Detail { return s.detail }
+func (s *Scan) Detail() owner.ValueDetail { return s.detail }
 
 // Page returns the next records, including tombstones, and reports whether more follow. After errs.DataLoss the
 // scan can continue with the next partition. The caller owns the values, which replace the previous page in the
@@ -116,7 +116,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 	}
 	size := 0
 	for i := range records {
-		size += len(records[i].Key) + RoomFor(&records[i].Record)
+		size += len(records[i].Key) + MemoryToRead(&records[i].Record)
 	}
 	claim.Keep(size)
 	return records, more, err
@@ -125,7 +125,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
 	failed := map[uint64]error{} // owners, by UID, that have failed for this page
 	for range MaxAttempts + 2*replica.MaxOwners {
-		v, err := s.coord.Readable(ctx, s.level, deadline)
+		v, err := s.coord.ViewForRead(ctx, s.level, deadline)
 		err = cmp.Or(err, s.coord.cluster.CheckTime()) // A scan is never handed over to a node with a better clock.
 		if err != nil {
 			return nil, false, f.Because(err)
@@ -161,7 +161,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
 			}
 			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
-				err := s.coord.cluster.FollowEpoch(ctx, v.Number+1, deadline)
+				err := s.coord.cluster.AwaitEpochUntilClose(ctx, v.Number+1, deadline)
 				if err == nil {
 					clear(failed)
 					continue
@@ -232,7 +232,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 // If corruption leaves too few owners, it returns them along with the error, so that the caller can check whether
 // any copy is intact.
 func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
-	f.stranded = s.coord.Stranded(f.Level)
+	f.stranded = s.coord.ServesStrandedRead(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
 	if err != nil {
 		return nil, false, err

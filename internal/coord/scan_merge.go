@@ -44,7 +44,7 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ 
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
-				*rec = s.detail.Abridge(*rec)
+				*rec = s.detail.TruncateValues(*rec)
 			}
 		} else {
 			key = firstKey(pages)
@@ -93,7 +93,7 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {
 		if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
-			r.Answer(i, s.detail.Abridge(p.Records[0].Record)) // Some owners send full values.
+			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record)) // Some owners send full values.
 			p.Records = p.Records[1:]
 		} else {
 			// An absent record agrees with a delete behind the owner's horizon, but never with a value.

@@ -23,9 +23,9 @@ const smallPageBytes = 64 << 10
 // A page is one owner's answer to a scan.
 type page struct {
 	replica.ScanReply
-	memory   *owner.Memory // backs the records; mergeAndRepair frees it
-	incoming bool          // see cluster.Target
-	maxBytes int           // the bytes that were asked for
+	memory   *owner.Arena // backs the records; mergeAndRepair frees it
+	incoming bool         // see cluster.Target
+	maxBytes int          // the bytes that were asked for
 	keyBytes int
 	bytes    int // total size of the keys and values
 }
@@ -64,7 +64,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 		tr.step = s.pageSizeStep(tr.owners)
 		// The shortest page decides how much of the others is used, so either all are short or none is.
 		s.short = s.short && s.allSendShortPages(tr.owners)
-		form := owner.Form{Detail: s.detail, Step: tr.step, Short: s.short}
+		form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{
 				To:     t.UID,
@@ -77,7 +77,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 			}
 			memory := pageMemory(len(ranges))
 			done := func(got replica.ScanReply, err error) {
-				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.Bytes()}
+				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.computeSizes()
 				if err == nil && p.bytes <= smallPageBytes {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
@@ -99,7 +99,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 				if refused || spent() {
 					done(replica.ScanReply{}, errs.Overloaded)
 				} else {
-					done(s.coord.owner.Page(memory, &q, form, deadline))
+					done(s.coord.owner.ScanPage(memory, &q, form, deadline))
 				}
 			})
 		}
@@ -112,7 +112,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 	if len(local) == 0 {
 		return
 	}
-	started := s.coord.store.Go(func() {
+	started := s.coord.store.StartRead(func() {
 		run.GrowStack()
 		readAll(false)
 	})
@@ -123,18 +123,18 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 
 // pageMemory returns the buffer for one page of a request for the given number of ranges. Only a single range uses
 // the pool, or hundreds of short pages would each pin a large pooled buffer.
-func pageMemory(ranges int) *owner.Memory {
+func pageMemory(ranges int) *owner.Arena {
 	if ranges > 1 {
-		return new(owner.Memory)
+		return new(owner.Arena)
 	}
-	return owner.NewMemory()
+	return owner.NewArena()
 }
 
 // pageSizeStep returns how far pages must shrink to suit the slowest owner. If any owner can only send full pages,
 // it returns 0, because the shortest page limits how much of the others is used.
 func (s *Scan) pageSizeStep(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
-		if s.older[t.UID] || s.coord.Stranded(s.level) {
+		if s.older[t.UID] || s.coord.ServesStrandedRead(s.level) {
 			return 0
 		}
 		step = max(step, t.Health.Allowances.Pages.Next())
@@ -148,13 +148,13 @@ func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
 			return false
 		}
 	}
-	return !s.coord.Stranded(s.level)
+	return !s.coord.ServesStrandedRead(s.level)
 }
 
 // send requests a page from another node and decodes it into m. Only a scan of all keys is bulk traffic, because
 // listing a group is latency-sensitive.
 func (s *Scan) send(
-	m *owner.Memory, to *cluster.Node, q *replica.ScanRequest, form owner.Form, deadline time.Time, done func(replica.ScanReply, error),
+	m *owner.Arena, to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions, deadline time.Time, done func(replica.ScanReply, error),
 ) {
 	op, msg := s.encodeRequest(to, q, form)
 	answered := func(a cluster.Answer) {
@@ -178,11 +178,11 @@ func (s *Scan) send(
 }
 
 // encodeRequest returns the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
-func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.Form) (replica.Op, []byte) {
+func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions) (replica.Op, []byte) {
 	switch {
-	case s.coord.Stranded(s.level):
+	case s.coord.ServesStrandedRead(s.level):
 		return replica.OpScanStranded, q.Append(nil)
-	case form == owner.Form{} || s.older[to.UID]:
+	case form == owner.PageOptions{} || s.older[to.UID]:
 		return replica.OpScan, q.Append(nil)
 	}
 	return owner.OpScanKeys, q.Append(form.Append(nil))
@@ -271,13 +271,13 @@ func (s *Scan) readAgain(ctx context.Context, records []Scanned, indexes []int) 
 	}
 	var failed atomic.Pointer[error]
 	replaced := make([]bool, len(records))
-	run.ForEachParallel(OneByOne, indexes, func(i int) {
+	run.ForEachParallel(MaxParallelKeys, indexes, func(i int) {
 		if failed.Load() != nil {
 			return
 		}
 		got, err := s.coord.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
-			got = cloneFound(s.detail.Abridge(got.Record), 0) // a copy, which does not keep the whole value in memory
+			got = cloneFound(s.detail.TruncateValues(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}
 		records[i].Record = got.Record
 		replaced[i] = err == nil

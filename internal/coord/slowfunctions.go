@@ -69,5 +69,5 @@ func (c *strongCall) leaseIn(q *keyQueue) time.Duration {
 }
 
 func anyHasSentWrite(calls []*strongCall) bool {
-	return slices.ContainsFunc(calls, func(c *strongCall) bool { return c.proposal.InDoubt() })
+	return slices.ContainsFunc(calls, func(c *strongCall) bool { return c.proposal.HasSentWrite() })
 }

@@ -18,14 +18,14 @@ type Stopwatch struct {
 func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
 
 // NoteRun records a run of the function that began at since and has just ended.
-func (s *Stopwatch) Ran(since time.Time) {
+func (s *Stopwatch) NoteRun(since time.Time) {
 	s.ran += run.Since(since)
 	s.runs++
 }
 
 // SlowFunctionError returns an explanatory error if the function used over 80% of the time until the deadline.
 // Otherwise it returns nil, and the owners are to blame.
-func (s *Stopwatch) Blame(deadline time.Time) error {
+func (s *Stopwatch) SlowFunctionError(deadline time.Time) error {
 	if s.runs == 0 || s.ran <= deadline.Sub(s.began)*4/5 {
 		return nil
 	}

@@ -36,12 +36,12 @@ func ReplicaErrors(targets []cluster.Target, answers []Answer, start time.Time) 
 
 // A writeReply is one owner's answer to a write.
 type writeReply struct {
-	err          error      // nil if the owner has the write
-	unsure       bool       // the owner may have the write despite err
-	newer        vclock.Dot // the conflicting dot, if err is Superseded
-	parentStatus paxos.Use  // valid if err is Superseded
-	epoch        uint64     // the owner's epoch
-	contested    bool       // the owner stored a causal write while a ballot was open
+	err          error              // nil if the owner has the write
+	unsure       bool               // the owner may have the write despite err
+	newer        vclock.Dot         // the conflicting dot, if err is Superseded
+	parentStatus paxos.ParentStatus // valid if err is Superseded
+	epoch        uint64             // the owner's epoch
+	contested    bool               // the owner stored a causal write while a ballot was open
 	// overwritten means that a newer write arrived before this read repair, so the original writer may retry with a
 	// new timestamp.
 	overwritten bool
@@ -63,7 +63,7 @@ func (c *Coordinator) newWriteReply(status replica.Status, newer vclock.Dot, epo
 		err:          errs.FromStatus(status),
 		unsure:       status == replica.Uncertain,
 		newer:        newer,
-		parentStatus: paxos.UseOf(newer),
+		parentStatus: paxos.ParentStatusOf(newer),
 		epoch:        epoch,
 	}
 }
@@ -106,7 +106,7 @@ type tally struct {
 // respectsBallots reports whether the write f is ordered with strong calls.
 func respectsBallots(f *Failure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
-	return !f.sloppy && f.Level.Majority(bits.OnesCount64(before)) && defences.PlainOnce
+	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
 }
 
 func (t *tally) reset(need replica.Need, owners int, start time.Time) {
@@ -143,7 +143,7 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 		t.Ack(i)
 	case rejects:
 		t.Superseded(i, a.newer)
-		t.belowLowWrite = t.belowLowWrite || paxos.FinalityOf(a.newer) == paxos.Low
+		t.belowLowWrite = t.belowLowWrite || paxos.RetryClassOf(a.newer) == paxos.LowLevel
 	default:
 		t.Fail(i)
 		t.unsure = t.unsure || a.unsure
@@ -182,7 +182,7 @@ func (t *tally) noteParentStatus(i int, a writeReply) {
 		t.stored |= 1 << i
 	}
 	switch {
-	case a.parentStatus == paxos.Overtaken:
+	case a.parentStatus == paxos.SupersededUnseen:
 		t.supersededUnseen |= 1 << i
 	case a.parentStatus == paxos.Used, votes:
 		t.used |= 1 << i
@@ -364,7 +364,7 @@ type parentReports struct {
 	// refused the write, in every attempt. Owners can forget votes, so one missed answer excludes an owner from
 	// unused.
 	used, unused []uint64
-	verdict      paxos.Use
+	verdict      paxos.ParentStatus
 }
 
 // parentStatusMasks merges the answers so far with those of earlier attempts.
@@ -376,7 +376,7 @@ func (t *tally) parentStatusMasks(targets []cluster.Target) (used, unused uint64
 }
 
 // majorityParentStatus returns the status that a majority has reported, or Untraced.
-func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.Use {
+func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.ParentStatus {
 	switch used, unused := t.parentStatusMasks(targets); {
 	case isMajority(targets, used):
 		return paxos.Used

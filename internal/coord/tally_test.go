@@ -95,7 +95,7 @@ func TestWriteEndsAboveEarlierOnes(t *testing.T) {
 // TestNoGuessAtAll: in every order of votes, objections, failures and silence, a write at All is stamped again only
 // when the objections leave no majority that could have voted for it. It waits only for owners that may still answer.
 func TestNoGuessAtAll(t *testing.T) {
-	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.Self).PlainActor(paxos.Tentative)}}
+	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.LocalNode).PlainActor(paxos.Tentative)}}
 	for owners := 1; owners <= 5; owners++ {
 		targets, restamps := make([]cluster.Target, owners), 0
 		var search func(now tally, objections int)
@@ -126,7 +126,7 @@ func TestNoGuessAtAll(t *testing.T) {
 // TestUsageNeedsAMajority: an owner may hold a strong write that has lost, so its word alone must not
 // acknowledge the plain write on which that was built.
 func TestUsageNeedsAMajority(t *testing.T) {
-	says := func(use paxos.Use) writeReply {
+	says := func(use paxos.ParentStatus) writeReply {
 		return writeReply{err: errs.Superseded, newer: paxos.Dot(paxos.BallotAbove(earlierStamp, 0) + uint64(use)), parentStatus: use}
 	}
 	used, unused, untraced := says(paxos.Used), says(paxos.Unused), says(paxos.Untraced)
@@ -138,7 +138,7 @@ func TestUsageNeedsAMajority(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		attempts [][3]writeReply
-		want     paxos.Use
+		want     paxos.ParentStatus
 	}{
 		"two have had it":                {[][3]writeReply{{used, unused, used}}, paxos.Used},
 		"one has, and one has voted":     {[][3]writeReply{{used, vote, silent}}, paxos.Used},

@@ -46,7 +46,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	defer cancel()
 	watch := StartStopwatch()
 	timed := func(held vclock.Set, now time.Time) (Write, error) {
-		defer watch.Ran(run.Now())
+		defer watch.NoteRun(run.Now())
 		return change(held, now)
 	}
 	if path == ballotPath {
@@ -56,7 +56,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 	}
 	if f, ok := err.(*Failure); ok && f.Kind == errs.Timeout {
 		deadline, _ := ctx.Deadline()
-		if slow := watch.Blame(deadline); slow != nil {
+		if slow := watch.SlowFunctionError(deadline); slow != nil {
 			// Omit the answer counts, which would wrongly suggest that the owners were slow.
 			err = &Failure{Op: f.Op, Key: f.Key, Level: f.Level, Kind: f.Kind, Cause: slow, Unknown: f.Unknown}
 		}
@@ -93,7 +93,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	u.strongCall.decide = u.decide
 	u.runsFunction = true
 	if w.Step != nil {
-		u.confirm = func(f *paxos.Found, now time.Time) (callDecision, error) {
+		u.confirm = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 			return u.added.confirm(u.strongCall, f, now)
 		}
 	}
@@ -128,7 +128,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 		u.checkLastRun(out.wrote)
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
-	wrote := paxos.Shown(out.wrote.Siblings[0])
+	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
 	wrote.Value = bytes.Clone(wrote.Value) // the other calls of the batch may still be reading it
 	return Updated{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
@@ -136,7 +136,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 // errAborted is a placeholder for the function's error until the batch is chosen.
 var errAborted = errors.New("the function has ended the update")
 
-func (u *strongUpdate) decide(f *paxos.Found, now time.Time) (callDecision, error) {
+func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	alive := siblings.Alive(f.Set, now)
 	// Equal dots are not enough, because a Touch or a renewed mutation changes a sibling and keeps its dot.
 	same := func(a, b vclock.Sibling) bool {

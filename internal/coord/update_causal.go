@@ -58,7 +58,7 @@ func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, c
 	if err != nil {
 		return Updated{}, u.finalError(err)
 	}
-	session.Of(ctx).Note(key, wrote.Version)
+	session.FromContext(ctx).NoteVersion(key, wrote.Version)
 	return *wrote, nil
 }
 
@@ -104,7 +104,7 @@ func (u *causalUpdate) lockAndRead(ctx context.Context) (err error) {
 	}
 	defer u.coord.life.Calls.Leave()
 	u.coord.probeFirstOwner(u.key)
-	read, err := u.coord.ReadBase(ctx, u.key, &u.options)
+	read, err := u.coord.ReadBeforeWrite(ctx, u.key, &u.options)
 	if err == nil {
 		u.held, err = replica.Join(u.held, read)
 	}
@@ -149,9 +149,9 @@ func (c *Coordinator) probeFirstOwner(key string) {
 // level, so that the write sees what a read would. If that fails or is slow, it falls back to the write's own
 // level, to be as available as that level promises. It fails on a node that has reached no majority since it
 // started.
-func (c *Coordinator) ReadBase(ctx context.Context, key string, o *Options) (replica.Record, error) {
+func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Options) (replica.Record, error) {
 	if c.cluster.IsStrandedWithoutMajority() {
-		return replica.Record{}, c.cluster.NotReady()
+		return replica.Record{}, c.cluster.NotReadyError()
 	}
 	wanted := strongAsQuorum(c.cfg.Read)
 	fallback := strongAsQuorum(o.Level)
@@ -216,7 +216,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	w.Causal = true
 	w.failOnUnseen = true
 	w.Seen = vclock.Version{Past: shown.History}
-	w.Level = u.coord.levelForSession(session.Of(ctx), u.key, w.Level)
+	w.Level = u.coord.levelForSession(session.FromContext(ctx), u.key, w.Level)
 	out, err := u.coord.routeCausal(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
 		u.held, err = replica.Join(u.held, conflict.Held) // The conflict carries the owner's record, which saves a read.

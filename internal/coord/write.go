@@ -60,10 +60,10 @@ func (c *Coordinator) countWrite(w *Write) {
 }
 
 func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version, err error) {
-	s := session.Of(ctx)
+	s := session.FromContext(ctx)
 	w.Level = c.levelForSession(s, w.Key, w.Level)
 	if s != nil && defences.SessionStamps {
-		w.above = s.Max(w.Key)
+		w.above = s.MaxDot(w.Key)
 	}
 	switch path := c.writePathOf(w); {
 	case path == ballotPath:
@@ -83,7 +83,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 		}
 		return vclock.Version{}, err
 	}
-	s.Note(w.Key, version)
+	s.NoteVersion(w.Key, version)
 	return version, nil
 }
 
@@ -131,7 +131,7 @@ const (
 // chooseWritePath is the only place that decides a write's path. hasBallots says whether the cluster's format
 // supports Paxos, and owners is the key's number of owners.
 func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
-	mayPropose := hasBallots && !w.Sloppy && w.Level.Majority(owners)
+	mayPropose := hasBallots && !w.Sloppy && w.Level.NeedsMajority(owners)
 	switch {
 	case w.Level == Strong:
 		return ballotPath

@@ -106,7 +106,7 @@ func (c *writeCall) send(
 	c.mu.Unlock()
 
 	q.Epoch = v.Number
-	q.Stamp = c.coord.store.Clock.At(c.local.Began)
+	q.Stamp = c.coord.store.Clock.NowFromReading(c.local.Began)
 	if c.coord.store.SyncsAsynchronously() {
 		c.coord.store.Prefetch(lsm.Token(q.Key))
 	}
@@ -121,7 +121,7 @@ func (c *writeCall) send(
 		c.tally.noteSilent(targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
-	if mayNeedHint && !f.Level.Majority(len(targets)) {
+	if mayNeedHint && !f.Level.NeedsMajority(len(targets)) {
 		c.throttleLocked(ctx, deadline)
 	}
 	// Clear this after the last wait, so that no late answer leaks into the pooled call's next write.
@@ -204,7 +204,7 @@ func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadli
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
 	if n.Local() {
-		c.coord.hints.KeepSloppy(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) {
+		c.coord.hints.StoreSloppyHint(v.Number, replica.KeyRecord{Key: q.Key, Record: q.Record}, owners, func(s replica.Status) {
 			c.noteAnswer(i, c.coord.newWriteReply(s, vclock.Dot{}, 0))
 		})
 		return
@@ -300,7 +300,7 @@ func (c *writeCall) release() {
 		return
 	}
 	if c.hint.Found() {
-		c.coord.hints.Keep(c.hint, c.tally.ownersNeedingHint(c.targets))
+		c.coord.hints.StoreHint(c.hint, c.tally.ownersNeedingHint(c.targets))
 		c.hint.Dot = vclock.Dot{}
 		c.hint.Value = nil
 	}

@@ -17,8 +17,8 @@ import (
 // quorums.
 const conditionTimeout = 500 * time.Millisecond
 
-// A Condition is the status of one member. Fields without a comment are documented in kvstore.MemberStatus.
-type Condition struct {
+// A MemberCondition is the status of one member. Fields without a comment are documented in kvstore.MemberStatus.
+type MemberCondition struct {
 	Partitions, Primary, Lacking int
 	SafeToStop                   bool
 	// Replacement is set if an empty node with the member's name replied instead of the member.
@@ -36,14 +36,14 @@ type Condition struct {
 	busy bool
 }
 
-// Silent reports whether the member failed to respond to the status request.
-func (c *Condition) Silent() bool { return c.reply == nil && !c.busy }
+// IsUnresponsive reports whether the member failed to respond to the status request.
+func (c *MemberCondition) IsUnresponsive() bool { return c.reply == nil && !c.busy }
 
 // RefusesWrites reports whether the member said that it currently rejects writes.
-func (c *Condition) RefusesWrites() bool { return c.reply != nil && c.reply.Refuses }
+func (c *MemberCondition) RefusesWrites() bool { return c.reply != nil && c.reply.Refuses }
 
-// Incomplete returns the partitions for which the member reports possible data loss.
-func (c *Condition) Incomplete() ring.Set {
+// IncompletePartitions returns the partitions for which the member reports possible data loss.
+func (c *MemberCondition) IncompletePartitions() ring.Set {
 	if c.reply == nil {
 		return nil
 	}
@@ -60,29 +60,29 @@ const (
 )
 
 // countsForQuorum reports whether the member counts towards the quorums of partition p.
-func (c *Condition) countsForQuorum(p int) bool {
+func (c *MemberCondition) countsForQuorum(p int) bool {
 	return c.reply != nil && !c.reply.Refuses && !ring.Set(c.reply.Incomplete).Has(p)
 }
 
-// StalledAfter returns the WAL latency above which a node counts as down rather than slow, because writes are about
+// WALStallThreshold returns the WAL latency above which a node counts as down rather than slow, because writes are about
 // to miss their deadline.
-func (in *Inspector) StalledAfter() time.Duration { return in.life.MaxRequest / 2 }
+func (in *Inspector) WALStallThreshold() time.Duration { return in.life.MaxRequest / 2 }
 
 func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
-	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.WriteDelay() > in.StalledAfter()
-	p := replica.ConditionReply{Reply: in.store.Head(replica.OK), Refuses: refuses}
+	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.WriteDelay() > in.WALStallThreshold()
+	p := replica.ConditionReply{Reply: in.store.ReplyHeader(replica.OK), Refuses: refuses}
 	p.Keys = in.store.Engine().EstimatedKeys()
 	p.Counted = true
 	incomplete := v.Held
-	needed := v.Held.Intersect(in.repair.PendingRepairs().Union(in.store.Moves.Pending(v.Place)))
+	needed := v.Held.Intersect(in.repair.PendingRepairs().Union(in.store.Moves.PartitionsToStream(v.Place)))
 	if in.cluster.TrustedInCentre() {
-		incomplete = v.Held.Intersect(in.store.Damage.Incomplete())
+		incomplete = v.Held.Intersect(in.store.Damage.IncompletePartitions())
 	}
 	if incomplete.Len()+needed.Len() > 0 {
 		p.Incomplete = incomplete
 		p.Needed = needed
 	}
-	for uid, b := range in.hints.Pending() {
+	for uid, b := range in.hints.Backlogs() {
 		if b.Hints > 0 || b.Partitions > 0 {
 			p.Kept = append(p.Kept, replica.Kept{Target: uid, Hints: uint32(b.Hints), Partitions: uint32(b.Partitions)})
 		}
@@ -93,10 +93,10 @@ func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
 	return p.Append(nil)
 }
 
-// Conditions returns the status of each member, in the order of v.Nodes. atRisk is the number of partitions that
+// PollMemberConditions returns the status of each member, in the order of v.Nodes. atRisk is the number of partitions that
 // would have no quorum if one more member failed, and noQuorum is how many of them have no quorum already.
-func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Condition, atRisk, noQuorum int) {
-	all = make([]Condition, len(v.Nodes))
+func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) (all []MemberCondition, atRisk, noQuorum int) {
+	all = make([]MemberCondition, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
 	own <- cluster.Answer{Body: in.encodeCondition(v, []byte(withGrants))}
@@ -160,7 +160,7 @@ func (in *Inspector) Conditions(ctx context.Context, v *cluster.View) (all []Con
 
 // markEssentialVoters clears SafeToStop for members whose shutdown would leave no majority of the voters. Without a
 // majority, no starting node becomes ready and no member can be removed.
-func markEssentialVoters(v *cluster.View, all []Condition) {
+func markEssentialVoters(v *cluster.View, all []MemberCondition) {
 	var responding []int
 	for i := range all {
 		if v.Standing(i).Votes() && all[i].reply != nil {
@@ -174,7 +174,7 @@ func markEssentialVoters(v *cluster.View, all []Condition) {
 
 // assessPartition returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
 // p depends on. During a move, ownerSet holds either the old or the new owners.
-func assessPartition(v *cluster.View, ownerSet []int32, p int, all []Condition) (risk quorumRisk) {
+func assessPartition(v *cluster.View, ownerSet []int32, p int, all []MemberCondition) (risk quorumRisk) {
 	for n, owners := range v.Quorums(ownerSet) {
 		serving := 0
 		busy := 0
@@ -264,7 +264,7 @@ func (in *Inspector) OthersAreSlow(timeout time.Duration) bool {
 	}
 	slow := 0
 	for _, n := range others {
-		if n.Degraded || n.SlowSyncs || in.cluster.Hangs(ctx, n) {
+		if n.Degraded || n.SlowSyncs || in.cluster.IsHung(ctx, n) {
 			slow++
 		}
 	}
@@ -296,7 +296,7 @@ func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answe
 // the link to another centre is down.
 func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
 	keepers := map[uint64]string{} // keyed by the UID of the member that missed writes
-	for target, kept := range in.hints.Pending() {
+	for target, kept := range in.hints.Backlogs() {
 		if kept.Hints > 0 || kept.Partitions > 0 {
 			keepers[v.Successor(target)] = "" // "" stands for this node
 		}

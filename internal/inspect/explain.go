@@ -15,11 +15,11 @@ type KeyReport struct {
 	Err error
 }
 
-// Explain asks every member for its horizon for key, and for the hints and dirty marks that it holds for the key's
+// ExplainKey asks every member for its horizon for key, and for the hints and dirty marks that it holds for the key's
 // owners. The returned function waits for the reports and returns them in the order of v.Nodes.
-func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
+func (in *Inspector) ExplainKey(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
 	own := make(chan cluster.Answer, 1)
-	if !in.store.Go(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {
+	if !in.store.StartRead(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {
 		own <- cluster.Answer{Err: errs.Overloaded}
 	}
 	answers := in.cluster.AskAll(v, replica.OpExplain, key, own, deadline)
@@ -34,12 +34,12 @@ func (in *Inspector) Explain(v *cluster.View, key []byte, deadline time.Time) fu
 
 func (in *Inspector) encodeKeyReport(v *cluster.View, key []byte) []byte {
 	p := v.Partition(key)
-	reply := replica.ExplainReply{Reply: in.store.Head(replica.OK), Owner: v.Owned.Has(p)}
+	reply := replica.ExplainReply{Reply: in.store.ReplyHeader(replica.OK), Owner: v.Owned.Has(p)}
 	if reply.Owner {
-		reply.Horizon = in.store.Horizons.At(p)
+		reply.Horizon = in.store.Horizons.ForPartition(p)
 	}
 	for _, uid := range v.Owners(p) {
-		hint, mark := in.hints.Has(key, uid)
+		hint, mark := in.hints.HasHintOrDirtyMark(key, uid)
 		mark = mark || (uid == in.store.Self.UID && in.repair.PendingRepairs().Has(p))
 		if hint || mark {
 			reply.Missed = append(reply.Missed, replica.Missed{Owner: uid, Hint: hint, Mark: mark})

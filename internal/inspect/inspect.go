@@ -35,19 +35,19 @@ func New(
 	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
-	cl.HandleAll(replica.OpCondition, in.encodeCondition)
-	cl.HandleAll(replica.OpExplain, in.encodeKeyReport)
-	cl.HandleAll(replica.OpLoad, in.encodeUsage)
-	cl.HandleAll(replica.OpService, in.encodeServiceAddr)
-	cl.HandleAll(opLinks, in.encodeLinks)
+	cl.HandleBroadcast(replica.OpCondition, in.encodeCondition)
+	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)
+	cl.HandleBroadcast(replica.OpLoad, in.encodeUsage)
+	cl.HandleBroadcast(replica.OpService, in.encodeServiceAddr)
+	cl.HandleBroadcast(opLinks, in.encodeLinks)
 	return in
 }
 
 // serviceTimeout is how long a member may take to report the address of a service.
 const serviceTimeout = 500 * time.Millisecond
 
-// Announce sets the address of one of this node's services. An empty addr removes the service.
-func (in *Inspector) Announce(service, addr string) {
+// AnnounceService sets the address of one of this node's services. An empty addr removes the service.
+func (in *Inspector) AnnounceService(service, addr string) {
 	if addr == "" {
 		in.services.Delete(service)
 	} else {
@@ -56,17 +56,17 @@ func (in *Inspector) Announce(service, addr string) {
 }
 
 func (in *Inspector) encodeServiceAddr(_ *cluster.View, service []byte) []byte {
-	head := in.store.Head(replica.OK)
+	head := in.store.ReplyHeader(replica.OK)
 	value, _ := in.services.Load(string(service))
 	addr, _ := value.(string)
 	return append(head.AppendHead(nil), addr...)
 }
 
-// Services returns the addresses at which members offer a service, keyed by member ID.
-func (in *Inspector) Services(ctx context.Context, service string) (map[string]string, error) {
+// ServiceAddrs returns the addresses at which members offer a service, keyed by member ID.
+func (in *Inspector) ServiceAddrs(ctx context.Context, service string) (map[string]string, error) {
 	v := in.cluster.View()
 	if v == nil || v.Self < 0 {
-		return nil, in.cluster.NotReady()
+		return nil, in.cluster.NotReadyError()
 	}
 	own := make(chan cluster.Answer, 1)
 	own <- cluster.Answer{Body: in.encodeServiceAddr(v, []byte(service))}
@@ -99,25 +99,25 @@ type keyCountEstimate struct {
 // briefly.
 func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	if v.Alone() || in.life.Closing.Load() {
-		return in.Keys(v, nil)
+		return in.EstimateKeysFrom(v, nil)
 	}
 	if c := in.lastKeyCount.Load(); c != nil && run.Since(c.at) < keyCountCacheTTL {
 		return c.keys
 	}
 	ctx, cancel := context.WithTimeout(in.life.Context(), keyCountTimeout+in.cluster.NetworkTimeout(v))
 	defer cancel()
-	all, _, _ := in.Conditions(ctx, v)
-	c := &keyCountEstimate{in.Keys(v, all), run.Now()}
+	all, _, _ := in.PollMemberConditions(ctx, v)
+	c := &keyCountEstimate{in.EstimateKeysFrom(v, all), run.Now()}
 	in.lastKeyCount.Store(c)
 	return c.keys
 }
 
-// Keys estimates the number of keys in the cluster from the members that reported a count and have lost no data. If
+// EstimateKeysFrom estimates the number of keys in the cluster from the members that reported a count and have lost no data. If
 // there are none, it extrapolates from this node. That is less accurate, because all keys of a key group have the
 // same owners.
-func (in *Inspector) Keys(v *cluster.View, all []Condition) int64 {
+func (in *Inspector) EstimateKeysFrom(v *cluster.View, all []MemberCondition) int64 {
 	counts := func(i int32) bool {
-		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].Incomplete().Len() == 0
+		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].IncompletePartitions().Len() == 0
 	}
 	var keys, replicas float64
 	seen := make([]bool, len(all))

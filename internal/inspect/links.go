@@ -41,7 +41,7 @@ func localLinks(v *cluster.View) (links []Link) {
 }
 
 func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
-	head := in.store.Head(replica.OK)
+	head := in.store.ReplyHeader(replica.OK)
 	reply := head.AppendHead(nil)
 	for _, l := range localLinks(v) {
 		var up uint64
@@ -71,11 +71,11 @@ func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 
 // markEssentialForLinks clears SafeToStop for each member that another member needs for a quorum because its link
 // to a third member is down.
-func markEssentialForLinks(v *cluster.View, all []Condition) {
+func markEssentialForLinks(v *cluster.View, all []MemberCondition) {
 	for from := range all {
 		var cut []int32
 		for _, l := range all[from].Links {
-			if !l.Up && !all[l.To].Silent() {
+			if !l.Up && !all[l.To].IsUnresponsive() {
 				cut = append(cut, int32(l.To))
 			}
 		}

@@ -44,7 +44,7 @@ type Load struct {
 func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	engine := in.store.Engine().Metrics()
 	network := in.cluster.Metrics()
-	p := replica.LoadReply{Reply: in.store.Head(replica.OK), Usage: replica.Usage{
+	p := replica.LoadReply{Reply: in.store.ReplyHeader(replica.OK), Usage: replica.Usage{
 		Start: in.started.UnixNano(), Uptime: run.Since(in.started),
 		Calls: int64(in.gauges.Calls()), Bytes: int64(engine.LogBytes + network.BytesIn + network.BytesOut),
 		Delay: in.store.Throttle.WriteDelay(), UsedBytes: int64(engine.HotBytes) + engine.MemtableBytes, FreeBytes: -1,
@@ -61,12 +61,12 @@ func (in *Inspector) encodeUsage(*cluster.View, []byte) []byte {
 	return p.Append(nil)
 }
 
-// Loads computes each member's load by sampling its counters twice, with a pause in between. Members therefore keep
+// MeasureLoads computes each member's load by sampling its counters twice, with a pause in between. Members therefore keep
 // no extra state, and concurrent callers do not interfere.
-func (in *Inspector) Loads(ctx context.Context, pause time.Duration) ([]Load, error) {
+func (in *Inspector) MeasureLoads(ctx context.Context, pause time.Duration) ([]Load, error) {
 	first := in.cluster.View()
 	if first == nil || first.Self < 0 {
-		return nil, in.cluster.NotReady()
+		return nil, in.cluster.NotReadyError()
 	}
 	before := in.askUsage(ctx, first)
 	if err := run.Pause(ctx, pause); err != nil {

@@ -12,7 +12,7 @@ import (
 
 // MembershipChangeWarnings returns human-readable warnings about the partitions that a membership change endangers.
 // The change removes the given members and results in newRing.
-func Risks(reader wording.Reader, v *cluster.View, newRing *ring.Ring, removed []string) (sentences []string) {
+func MembershipChangeWarnings(reader wording.Reader, v *cluster.View, newRing *ring.Ring, removed []string) (sentences []string) {
 	lost := 0
 	minority := 0
 	fewer := 0

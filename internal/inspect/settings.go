@@ -29,7 +29,7 @@ type settingsReport struct {
 // AnnounceSettings makes this node's settings available to the other members.
 func (in *Inspector) AnnounceSettings(s Settings) {
 	text, _ := json.Marshal(settingsReport{in.cluster.Time(), s}) // cannot fail for this type
-	in.Announce(settingsService, string(text))
+	in.AnnounceService(settingsService, string(text))
 }
 
 // MismatchedSettings maps each setting name to the members that disagree with this node about it. It returns nil
@@ -40,7 +40,7 @@ func (in *Inspector) MismatchedSettings(ctx context.Context, v *cluster.View) ma
 	if run.Since(in.started) < cluster.RollingRestartPause || slices.ContainsFunc(v.Nodes, isDown) {
 		return nil
 	}
-	reply, _ := in.Services(ctx, settingsService) // on error, report no mismatches
+	reply, _ := in.ServiceAddrs(ctx, settingsService) // on error, report no mismatches
 	profiles := map[string]settingsReport{}
 	for id, text := range reply {
 		var p settingsReport

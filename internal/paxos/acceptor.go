@@ -219,7 +219,7 @@ func (a *Acceptor) removeWaitingLocked(e *promiseEntry, i int) {
 
 // NoteRecordShown records that r was read for the promised prepare p. horizon must have been loaded before the
 // read. It reports whether r is safe from replacement by earlier ballots.
-func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
+func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
 	e := first.find(p.Key)
@@ -242,7 +242,7 @@ func (a *Acceptor) NoteShown(p *Prepare, r *replica.Record, horizon uint64) (unc
 	if !defences.Lapsed {
 		earlierObsolete = earlierObsolete || earlierShown
 	}
-	return earlierObsolete && isRangePromiseObsolete(a.Blanket(p.Token), r, horizon)
+	return earlierObsolete && isRangePromiseObsolete(a.RangePromise(p.Token), r, horizon)
 }
 
 // allBallotsHaveSeen reports whether the proposers of all open ballots were shown r. e may be nil.
@@ -314,10 +314,12 @@ func (a *Acceptor) Release(now time.Time, p *Prepare) {
 }
 
 // RangePromise returns the ballot that counts as promised for every key in the token's range.
-func (a *Acceptor) Blanket(token uint64) uint64 { return a.ranges[rangeIndex(token)].promise.Load() }
+func (a *Acceptor) RangePromise(token uint64) uint64 {
+	return a.ranges[rangeIndex(token)].promise.Load()
+}
 
 // RaiseRangePromise promises stamp for all tokens from lo to hi, rounded outwards to whole ranges.
-func (a *Acceptor) RaiseBlanket(lo, hi, stamp uint64) {
+func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 	storeMax(&a.maxRangePromise, stamp)
 	for i := rangeIndex(lo); i <= rangeIndex(hi); i++ {
 		storeMax(&a.ranges[i].promise, stamp)
@@ -326,10 +328,10 @@ func (a *Acceptor) RaiseBlanket(lo, hi, stamp uint64) {
 
 // NoteOwnRangePromise records that range promises up to stamp may stand in for ballots that this owner promised
 // itself. Higher range promises follow a copy of all owners' data, which included the records of those ballots.
-func (a *Acceptor) NoteOwnBlanket(stamp uint64) { storeMax(&a.ownRangePromise, stamp) }
+func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.ownRangePromise, stamp) }
 
 // OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
-func (a *Acceptor) OwnBlanket() uint64 { return a.ownRangePromise.Load() }
+func (a *Acceptor) OwnRangePromise() uint64 { return a.ownRangePromise.Load() }
 
 // MayHaveMissed reports whether a forgotten ballot may have been promised before r arrived, and may replace r with
 // an older value. See TestSimForgottenBallot:
@@ -339,19 +341,19 @@ func (a *Acceptor) OwnBlanket() uint64 { return a.ownRangePromise.Load() }
 //  3. C gets A's record by repair. It crashes before or after that, and forgets its promise.
 //  4. A and C now agree, but a read must not return their record, because B's record wins the merge.
 func (a *Acceptor) MayHaveMissed(token uint64, r *replica.Record, horizon uint64) bool {
-	rangePromise := a.Blanket(token)
+	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
 		// No ballot has missed a record behind the horizon (rule: missed-record).
 		return false
-	case Proposed(r):
+	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
-	case !r.Causal && FinalityOf(r.Dot) == Low:
+	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
 		// A plain write below a majority is not ordered with ballots, and re-proposing it would only endanger other
 		// writes.
 		return false
 	}
-	return !isRangePromiseObsolete(min(rangePromise, a.OwnBlanket()), r, horizon)
+	return !isRangePromiseObsolete(min(rangePromise, a.OwnRangePromise()), r, horizon)
 }
 
 func storeMax(n *atomic.Uint64, to uint64) {
@@ -362,7 +364,7 @@ func storeMax(n *atomic.Uint64, to uint64) {
 
 // AllPromisesBelow reports whether there are no per-key promises and all range promises are below stamp. It is the
 // fast path for nodes without strong calls.
-func (a *Acceptor) Below(stamp uint64) bool {
+func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
@@ -372,7 +374,7 @@ func (a *Acceptor) Below(stamp uint64) bool {
 // Vote must be called after the write has become visible, because a ballot promised until then may not have seen
 // it.
 func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (higher uint64) {
-	if a.Below(d.Stamp) {
+	if a.AllPromisesBelow(d.Stamp) {
 		return 0
 	}
 	r := &a.ranges[rangeIndex(token)]
@@ -398,7 +400,7 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 
 // LeaseEnd returns a channel that is closed when the key's lease ends, or nil if the key is not leased. Other
 // writes wait on the channel, because a stream of them would otherwise supersede every ballot.
-func (a *Acceptor) Leased(token uint64, key []byte, now func() time.Time) <-chan struct{} {
+func (a *Acceptor) LeaseEnd(token uint64, key []byte, now func() time.Time) <-chan struct{} {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return nil
 	}
@@ -417,7 +419,7 @@ func (a *Acceptor) Leased(token uint64, key []byte, now func() time.Time) <-chan
 
 // ForgetCount returns how often Forget was called. Load it before reading a record, and pass it to
 // DoubtsAboutRecord.
-func (a *Acceptor) Drops() uint64 { return a.forgetCount.Load() }
+func (a *Acceptor) ForgetCount() uint64 { return a.forgetCount.Load() }
 
 // Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
 type Doubts struct {
@@ -425,24 +427,24 @@ type Doubts struct {
 	// older value.
 	Contested bool
 	// UnderRangePromise means that a conflicting ballot may have been promised and forgotten.
-	Blanket bool
+	UnderRangePromise bool
 	// Missed means that a forgotten ballot may not have seen the record. See MayHaveMissed.
 	Missed bool
 	// LeaseExpired means that an open ballot has seen the record, but has lost its lease. Its call may have failed
 	// and left a write at other owners, which could appear later.
-	Lapsed bool
+	LeaseExpired bool
 	// PromiseDropped means that a promise was forgotten during the read, perhaps because a newer record made it
 	// obsolete.
-	Swept bool
+	PromiseDropped bool
 }
 
 // Any reports whether at least one doubt is set.
 func (d Doubts) Any() bool { return d != Doubts{} }
 
 // DoubtsAboutRecord returns the reasons why a ballot might undo r, which was just read together with horizon.
-func (a *Acceptor) Doubts(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
-	if a.Below(horizon + 1) {
-		return Doubts{Swept: forgetCount != a.forgetCount.Load()}
+func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
+	if a.AllPromisesBelow(horizon + 1) {
+		return Doubts{PromiseDropped: forgetCount != a.forgetCount.Load()}
 	}
 	if a.ranges[rangeIndex(token)].entries.Load() > 0 {
 		first, mu := a.lockShard(token)
@@ -451,18 +453,18 @@ func (a *Acceptor) Doubts(forgetCount, token uint64, key []byte, r *replica.Reco
 			// The lease counts only if the previous ballot is obsolete. The current ballot may be released, leaving
 			// the previous ballot open.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
-			d.Lapsed = !d.Contested && !held && defences.Lapsed
+			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
 		mu.Unlock()
 	}
-	d.Blanket = !isRangePromiseObsolete(a.Blanket(token), r, horizon)
-	d.Missed = d.Blanket && a.MayHaveMissed(token, r, horizon)
-	d.Swept = forgetCount != a.forgetCount.Load()
+	d.UnderRangePromise = !isRangePromiseObsolete(a.RangePromise(token), r, horizon)
+	d.Missed = d.UnderRangePromise && a.MayHaveMissed(token, r, horizon)
+	d.PromiseDropped = forgetCount != a.forgetCount.Load()
 	return d
 }
 
 // HasPromiseAbove reports whether a ballot above d is promised for a key with the token. Range promises do not count.
-func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
+func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
 	}
@@ -475,7 +477,7 @@ func (a *Acceptor) Contests(token uint64, d vclock.Dot) bool {
 }
 
 // IsLeased reports whether the key is promised to a ballot whose record or release has not yet arrived.
-func (a *Acceptor) Held(token uint64, key string) bool {
+func (a *Acceptor) IsLeased(token uint64, key string) bool {
 	if a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
 	}
@@ -489,7 +491,7 @@ func (a *Acceptor) Held(token uint64, key string) bool {
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
 // HasWaiters reports whether anybody waits for the end of a lease. EndLeases must then be called soon.
-func (a *Acceptor) Waiting() bool { return a.waiters.Load() > 0 }
+func (a *Acceptor) HasWaiters() bool { return a.waiters.Load() > 0 }
 
 // forEachEntry calls visit for every entry, with the lock of its shard.
 func (a *Acceptor) forEachEntry(visit func(token uint64, e *promiseEntry)) {
@@ -544,7 +546,7 @@ func (a *Acceptor) Promises() []Promise {
 }
 
 // AnsweredPromises returns the promises above a timestamp for which the key's record has already been read.
-func (a *Acceptor) Answered(above uint64) (all []Promise) {
+func (a *Acceptor) AnsweredPromises(above uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
 		if e.prevBallot > above || (e.ballot > above && !e.readPending) {
 			all = append(all, Promise{e.key, token, e.ballot})
@@ -555,7 +557,7 @@ func (a *Acceptor) Answered(above uint64) (all []Promise) {
 
 // IsObsolete reports whether the key's record r or the horizon covers the promise. horizon must have been loaded
 // before r.
-func (p Promise) Obsolete(r *replica.Record, horizon uint64) bool {
+func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
@@ -572,7 +574,7 @@ func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 			storeMax(&a.ranges[rangeIndex(p.Token)].maxForgotten, e.ballot)
 			a.endLeaseLocked(now, e)
 			a.removeLocked(first, p.Token, e)
-			if invariants.Enabled && a.Blanket(p.Token) < p.Ballot { // The promise is obsolete.
+			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot { // The promise is obsolete.
 				a.dropGhostPromisesLocked(p.Token, func(told ghostPromise, _ uint64) bool { return told.key == p.Key })
 			}
 		}
@@ -598,7 +600,7 @@ func (a *Acceptor) removeLocked(first *promiseEntry, token uint64, e *promiseEnt
 }
 
 // HighestPromise returns the highest promise that is known, open or not.
-func (a *Acceptor) Highest() (stamp uint64) {
+func (a *Acceptor) HighestPromise() (stamp uint64) {
 	a.forEachEntry(func(_ uint64, e *promiseEntry) { stamp = max(stamp, e.ballot) })
 	return max(stamp, a.maxRangePromise.Load())
 }

@@ -32,7 +32,7 @@ func TestBallotsTakeTurns(t *testing.T) {
 	for _, ballot := range []uint64{20, 60, 10, 40, 30, 50} {
 		prepares[ballot] = ask(&a, &promised, key, ballot)
 	}
-	free := a.Leased(token, []byte(key), clock)
+	free := a.LeaseEnd(token, []byte(key), clock)
 	a.Release(now, prepares[50])
 	require.Equal(t, []uint64{20}, promised)
 	require.Equal(t, uint64(20), a.Vote(token, Dot(10), clock))
@@ -43,7 +43,7 @@ func TestBallotsTakeTurns(t *testing.T) {
 	require.Equal(t, []uint64{20, 30, 40}, promised)
 	a.EndLeases(now.Add(time.Second))
 	require.Equal(t, []uint64{20, 30, 40, 60}, promised)
-	require.False(t, a.Waiting())
+	require.False(t, a.HasWaiters())
 	require.Equal(t, 1, a.Size())
 }
 
@@ -66,12 +66,12 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 		for i, key := range []string{"a", "b", "c"} {
 			ask(&a, &promised, key, uint64(30-10*i))
 		}
-		all, mark := a.Promises(), a.Drops()
+		all, mark := a.Promises(), a.ForgetCount()
 		a.Forget(now, all[forgotten:forgotten+1])
 		require.Equal(t, 2, a.Size())
 		for i, p := range all {
-			doubts := a.Doubts(mark, token, []byte(p.Key), &replica.Record{}, 0, clock)
-			require.True(t, doubts.Swept, "a read has overlapped the sweep")
+			doubts := a.DoubtsAboutRecord(mark, token, []byte(p.Key), &replica.Record{}, 0, clock)
+			require.True(t, doubts.PromiseDropped, "a read has overlapped the sweep")
 			require.Equal(t, i != forgotten, doubts.Contested)
 		}
 	}
@@ -82,15 +82,17 @@ func TestLeaseHidesNoLapsedBallot(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
 	var nothing replica.Record
-	lapsed := func() bool { return a.Doubts(a.Drops(), token, []byte(key), &nothing, 0, clock).Lapsed }
-	a.NoteShown(ask(&a, &promised, key, 10), &nothing, 0)
+	lapsed := func() bool {
+		return a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
+	}
+	a.NoteRecordShown(ask(&a, &promised, key, 10), &nothing, 0)
 	require.False(t, lapsed())
 
 	second := ask(&a, &promised, key, 20)
 	later := now.Add(time.Minute)
 	a.Prepare(later, &Prepare{Key: key, Token: token, Ballot: 30, Decided: func(replica.Status, uint64) {}})
 	require.Equal(t, []uint64{10, 20}, promised)
-	a.NoteShown(second, &nothing, 0)
+	a.NoteRecordShown(second, &nothing, 0)
 	require.True(t, lapsed())
 }
 
@@ -103,8 +105,8 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	second := *released
 	second.ID++
 	a.Prepare(now, &second)
-	a.NoteShown(&second, &old, 0)
-	a.NoteShown(released, &put, 0)
-	require.True(t, a.Doubts(a.Drops(), token, []byte(key), &put, 0, clock).Contested)
-	require.False(t, a.Doubts(a.Drops(), token, []byte(key), &old, 0, clock).Contested)
+	a.NoteRecordShown(&second, &old, 0)
+	a.NoteRecordShown(released, &put, 0)
+	require.True(t, a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &put, 0, clock).Contested)
+	require.False(t, a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &old, 0, clock).Contested)
 }

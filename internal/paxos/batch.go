@@ -13,20 +13,20 @@ package paxos
 //	 +--+-----------------+-----------------------------+
 type BatchFacts struct {
 	// Cancelled is set if a call whose write is in the batch has left, or if nobody waits for the batch.
-	Void bool
+	Cancelled bool
 	// Writes is set if any call has written.
 	Writes bool
 	// Low is set if the ballot is the lowest that the owners allow, rather than the current time.
-	Low    bool
-	Lapsed bool
+	Low          bool
+	LeaseExpired bool
 
 	// CanSkipAccept is set if Proposal.CanSkipAccept holds for all calls.
-	Settled bool
+	CanSkipAccept bool
 	// HasStampsForNoOp is the result of PrepareResult.HasStampsForNoOp.
-	Sealable bool
+	HasStampsForNoOp bool
 	// CanUseLowBallot is set if a ballot just above the record would suffice, and not too many such ballots have
 	// failed.
-	MaySealLow bool
+	CanUseLowBallot bool
 	// Expires is set if a call found an expired value that must be deleted.
 	Expires bool
 }
@@ -47,7 +47,7 @@ const (
 	// The remaining steps ask the owners to accept a record.
 	BatchSendWrites
 	BatchSendExpiry
-	BatchSendSeal // re-proposes the values that were found
+	BatchSendNoOp // re-proposes the values that were found
 )
 
 // Retries reports whether the batch's calls must decide again in another one.
@@ -59,23 +59,23 @@ func (s BatchStep) Sends() bool { return s > BatchAnswer }
 // Next returns the step that the batch must take.
 func (f BatchFacts) Next() BatchStep {
 	switch {
-	case f.Void: // rule: not-late
+	case f.Cancelled: // rule: not-late
 		return BatchAbandon
 	case f.Writes && f.Low:
 		return BatchRetryHigh
-	case f.Writes && f.Lapsed:
+	case f.Writes && f.LeaseExpired:
 		// Others may have written since the lease ended. Retrying before anything is sent avoids an unknown outcome.
 		return BatchRetryLonger
 	case f.Writes:
 		return BatchSendWrites
-	case f.Settled:
+	case f.CanSkipAccept:
 		return BatchAnswer
-	case !f.Sealable:
+	case !f.HasStampsForNoOp:
 		return BatchRetryLow
-	case !f.Low && f.MaySealLow: // A high no-op would supersede writes that it has not seen (rule: low-seal).
+	case !f.Low && f.CanUseLowBallot: // A high no-op would supersede writes that it has not seen (rule: low-seal).
 		return BatchRetryLow
 	case f.Expires:
 		return BatchSendExpiry
 	}
-	return BatchSendSeal
+	return BatchSendNoOp
 }

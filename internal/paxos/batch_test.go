@@ -11,16 +11,16 @@ func TestRoundDecision(t *testing.T) {
 		facts BatchFacts
 		want  BatchStep
 	}{
-		"a write":                         {BatchFacts{Writes: true, Settled: true}, BatchSendWrites},
-		"whose caller has left":           {BatchFacts{Writes: true, Void: true}, BatchAbandon},
+		"a write":                         {BatchFacts{Writes: true, CanSkipAccept: true}, BatchSendWrites},
+		"whose caller has left":           {BatchFacts{Writes: true, Cancelled: true}, BatchAbandon},
 		"under a low ballot":              {BatchFacts{Writes: true, Low: true}, BatchRetryHigh},
-		"whose function was slow":         {BatchFacts{Writes: true, Lapsed: true}, BatchRetryLonger},
-		"a read of what is chosen":        {BatchFacts{Settled: true, Lapsed: true}, BatchAnswer},
-		"a read of what is not":           {BatchFacts{Sealable: true, Low: true, MaySealLow: true}, BatchSendSeal},
-		"under a high ballot":             {BatchFacts{Sealable: true, MaySealLow: true}, BatchRetryLow},
-		"after too many low ones":         {BatchFacts{Sealable: true}, BatchSendSeal},
+		"whose function was slow":         {BatchFacts{Writes: true, LeaseExpired: true}, BatchRetryLonger},
+		"a read of what is chosen":        {BatchFacts{CanSkipAccept: true, LeaseExpired: true}, BatchAnswer},
+		"a read of what is not":           {BatchFacts{HasStampsForNoOp: true, Low: true, CanUseLowBallot: true}, BatchSendNoOp},
+		"under a high ballot":             {BatchFacts{HasStampsForNoOp: true, CanUseLowBallot: true}, BatchRetryLow},
+		"after too many low ones":         {BatchFacts{HasStampsForNoOp: true}, BatchSendNoOp},
 		"with too few stamps for a seal":  {BatchFacts{Low: true}, BatchRetryLow},
-		"a read of a value that has gone": {BatchFacts{Sealable: true, Low: true, Expires: true}, BatchSendExpiry},
+		"a read of a value that has gone": {BatchFacts{HasStampsForNoOp: true, Low: true, Expires: true}, BatchSendExpiry},
 	} {
 		require.Equal(t, c.want, c.facts.Next(), name)
 	}

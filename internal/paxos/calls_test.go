@@ -105,7 +105,7 @@ const refused, anew = "refused by ", "anew"
 
 // decide returns what call c does with the record in f. It runs in each batch, unless an earlier write of the call
 // has taken effect.
-func (s *search) decide(w *world, c int, f *Found, at time.Time) choice {
+func (s *search) decide(w *world, c int, f *PrepareResult, at time.Time) choice {
 	text, kind := textOf(f.Set, at), s.calls[c].kind
 	value := Value{Sibling: s.valueOf(c, vclock.Dot{}), Causal: kind == drain}
 	switch {
@@ -124,7 +124,7 @@ func (s *search) decide(w *world, c int, f *Found, at time.Time) choice {
 	case kind.isPlain() && w.calls[c].own != 0:
 		// The ballot also serves as the read that finds the plain write's outcome.
 		switch s.stepOfPlain(w, c, f) {
-		case WriteSpread:
+		case WriteReplicate:
 			return choice{}
 		case WriteGiveUp:
 			return choice{unknown: true}
@@ -142,23 +142,23 @@ func unchanged(seen, set vclock.Set, at time.Time) bool {
 }
 
 // decideCausal returns the choice for a causal write that conflicted with a ballot.
-func (s *search) decideCausal(write uint16, f Found) choice {
+func (s *search) decideCausal(write uint16, f PrepareResult) choice {
 	switch own := s.records[write].Dot; {
 	case f.Floor.Less(own) && f.MayHaveReplaced(own):
 		return choice{unknown: true}
 	case f.Floor.Less(own) && f.HasLost(own):
 		return choice{result: anew}
 	case f.Floor.Less(own):
-		including := f.Including(s.sets[write], VersionOf(s.first))
+		including := f.MergeCausalWrite(s.sets[write], VersionOf(s.first))
 		return choice{replace: &including}
-	case f.BuiltOn(own):
+	case f.IsBuiltOn(own):
 		return choice{}
 	}
 	return choice{result: anew}
 }
 
 // incremented returns the counter that results from applying m to f. A number that was put becomes a counter.
-func incremented(f *Found, m crdt.Mutation, at time.Time) Value {
+func incremented(f *PrepareResult, m crdt.Mutation, at time.Time) Value {
 	alive := Product.Alive(f.Set, at)
 	state, err := Product.MergeStates(alive)
 	if err != nil {
@@ -177,7 +177,7 @@ func numberOf(text string) int {
 }
 
 // renew returns the choice for an increment that has already taken effect under the given dot (rule: renewed-dot).
-func (s *search) renew(w *world, c int, f *Found, at time.Time, applied vclock.Dot) choice {
+func (s *search) renew(w *world, c int, f *PrepareResult, at time.Time, applied vclock.Dot) choice {
 	var dots []vclock.Dot
 	for n, record := range w.calls[c].written {
 		if record != 0 {

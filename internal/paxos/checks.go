@@ -24,7 +24,7 @@ func noteGhostWrite(in any, token uint64, d vclock.Dot) {
 }
 
 // checkLookup asserts that a lookup result other than Untraced is correct.
-func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, told Use) {
+func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, told ParentStatus) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && told != Untraced {
 		noted := ghost.Has(ghostWriteKey{h, token, d})
 		invariants.Check(noted == (told == Used), "plain-once", "the traces tell the use %d of %v, but noted is %t", told, d, noted)

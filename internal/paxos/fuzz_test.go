@@ -44,32 +44,32 @@ func FuzzHeader(f *testing.F) {
 	f.Add(whole, int64(deleteDeadline))
 	f.Fuzz(func(t *testing.T, value []byte, deadline int64) {
 		stored := vclock.Sibling{Dot: Dot(ballotOf(1)), Deadline: deadline, Value: value}
-		found := Found{Ballot: ballotOf(2), Set: vclock.Plain(stored)}
-		before, after := Shown(stored), Shown(found.Seal().Siblings[0])
+		found := PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(stored)}
+		before, after := VisibleSibling(stored), VisibleSibling(found.NoOpRecord().Siblings[0])
 		require.Equal(t, before.Dot, after.Dot)
 		if deadline != deleteDeadline {
 			require.Equal(t, string(before.Value), string(after.Value))
 		}
 		p := Proposal{Node: 7}
 		found.Set = p.Write(&found, Value{})
-		fate, _ := p.Fate(&found)
+		fate, _ := p.Outcome(&found)
 		require.Equal(t, Applied, fate)
 	})
 }
 
 // TestReceiptsAreBounded: a proposer whose receipt has had to go is not told that its write was lost.
 func TestReceiptsAreBounded(t *testing.T) {
-	var f Found
+	var f PrepareResult
 	proposals := make([]Proposal, 2*maxReceipts)
 	for i := range proposals {
 		proposals[i].Node, f.Ballot = uint64(i), BallotAbove(f.Ballot, 0)
 		f.Set = proposals[i].Write(&f, Value{})
-		require.False(t, AddsNothing(f.Set))
+		require.False(t, AddsNoValue(f.Set))
 	}
 	f.Ballot = BallotAbove(f.Ballot, 0)
-	require.True(t, AddsNothing(f.Seal()) && AddsNothing(f.Expire()))
+	require.True(t, AddsNoValue(f.NoOpRecord()) && AddsNoValue(f.ExpiryRecord()))
 	for i := range proposals {
-		fate, _ := proposals[i].Fate(&f)
-		require.Equal(t, []Fate{Unknown, Applied}[i/maxReceipts], fate)
+		fate, _ := proposals[i].Outcome(&f)
+		require.Equal(t, []Outcome{Unknown, Applied}[i/maxReceipts], fate)
 	}
 }

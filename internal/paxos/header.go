@@ -131,7 +131,7 @@ func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 
 // VisibleSibling returns s as callers see it. A strong value loses its header and gets its version as its dot, and
 // a strong delete becomes a tombstone. The result aliases s.Value.
-func Shown(s vclock.Sibling) vclock.Sibling {
+func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
 	switch {
 	case n == 0 && s.Deadline == deleteDeadline:
@@ -150,7 +150,7 @@ func Shown(s vclock.Sibling) vclock.Sibling {
 // next to its no-op copy until the no-op is chosen.
 func distinctVersions(siblings []vclock.Sibling) (once []vclock.Sibling) {
 	for _, s := range siblings {
-		same := func(earlier vclock.Sibling) bool { return Shown(earlier).Dot == Shown(s).Dot }
+		same := func(earlier vclock.Sibling) bool { return VisibleSibling(earlier).Dot == VisibleSibling(s).Dot }
 		if !slices.ContainsFunc(once, same) {
 			once = append(once, s)
 		}
@@ -162,11 +162,11 @@ func distinctVersions(siblings []vclock.Sibling) (once []vclock.Sibling) {
 func IsExpiry(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
 // VisibleRecord applies VisibleSibling to a record that is not causal. The no-op of an absent key reads as absent.
-func ShownRecord(r replica.Record) replica.Record {
+func VisibleRecord(r replica.Record) replica.Record {
 	if r.Causal || !r.Dot.Strong() {
 		return r
 	}
-	s := Shown(vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value})
+	s := VisibleSibling(vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value})
 	return replica.Record{Dot: s.Dot, Tombstone: s.Tombstone, Deadline: s.Deadline, Value: s.Value}
 }
 
@@ -174,7 +174,7 @@ func ShownRecord(r replica.Record) replica.Record {
 // ballots only up to the last receipt, and a no-op adds no receipt.
 func VersionOf(set vclock.Set) vclock.Version {
 	if set.IsPlain() {
-		return vclock.Version{Past: vclock.History{Floor: Shown(set.Siblings[0]).Dot}}
+		return vclock.Version{Past: vclock.History{Floor: VisibleSibling(set.Siblings[0]).Dot}}
 	}
 	if !hasHeader(set) || !defences.SealVersion {
 		return vclock.Version{Past: set.History}
@@ -209,7 +209,7 @@ func hasHeader(set vclock.Set) bool {
 
 // HasProposedValue reports whether r holds a value that was sent under a ballot. Such a value may not have been
 // chosen.
-func Proposed(r *replica.Record) bool {
+func HasProposedValue(r *replica.Record) bool {
 	_, found := strongSiblingOf(r)
 	return found
 }
@@ -228,16 +228,16 @@ func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 
 // AddsNoValue reports whether a ballot's record holds only deletes, no-ops, and the older siblings that remain
 // until it is chosen. A new write is recognized by the receipt for its own ballot.
-func AddsNothing(set vclock.Set) bool {
+func AddsNoValue(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
-		return !Shown(s).Tombstone && slices.ContainsFunc(decodeHeader(&s).Receipts, own)
+		return !VisibleSibling(s).Tombstone && slices.ContainsFunc(decodeHeader(&s).Receipts, own)
 	})
 }
 
 // WithoutSeenNoOps removes the no-op copies of the values that seen covers. A causal write that replaces a value
 // must also replace its copies, although they have other dots.
-func WithoutSeen(set vclock.Set, seen vclock.Version) vclock.Set {
+func WithoutSeenNoOps(set vclock.Set, seen vclock.Version) vclock.Set {
 	if strongSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isNoOpSeenBy(s, seen) })
 	}
@@ -245,13 +245,13 @@ func WithoutSeen(set vclock.Set, seen vclock.Version) vclock.Set {
 }
 
 func isNoOpSeenBy(s vclock.Sibling, v vclock.Version) bool {
-	return s.Dot.Strong() && v.Contains(Shown(s).Dot)
+	return s.Dot.Strong() && v.Contains(VisibleSibling(s).Dot)
 }
 
 // Replace is like vclock.Set.Replace for a set that may contain no-ops. The returned version covers no re-proposed
 // value that the author has not seen.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
-	next, version := WithoutSeen(set, seen).Replace(seen, value)
+	next, version := WithoutSeenNoOps(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isNoOpSeenBy(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}

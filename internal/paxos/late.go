@@ -23,7 +23,7 @@ import (
 // seen s would have replaced it or given it a new dot. Any ballot in h.V is higher than s, because V lies above the
 // floor.
 func isLateWrite(h vclock.History, s vclock.Sibling) bool {
-	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && FinalityOf(s.Dot) != Low
+	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 
@@ -34,7 +34,7 @@ func lateWriteIndex(set vclock.Set) int {
 
 // WithoutLateWrite returns a set without the plain write that has come too late for a ballot. The history still contains
 // that write, so a merge with the result takes it away at other owners too.
-func WithoutLate(set vclock.Set) vclock.Set {
+func WithoutLateWrite(set vclock.Set) vclock.Set {
 	if i := lateWriteIndex(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])
 	}

@@ -44,7 +44,7 @@ import (
 // are true in production. Tests disable them to prove that each rule is needed.
 
 // A PrepareResult is what a majority of the owners returned when they promised a ballot.
-type Found struct {
+type PrepareResult struct {
 	Ballot uint64
 	// Set is the merge of the owners' records. All of its dots are below Ballot.
 	vclock.Set
@@ -58,7 +58,7 @@ type Found struct {
 }
 
 // ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
-func (f *Found) Replace(set vclock.Set) {
+func (f *PrepareResult) ReplaceSet(set vclock.Set) {
 	// Keep the receipts, because the author of a strong value that a causal write replaced may still look for its
 	// receipt. If set has a higher ballot or floor, that may have superseded the value unseen, and the receipts
 	// would wrongly prove success.
@@ -71,10 +71,10 @@ func (f *Found) Replace(set vclock.Set) {
 
 // inheritedHeader returns the header from which the next record starts. Its Since and Receipts describe the
 // ancestry of the values in f.
-func (f *Found) inheritedHeader() Header { return f.inheritedHeaderInto(nil) }
+func (f *PrepareResult) inheritedHeader() Header { return f.inheritedHeaderInto(nil) }
 
 // inheritedHeaderInto is like inheritedHeader, but stores the receipts in buf if they fit.
-func (f *Found) inheritedHeaderInto(buf []Receipt) Header {
+func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	i := strongSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
@@ -104,7 +104,7 @@ func (f *Found) inheritedHeaderInto(buf []Receipt) Header {
 
 // NoOpRecord returns a record that re-proposes the values in f under f's ballot. Callers see no change of value or
 // version. HasStampsForNoOp must be true.
-func (f *Found) Seal() vclock.Set {
+func (f *PrepareResult) NoOpRecord() vclock.Set {
 	h := f.inheritedHeader()
 	// A key without a record is proposed as a delete with the zero version, which reads as no record again.
 	shown := vclock.Sibling{Tombstone: true}
@@ -112,7 +112,7 @@ func (f *Found) Seal() vclock.Set {
 		return f.causalNoOpRecord(h)
 	}
 	if len(f.Siblings) > 0 {
-		shown = Shown(f.Siblings[0])
+		shown = VisibleSibling(f.Siblings[0])
 	}
 	h.Version = shown.Dot
 	if !defences.SealVersion {
@@ -126,7 +126,7 @@ func (f *Found) Seal() vclock.Set {
 //
 // The old dots would not be safe. The record of a lower, losing ballot may supersede them, and the no-op supersedes
 // that record in turn. Merging the two would then leave no value at all.
-func (f *Found) causalNoOpRecord(h Header) vclock.Set {
+func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
 	case hasHeader(f.Set): // h already has the receipts.
 	case len(f.replacedReceipts) > 0:
@@ -136,9 +136,9 @@ func (f *Found) causalNoOpRecord(h Header) vclock.Set {
 		// of VersionOf.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
-	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLate(f.Set).Siblings)}
+	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
 	for i := 0; i < min(len(noOp.Siblings), stampsPerBallot) && defences.SealSiblings; i++ {
-		shown := Shown(noOp.Siblings[i])
+		shown := VisibleSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
 			// encodeSibling would drop the bytes that this delete retains.
 			shown = DeleteKeeping(shown.Dot, shown.Value)
@@ -156,7 +156,7 @@ func (f *Found) causalNoOpRecord(h Header) vclock.Set {
 //
 // A causal write may exist at only one owner. If record replaced it there, and then lost to a ballot that had not
 // seen the write, the write's value would be gone everywhere.
-func (f *Found) Beside(record vclock.Set) vclock.Set {
+func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
 		// A majority holds the causal writes, so every higher ballot finds them too.
 		return record
@@ -176,13 +176,13 @@ func (f *Found) Beside(record vclock.Set) vclock.Set {
 
 // HasStampsForNoOp reports whether enough timestamps lie between the newest dot in f and the ballot to give one to
 // each sibling. If not, a no-op needs a higher ballot.
-func (f *Found) Sealable() bool {
+func (f *PrepareResult) HasStampsForNoOp() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
 // ExpiryRecord returns a record that deletes the expired values in f. It adds no receipt, because no caller asked
 // for the delete.
-func (f *Found) Expire() vclock.Set {
+func (f *PrepareResult) ExpiryRecord() vclock.Set {
 	h := f.inheritedHeader()
 	h.Version = Dot(f.Ballot)
 	h.Expiry = true
@@ -190,7 +190,7 @@ func (f *Found) Expire() vclock.Set {
 }
 
 // encodeSibling returns the stored form of v, with the ballot as its dot and h in front of its value.
-func (f *Found) encodeSibling(h *Header, v vclock.Sibling) vclock.Sibling {
+func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Sibling {
 	if v.Tombstone {
 		// A real tombstone cannot carry a header, so a delete is stored as a value that expired long ago.
 		v.Deadline = deleteDeadline
@@ -201,22 +201,22 @@ func (f *Found) encodeSibling(h *Header, v vclock.Sibling) vclock.Sibling {
 
 // IsBuiltOn reports whether the plain or causal write d is the newest value in f, or the parent of the strong
 // writes in f.
-func (f *Found) BuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
+func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
 // MayHaveSeen reports whether a strong write may have read the causal write d, which lies below f's floor. The
 // answer cannot be exact: a header names only the newest sibling that was read, and any write without a ballot
 // erases the header.
-func (f *Found) MayHaveSeen(d vclock.Dot) bool {
+func (f *PrepareResult) MayHaveSeen(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
 
 // HasMergedSince reports whether f may contain, or descend from, a plain or causal write newer than d.
-func (f *Found) HasMergedSince(d vclock.Dot) bool { return d.Less(f.inheritedHeader().Since) }
+func (f *PrepareResult) HasMergedSince(d vclock.Dot) bool { return d.Less(f.inheritedHeader().Since) }
 
 // MergeCausalWrite merges f with the record of a causal write. It omits the no-op copies of values that the write's
 // author has seen, since the write replaces those. The caller must propose the result as a no-op.
-func (f *Found) Including(write vclock.Set, seen vclock.Version) vclock.Set {
-	return WithoutSeen(vclock.Join(f.Set, write), seen)
+func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
+	return WithoutSeenNoOps(vclock.Join(f.Set, write), seen)
 }
 
 // HasLost reports whether the causal write d is in f's history, below a ballot, while its value is missing.
@@ -224,16 +224,16 @@ func (f *Found) Including(write vclock.Set, seen vclock.Version) vclock.Set {
 // This can happen if a losing ballot re-proposed the write, and a higher ballot superseded that no-op unseen. The
 // write must then be repeated under a new dot, because callers may hold a version that covers d without having seen
 // its value.
-func (f *Found) HasLost(d vclock.Dot) bool {
+func (f *PrepareResult) HasLost(d vclock.Dot) bool {
 	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }
-	hasValue := func(s vclock.Sibling) bool { return Shown(s).Dot == d }
+	hasValue := func(s vclock.Sibling) bool { return VisibleSibling(s).Dot == d }
 	return f.Contains(d) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
 }
 
 // MayHaveReplaced reports whether the causal write d looks lost, but f has a later write whose author may have read
 // and replaced d. The two cases cannot be distinguished, so repeating d is unsafe.
-func (f *Found) MayHaveReplaced(d vclock.Dot) bool {
-	return f.HasLost(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(Shown(s).Dot) })
+func (f *PrepareResult) MayHaveReplaced(d vclock.Dot) bool {
+	return f.HasLost(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
 }
 
 // OutcomeOfPlainWrite returns whether the plain write d took effect. f must be chosen and have d in its history. If
@@ -242,7 +242,7 @@ func (f *Found) MayHaveReplaced(d vclock.Dot) bool {
 // An unseen write can be ordered just before a plain write that replaced it. It cannot be ordered before a strong
 // or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased the
 // header.
-func (f *Found) FateOfPlain(d vclock.Dot) Fate {
+func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	var h Header
 	i := strongSiblingIndex(f.Set)
 	if i >= 0 {
@@ -302,13 +302,13 @@ type Value struct {
 }
 
 // Write returns the record that writes v under f's ballot, and marks the write as sent.
-func (p *Proposal) Write(f *Found, v Value) vclock.Set {
-	p.Sent(f.Ballot)
+func (p *Proposal) Write(f *PrepareResult, v Value) vclock.Set {
+	p.NoteSent(f.Ballot)
 	return p.buildRecord(f, v)
 }
 
 // buildRecord returns the record that holds v under f's ballot, with a receipt for the proposal's node.
-func (p *Proposal) buildRecord(f *Found, v Value) vclock.Set {
+func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
 	var buf receiptBuffer
 	h := f.inheritedHeaderInto(buf[:])
 	h.Version = v.Dot
@@ -336,7 +336,7 @@ func (p *Proposal) buildRecord(f *Found, v Value) vclock.Set {
 }
 
 // NoteSent records that the call's write is being sent under the given ballot.
-func (p *Proposal) Sent(ballot uint64) {
+func (p *Proposal) NoteSent(ballot uint64) {
 	p.sentBallots = append(p.sentBallots, ballot)
 	if p.firstMaybeSeen == 0 {
 		p.firstMaybeSeen = ballot
@@ -345,7 +345,7 @@ func (p *Proposal) Sent(ballot uint64) {
 
 // NoteSupersededUnseen records that nobody can have read or built on the record that was sent last. That is certain
 // if a majority already held a newer plain write when the record arrived, and had promised no higher ballot.
-func (p *Proposal) Overtaken() {
+func (p *Proposal) NoteSupersededUnseen() {
 	// If an earlier attempt may have been seen, that remains true.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
@@ -354,41 +354,41 @@ func (p *Proposal) Overtaken() {
 
 // NoteInterrupted records that another call of this node may now write the key, and so overwrite this proposal's
 // receipt.
-func (p *Proposal) Interrupt() {
-	if p.InDoubt() {
+func (p *Proposal) NoteInterrupted() {
+	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
 	}
 }
 
 // HasSentWrite reports whether the proposal has sent a write, which may or may not have taken effect.
-func (p *Proposal) InDoubt() bool { return len(p.sentBallots) > 0 }
+func (p *Proposal) HasSentWrite() bool { return len(p.sentBallots) > 0 }
 
 // IsResolvedBy reports whether f is chosen and no write that the proposal has sent can still replace it.
-func (p *Proposal) Settled(f *Found) bool {
+func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	if !defences.Seal {
 		return true
 	}
-	return f.Chosen && (!p.InDoubt() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
+	return f.Chosen && (!p.HasSentWrite() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
 // CanSkipAccept reports whether a call that writes nothing may answer from f without proposing a no-op.
 // absenceIsFinal demands that a write which f lacks never appears later.
-func (p *Proposal) NeedsNoSeal(f *Found, absenceIsFinal bool) bool {
-	foundNothing := len(f.Siblings) == 0 && !p.InDoubt()
+func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
+	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
 		// If a majority has no record, nothing was chosen, and a write that appears later is simply ordered later.
 		// A no-op would do harm: it would supersede writes that only a minority holds (rule: low-seal).
 		return true
 	}
-	return p.Settled(f)
+	return p.IsResolvedBy(f)
 }
 
 // An Outcome says whether a write took effect, provided that the result of the prepare gets chosen.
-type Fate uint8
+type Outcome uint8
 
 const (
 	// Lost means that the write did not take effect or was never sent, so it is safe to retry.
-	Lost Fate = iota
+	Lost Outcome = iota
 	// Applied means that the write took effect.
 	Applied
 	// Overwritten means that the write may have taken effect, but a plain write has completely replaced it since.
@@ -399,8 +399,8 @@ const (
 
 // Outcome determines from the receipts in f whether one of the proposal's writes took effect (rule: receipts). With
 // Applied or Overwritten it also returns the ballot of that write.
-func (p *Proposal) Fate(f *Found) (outcome Fate, ballot uint64) {
-	if !p.InDoubt() || !defences.Receipts {
+func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
+	if !p.HasSentWrite() || !defences.Receipts {
 		return Lost, 0
 	}
 	h := f.inheritedHeader()
@@ -437,9 +437,9 @@ func (p *Proposal) Fate(f *Found) (outcome Fate, ballot uint64) {
 // A PendingRecord lets several calls of one node share a ballot. Each call sees the writes of the calls before it.
 // Only the last value is sent, with one receipt for all calls. Each call uses one of the ballot's timestamps as its
 // version, so versions increase in call order.
-type Draft struct {
+type PendingRecord struct {
 	// PrepareResult is the state that the next call sees. Its Ballot is that call's timestamp.
-	Found
+	PrepareResult
 
 	// ballot is the ballot that the owners promised.
 	ballot uint64
@@ -453,38 +453,38 @@ const MaxBatch = stampsPerBallot
 
 // BatchCapacity returns how many calls can share f's ballot. Each needs its own timestamp above the newest dot in
 // f.
-func (f *Found) Room() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
+func (f *PrepareResult) BatchCapacity() int { return int(min(f.Ballot-f.Max().Stamp, MaxBatch)) }
 
 // NewPendingRecord starts from the result of a prepare. See Proposal for node and receiptsFrom.
-func NewDraft(f Found, node, receiptsFrom uint64) Draft {
-	return Draft{Found: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
+func NewPendingRecord(f PrepareResult, node, receiptsFrom uint64) PendingRecord {
+	return PendingRecord{PrepareResult: f, ballot: f.Ballot, writer: Proposal{Node: node, ReceiptsFrom: receiptsFrom}}
 }
 
 // BeginCall assigns the next call its timestamp, and reserves higher timestamps for callsAfter further calls.
-func (r *Draft) Next(callsAfter int) { r.Ballot = r.ballot - uint64(callsAfter) }
+func (r *PendingRecord) BeginCall(callsAfter int) { r.Ballot = r.ballot - uint64(callsAfter) }
 
 // Write makes v the value that the following calls see, and returns the resulting record.
-func (r *Draft) Write(v Value) vclock.Set {
+func (r *PendingRecord) Write(v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		v.Dot = Dot(r.Ballot)
 	}
-	r.Set = r.writer.buildRecord(&r.Found, v)
+	r.Set = r.writer.buildRecord(&r.PrepareResult, v)
 	r.lastValue = v
 	// Refer to the encoded copy, because the caller may return and reuse the memory of v.
-	r.lastValue.Value = Shown(r.Siblings[0]).Value
+	r.lastValue.Value = VisibleSibling(r.Siblings[0]).Value
 	return r.Set
 }
 
 // HasWrite reports whether any call has written.
-func (r *Draft) Wrote() bool { return !r.lastValue.Dot.IsZero() }
+func (r *PendingRecord) HasWrite() bool { return !r.lastValue.Dot.IsZero() }
 
 // Finish returns the record to send. HasWrite must be true. Each call whose write is included must call
 // Proposal.NoteSent.
-func (r *Draft) Record() vclock.Set {
+func (r *PendingRecord) Finish() vclock.Set {
 	if r.Max().Stamp != r.ballot {
 		// The last writer used a lower timestamp, but the record's dot must be the promised ballot. The version
 		// stays the same.
-		r.Next(0)
+		r.BeginCall(0)
 		r.Write(r.lastValue)
 	}
 	return r.Set

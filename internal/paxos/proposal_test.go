@@ -14,7 +14,7 @@ func TestFateOfPlain(t *testing.T) {
 	}
 	old, own := plain(1000), plain(2000)
 	ballot := func(on vclock.Set, causal bool) vclock.Set {
-		f := &Found{Ballot: BallotAbove(max(on.Max().Stamp, own.Max().Stamp), 1), Set: on}
+		f := &PrepareResult{Ballot: BallotAbove(max(on.Max().Stamp, own.Max().Stamp), 1), Set: on}
 		return new(Proposal).Write(f, Value{Sibling: vclock.Sibling{Value: []byte("strong")}, Causal: causal})
 	}
 	causal := func(on vclock.Set, seen vclock.History) vclock.Set {
@@ -24,7 +24,7 @@ func TestFateOfPlain(t *testing.T) {
 	bothLate := vclock.Join(late, plain(2001))
 	for name, c := range map[string]struct {
 		held vclock.Set
-		want Fate
+		want Outcome
 	}{
 		"it is still there":                               {own, Applied},
 		"a causal write has replaced it":                  {causal(own, own.History), Applied},
@@ -44,6 +44,6 @@ func TestFateOfPlain(t *testing.T) {
 		"and a causal write that put":                     {causal(plain(3000), plain(3000).History), Overwritten},
 		"and a ballot that put":                           {ballot(plain(3000), false), Overwritten},
 	} {
-		require.Equal(t, c.want, (&Found{Set: vclock.Join(c.held, own)}).FateOfPlain(own.Max()), name)
+		require.Equal(t, c.want, (&PrepareResult{Set: vclock.Join(c.held, own)}).OutcomeOfPlainWrite(own.Max()), name)
 	}
 }

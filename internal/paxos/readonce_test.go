@@ -34,7 +34,7 @@ func TestSearchReadOnce(t *testing.T) {
 			case "newer":
 				above[m.owner] = newer
 			case "write":
-				if !a.Objection(token, write, above[m.owner], clock).IsZero() {
+				if !a.VoteOrReject(token, write, above[m.owner], clock).IsZero() {
 					objections++
 				}
 				if m.owner == 0 && above[0].IsZero() { // the read finds it there
@@ -42,9 +42,9 @@ func TestSearchReadOnce(t *testing.T) {
 				}
 			case "write-back":
 				if above[m.owner].IsZero() {
-					a.NoteCopy(token, write)
+					a.NoteRepairedWrite(token, write)
 				}
-				if above[m.owner].IsZero() || !a.MayObject(token, write, false) {
+				if above[m.owner].IsZero() || !a.MayReject(token, write, false) {
 					holders++
 				}
 			}

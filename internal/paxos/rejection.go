@@ -24,28 +24,28 @@ import (
 //
 // It is sent as the rejection's timestamp modulo stampsPerBallot. The values avoid small remainders, which version
 // 0.3.0 sends for range promises.
-type Use uint8
+type ParentStatus uint8
 
 const (
 	// Unused means that neither the plain write nor a strong write built on it was ever the owner's newest record.
-	Unused Use = 0
+	Unused ParentStatus = 0
 	// Used means that the plain write, or a strong write built on it, has been the owner's newest record.
-	Used Use = 101
+	Used ParentStatus = 101
 	// Untraced means that the owner may have forgotten whether the write was visible.
-	Untraced Use = 102
+	Untraced ParentStatus = 102
 	// SupersededUnseen means that a ballot's record was never the owner's newest, because a plain write at a
 	// majority arrived first, and that the owner has promised no higher ballot.
-	Overtaken Use = 103
+	SupersededUnseen ParentStatus = 103
 )
 
 // rejectionWithStatus encodes a rejection as the first ballot at or above stamp, plus the status.
-func rejectionWithStatus(stamp uint64, use Use) vclock.Dot {
+func rejectionWithStatus(stamp uint64, use ParentStatus) vclock.Dot {
 	return Dot(BallotAbove(stamp-1, 0) + uint64(use))
 }
 
 // ParentStatusOf extracts the status that is encoded in a rejection.
-func UseOf(rejection vclock.Dot) Use {
-	if use := Use(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= use && use <= Overtaken {
+func ParentStatusOf(rejection vclock.Dot) ParentStatus {
+	if use := ParentStatus(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= use && use <= SupersededUnseen {
 		return use
 	}
 	return Unused
@@ -87,7 +87,7 @@ func (h *writeHistory) add(token uint64, d vclock.Dot) {
 	}
 }
 
-func (h *writeHistory) lookup(token uint64, d vclock.Dot) Use {
+func (h *writeHistory) lookup(token uint64, d vclock.Dot) ParentStatus {
 	hash := hashWrite(token, d)
 	use := Unused
 	switch first, second := h.slots(hash); {
@@ -143,7 +143,7 @@ func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 }
 
 // ParentWriteOf returns the dot of the plain write on which the strong value in r was built, or zero.
-func BaseOf(r *replica.Record) vclock.Dot {
+func ParentWriteOf(r *replica.Record) vclock.Dot {
 	s, found := strongSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
 		return h.Since
@@ -152,7 +152,7 @@ func BaseOf(r *replica.Record) vclock.Dot {
 }
 
 // CarriedBallot returns the dot of the ballot whose value a causal write carries as a sibling, or zero.
-func CarriedBy(r *replica.Record) vclock.Dot {
+func CarriedBallot(r *replica.Record) vclock.Dot {
 	if s, found := strongSiblingOf(r); found {
 		return s.Dot
 	}
@@ -161,11 +161,11 @@ func CarriedBy(r *replica.Record) vclock.Dot {
 
 // NoteRestart records that a previous process of this owner may have seen writes up to stamp, whose history is
 // lost.
-func (a *Acceptor) NoteStart(stamp uint64) { a.restartStamp.Store(stamp) }
+func (a *Acceptor) NoteRestart(stamp uint64) { a.restartStamp.Store(stamp) }
 
 // NoteParentWrite remembers that a strong write was built on parent. The owner must call it before answering
 // whenever a ballot's record becomes its newest.
-func (a *Acceptor) NoteBase(token uint64, parent vclock.Dot) {
+func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}
@@ -173,7 +173,7 @@ func (a *Acceptor) NoteBase(token uint64, parent vclock.Dot) {
 
 // NoteRepairedWrite must be called when repair or a causal write has made the write d visible at this owner. For a
 // plain write this counts as a vote, which is repeated if the original write arrives later.
-func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
+func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.repairedWrites.add(token, d)
 	} else {
@@ -188,7 +188,7 @@ func (a *Acceptor) NoteCopy(token uint64, d vclock.Dot) {
 // A zero result is a vote. A rejection is a dot at or above every conflicting write and promise. That dot is strong
 // if d is strong, or if a ballot above d was promised or stored. This holds even after a later plain write, since
 // the ballot may have seen d.
-func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
+func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var told map[ghostPromise]uint64
 	if invariants.Enabled {
 		// Take the snapshot before Vote, which may promise the next ballot and show it the write.
@@ -212,9 +212,9 @@ func (a *Acceptor) Objection(token uint64, d, newer vclock.Dot, now func() time.
 	facts := rejectionFacts{
 		underBallot:      d.Strong(),
 		superseded:       !newer.IsZero(),
-		newerMayBeCausal: !newer.IsZero() && !newer.Strong() && FinalityOf(newer) == Low,
+		newerMayBeCausal: !newer.IsZero() && !newer.Strong() && RetryClassOf(newer) == LowLevel,
 		metBallot:        promise != 0 || newer.Strong(),
-		mayHaveForgotten: d.Stamp <= max(a.Blanket(token), a.restartStamp.Load()),
+		mayHaveForgotten: d.Stamp <= max(a.RangePromise(token), a.restartStamp.Load()),
 		voted:            a.votes.has(token, d),
 		asParent:         a.parentWrites.lookup(token, d),
 		asRepair:         a.repairedWrites.lookup(token, d),
@@ -252,7 +252,7 @@ type rejectionFacts struct {
 	voted            bool // the owner remembers voting for the write
 	// asParent says whether a strong write was built on the write. asRepair says whether the write arrived by
 	// repair.
-	asParent, asRepair Use
+	asParent, asRepair ParentStatus
 }
 
 // A responseKind says how an owner answers a conflicting write.
@@ -273,12 +273,12 @@ const (
 //  3. The delete reaches B and C, which reject it. Made again under a new dot, it would remove the waiter's lock.
 //
 // So B and C answer Used. TestObjectionDecision has a row for each case below.
-func (f rejectionFacts) chooseResponse() (responseKind, Use) {
+func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 	if f.underBallot {
 		// A proposer relies on receipts. It only needs to know whether its record was certainly never visible here.
 		neverSeen := !f.metBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.asRepair == Unused
 		if neverSeen {
-			return rejectWithBallot, Overtaken
+			return rejectWithBallot, SupersededUnseen
 		}
 		return rejectWithBallot, Unused
 	}
@@ -309,7 +309,7 @@ func (f rejectionFacts) chooseResponse() (responseKind, Use) {
 
 // MayReject reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If final
 // is set, only rejections caused by a ballot count.
-func (a *Acceptor) MayObject(token uint64, d vclock.Dot, final bool) bool {
+func (a *Acceptor) MayReject(token uint64, d vclock.Dot, final bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !final) && !a.hasVoted(token, d)
 }

@@ -12,7 +12,7 @@ import (
 func TestObjection(t *testing.T) {
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 5, Actor: 7}, vclock.Dot{Stamp: ballotOf(2) + 9, Actor: 8}
 	promise := func(a *Acceptor) { ask(a, new([]uint64), key, ballotOf(2)) }
-	builtOn := replica.FromSet(new(Proposal).Write(&Found{Ballot: ballotOf(2), Set: vclock.Plain(vclock.Sibling{Dot: write})}, Value{}))
+	builtOn := replica.FromSet(new(Proposal).Write(&PrepareResult{Ballot: ballotOf(2), Set: vclock.Plain(vclock.Sibling{Dot: write})}, Value{}))
 	above := BallotAbove(later.Stamp, 0)
 	for name, c := range map[string]struct {
 		before      func(*Acceptor)
@@ -23,42 +23,42 @@ func TestObjection(t *testing.T) {
 		"a promise":                        {promise, vclock.Dot{}, Dot(ballotOf(2) + uint64(Used))},
 		"a promise, then a plain write":    {promise, later, Dot(above)},
 		"a promise that has been swept":    {func(a *Acceptor) { promise(a); a.Forget(now, a.Promises()) }, later, Dot(above)},
-		"a strong write began with it":     {func(a *Acceptor) { a.NoteBase(token, BaseOf(&builtOn)) }, later, Dot(above + uint64(Used))},
-		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseBlanket(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(Untraced))},
-		"the owner has restarted since":    {func(a *Acceptor) { a.NoteStart(write.Stamp) }, later, Dot(above + uint64(Untraced))},
-		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteCopy(token, write); promise(a) }, later, vclock.Dot{}},
-		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteCopy(token, write) }, later, Dot(above + uint64(Used))},
+		"a strong write began with it":     {func(a *Acceptor) { a.NoteParentWrite(token, ParentWriteOf(&builtOn)) }, later, Dot(above + uint64(Used))},
+		"the owner has crashed since":      {func(a *Acceptor) { a.RaiseRangePromise(token, token, ballotOf(2)+1) }, later, Dot(above + uint64(Untraced))},
+		"the owner has restarted since":    {func(a *Acceptor) { a.NoteRestart(write.Stamp) }, later, Dot(above + uint64(Untraced))},
+		"a read has had it stored earlier": {func(a *Acceptor) { a.NoteRepairedWrite(token, write); promise(a) }, later, vclock.Dot{}},
+		"but not in time for a ballot":     {func(a *Acceptor) { promise(a); a.NoteRepairedWrite(token, write) }, later, Dot(above + uint64(Used))},
 	} {
 		a := new(Acceptor)
 		c.before(a)
-		require.Equal(t, c.want, a.Objection(token, write, c.newer, clock), name)
+		require.Equal(t, c.want, a.VoteOrReject(token, write, c.newer, clock), name)
 	}
 
 	a, accept := new(Acceptor), Dot(ballotOf(1))
-	require.Equal(t, Overtaken, UseOf(a.Objection(token, accept, later, clock)))
+	require.Equal(t, SupersededUnseen, ParentStatusOf(a.VoteOrReject(token, accept, later, clock)))
 	causal := vclock.Dot{Stamp: later.Stamp, Actor: 9}
-	require.Equal(t, Dot(above), a.Objection(token, accept, causal, clock), "it stands beside a causal write")
-	a.NoteCopy(token, accept)
-	require.Equal(t, Dot(above), a.Objection(token, accept, later, clock), "it may have been read here")
+	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, causal, clock), "it stands beside a causal write")
+	a.NoteRepairedWrite(token, accept)
+	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, later, clock), "it may have been read here")
 	a = new(Acceptor)
-	a.NoteStart(accept.Stamp)
-	require.Equal(t, Dot(above), a.Objection(token, accept, later, clock), "or before the start")
-	require.Equal(t, Unused, UseOf(later), "version 0.3.0 does not tell of the ballots in between")
+	a.NoteRestart(accept.Stamp)
+	require.Equal(t, Dot(above), a.VoteOrReject(token, accept, later, clock), "or before the start")
+	require.Equal(t, Unused, ParentStatusOf(later), "version 0.3.0 does not tell of the ballots in between")
 }
 
 // TestOvertakenWriteIsLost: a plain write hides the fate of a proposal, unless that was never exposed.
 func TestOvertakenWriteIsLost(t *testing.T) {
 	var p Proposal
-	overwritten := &Found{Set: vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: ballotOf(3), Actor: 7}})}
+	overwritten := &PrepareResult{Set: vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: ballotOf(3), Actor: 7}})}
 	for i, step := range []struct {
 		overtaken bool
-		want      Fate
+		want      Outcome
 	}{{true, Lost}, {false, Overwritten}, {true, Overwritten}} {
-		p.Sent(ballotOf(uint8(i)))
+		p.NoteSent(ballotOf(uint8(i)))
 		if step.overtaken {
-			p.Overtaken()
+			p.NoteSupersededUnseen()
 		}
-		fate, _ := p.Fate(overwritten)
+		fate, _ := p.Outcome(overwritten)
 		require.Equal(t, step.want, fate, "ballot %d", i)
 	}
 }
@@ -66,10 +66,10 @@ func TestOvertakenWriteIsLost(t *testing.T) {
 func TestAVoteIsRepeatedUntilAStrongWriteIsBuiltOnIt(t *testing.T) {
 	var a Acceptor
 	write, later := vclock.Dot{Stamp: ballotOf(1) + 1, Actor: 4}, vclock.Dot{Stamp: ballotOf(3) + 1, Actor: 8}
-	require.Zero(t, a.Objection(token, write, vclock.Dot{}, clock))
-	require.Zero(t, a.Objection(token, write, later, clock))
-	a.NoteBase(token, write)
-	require.Equal(t, Used, UseOf(a.Objection(token, write, later, clock)))
+	require.Zero(t, a.VoteOrReject(token, write, vclock.Dot{}, clock))
+	require.Zero(t, a.VoteOrReject(token, write, later, clock))
+	a.NoteParentWrite(token, write)
+	require.Equal(t, Used, ParentStatusOf(a.VoteOrReject(token, write, later, clock)))
 }
 
 func TestTracesTellWritesOfOneStampApart(t *testing.T) {
@@ -88,7 +88,7 @@ func TestObjectionDecision(t *testing.T) {
 	for name, c := range map[string]struct {
 		facts  rejectionFacts
 		answer responseKind
-		use    Use
+		use    ParentStatus
 	}{
 		"a put came first":                {rejectionFacts{superseded: true}, rejectWithWrite, Unused},
 		"an Update came first":            {rejectionFacts{superseded: true, metBallot: true}, rejectWithBallot, Unused},
@@ -100,7 +100,7 @@ func TestObjectionDecision(t *testing.T) {
 		"the owner has crashed since":     {rejectionFacts{superseded: true, metBallot: true, mayHaveForgotten: true}, rejectWithBallot, Untraced},
 		"other bases have its slots":      {rejectionFacts{superseded: true, metBallot: true, asParent: Untraced}, rejectWithBallot, Untraced},
 		"other copies have its slots":     {rejectionFacts{superseded: true, metBallot: true, asRepair: Untraced}, rejectWithBallot, Untraced},
-		"a put has overtaken a ballot":    {rejectionFacts{underBallot: true, superseded: true}, rejectWithBallot, Overtaken},
+		"a put has overtaken a ballot":    {rejectionFacts{underBallot: true, superseded: true}, rejectWithBallot, SupersededUnseen},
 		"which repair had brought":        {rejectionFacts{underBallot: true, superseded: true, asRepair: Used}, rejectWithBallot, Unused},
 		"a ballot is outbid":              {rejectionFacts{underBallot: true, metBallot: true, voted: true}, rejectWithBallot, Unused},
 	} {

@@ -21,9 +21,9 @@ func (a *Acceptor) MayRenew(forgetCount, token uint64, key []byte, r *replica.Re
 	}
 	// Read the range promise last, because an entry may be folded into it concurrently. It counts as in
 	// MayHaveMissed.
-	rangePromise := a.Blanket(token)
-	if !Proposed(r) {
-		rangePromise = min(rangePromise, a.OwnBlanket())
+	rangePromise := a.RangePromise(token)
+	if !HasProposedValue(r) {
+		rangePromise = min(rangePromise, a.OwnRangePromise())
 	}
 	return !isRangePromiseObsolete(rangePromise, r, horizon) || forgetCount != a.forgetCount.Load()
 }

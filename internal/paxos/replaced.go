@@ -15,7 +15,7 @@ import (
 
 // WithoutReplacedNoOps merges incoming with one owner's record, own, and omits the no-op copies of values that own
 // has replaced. merged is valid only if dropped is true.
-func WithoutReplaced(incoming, own replica.Record) (merged replica.Record, dropped bool) {
+func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
 		return merged, false
 	}
@@ -34,7 +34,7 @@ func WithoutReplaced(incoming, own replica.Record) (merged replica.Record, dropp
 }
 
 // HasNoOp reports whether r holds a value that a ballot has re-proposed unchanged.
-func HasSeal(r *replica.Record) bool {
+func HasNoOp(r *replica.Record) bool {
 	if !r.Causal {
 		return isNoOpOfValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
 	}
@@ -86,7 +86,7 @@ func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.S
 	// a ballot, which may have lost, or lies below the no-op, where a losing ballot could still erase it.
 	replaced := false
 	for _, s := range own.Siblings {
-		switch d := Shown(s).Dot; {
+		switch d := VisibleSibling(s).Dot; {
 		case d.Less(h.Version):
 		case d == h.Version, d.Strong():
 			return false
@@ -102,7 +102,7 @@ func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.S
 
 // hasVersionUnderBallot reports whether a set has the value with the dot d under the dot of a ballot.
 func hasVersionUnderBallot(set vclock.Set, d vclock.Dot) bool {
-	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && Shown(s).Dot == d })
+	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
 }
 
 // HasMissedBallot reports whether an owner's record, theirs, includes a ballot that the causal write own lacks. It

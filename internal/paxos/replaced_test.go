@@ -15,14 +15,14 @@ func TestWithoutReplaced(t *testing.T) {
 	write := func(onto vclock.Set, seen vclock.History, stamp uint64, value string) vclock.Set {
 		return onto.Write(seen, vclock.Sibling{Dot: vclock.Dot{Stamp: stamp, Actor: stamp}, Value: []byte(value)})
 	}
-	sealOf := func(set vclock.Set) vclock.Set { return (&Found{Ballot: seal, Set: set}).Seal() }
+	sealOf := func(set vclock.Set) vclock.Set { return (&PrepareResult{Ballot: seal, Set: set}).NoOpRecord() }
 	nothing := vclock.History{}
 	old := write(vclock.Set{}, nothing, 1, "old")
-	strongWrite := func(v Value) vclock.Set { return new(Proposal).Write(&Found{Ballot: lost, Set: old}, v) }
+	strongWrite := func(v Value) vclock.Set { return new(Proposal).Write(&PrepareResult{Ballot: lost, Set: old}, v) }
 	both := write(old, nothing, early, "other")
 	plainOld := vclock.Plain(old.Siblings[0])
 	updated := strongWrite(Value{Sibling: vclock.Sibling{Value: []byte("updated")}})
-	lostSeal := (&Found{Ballot: lost + stampsPerBallot, Set: old}).Seal()
+	lostSeal := (&PrepareResult{Ballot: lost + stampsPerBallot, Set: old}).NoOpRecord()
 	touched := strongWrite(Value{Sibling: old.Siblings[0], Causal: true})
 
 	for name, c := range map[string]struct {
@@ -44,13 +44,13 @@ func TestWithoutReplaced(t *testing.T) {
 		"renewed by a Touch, sealed":   {sealOf(touched), write(old, old.History, late, "new"), nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			joined, dropped := WithoutReplaced(replica.FromSet(c.sealed), replica.FromSet(c.own))
+			joined, dropped := WithoutReplacedNoOps(replica.FromSet(c.sealed), replica.FromSet(c.own))
 			require.Equal(t, c.left != nil, dropped)
 			set, err := joined.Set()
 			require.NoError(t, err)
 			var left []string
 			for _, s := range set.Siblings {
-				left = append(left, string(Shown(s).Value))
+				left = append(left, string(VisibleSibling(s).Value))
 			}
 			require.Equal(t, c.left, left)
 		})
@@ -63,12 +63,12 @@ func TestReplaceKeepsReceipts(t *testing.T) {
 	const written, lost, sealed = 2 * stampsPerBallot, 3 * stampsPerBallot, 7 * stampsPerBallot
 	old := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}})
 	p := Proposal{Node: 1}
-	strong := p.Write(&Found{Ballot: written, Set: old}, Value{})
-	for want, seen := range map[Fate]vclock.Set{Applied: strong, Unknown: (&Found{Ballot: lost, Set: old}).Seal()} {
+	strong := p.Write(&PrepareResult{Ballot: written, Set: old}, Value{})
+	for want, seen := range map[Outcome]vclock.Set{Applied: strong, Unknown: (&PrepareResult{Ballot: lost, Set: old}).NoOpRecord()} {
 		causal := seen.Write(seen.History, vclock.Sibling{Dot: vclock.Dot{Stamp: lost + stampsPerBallot, Actor: 2}})
-		f := Found{Ballot: sealed, Set: strong}
-		f.Replace(f.Including(causal, VersionOf(seen)))
-		fate, _ := p.Fate(&Found{Set: f.Seal()})
+		f := PrepareResult{Ballot: sealed, Set: strong}
+		f.ReplaceSet(f.MergeCausalWrite(causal, VersionOf(seen)))
+		fate, _ := p.Outcome(&PrepareResult{Set: f.NoOpRecord()})
 		require.Equal(t, want, fate)
 	}
 }

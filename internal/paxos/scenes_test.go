@@ -66,7 +66,7 @@ var (
 func firstCounter() vclock.Set {
 	state := must(crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 50_000}, Dot(ballotOf(0))))
 	p := Proposal{Node: mostCalls}
-	return p.Write(&Found{Ballot: ballotOf(0)}, Value{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
+	return p.Write(&PrepareResult{Ballot: ballotOf(0)}, Value{Sibling: vclock.Sibling{Value: state.Append(nil)}, Causal: true})
 }
 
 var deadline = now.Add(time.Minute)

@@ -58,7 +58,7 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	s.with(o, func(a *Acceptor) {
 		p.Decided = func(status replica.Status, _ uint64) { promised = status == replica.OK }
 		if a.Prepare(now, p); promised {
-			o.answers[c] = answer{o.record, true, !a.NoteShown(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
+			o.answers[c] = answer{o.record, true, !a.NoteRecordShown(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
 		}
 	})
 	if promised && w.isMajority(w.gave(c)) {
@@ -69,9 +69,9 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 
 // A batch holds the state of a promised ballot while its calls make their decisions.
 type batch struct {
-	found    Found
+	found    PrepareResult
 	now      time.Time
-	draft    Draft
+	draft    PendingRecord
 	expire   bool
 	replace  *vclock.Set
 	outcomes []outcome
@@ -108,7 +108,7 @@ func (s *search) proposalOf(w *world, c int) Proposal {
 	}
 	for n, record := range w.calls[c].written {
 		if record != 0 {
-			p.Sent(ballotOf(uint8(n)))
+			p.NoteSent(ballotOf(uint8(n)))
 		}
 	}
 	return p
@@ -122,9 +122,9 @@ func (s *search) propose(w *world, c int) {
 		return
 	}
 	p, calls := s.proposalOf(w, c), s.sharing(w, c)
-	r := batch{found: f.Found, now: s.timeOf(w, c), draft: NewDraft(f.Found, p.Node, p.ReceiptsFrom)}
+	r := batch{found: f.PrepareResult, now: s.timeOf(w, c), draft: NewPendingRecord(f.PrepareResult, p.Node, p.ReceiptsFrom)}
 	for i, next := range calls {
-		r.draft.Next(len(calls) - 1 - i)
+		r.draft.BeginCall(len(calls) - 1 - i)
 		if known := s.decideIn(w, &r, next); !known {
 			w.giveUpRound(c)
 			w.enter(next, unknown)
@@ -159,9 +159,9 @@ func (w *world) giveUpRound(c int) {
 // decideIn adds the decision of call c to the batch. It reports whether the call's outcome is known.
 func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 	out := outcome{call: c, proposal: s.proposalOf(w, c), held: r.draft.Set}
-	seen, kind := r.draft.Found, s.calls[c].kind
+	seen, kind := r.draft.PrepareResult, s.calls[c].kind
 	var d choice
-	switch fate, ballot := out.proposal.Fate(&r.found); {
+	switch fate, ballot := out.proposal.Outcome(&r.found); {
 	case fate == Lost:
 		d = s.decide(w, c, &seen, r.now)
 	case fate == Applied, fate == Overwritten && kind.isPlain():
@@ -180,10 +180,10 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 		out.wrote = s.recordOf(r.draft.Write(*d.write))
 	case d.renew != nil:
 		r.draft.Write(*d.renew)
-	case d.expire && r.draft.Wrote():
+	case d.expire && r.draft.HasWrite():
 		out.held = r.draft.Write(Value{Sibling: vclock.Sibling{Tombstone: true}})
 	case d.expire:
-		r.expire, out.held = true, r.found.Expire()
+		r.expire, out.held = true, r.found.ExpiryRecord()
 	case d.replace != nil:
 		r.replace = d.replace
 	}
@@ -194,19 +194,19 @@ func (s *search) decideIn(w *world, r *batch, c int) (known bool) {
 // conclude returns the record that the key will hold if the batch is chosen, and the batch's next step.
 func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	if r.replace != nil {
-		r.found.Replace(*r.replace)
+		r.found.ReplaceSet(*r.replace)
 	}
-	facts := BatchFacts{Writes: r.draft.Wrote(), Settled: !r.expire && r.replace == nil, Sealable: r.found.Sealable(), Expires: r.expire}
+	facts := BatchFacts{Writes: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil, HasStampsForNoOp: r.found.HasStampsForNoOp(), Expires: r.expire}
 	for _, out := range r.outcomes {
-		facts.Settled = facts.Settled && out.proposal.NeedsNoSeal(&r.found, s.calls[out.call].kind == get)
+		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}
 	switch step = facts.Next(); step {
 	case BatchSendWrites:
-		return r.draft.Record(), step
+		return r.draft.Finish(), step
 	case BatchSendExpiry:
-		return r.found.Expire(), step
-	case BatchSendSeal:
-		return r.found.Seal(), step
+		return r.found.ExpiryRecord(), step
+	case BatchSendNoOp:
+		return r.found.NoOpRecord(), step
 	}
 	return r.found.Set, step
 }

@@ -19,7 +19,7 @@ type poll struct {
 
 // A summary is the merged result of a poll.
 type summary struct {
-	Found
+	PrepareResult
 	record               uint16 // the record number of Found.Set
 	holders              uint64
 	disputed, spansRound bool // see replica.Read
@@ -69,8 +69,8 @@ func (s *search) sumUp(w *world, answers []answer) summary {
 			sum.record, sum.holders = trimmed, 0
 		}
 	}
-	sum.Found = Found{Set: s.sets[sum.record], Horizon: read.Horizon(), Chosen: w.isMajority(sum.holders & firm)}
-	sum.needsFirm = someOpen || Proposed(&s.records[sum.record])
+	sum.PrepareResult = PrepareResult{Set: s.sets[sum.record], Horizon: read.Horizon(), Chosen: w.isMajority(sum.holders & firm)}
+	sum.needsFirm = someOpen || HasProposedValue(&s.records[sum.record])
 	return sum
 }
 
@@ -87,9 +87,9 @@ func (s *search) doubts(w *world, o owner) Doubts {
 	d, known := s.doubted[view]
 	if !known {
 		s.with(&o, func(a *Acceptor) {
-			d = a.Doubts(a.Drops(), token, []byte(key), &s.records[o.record], view.horizon, clock)
+			d = a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &s.records[o.record], view.horizon, clock)
 		})
-		d.Lapsed = false
+		d.LeaseExpired = false
 		s.doubted[view] = d
 	}
 	return d
@@ -152,7 +152,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 		newer = held.Dot
 	}
 	// An owner that has voted for such a write would confirm it, but votes are left to TestSearchReadOnce.
-	mayBeStampedAgain := FinalityOf(r.Dot) != Low && r.Dot != s.first.Max()
+	mayBeStampedAgain := RetryClassOf(r.Dot) != LowLevel && r.Dot != s.first.Max()
 	if !newer.IsZero() && mayBeStampedAgain {
 		return false
 	}
@@ -161,7 +161,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 		return true
 	}
 	s.with(&o, func(a *Acceptor) {
-		overtaken := (newer.Strong() || a.Contests(token, r.Dot)) && defences.ContestedReads
+		overtaken := (newer.Strong() || a.HasPromiseAbove(token, r.Dot)) && defences.ContestedReads
 		ok = !overtaken && !a.MayHaveMissed(token, &replica.Record{Dot: r.Dot}, w.horizonIf(o.recorded))
 	})
 	return ok
@@ -192,7 +192,7 @@ func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
 	o := &w.owners[i]
 	o.watermark = true
 	s.with(o, func(a *Acceptor) {
-		mayRenew := a.MayRenew(a.Drops(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
+		mayRenew := a.MayRenew(a.ForgetCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
 		ok = o.record == w.calls[c].sending && !mayRenew
 	})
 	isIncoming := w.epoch == 1 && i > 2

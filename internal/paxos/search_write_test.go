@@ -25,12 +25,12 @@ func (s *search) vote(w *world, c, i int) (voted bool) {
 			o.used |= s.traced(w, a, r)
 		}
 		if k.phase == accepting || !r.Causal {
-			voted = a.Objection(token, r.Dot, newer, clock).IsZero()
+			voted = a.VoteOrReject(token, r.Dot, newer, clock).IsZero()
 			// Clear the vote, because all owners in all states share this acceptor.
 			a.votes.slot(hashWrite(token, r.Dot)).Store(0)
 			return
 		}
-		open := a.Doubts(a.Drops(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
+		open := a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded), clock).Any()
 		voted = (!open || !defences.CausalVotes) && !HasMissedBallot(s.sets[k.sending], s.sets[o.record])
 	})
 	if o.answers[c].given = true; w.isMajority(w.gave(c)) {
@@ -45,7 +45,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 	if !s.tracesUse {
 		return 0
 	}
-	a.NoteBase(token, BaseOf(r))
+	a.NoteParentWrite(token, ParentWriteOf(r))
 	for c := range s.calls {
 		if own := s.records[w.calls[c].own].Dot; !own.IsZero() && a.parentWrites.lookup(token, own) == Used {
 			calls |= 1 << c
@@ -58,7 +58,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 }
 
 // use returns the parent status of call c's plain write, according to the majority that answered.
-func (w *world) use(c int) Use {
+func (w *world) use(c int) ParentStatus {
 	var used uint64
 	for i, o := range w.owners {
 		used |= uint64(o.used>>c&1) << i
@@ -107,12 +107,12 @@ func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 
 // stepOfPlain returns the next step of a plain write whose outcome read found f. The model assumes that the same
 // owners also answer the request for the write's parent status.
-func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
+func (s *search) stepOfPlain(w *world, c int, f *PrepareResult) WriteStep {
 	k := &w.calls[c]
 	own := s.records[k.own].Dot
-	facts := WriteFacts{State: Inquiring, Covered: f.Contains(own), Use: w.use(c), MetBallot: true, Remakes: MaxRemakes}
+	facts := WriteFacts{State: Inquiring, Covered: f.Contains(own), ParentStatus: w.use(c), MetBallot: true, Remakes: MaxRemakes}
 	if facts.Covered {
-		facts.Fate = f.FateOfPlain(own)
+		facts.Outcome = f.OutcomeOfPlainWrite(own)
 	}
 	if s.remakes && k.tries <= 1 && !k.remade {
 		facts.Remakes = 0
@@ -129,13 +129,13 @@ func (s *search) stepOfPlain(w *world, c int, f *Found) WriteStep {
 // would only be sent again.
 func (s *search) endInquiry(w *world, c int, held vclock.Set) bool {
 	k := &w.calls[c]
-	step := s.stepOfPlain(w, c, &Found{Set: held})
+	step := s.stepOfPlain(w, c, &PrepareResult{Set: held})
 	for ballotOf(k.ballot) < held.Max().Stamp {
 		// The write's next timestamp must be above the record that it found.
 		k.ballot++
 	}
 	switch step {
-	case WriteSpread:
+	case WriteReplicate:
 		w.enter(c, answered)
 	case WriteGiveUp:
 		w.enter(c, unknown)

@@ -17,11 +17,11 @@ func TestSealsKeepTheVersion(t *testing.T) {
 		var set vclock.Set
 		for step := range 12 {
 			before := VersionOf(set)
-			f := &Found{Ballot: BallotAbove(set.Max().Stamp, 1), Set: set}
+			f := &PrepareResult{Ballot: BallotAbove(set.Max().Stamp, 1), Set: set}
 			value := vclock.Sibling{Dot: vclock.Dot{Stamp: f.Ballot, Actor: 1 + r.Uint64N(2)}, Value: []byte("v")}
 			switch kind := r.IntN(8); {
 			case kind < 3 && step > 0:
-				set = f.Seal()
+				set = f.NoOpRecord()
 				require.Equal(t, before.String(), VersionOf(set).String(), "seed %d, step %d", seed, step)
 				continue
 			case kind < 4:
@@ -37,7 +37,7 @@ func TestSealsKeepTheVersion(t *testing.T) {
 			after := VersionOf(set)
 			require.Equal(t, vclock.After, after.Compare(before), "seed %d, step %d", seed, step)
 			for _, s := range set.Siblings {
-				require.True(t, after.Contains(Shown(s).Dot), "seed %d, step %d", seed, step)
+				require.True(t, after.Contains(VisibleSibling(s).Dot), "seed %d, step %d", seed, step)
 			}
 		}
 	}
@@ -46,8 +46,8 @@ func TestSealsKeepTheVersion(t *testing.T) {
 // TestMayHaveReplaced: a causal write that is gone under a ballot is only made again if nothing later is there.
 func TestMayHaveReplaced(t *testing.T) {
 	older, own, later := vclock.Dot{Stamp: 100, Actor: 1}, vclock.Dot{Stamp: 200, Actor: 3}, vclock.Dot{Stamp: 900, Actor: 5}
-	found := func(siblings ...vclock.Dot) *Found {
-		f := &Found{Set: vclock.Set{History: vclock.History{}.Add(own).Add(Dot(512))}}
+	found := func(siblings ...vclock.Dot) *PrepareResult {
+		f := &PrepareResult{Set: vclock.Set{History: vclock.History{}.Add(own).Add(Dot(512))}}
 		for _, d := range siblings {
 			f.History, f.Siblings = f.Add(d), append(f.Siblings, vclock.Sibling{Dot: d})
 		}

@@ -40,20 +40,20 @@ type WriteFacts struct {
 	State WriteState
 
 	// The following fields are set after the write was sent.
-	Verdict     replica.Verdict
-	Outbid      bool // an owner has promised or stored a higher ballot
-	BallotAbove bool // this node has promised a higher ballot since it answered
-	InOrder     bool // a majority voted for the write, so newer writes are concurrent
-	InDoubt     bool // too few owners rejected the write to rule out a read
-	OtherOwners bool // an owner knows a newer epoch, or has reconnected
+	Verdict         replica.Verdict
+	Preempted       bool // an owner has promised or stored a higher ballot
+	BallotAbove     bool // this node has promised a higher ballot since it answered
+	InOrder         bool // a majority voted for the write, so newer writes are concurrent
+	MayHaveBeenRead bool // too few owners rejected the write to rule out a read
+	OtherOwners     bool // an owner knows a newer epoch, or has reconnected
 
 	// Covered is set if an inquiry found the write's dot in the key's history. Only then is Outcome valid.
 	Covered bool
-	Fate    Fate
+	Outcome Outcome
 
-	Use       Use  // reported by a majority for the current dot
-	MetBallot bool // a ballot conflicted with the current dot in an earlier attempt
-	Remakes   int
+	ParentStatus ParentStatus // reported by a majority for the current dot
+	MetBallot    bool         // a ballot conflicted with the current dot in an earlier attempt
+	Remakes      int
 }
 
 // A WriteStep is what a plain write does after an attempt.
@@ -70,9 +70,9 @@ const (
 
 	// These steps end the call.
 	WriteAcknowledge
-	WriteSpread  // the write took effect; copy the key's record to enough owners
-	WritePropose // repeat the write under a ballot of its own
-	WriteGiveUp  // the outcome is unknown
+	WriteReplicate // the write took effect; copy the key's record to enough owners
+	WritePropose   // repeat the write under a ballot of its own
+	WriteGiveUp    // the outcome is unknown
 	WriteFail
 )
 
@@ -88,13 +88,13 @@ func (f WriteFacts) Next() WriteStep {
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
-	case f.State == Tracing && (f.Outbid || superseded):
+	case f.State == Tracing && (f.Preempted || superseded):
 		return f.stepAfterTracing()
-	case f.Outbid, f.BallotAbove:
+	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.InOrder: // The newer write is concurrent, so the dot may stay.
 		return WriteResend
-	case f.InDoubt:
+	case f.MayHaveBeenRead:
 		return WriteInquire
 	case superseded:
 		return WriteRestamp
@@ -108,14 +108,14 @@ func (f WriteFacts) stepAfterInquiry() WriteStep {
 	switch {
 	case !f.Covered: // Only a promise has conflicted with the write.
 		return WriteResend
-	case f.Fate == Applied:
-		return WriteSpread
-	case f.Fate == Overwritten && f.Use == Used:
-		return WriteSpread
-	case f.Fate == Overwritten:
+	case f.Outcome == Applied:
+		return WriteReplicate
+	case f.Outcome == Overwritten && f.ParentStatus == Used:
+		return WriteReplicate
+	case f.Outcome == Overwritten:
 		// Any strong write built on this write has reached a majority by now, so the owners can report it.
 		return WriteTrace
-	case f.Fate == Unknown:
+	case f.Outcome == Unknown:
 		return WriteGiveUp
 	}
 	return f.retryOrPropose()
@@ -123,11 +123,11 @@ func (f WriteFacts) stepAfterInquiry() WriteStep {
 
 func (f WriteFacts) stepAfterTracing() WriteStep {
 	switch {
-	case f.Use == Used:
-		return WriteSpread
-	case !f.MetBallot && !f.Outbid: // Nothing was built on the write.
+	case f.ParentStatus == Used:
+		return WriteReplicate
+	case !f.MetBallot && !f.Preempted: // Nothing was built on the write.
 		return WriteRestamp
-	case f.Use == Untraced:
+	case f.ParentStatus == Untraced:
 		return WriteGiveUp
 	}
 	return f.retryOrPropose()

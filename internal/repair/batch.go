@@ -33,12 +33,12 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	if b.Exchanged {
 		s := r.sessions.findAndExtend(b.Session, 0, q.Deadline)
 		if s == nil {
-			q.Answer(replica.Stale)
+			q.ReplyWithStatus(replica.Stale)
 			return false
 		}
 		// reportLostRecords reads from disk for each record that this node should already have. Continue on a
 		// worker goroutine, because the goroutine that reads the connection must not block.
-		if !q.Waited() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
+		if !q.IsOnWorker() && slices.ContainsFunc(b.Records, s.isHeldByAllOwners) {
 			q.ServeOnWorker(r.serveBatch)
 			return false
 		}
@@ -54,7 +54,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		// Reject hints that cannot be synced before the deadline. The sender would resend them, which would keep a
 		// slow WAL from catching up.
 		if began.Add(r.store.Throttle.WriteDelay()).After(q.Deadline) {
-			q.Answer(replica.Overloaded)
+			q.ReplyWithStatus(replica.Overloaded)
 			return false
 		}
 	}
@@ -70,15 +70,15 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	}
 	w.Done = func(err error) {
 		r.Counts.ServedRecords.Add(uint64(w.Stored))
-		p.Reply = r.store.Head(errs.Status(err))
+		p.Reply = r.store.ReplyHeader(errs.Status(err))
 		for _, a := range w.Answers {
 			p.Statuses = append(p.Statuses, a.Status)
 		}
 		reply()
 	}
-	verdict := r.store.Take(w)
+	verdict := r.store.ApplyWrite(w)
 	if verdict != store.Handled {
-		q.Answer(replica.NotReady)
+		q.ReplyWithStatus(replica.NotReady)
 		return false
 	}
 	if b.Exchanged {

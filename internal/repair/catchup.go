@@ -53,7 +53,7 @@ func (r *Repair) catchUpLoop() {
 		purpose := r.awaitNextCatchUp(nextRunAt)
 		nextRunAt = run.Now().Add(catchUpInterval)
 		v := r.cluster.View()
-		if v == nil || r.store.Loading.Pending() != nil || r.life.Stopped() {
+		if v == nil || r.store.Loading.PendingPartitions() != nil || r.life.Stopped() {
 			continue
 		}
 		// Forget former peers. After a recovery from data loss, the state of all peers is out of date.
@@ -81,8 +81,8 @@ func (r *Repair) catchUpLoop() {
 // If a recovery from data loss finishes first, the node stays unhealthy until it has fetched the writes that it
 // missed meanwhile. So awaitNextCatchUp then waits only until these writes are old enough for anti-entropy to
 // compare them.
-func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) Purpose {
-	for !r.cluster.ClockCompared() && r.life.Pause(viewRetryDelay) {
+func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
+	for !r.cluster.HasComparedClock() && r.life.Pause(viewRetryDelay) {
 		// No exchange can start until this node's clock has been checked against its peers.
 	}
 	r.requests.resolveUnknownStamps(r.writeStampUpperBound())
@@ -96,7 +96,7 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) Purpose {
 
 // exchangeRequestedPartitions runs anti-entropy with one peer on the partitions in which this node has missed
 // writes. It returns when all are done or an exchange fails.
-func (r *Repair) exchangeRequestedPartitions(peer *peerState, purpose Purpose) {
+func (r *Repair) exchangeRequestedPartitions(peer *peerState, purpose ExchangePurpose) {
 	x := &peer.requested
 	if x.isDone() {
 		cutoff := r.currentCutoff()
@@ -127,8 +127,8 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 	// meantime. A checksum covers whole time slots, so subtract one slot's width to exclude writes newer than the
 	// cutoff.
 	first := v.Ring.Partition(x.remaining.From)
-	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.Incomplete())
-	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.Width(), peer.harmlessOffsets)
+	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.IncompletePartitions())
+	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.BucketWidth(), peer.harmlessOffsets)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
@@ -155,7 +155,7 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 // hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node. Hints
 // deliver the same records that a routine exchange would find.
 func (r *Repair) hasHintsInTransit(uid uint64) bool {
-	return r.hints.Pending()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
+	return r.hints.Backlogs()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
 }
 
 const (
@@ -186,7 +186,7 @@ func (x *exchangePass) isReady() bool { return !x.isDone() && !run.Now().Before(
 // finished. Partitions that the two nodes no longer share, or that have lost data, are dropped from the pass.
 func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.Set) {
 	v := r.cluster.View()
-	shared := v.Shared(uid).Without(r.store.Damage.Incomplete())
+	shared := v.Shared(uid).Without(r.store.Damage.IncompletePartitions())
 	x.remaining.Partitions = x.remaining.Partitions.Intersect(shared)
 	if x.isDone() {
 		return nil
@@ -382,11 +382,11 @@ func (r *Repair) loadRepairRequests() {
 // writeStampUpperBound returns an upper bound on the timestamps of all writes so far. It returns unknownStamp until
 // this node's clock has been checked.
 func (r *Repair) writeStampUpperBound() uint64 {
-	if !r.cluster.ClockCompared() {
+	if !r.cluster.HasComparedClock() {
 		return unknownStamp
 	}
 	// The fastest clock in the cluster may be MaxClockOffset ahead.
-	return r.store.Clock.StampIn(r.life.MaxClockOffset)
+	return r.store.Clock.StampFromNow(r.life.MaxClockOffset)
 }
 
 // addRepairRequests durably records that this node has missed writes to the partitions.
@@ -395,7 +395,7 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 	defer r.requests.saving.Unlock()
 	var settings []store.Setting
 	for p := range partitions.Without(r.PendingRepairs()).All() {
-		settings = append(settings, store.Number(repairRequestKey(p), r.store.Place().Number))
+		settings = append(settings, store.Uint64Setting(repairRequestKey(p), r.store.Place().Number))
 	}
 	if settings != nil {
 		if err := r.store.Keys.Set(settings...); err != nil {
@@ -451,8 +451,8 @@ func (r *Repair) serveRepairRequests(q cluster.Request) {
 	}
 	unknown := func(p uint32) bool { return p >= uint32(v.Ring.Partitions()) }
 	if len(n.Partitions) > ring.MaxPartitions || slices.ContainsFunc(n.Partitions, unknown) {
-		q.Answer(replica.Invalid)
+		q.ReplyWithStatus(replica.Invalid)
 		return
 	}
-	q.Answer(errs.Status(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.FromSameCentre())))
+	q.ReplyWithStatus(errs.Status(r.addRepairRequests(v.Ring.NewSet(n.Partitions...), q.FromSameCentre())))
 }

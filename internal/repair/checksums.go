@@ -34,7 +34,7 @@ func (r *Repair) findUnequalPartitions(
 	if !defences.Sums {
 		return partitions, nil
 	}
-	open := r.store.Sums.UpTo(partitions, upTo)
+	open := r.store.Sums.ChecksumsUpTo(partitions, upTo)
 	if knownOffsets == nil {
 		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
 	}
@@ -120,12 +120,12 @@ func (r *Repair) serveChecksums(v *cluster.View, q *replica.AskSums) ([]byte, er
 	switch {
 	case q.Epoch != v.Number:
 		return nil, errs.Stale
-	case r.store.Damage.Incomplete().Overlaps(q.Partitions):
+	case r.store.Damage.IncompletePartitions().Overlaps(q.Partitions):
 		return nil, errs.Damaged
 	}
-	head := r.store.Head(replica.OK)
+	head := r.store.ReplyHeader(replica.OK)
 	reply := head.AppendHead(nil)
-	for chunk := range slices.Chunk(r.store.Sums.UpTo(v.Ring.Select(ring.Set(q.Partitions).Has), q.UpTo), int(q.Chunk)) {
+	for chunk := range slices.Chunk(r.store.Sums.ChecksumsUpTo(v.Ring.Select(ring.Set(q.Partitions).Has), q.UpTo), int(q.Chunk)) {
 		reply = totalChecksum(chunk).Append(reply)
 	}
 	return reply, nil

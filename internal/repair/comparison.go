@@ -72,9 +72,9 @@ type comparison struct {
 // selectPartitions chooses the partitions to compare with the member uid. If none are requested, it chooses all
 // that both nodes own. It fails if a requested partition cannot be compared.
 func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
-	c.horizons = c.repair.store.Horizons.Dots()
+	c.horizons = c.repair.store.Horizons.AllHorizonsAsDots()
 	c.ownHorizons = slices.Clone(c.horizons)
-	c.incomplete = c.repair.store.Damage.Incomplete()
+	c.incomplete = c.repair.store.Damage.IncompletePartitions()
 	c.partitions = c.view.Shared(uid)
 	if len(requested) > 0 {
 		c.partitions = c.partitions.Intersect(requested)
@@ -110,7 +110,7 @@ func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
 // tombstone GC horizon advances only after every owner has durably agreed to it. If this node has no record of
 // agreeing to the peer's horizon, checkStaleDirectory marks the directory as stale and returns an error.
 func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
-	if !c.repair.store.Horizons.AboveClosed(c.partitions, theirs) {
+	if !c.repair.store.Horizons.AnyAboveClosedTimestamp(c.partitions, theirs) {
 		return nil
 	}
 	_ = c.repair.store.Damage.MarkStaleDirectory("another owner's horizon is above what this node has promised")
@@ -120,7 +120,7 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 // isHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
 // it has advanced, a record from the peer could resurrect a key whose tombstone this node has just purged.
 func (c *comparison) isHorizonUnchanged(p int) bool {
-	return c.repair.store.Horizons.Dot(p) == c.ownHorizons[p] || !defences.ClosedStamp
+	return c.repair.store.Horizons.HorizonAsDot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
 // pacingJob returns the job type that the throttle charges this comparison to. Both sides compute the same type.
@@ -142,7 +142,7 @@ func (c *comparison) pacingJob() pace.Job {
 // it. The throttle then pauses less, because the data to compare keeps growing while the horizon lags.
 func (c *comparison) reportHorizonLag() {
 	if c.pacingJob() == pace.Round {
-		due := vclock.StampTime(c.repair.store.Clock.StampIn(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
+		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
 		c.repair.store.Throttle.NoteDebtAge(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
 	}
 }
@@ -246,7 +246,7 @@ func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read i
 			now = since
 		}
 		last = rec.Token
-		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
+		r := replica.KeyRecord{Key: rec.Key, Record: store.ToReplicaRecord(rec)}
 		if !c.includesRecord(&rec, &r.Record) {
 			continue
 		}
@@ -306,7 +306,7 @@ func (c *comparison) readRecordsAtToken(token uint64) (own []replica.KeyRecord, 
 		if err != nil {
 			return nil, errs.FromEngine(err)
 		}
-		if r := store.Record(rec); !r.Gone(c.horizons[p].Stamp) {
+		if r := store.ToReplicaRecord(rec); !r.Gone(c.horizons[p].Stamp) {
 			r.Value = bytes.Clone(r.Value)
 			own = append(own, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: r})
 		}
@@ -358,7 +358,7 @@ func (c *comparison) isLostLocally(r replica.KeyRecord) bool {
 	}
 	p := c.view.Partition(r.Key)
 	own, err := c.repair.store.Read(r.Key)
-	return err == nil && own.Dot.Less(r.Dot) && c.repair.store.Horizons.Dot(p) == c.horizons[p]
+	return err == nil && own.Dot.Less(r.Dot) && c.repair.store.Horizons.HorizonAsDot(p) == c.horizons[p]
 }
 
 // reportLostRecords logs and counts the received records that this node had silently lost. Anti-entropy restores
@@ -377,5 +377,5 @@ func (c *comparison) reportLostRecords(received []replica.KeyRecord) {
 	c.repair.Counts.Missing.Add(uint64(records))
 	c.repair.life.Logger.Error("kvstore: records that this node had are gone, though no file of it is known to be damaged; "+
 		"another owner has them, and brings them back", "records", records)
-	c.repair.events.Damaged(Event{Missing: records})
+	c.repair.events.Damaged(DataLossEvent{Missing: records})
 }

@@ -33,11 +33,11 @@ const (
 
 // An ExchangePurpose is the reason for an anti-entropy exchange. It determines what the exchange compares and
 // sends.
-type Purpose uint8
+type ExchangePurpose uint8
 
 const (
 	// Needed is an exchange for a repair request or an explicit call. Each side receives the records that it lacks.
-	Needed Purpose = iota
+	Needed ExchangePurpose = iota
 	// Routine is like Needed, but runs periodically at low priority.
 	Routine
 	// afterRecovery is like Needed, but fetches the writes that a node missed during a recovery, and is paced as
@@ -58,7 +58,7 @@ const (
 // A Chunk specifies what one anti-entropy exchange compares. Its token range starts at From, and ends where either
 // node reaches its record or time limit.
 type Chunk struct {
-	Purpose Purpose
+	Purpose ExchangePurpose
 	From    uint64
 	// Partitions holds the partitions to compare. nil means all partitions that both nodes own.
 	Partitions ring.Set
@@ -71,7 +71,7 @@ type Chunk struct {
 }
 
 // An ExchangeResult describes the work done by one anti-entropy exchange.
-type Result struct {
+type ExchangeResult struct {
 	// End is the last token that was compared. Last is set if no further chunk is needed.
 	End  uint64
 	Last bool
@@ -88,7 +88,7 @@ type Result struct {
 }
 
 // FinishedPartitions returns the subset of partitions whose tokens all lie at or below r.End.
-func (r *Result) FinishedPartitions(v *cluster.View, partitions ring.Set) ring.Set {
+func (r *ExchangeResult) FinishedPartitions(v *cluster.View, partitions ring.Set) ring.Set {
 	return v.Ring.Select(func(p int) bool {
 		_, hi := v.Tokens(p)
 		return partitions.Has(p) && hi <= r.End
@@ -100,7 +100,7 @@ type outgoingExchange struct {
 	comparison
 	ctx     context.Context
 	peer    *cluster.Node
-	purpose Purpose
+	purpose ExchangePurpose
 	// forRepairRequests is set if the only goal is to fetch writes that this node has missed.
 	forRepairRequests bool
 	session           uint64
@@ -108,7 +108,7 @@ type outgoingExchange struct {
 	credit int
 	// tokenBytes is the average number of bytes per token in the peer's last reply, or 0 before the first reply.
 	tokenBytes int
-	result     Result
+	result     ExchangeResult
 	// timeoutStep determines the timeout of all messages that carry records. The timeout must not grow during a
 	// session, because the peer expires the session based on the previous message's timeout.
 	timeoutStep pace.Step
@@ -117,9 +117,9 @@ type outgoingExchange struct {
 
 // Exchange runs one anti-entropy session. It compares a chunk with the member uid and transfers the records that
 // differ. ctx must end when the node stops.
-func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result, error) {
+func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (ExchangeResult, error) {
 	if err := r.outgoingSlots.LockBefore(ctx, run.Forever); err != nil {
-		return Result{}, err
+		return ExchangeResult{}, err
 	}
 	defer r.outgoingSlots.Unlock()
 	v := r.cluster.View()
@@ -135,12 +135,12 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result,
 		x.cutoff = recoveryCutoff
 	}
 	if x.peer == nil || x.peer.OffLimits {
-		return Result{}, errs.Down
+		return ExchangeResult{}, errs.Down
 	}
 	x.allowance = r.timeouts.forJob(v, uid, chunk.Purpose)
 	x.timeoutStep = x.allowance.Next()
 	if err := x.selectPartitions(uid, requested); err != nil {
-		return Result{}, err
+		return ExchangeResult{}, err
 	}
 	if list := requested.List(); list != nil {
 		lo, _ := v.Tokens(int(list[0]))
@@ -167,7 +167,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Result,
 
 // ExchangeWithRetries is like Exchange, but retries if the received records were rejected because the tombstone GC
 // horizon advanced during the exchange.
-func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Chunk) (Result, error) {
+func (r *Repair) ExchangeWithRetries(ctx context.Context, uid uint64, chunk Chunk) (ExchangeResult, error) {
 	for tries := 1; ; tries++ {
 		result, err := r.Exchange(ctx, uid, chunk)
 		if !errs.Is(err, errs.Behind) || tries == stepTries {
@@ -178,7 +178,7 @@ func (r *Repair) ExchangeAcrossRounds(ctx context.Context, uid uint64, chunk Chu
 
 // exchangeAllChunks calls Exchange for successive token ranges until all are compared, trying each up to
 // maxAttempts times. It passes every outcome to afterAttempt, and stops if that returns an error.
-func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, afterAttempt func(Result, error) error) error {
+func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, afterAttempt func(ExchangeResult, error) error) error {
 	for failed := 0; ; {
 		result, err := r.Exchange(r.life.Context(), uid, chunk)
 		if stop := afterAttempt(result, err); stop != nil {
@@ -202,7 +202,7 @@ func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, aft
 // currentCutoff returns the timestamp of the newest writes that an anti-entropy exchange may compare if it starts
 // now.
 func (r *Repair) currentCutoff() uint64 {
-	return r.store.Clock.StampIn(-r.life.MaxClockOffset - cutoffMargin)
+	return r.store.Clock.StampFromNow(-r.life.MaxClockOffset - cutoffMargin)
 }
 
 // run performs the exchange, and lowers x.Hi to the last token that it finished. It does not report a failure after
@@ -256,8 +256,8 @@ func (x *outgoingExchange) callPeer(op replica.Op, msg []byte) cluster.Answer {
 // callPeerWithRecords is like callPeer, for requests or replies that carry records. It uses an adaptive timeout,
 // because a single record may be too large for the normal timeout.
 func (x *outgoingExchange) callPeerWithRecords(op replica.Op, msg []byte) cluster.Answer {
-	a := x.repair.cluster.AskStep(x.ctx, x.timeoutStep, x.peer.UID, x.view.Number, op, msg)
-	x.repair.cluster.NoteStep(x.allowance, x.timeoutStep, a)
+	a := x.repair.cluster.AskWithAdaptiveTimeout(x.ctx, x.timeoutStep, x.peer.UID, x.view.Number, op, msg)
+	x.repair.cluster.UpdateAdaptiveTimeout(x.allowance, x.timeoutStep, a)
 	x.result.Bytes += len(msg) + len(a.Body)
 	return a
 }
@@ -361,7 +361,7 @@ func (x *outgoingExchange) arrivedSinceSnapshot(d merkle.Difference, salt merkle
 			// Hashing such a large record would block writers, so treat it as a difference.
 			return
 		}
-		kr := replica.KeyRecord{Key: r.Key, Record: store.Record(r)}
+		kr := replica.KeyRecord{Key: r.Key, Record: store.ToReplicaRecord(r)}
 		held = held || salt.Short(kr.Digest()) == d.Short
 	})
 	return held
@@ -388,7 +388,7 @@ func (r *Repair) verifyLoop() {
 	draw := r.store.Self.Rand(run.Mix(r.store.Self.Actor))
 	for r.life.Pause(verifyPoll + r.store.Self.Jitter()) {
 		v := r.cluster.View()
-		if v == nil || r.store.Loading.Pending() != nil {
+		if v == nil || r.store.Loading.PendingPartitions() != nil {
 			continue
 		}
 		maps.DeleteFunc(all, func(uid uint64, _ *verification) bool { return v.Shared(uid) == nil })

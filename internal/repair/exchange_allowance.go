@@ -19,12 +19,12 @@ type exchangeTimeouts struct {
 
 type exchangeTimeoutKey struct {
 	partner uint64
-	purpose Purpose
+	purpose ExchangePurpose
 }
 
 // forJob returns the adaptive timeout for a peer and purpose. When it creates an entry, it also drops the entries
 // of former members.
-func (as *exchangeTimeouts) forJob(v *cluster.View, partner uint64, purpose Purpose) *pace.Allowance {
+func (as *exchangeTimeouts) forJob(v *cluster.View, partner uint64, purpose ExchangePurpose) *pace.Allowance {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	job := exchangeTimeoutKey{partner, purpose}

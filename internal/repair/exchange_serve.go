@@ -37,7 +37,7 @@ func (r *Repair) serveExchange(q cluster.Request) {
 		reply, err = r.continueSession(q.Body, q.Deadline)
 	}
 	if err != nil {
-		q.Answer(errs.Status(err))
+		q.ReplyWithStatus(errs.Status(err))
 	} else {
 		q.Reply(reply, nil)
 	}
@@ -56,7 +56,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	if !reserved {
 		return nil, errs.Overloaded
 	}
-	p := replica.ExchangeOpened{Reply: r.store.Head(replica.OK), Shape: merkle.NewShape(o.Lo, o.Hi, 0)}
+	p := replica.ExchangeOpened{Reply: r.store.ReplyHeader(replica.OK), Shape: merkle.NewShape(o.Lo, o.Hi, 0)}
 	defer func() {
 		if p.Session == 0 {
 			r.sessions.slots.Unlock()
@@ -114,7 +114,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 // continueSession answers a message in an open session. It returns errs.Invalid for a malformed message.
 func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error) {
 	kind, id, body, err := replica.DecodeAsk(msg)
-	head := r.store.Head(replica.OK)
+	head := r.store.ReplyHeader(replica.OK)
 	switch s := r.sessions.findAndExtend(id, 0, deadline); {
 	case err != nil:
 	case kind == replica.ExchangeEnd:
@@ -143,7 +143,7 @@ func (c *comparison) hasLostOwnership() bool {
 // answerVersions compares the initiator's versions with the local records. The reply contains the records that the
 // initiator lacks, and the keys that this node wants.
 func (s *incomingSession) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
-	m := replica.ExchangeMissing{Reply: s.repair.store.Head(replica.OK)}
+	m := replica.ExchangeMissing{Reply: s.repair.store.ReplyHeader(replica.OK)}
 	since := run.Now()
 	until := s.workDeadline()
 	size := 0

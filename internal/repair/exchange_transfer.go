@@ -154,7 +154,7 @@ func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error
 		Valid:   x.isHorizonUnchanged,
 		Owed:    x.purpose == roundMerge,
 	}
-	err := x.repair.store.TakeAndWait(&w)
+	err := x.repair.store.ApplyWriteAndWait(&w)
 	return w.Stored, err
 }
 
@@ -283,5 +283,5 @@ func (x *outgoingExchange) checkRetainedHorizons() error {
 func (x *outgoingExchange) resetHorizons(partitions ring.Set) error {
 	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; "+
 		"all of its records are compared", "partitions", partitions.Len())
-	return cmp.Or(x.repair.store.Horizons.Forget(partitions), errHorizonReset)
+	return cmp.Or(x.repair.store.Horizons.ResetHorizons(partitions), errHorizonReset)
 }

@@ -40,8 +40,8 @@ func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 		return
 	}
 	if x.isDone() {
-		shared := v.Shared(peer.uid).Without(r.store.Damage.Incomplete())
-		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.Width(), peer.harmlessOffsets)
+		shared := v.Shared(peer.uid).Without(r.store.Damage.IncompletePartitions())
+		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.BucketWidth(), peer.harmlessOffsets)
 		*x = deletePass{exchangePass: exchangePass{remaining: Chunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.isReady() && run.Since(began) < catchUpInterval {

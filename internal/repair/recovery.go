@@ -37,11 +37,11 @@ func (r *Repair) recoveryLoop() {
 			return
 		}
 		next = run.Forever
-		r.recovering.Set(run.Now(), r.store.Damage.Any())
+		r.recovering.Set(run.Now(), r.store.Damage.NeedsRecovery())
 		if wait := r.recoverLostData(); wait > 0 {
 			next = run.Now().Add(wait + r.store.Self.Jitter())
 		}
-		r.recovering.Set(run.Now(), r.store.Damage.Any())
+		r.recovering.Set(run.Now(), r.store.Damage.NeedsRecovery())
 	}
 }
 
@@ -52,18 +52,18 @@ func (r *Repair) recoverLostData() time.Duration {
 	damage := &r.store.Damage
 	log := r.life.Logger
 	switch {
-	case !damage.Any():
+	case !damage.NeedsRecovery():
 		if v != nil {
 			// If this node replaces a lost one, a move may have delivered the last data that it lacked.
-			_ = damage.CheckReplacing()
+			_ = damage.UpdateReplacementState()
 		}
 		return 0
 	case v == nil:
 		// A replacement node reports its data loss just before it installs its first epoch.
 		return viewRetryDelay
-	case !r.cluster.ClockCompared():
+	case !r.cluster.HasComparedClock():
 		return viewRetryDelay
-	case v.Self < 0, r.cluster.ClockWrong():
+	case v.Self < 0, r.cluster.IsClockWrong():
 		// Only a member with a correct clock can recover. Recovery makes the other owners reject all writes up to a
 		// timestamp that comes from this node's clock.
 		return recoveryRetryDelay
@@ -72,18 +72,18 @@ func (r *Repair) recoverLostData() time.Duration {
 		log.Warn("kvstore: the healing of lost data cannot begin yet", "err", err)
 		return recoveryRetryDelay
 	}
-	loss := damage.Assessed()
+	loss := damage.LossUnderRecovery()
 	if wait := damage.RecoveryDelay(loss); wait > 0 {
 		return wait + time.Millisecond
 	}
-	incomplete := damage.Incomplete()
-	if damage.Replacing() {
+	incomplete := damage.IncompletePartitions()
+	if damage.IsReplacingLostNode() {
 		var err error
 		incomplete, err = r.rebuildByStreaming(v, incomplete, loss)
 		if err != nil {
-			log.Warn("kvstore: lost data is not back yet", "partitions", damage.Incomplete().Len(), "err", err)
+			log.Warn("kvstore: lost data is not back yet", "partitions", damage.IncompletePartitions().Len(), "err", err)
 		}
-		incomplete = incomplete.Intersect(damage.Incomplete())
+		incomplete = incomplete.Intersect(damage.IncompletePartitions())
 	}
 	for _, g := range v.Groups() {
 		g.Partitions = g.Partitions.Intersect(incomplete)
@@ -97,11 +97,11 @@ func (r *Repair) recoverLostData() time.Duration {
 			break
 		}
 	}
-	if damage.Any() {
+	if damage.NeedsRecovery() {
 		return recoveryRetryDelay
 	}
 	r.requests.recovered.Set()
-	if err := damage.CheckReplacing(); err != nil {
+	if err := damage.UpdateReplacementState(); err != nil {
 		log.Warn("kvstore: after a restart new damage may keep this node from taking writes", "err", err)
 	}
 	return 0
@@ -110,40 +110,40 @@ func (r *Repair) recoverLostData() time.Duration {
 // prepareRecovery does the part of a recovery that needs no other node.
 func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	damage := &r.store.Damage
-	loss := damage.Assessed()
+	loss := damage.LossUnderRecovery()
 	if damage.LostMoreSince(loss) {
-		loss, err = damage.Assess()
+		loss, err = damage.PrepareRecovery()
 		if err != nil {
 			return err
 		}
 		r.Counts.Damages.Add(1)
-		r.events.Damaged(Event{Partitions: loss.Partitions})
+		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
 	// The node's own metadata may be lost too. If so, assume the worst: reject all sloppy-quorum hints that it may
 	// have promised to reject, and schedule a repair of every partition that it owns.
 	compensate := func(closed uint64) error {
-		if _, err := r.hints.CloseUpTo(closed, r.requestDeadline()); err != nil {
+		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
 		}
 		return r.addRepairRequests(v.Owned, true)
 	}
-	if err := damage.RestoreKeys(loss, compensate); err != nil {
+	if err := damage.RestoreSystemKeys(loss, compensate); err != nil {
 		return err
 	}
-	return damage.DismissUnowned()
+	return damage.ClearUnownedLosses()
 }
 
 // recoverGroup recovers partitions that have the same owners. It starts with the partitions that still have their
 // tombstone GC horizon, where only newer records are compared. The rest need a full comparison.
-func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss) error {
+func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part := g
-		incomplete := r.store.Damage.Incomplete()
+		incomplete := r.store.Damage.IncompletePartitions()
 		part.Partitions = v.Ring.Select(func(p int) bool {
 			if !g.Partitions.Has(p) || !incomplete.Has(p) {
 				return false
 			}
-			hasHorizon := !r.store.Horizons.Dot(p).IsZero()
+			hasHorizon := !r.store.Horizons.HorizonAsDot(p).IsZero()
 			return hasHorizon == horizonKept
 		})
 		if part.Partitions.Len() == 0 {
@@ -167,7 +167,7 @@ func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.Loss)
 //   - If fewer are complete, all other owners must answer.
 //   - If none is complete, as after a power failure at all of them, their remaining data is merged. This is allowed
 //     only if they lost nothing but unsynced writes (rule: unsynced-lost), or if an owner was expelled.
-func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.Loss, horizonKept bool) error {
+func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.DataLoss, horizonKept bool) error {
 	began := r.store.Generation(v.Number)
 	h := r.prepareRecoverySources(v, g, loss)
 	complete := h.complete
@@ -197,7 +197,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	horizons, err := r.fetchFromSources(f)
 	if horizonKept {
 		// checkRetainedHorizons has verified that all sources have this node's horizons.
-		horizons = r.store.Horizons.Dots()
+		horizons = r.store.Horizons.AllHorizonsAsDots()
 	}
 	if err == nil {
 		err = r.store.Damage.MarkRecovered(loss, g.Partitions, horizons, began)
@@ -205,7 +205,7 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	if err != nil {
 		return err
 	}
-	e := Event{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
+	e := DataLossEvent{Partitions: g.Partitions.Len(), Lost: complete == nil && len(g.Owners) > 1}
 	if e.Lost {
 		r.life.Logger.Error("kvstore: no owner had complete data, after all had crashed or in a forced recovery; "+
 			"writes that no remaining owner had synced are lost", "partitions", e.Partitions)
@@ -230,15 +230,15 @@ type recoverySources struct {
 
 // prepareRecoverySources asks the group's other owners to stop accepting writes that are as old as those this node
 // may have lost. Their replies show which of them have intact data.
-func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.Loss) (h recoverySources) {
+func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
-	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.LostSynced())
+	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())
 	for _, uid := range r.otherOwners(g.Owners) {
 		if v.Standing(v.Ring.Index(v.Node(uid).ID)).Expelled {
 			h.expelled = true
 			continue
 		}
-		switch reply, err := r.RequestStep(uid, m); {
+		switch reply, err := r.RequestRoundStep(uid, m); {
 		case err == nil:
 			h.complete = append(h.complete, uid)
 		case errors.Is(err, errs.Damaged):
@@ -272,15 +272,15 @@ func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 // recovers from it. That owner may have acknowledged such a write and then lost it. If the write arrived here after
 // the recovery, it could reach its quorum with one copy too few.
 func (r *Repair) closeTimestampsForRecovery(partitions ring.Set, upTo uint64) error {
-	if upTo > r.store.Clock.StampIn(0) {
+	if upTo > r.store.Clock.StampFromNow(0) {
 		return errs.ClockSkew
 	}
 	if defences.HealCloses {
-		if _, err := r.store.Horizons.CloseUpTo(partitions, upTo); err != nil {
+		if _, err := r.store.Horizons.AdvanceClosedTimestamp(partitions, upTo); err != nil {
 			return err
 		}
 	}
-	if partitions.Overlaps(r.store.Damage.Incomplete()) {
+	if partitions.Overlaps(r.store.Damage.IncompletePartitions()) {
 		return errs.Damaged
 	}
 	return nil
@@ -289,7 +289,7 @@ func (r *Repair) closeTimestampsForRecovery(partitions ring.Set, upTo uint64) er
 // rebuildByStreaming fills a node that replaces a lost one by bulk streaming (rule: fill). That is faster than
 // anti-entropy, which looks up each record on both nodes. It returns the partitions that cannot be streamed,
 // because too few owners have intact data or an owner runs an older version.
-func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.Loss) (rest ring.Set, err error) {
+func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss store.DataLoss) (rest ring.Set, err error) {
 	healed := 0
 	job := move.RebuildJob{Sources: map[int][]uint64{}, Loss: loss, Began: r.store.Generation(v.Number),
 		Stored: func(records, bytes int) {
@@ -319,7 +319,7 @@ func (r *Repair) rebuildByStreaming(v *cluster.View, partitions ring.Set, loss s
 	}
 	failed := r.mover.Rebuild(v, &job)
 	if healed > 0 {
-		r.events.Healed(Event{Partitions: healed})
+		r.events.Healed(DataLossEvent{Partitions: healed})
 	}
 	if move.IsRebuildUnsupported(failed) {
 		rest = partitions

@@ -72,7 +72,7 @@ func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 func (f *recoveryFetch) isAtCompleteSource() bool { return f.sourcesDone >= len(f.damaged) }
 
 // recordChunkResult updates the progress after one try of a chunk. It returns err only if retrying is pointless.
-func (f *recoveryFetch) recordChunkResult(result Result, err error) error {
+func (f *recoveryFetch) recordChunkResult(result ExchangeResult, err error) error {
 	if invalidatesFetch(err) {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // A DataLossEvent describes lost or recovered data. See kvstore.DamageInfo for its fields.
-type Event struct {
+type DataLossEvent struct {
 	Partitions int
 	Missing    int
 	Lost       bool
@@ -23,7 +23,7 @@ type Event struct {
 
 // DataLossCallbacks holds the functions to call when data loss is detected and when it is recovered. They must not
 // block.
-type Events struct{ Damaged, Healed func(Event) }
+type DataLossCallbacks struct{ Damaged, Healed func(DataLossEvent) }
 
 // Repair runs one node's anti-entropy exchanges, horizon rounds and recoveries, and serves the same requests from
 // other nodes.
@@ -39,7 +39,7 @@ type Repair struct {
 	cluster *cluster.Cluster
 	hints   *hints.Hints
 	mover   *move.Mover
-	events  Events
+	events  DataLossCallbacks
 
 	// outgoingSlots limits the concurrent exchanges that this node initiates.
 	outgoingSlots run.Semaphore
@@ -58,7 +58,7 @@ type Repair struct {
 }
 
 // New returns a Repair. It loads the stored repair requests and registers the message handlers.
-func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events Events) *Repair {
+func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, mover *move.Mover, events DataLossCallbacks) *Repair {
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.Allowance{}
@@ -66,9 +66,9 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 	r.roundSizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
 	cl.Handle(replica.OpSharedBatch, r.serveSharedBatch)
-	cl.HandleLater(replica.OpNeeds, r.serveRepairRequests)
-	cl.HandleLater(replica.OpExchange, r.serveExchange)
-	cl.HandleLater(replica.OpRound, r.serveRound)
+	cl.HandleOnWorker(replica.OpNeeds, r.serveRepairRequests)
+	cl.HandleOnWorker(replica.OpExchange, r.serveExchange)
+	cl.HandleOnWorker(replica.OpRound, r.serveRound)
 	r.loadRepairRequests()
 	return r
 }

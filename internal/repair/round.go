@@ -59,7 +59,7 @@ func (r *Repair) roundLoop() {
 		pause = roundInterval
 		if r.store.Place().Alone() {
 			pause = singleNodeInterval
-			r.store.Horizons.AdvanceAlone()
+			r.store.Horizons.AdvanceOnSingleNode()
 		} else if r.cluster.Ready() && defences.Rounds {
 			r.awaitHintedHandoff()
 			pause = r.driveRounds(&nextIdleGroup)
@@ -114,7 +114,7 @@ func (r *Repair) awaitHintedHandoff() {
 
 // CoordinatedOwnerGroups returns the replica sets whose tombstone GC horizon this node is responsible for
 // advancing. In each set, that is the task of the owner with the lowest UID.
-func (r *Repair) DrivenGroups(v *cluster.View) []cluster.Group {
+func (r *Repair) CoordinatedOwnerGroups(v *cluster.View) []cluster.Group {
 	return slices.DeleteFunc(slices.Clone(v.Groups()), func(g cluster.Group) bool { return g.Owners[0] != r.store.Self.UID })
 }
 
@@ -127,7 +127,7 @@ func (r *Repair) DrivenGroups(v *cluster.View) []cluster.Group {
 // Partitions for which an owner has lost data or lacks disk space are left out, so that they do not block the
 // others. Partitions that are being rebalanced are left out too, because records that the new owners have streamed
 // must not be purged elsewhere. If the remaining partitions would take too long, some are left for later rounds.
-func (r *Repair) RunRound(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
+func (r *Repair) RunHorizonRound(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
 
 // runRound implements RunHorizonRound. If repeatHorizon is not 0, the round uses that timestamp instead of choosing
 // a new horizon.
@@ -164,7 +164,7 @@ func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 // check the proposed timestamp against their clocks first. Any failure ends the round, but the owners' promises to
 // reject older writes remain. If an owner rejects a step, the result lists the partitions that caused it.
 func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
-	if r.cluster.ClockWrong() {
+	if r.cluster.IsClockWrong() {
 		return nil, errs.ClockSkew
 	}
 	m := replica.RoundStep{Epoch: v.Number, Round: r.newRandomID(), Owners: g.Owners, Partitions: g.Partitions, Horizon: repeatHorizon}
@@ -223,7 +223,7 @@ func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group
 	merging := m.Step == replica.RoundMerge
 	divisible := merging && g.Partitions.Len() > 1 && defences.ShortRounds
 	for tries := 1; ; tries++ {
-		reply, err := r.RequestStep(uid, m)
+		reply, err := r.RequestRoundStep(uid, m)
 		stillWorking := errs.Is(err, errs.Timeout, errs.Overloaded)
 		outlastsOutage := errors.Is(err, errs.Down) && run.Since(closedAt) >= longMergeTime
 		if !stillWorking && !outlastsOutage {
@@ -266,7 +266,7 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, skipUID uint64) error {
 		if uid == skipUID {
 			continue
 		}
-		if _, err := r.RequestStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
+		if _, err := r.RequestRoundStep(uid, m); errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
 			unfinished = err
 		} else if err != nil {
 			return err
@@ -278,7 +278,7 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, skipUID uint64) error {
 // chooseHorizon returns a timestamp below all writes and sloppy-quorum hints that may still be in flight.
 func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
 	m.Step = replica.RoundFloor
-	m.Horizon = r.store.Clock.StampIn(-r.life.MaxClockOffset - r.life.MaxRequest)
+	m.Horizon = r.store.Clock.StampFromNow(-r.life.MaxClockOffset - r.life.MaxRequest)
 	if len(m.Owners) == 1 {
 		// No other owner checks this node's clock, so keep the horizon below all timestamps that the node may still
 		// issue.
@@ -289,7 +289,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 			// A joining member accepts no sloppy-quorum hints.
 			continue
 		}
-		reply, err := r.RequestStep(v.Nodes[i].UID, m)
+		reply, err := r.RequestRoundStep(v.Nodes[i].UID, m)
 		if err != nil {
 			return 0, fmt.Errorf("closing the hints of %s: %w", v.Nodes[i].ID, err)
 		}
@@ -300,7 +300,7 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 
 // RequestRoundStep makes a member, which may be this node, perform one step of a horizon round. Steps may be
 // repeated.
-func (r *Repair) RequestStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
+func (r *Repair) RequestRoundStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
 	m.Stamp = r.store.Clock.Now()
 	if uid == r.store.Self.UID {
@@ -326,7 +326,7 @@ func (r *Repair) sendRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer 
 	step := allowance.Next()
 	a := r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), began.Add(step.Time(r.life.MaxRequest)))
 	a.Took = run.Since(began)
-	r.cluster.NoteStep(allowance, step, a)
+	r.cluster.UpdateAdaptiveTimeout(allowance, step, a)
 	return a
 }
 
@@ -392,7 +392,7 @@ const (
 // groupsDueForRound returns the replica sets that get a horizon round now: all sets with new writes or expired
 // data, and a few idle sets in rotation.
 func (r *Repair) groupsDueForRound(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
-	groups := r.DrivenGroups(v)
+	groups := r.CoordinatedOwnerGroups(v)
 	first := *nextIdleGroup
 	idle := 0
 	for i := range groups {
@@ -426,7 +426,7 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	if horizon := r.horizonIfIdle(v, g); horizon != 0 {
 		return r.runRound(v, g, horizon)
 	}
-	if err := r.RunRound(v, g); err != nil {
+	if err := r.RunHorizonRound(v, g); err != nil {
 		return err
 	}
 	last, before := r.recentHorizons.minHorizons(v, g.Partitions)
@@ -438,7 +438,7 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	if !r.life.Pause(secondRoundDelay) {
 		return nil
 	}
-	return r.RunRound(v, g)
+	return r.RunHorizonRound(v, g)
 }
 
 // After an outage, a horizon round may have to compare all stored data, and must start over if it is interrupted.
@@ -484,7 +484,7 @@ func (r *Repair) nextRoundPartitions(v *cluster.View, g cluster.Group) ring.Set 
 		return g.Partitions
 	}
 	list := g.Partitions.List()
-	horizons := r.store.Horizons.Dots()
+	horizons := r.store.Horizons.AllHorizonsAsDots()
 	slices.SortStableFunc(list, func(a, b uint32) int { return cmp.Compare(horizons[a].Stamp, horizons[b].Stamp) })
 	return v.Ring.NewSet(list[:size]...)
 }

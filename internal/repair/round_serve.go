@@ -79,14 +79,14 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 	switch {
 	case m.Epoch != v.Number:
 		err = errs.Stale
-	case !r.cluster.Trusted():
+	case !r.cluster.IsDirectoryTrusted():
 		// This node's data directory may still turn out to be an old copy. Taking part in a round would make it
 		// look current (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
 	case m.Step == replica.RoundFloor:
-		dot.Stamp, err = r.hints.CloseUpTo(m.Horizon, deadline)
+		dot.Stamp, err = r.hints.RaiseClosedTimestamp(m.Horizon, deadline)
 	case !slices.ContainsFunc(v.Groups(), isGroup):
 		err = errs.NotOwner
 	case m.Step == replica.RoundPromise:
@@ -94,17 +94,17 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 		if errors.Is(err, errs.Damaged) {
 			// Report all partitions that have lost data, so that the round's coordinator can exclude them with one
 			// restart.
-			p.Lost = r.store.Damage.Incomplete()
+			p.Lost = r.store.Damage.IncompletePartitions()
 		}
 	case m.Step == replica.RoundHeal:
 		err = r.closeTimestampsForRecovery(partitions, m.Horizon)
 		if errors.Is(err, errs.Damaged) {
-			p.Lost = r.store.Damage.LostSynced().Intersect(partitions)
+			p.Lost = r.store.Damage.PartitionsMissingSyncedData().Intersect(partitions)
 		}
 	default:
 		dot.Stamp, p.Lost, err = r.continueRound(m, partitions, deadline)
 	}
-	p.Reply = r.store.Head(errs.Status(err))
+	p.Reply = r.store.ReplyHeader(errs.Status(err))
 	p.Dot = dot
 	return p
 }
@@ -122,13 +122,13 @@ func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.S
 	}
 	x.extendExpiry()
 	switch {
-	case m.Horizon > r.store.Clock.StampIn(-r.life.MaxRequest):
+	case m.Horizon > r.store.Clock.StampFromNow(-r.life.MaxRequest):
 		// Writes below the proposed horizon may still be in flight.
 		return 0, errs.ClockSkew
-	case partitions.Overlaps(r.store.Damage.Incomplete()):
+	case partitions.Overlaps(r.store.Damage.IncompletePartitions()):
 		return 0, errs.Damaged
 	}
-	actor, err = r.store.Horizons.CloseUpTo(partitions, m.Horizon)
+	actor, err = r.store.Horizons.AdvanceClosedTimestamp(partitions, m.Horizon)
 	if err != nil {
 		return 0, err
 	}
@@ -162,7 +162,7 @@ func (r *Repair) continueRound(
 		return 0, nil, nil // The step is repeated because its first answer was lost.
 	case !sameRound || x.expired():
 		return 0, nil, errs.Stale
-	case x.generation != r.store.Generation(m.Epoch) || x.partitions.Overlaps(r.store.Damage.Incomplete()):
+	case x.generation != r.store.Generation(m.Epoch) || x.partitions.Overlaps(r.store.Damage.IncompletePartitions()):
 		return 0, nil, errs.Damaged
 	case m.Step == replica.RoundMerge:
 		x.extendExpiry()
@@ -182,7 +182,7 @@ func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
 	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
 		return errs.Invalid
 	}
-	if err := r.store.Horizons.Record(x.partitions, x.horizon, x.generation, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
+	if err := r.store.Horizons.AdvanceHorizon(x.partitions, x.horizon, x.generation, m.Actors(r.store.Place().Ring.Partitions())); err != nil {
 		return err
 	}
 	r.rounds.Lock()
@@ -194,7 +194,7 @@ func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
 // isHorizonRecorded reports whether all the partitions already have this horizon or a later one.
 func (r *Repair) isHorizonRecorded(partitions ring.Set, horizon uint64) bool {
 	for p := range partitions.All() {
-		if r.store.Horizons.At(p).Recorded < horizon {
+		if r.store.Horizons.ForPartition(p).Recorded < horizon {
 			return false
 		}
 	}
@@ -246,7 +246,7 @@ func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 			continue
 		}
 		failed := 0
-		after := func(result Result, err error) error {
+		after := func(result ExchangeResult, err error) error {
 			if errors.Is(err, errs.NoSpace) {
 				x.unstored = result.differed
 				return errs.NoSpace

@@ -19,7 +19,7 @@ const revokedGrace = 500 * time.Millisecond
 
 // Authenticator returns the transport's hook for authenticating clients. The hook stores an *access.Caller in each
 // connection's Identity.Pass.
-func (s *Server) Keeper() transport.Keeper { return clientAuthenticator{s.judge} }
+func (s *Server) Authenticator() transport.Keeper { return clientAuthenticator{s.judge} }
 
 type clientAuthenticator struct{ *access.Judge }
 

@@ -62,7 +62,7 @@ func (c *call) workDeadline(now time.Time) time.Time {
 // run executes the call and sends its reply.
 func (c *call) run() {
 	defer wire.FreeEntries(c.q.Entries)
-	if c.q.Op.Reads() {
+	if c.q.Op.IsRead() {
 		c.serveRead()
 		return
 	}
@@ -86,7 +86,7 @@ func (c *call) execute() wire.Reply {
 	}
 	defer s.calls.Leave()
 	c.timerless = timerlessContext{s.life.Context(), c.workDeadline(now)}
-	if c.q.Op.Reads() {
+	if c.q.Op.IsRead() {
 		c.timerless.Context = c.conn.ctx // Cancel reads when the client disconnects.
 	}
 	var ctx context.Context = &c.timerless
@@ -95,7 +95,7 @@ func (c *call) execute() wire.Reply {
 		defer cancel()
 		ctx = timed
 	}
-	if c.q.Op.Reads() {
+	if c.q.Op.IsRead() {
 		c.values.Begin(ctx, s.readBudget)
 		ctx = &c.values
 	}
@@ -160,7 +160,7 @@ var replyBuffers = sync.Pool{New: func() any { return new([]byte) }}
 // asked for.
 func appendReply(b []byte, to transport.Responder, p *wire.Reply) []byte {
 	if p.Err != nil || len(p.Results) > 0 {
-		p.WordFor(to.Conn().Remote().Features)
+		p.SetErrorWording(to.Conn().Remote().Features)
 	}
 	return p.Append(b)
 }
@@ -221,7 +221,7 @@ func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 	default:
 		c.server.cluster.ExpiredRequests.Add(1)
 		p = errorReply(errLate)
-		p.Reading = k.uptimeAt(now)
+		p.ClockReading = k.uptimeAt(now)
 		return p, true
 	}
 }

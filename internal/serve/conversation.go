@@ -151,7 +151,7 @@ func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 	size := t.size
 	return t.runInSession(ctx, func(ctx context.Context, q *wire.Request) wire.Reply {
 		return t.server.node.Update(ctx, q, func(it wire.Item) ([]byte, error) {
-			if t.unanswered == t.call && t.server.Draining() {
+			if t.unanswered == t.call && t.server.IsDraining() {
 				// The Update has not sent anything to the client or written anything yet, so it is safe to refuse.
 				return nil, errClosing
 			}

@@ -53,9 +53,9 @@ type Node interface {
 	// Update executes an update whose function runs in the client.
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
 	// Watch starts a watch. See watch.Hub.Watch.
-	Watch(begin wire.Step, wake func()) (*watch.Watcher, error)
+	Watch(begin wire.WatchStep, wake func()) (*watch.Watcher, error)
 	// Watched converts the state of a watched key to an item.
-	Watched(state *watch.State[watch.Read]) wire.Item
+	Watched(state *watch.State[watch.ReadResult]) wire.Item
 	// Administer runs a long admin operation. It reports progress by calling step, until step returns false.
 	Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply
 }
@@ -144,7 +144,7 @@ func (s *Server) Handle(r *transport.Request) {
 	}
 	from := s.connOf(r.Conn())
 	q, err := wire.DecodeRequest(wire.Op(r.Op), r.Body)
-	q.Reader = wire.ReaderOf(r.From.Features)
+	q.Reader = wire.ErrorWordingFor(r.From.Features)
 	q.Caller = from.caller
 	if err == nil {
 		err = authorize(&q)
@@ -181,7 +181,7 @@ func (s *Server) Handle(r *transport.Request) {
 		c.continueConversation()
 	case s.running.Load() >= maxRunning:
 		c.refuse(errBusy)
-	case q.Op.Converses():
+	case q.Op.IsMultiStep():
 		c.startConversation()
 	default:
 		c.start((*call).run)
@@ -192,18 +192,18 @@ func (s *Server) Handle(r *transport.Request) {
 func (c *call) start(work func(*call)) bool {
 	c.work = work
 	c.addToRunning(1)
-	c.server.cluster.Hold()
+	c.server.cluster.HoldSends()
 	if c.conn.running.Load() <= maxRunningPerConn && c.server.workers.tryRun(c) {
 		return true
 	}
-	c.server.cluster.Release()
+	c.server.cluster.ReleaseSends()
 	c.addToRunning(-1)
 	c.responder.Fail(uint8(replica.Overloaded), "too many calls")
 	return false
 }
 
 func (c *call) runOnWorker() {
-	c.server.cluster.Release()
+	c.server.cluster.ReleaseSends()
 	c.work(c)
 	c.addToRunning(-1)
 }
@@ -238,13 +238,13 @@ const readyPollInterval = 20 * time.Millisecond
 // awaitLayout serves a long poll for the cluster layout. It replies with the layout as soon as its digest differs
 // from the client's, or without a layout after wire.Heartbeat. Both replies include a reading of the node's clock.
 func (c *call) awaitLayout() {
-	var known wire.Known
+	var known wire.LayoutRequest
 	if json.Unmarshal(c.q.Value, &known) != nil {
 		c.reply(errorReply(wire.ErrMalformed))
 		return
 	}
 	s := c.server
-	for until := run.Now().Add(wire.Heartbeat); !s.Draining(); {
+	for until := run.Now().Add(wire.Heartbeat); !s.IsDraining(); {
 		v := s.cluster.View()
 		layout := s.node.Layout(v)
 		wait := until.Sub(run.Now())
@@ -261,7 +261,7 @@ func (c *call) awaitLayout() {
 			p.Body, p.Err = json.Marshal(layout)
 		}
 		if p.Number != c.q.Number || wait <= 0 {
-			p.Reading = s.clock.uptimeAt(run.Now())
+			p.ClockReading = s.clock.uptimeAt(run.Now())
 			c.reply(p)
 			return
 		}
@@ -287,7 +287,7 @@ func layoutDigest(l wire.Layout) uint64 {
 }
 
 // IsDraining reports whether Drain was called.
-func (s *Server) Draining() bool {
+func (s *Server) IsDraining() bool {
 	select {
 	case <-s.closing:
 		return true

@@ -59,7 +59,7 @@ type servedWatch struct {
 	wantsUpdate bool
 	woken       bool // guarded by the subscription's mu
 	// news is the update that is being sent, possibly over several replies.
-	news watch.News[watch.Read]
+	news watch.Update[watch.ReadResult]
 	// changes holds the keys of the current update that have not been sent yet.
 	changes watch.Changes
 }
@@ -183,7 +183,7 @@ func (s *subscription) handleCall(c *call) bool {
 	return len(steps) > 0
 }
 
-func (s *subscription) beginWatch(step wire.Step) {
+func (s *subscription) beginWatch(step wire.WatchStep) {
 	w := &servedWatch{id: step.Watch, filter: step.Filter, wantsUpdate: true, refusal: authorizeWatch(s.caller, step.Filter)}
 	if w.refusal == nil && len(s.watches) >= maxWatches {
 		w.refusal = errTooManyWatches
@@ -260,7 +260,7 @@ func (s *subscription) encodePendingUpdates() (body []byte) {
 
 // pollWatch returns the next update of w, limited to about bytesLeft bytes. ok is false if there is no update or
 // the client has not asked for one.
-func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.News, ok bool) {
+func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpdate, ok bool) {
 	n.Watch = w.id
 	n.Err = w.refusal
 	ok = w.wantsUpdate
@@ -271,7 +271,7 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.News, ok
 	if n.Err != nil || !ok {
 		return n, ok || (w.wantsUpdate && n.Err != nil)
 	}
-	n.States = make([]wire.State, 0, min(len(w.changes), wire.UsualStates))
+	n.States = make([]wire.State, 0, min(len(w.changes), wire.TypicalStatesPerReply))
 	for bytesLeft > 0 && len(w.changes) > 0 {
 		if state := w.changes.Pop(); state != nil {
 			it := s.server.node.Watched(state)

@@ -23,9 +23,9 @@ type RetentionPin struct {
 }
 
 // A PinPoint records how far this node's writes had been archived at some time. It must not be modified after it
-// is passed to RetentionPin.MoveTo.
+// is passed to RetentionPin.AdvanceTo.
 type PinPoint struct {
-	HoldTail
+	ArchivedTail
 	// Horizons holds each partition's tombstone GC horizon when the PinPoint was captured. All later writes have
 	// higher timestamps.
 	Horizons []uint64
@@ -35,7 +35,7 @@ type PinPoint struct {
 
 // An ArchivedTail identifies the last segment of this node's writes that had been uploaded when a PinPoint was
 // captured. Package archive calls such segments tails.
-type HoldTail struct {
+type ArchivedTail struct {
 	Stream, Epoch  uint64
 	Began, Through int64
 	// Closed is set if the node has written nothing after this archived segment.
@@ -45,7 +45,7 @@ type HoldTail struct {
 // A pinFileHeader starts the retention pin's file. It is followed by the horizons and a CRC-32.
 type pinFileHeader struct {
 	UID, Starts uint64
-	HoldTail
+	ArchivedTail
 }
 
 func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
@@ -53,7 +53,7 @@ func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "ar
 // Resume reloads the retention pin that the previous process saved, and returns the last segment that was archived
 // then. Call Resume before LoadEpochs, which lets compactions start purging tombstones. The saved pin is valid only
 // for the very next start.
-func (h *RetentionPin) Resume() (savedTail HoldTail) {
+func (h *RetentionPin) Resume() (savedTail ArchivedTail) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
 	end := len(b) - crc32.Size
@@ -65,25 +65,25 @@ func (h *RetentionPin) Resume() (savedTail HoldTail) {
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
 		return savedTail
 	}
-	p := &PinPoint{head.HoldTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
+	p := &PinPoint{head.ArchivedTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
 	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // The slice was made to fit the bytes.
 	p.Closed = false
-	h.MoveTo(p)
-	return head.HoldTail
+	h.AdvanceTo(p)
+	return head.ArchivedTail
 }
 
-// Point returns the currently pinned point, or nil.
-func (h *RetentionPin) Point() *PinPoint { return h.point.Load() }
+// PinnedPoint returns the currently pinned point, or nil.
+func (h *RetentionPin) PinnedPoint() *PinPoint { return h.point.Load() }
 
 // CapturePoint returns a PinPoint with the current tombstone GC horizons. The caller fills in ArchivedTail after
 // its upload.
 //
 // CapturePoint returns nil while the node is missing data. A pin would be useless then, because recovery cannot
 // bring back tombstones that other owners have purged.
-func (h *RetentionPin) CurrentPoint() *PinPoint {
+func (h *RetentionPin) CapturePoint() *PinPoint {
 	s := h.store
-	p := &PinPoint{HoldTail: HoldTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
-	if s.Damage.Incomplete().Len() > 0 {
+	p := &PinPoint{ArchivedTail: ArchivedTail{Epoch: s.Place().Number}, losses: s.Damage.losses.Load()}
+	if s.Damage.IncompletePartitions().Len() > 0 {
 		return nil
 	}
 	p.Horizons = h.currentHorizons()
@@ -99,9 +99,9 @@ func (h *RetentionPin) currentHorizons() []uint64 {
 	return all
 }
 
-// MoveTo advances the retention pin to p, unless data was lost or purged since p was taken. If the file cannot be
+// AdvanceTo advances the retention pin to p, unless data was lost or purged since p was taken. If the file cannot be
 // written, it releases the pin.
-func (h *RetentionPin) MoveTo(p *PinPoint) {
+func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 	s := h.store
 	h.saving.Lock()
 	defer h.saving.Unlock()
@@ -113,7 +113,7 @@ func (h *RetentionPin) MoveTo(p *PinPoint) {
 		h.point.Store(nil)
 		return
 	}
-	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.HoldTail}) // Fixed sizes always encode.
+	b, _ := binary.Append(nil, binary.LittleEndian, pinFileHeader{s.Self.UID, s.Self.Starts, p.ArchivedTail}) // Fixed sizes always encode.
 	b, _ = binary.Append(b, binary.LittleEndian, p.Horizons)
 	if err := replaceFile(s.cfg.FS, h.filePath(), binary.LittleEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
 		_ = h.releaseLocked() // If this fails too, the old pin stays.
@@ -132,7 +132,7 @@ func (h *RetentionPin) Release() error {
 
 func (h *RetentionPin) releaseLocked() error {
 	s := h.store
-	if h.Point() == nil {
+	if h.PinnedPoint() == nil {
 		return nil
 	}
 	if err := s.cfg.FS.Remove(h.filePath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -148,14 +148,14 @@ func (h *RetentionPin) releaseLocked() error {
 
 // SetArchiveObserver registers the function that passes every write to the archive. It is permanent and independent
 // of SetWriteObserver, and must be set while the node is opening.
-func (s *Store) Tap(observer func(lsm.Record)) {
+func (s *Store) SetArchiveObserver(observer func(lsm.Record)) {
 	s.archiveObserver = observer
 	s.tree.Observe(observer)
 }
 
-// Observe sets the function that is called for each record as it becomes visible. A nil observer removes it. See
+// SetWriteObserver sets the function that is called for each record as it becomes visible. A nil observer removes it. See
 // lsm.Tree.Observe.
-func (s *Store) Observe(observer func(lsm.Record)) {
+func (s *Store) SetWriteObserver(observer func(lsm.Record)) {
 	switch {
 	case s.archiveObserver == nil:
 		s.tree.Observe(observer)
@@ -169,5 +169,5 @@ func (s *Store) Observe(observer func(lsm.Record)) {
 	}
 }
 
-// AwaitLogged waits until every write accepted so far has been passed to the observers or has failed.
-func (s *Store) AwaitLogged() { _ = s.tree.ApplySync(nil) }
+// AwaitPendingWrites waits until every write accepted so far has been passed to the observers or has failed.
+func (s *Store) AwaitPendingWrites() { _ = s.tree.ApplySync(nil) }

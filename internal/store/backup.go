@@ -25,7 +25,7 @@ import (
 )
 
 // metadataFileName is the name of a checkpoint's metadata file, next to the engine's directory.
-const metadataFileName = series.NoteName
+const metadataFileName = series.MetadataFileName
 
 // keyFromBackup is the system key that records that the node was started from a backup (see LocalNode.FromCopy).
 const keyFromBackup = "node/copied"
@@ -83,7 +83,7 @@ func checkOutsideEngineDir(fsys vfs.FS, target string) error {
 	target = path.Clean(filename.Portable(target)) // a custom FS receives paths exactly as the user wrote them
 	for dir := target; dir != path.Dir(dir); dir = path.Dir(dir) {
 		mayBeEngine := dir == target || dir == DataDir(path.Dir(dir))
-		if mayBeEngine && series.IsEngine(fsys, dir) {
+		if mayBeEngine && series.IsEngineDir(fsys, dir) {
 			return errs.Invalidf("%s has the files of a node or of a backup; copies need a directory of their own, outside of it", dir)
 		}
 	}
@@ -132,7 +132,7 @@ func (s *Store) fillMetadata(n BackupMetadata) BackupMetadata {
 	n.UID = s.Self.UID
 	n.Cluster = s.cfg.Cluster
 	n.Taken = s.life.Clock().UTC()
-	n.Starts, _ = s.Keys.Number(keyStarts) // already validated by Open
+	n.Starts, _ = s.Keys.GetUint64(keyStarts) // already validated by Open
 	if place := s.Place(); place != nil {
 		n.ClusterID = fmt.Sprintf("%x", place.Cluster)
 		n.Epoch = place.Number
@@ -191,9 +191,9 @@ func readCheckpointMetadata(fsys vfs.FS, dir string, uid uint64) (BackupMetadata
 	return n, nil
 }
 
-// CheckFinished returns an error if dir has a checkpoint's metadata file but not its data. Such a directory would
+// CheckBackupFinished returns an error if dir has a checkpoint's metadata file but not its data. Such a directory would
 // otherwise open as a new, empty node.
-func CheckFinished(fsys vfs.FS, dir string) error {
+func CheckBackupFinished(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(path.Join(dir, metadataFileName)); err != nil || hasEngineSubdir(fsys, dir) {
 		return nil
 	}
@@ -261,8 +261,8 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 // compared because version 0.2.0 leaves the metadata file in place even after a successful start.
 func (s *Store) isUnstartedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
-	starts, _ := s.Keys.Number(keyStarts) // loadOrCreateIdentity reports the error
-	uid, _ := s.Keys.Number(keyUID)
+	starts, _ := s.Keys.GetUint64(keyStarts) // loadOrCreateIdentity reports the error
+	uid, _ := s.Keys.GetUint64(keyUID)
 	hasOwnMetadata := err == nil && n.UID == uid
 	return hasOwnMetadata && starts > 0 && n.Starts == starts
 }
@@ -282,9 +282,9 @@ func (s *Store) convertBackupToNodeDir() error {
 	return nil
 }
 
-// ConfirmCopy records that a node started from a backup has been checked against its cluster, so that later starts
+// ClearStartedFromBackup records that a node started from a backup has been checked against its cluster, so that later starts
 // do not set Self.FromCopy.
-func (s *Store) ConfirmCopy() error {
+func (s *Store) ClearStartedFromBackup() error {
 	if s.Keys.Get(keyFromBackup) == nil {
 		return nil
 	}
@@ -294,8 +294,8 @@ func (s *Store) ConfirmCopy() error {
 // ErrNoMember means that a directory cannot be restored because its node never joined a cluster.
 var ErrNoMember = errors.New("it holds no data of a cluster's member")
 
-// Contents describes a checkpoint or the directory of a stopped node.
-type Contents struct {
+// DirSummary describes a checkpoint or the directory of a stopped node.
+type DirSummary struct {
 	Dir, Node string
 	Place     *Place
 	// Taken is when the backup was made. If Estimated is set, it is the time of the directory's last timestamp
@@ -317,26 +317,26 @@ type Contents struct {
 }
 
 // NewestByEpoch returns the directory with the highest membership epoch.
-func Newest(copies []*Contents) *Contents {
-	return slices.MaxFunc(copies, func(a, b *Contents) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
+func NewestByEpoch(copies []*DirSummary) *DirSummary {
+	return slices.MaxFunc(copies, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
 // OwnedPartitions returns the partitions for which a restore may count c as a replica. The argument is the most
 // recent backup in the same restore. Partitions that were reassigned in between without copying their data are
 // excluded.
-func (c *Contents) Owned(newest *Contents) ring.Set {
+func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.reassignedWithoutMove(c.Place.Epoch, newest.Chain))
 }
 
 // loadDirSummary installs the last epoch of an offline store and describes the store. damaged lists the engine's
 // corrupt ranges, and the metadata file is read from fsys.
-func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *Contents, err error) {
-	c = &Contents{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
+func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary, err error) {
+	c = &DirSummary{Dir: s.cfg.Dir, Node: string(s.Keys.Get(keyNode)), Estimated: true}
 	c.Chain, _, err = s.LoadEpochs()
 	if err != nil || len(c.Chain) == 0 {
 		return nil, cmp.Or(err, ErrNoMember)
 	}
-	c.UID, err = s.Keys.Number(keyUID)
+	c.UID, err = s.Keys.GetUint64(keyUID)
 	if err != nil {
 		return nil, err
 	}
@@ -377,10 +377,10 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *Contents, e
 	return c, nil
 }
 
-// Inspect verifies and describes a checkpoint or a stopped node's directory, without writing to it. files is nil if
+// InspectDir verifies and describes a checkpoint or a stopped node's directory, without writing to it. files is nil if
 // verification could not run. An error explains why Restore would reject the directory.
-func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, coldDir string) (c *Contents, files *lsm.Report, err error) {
-	if err := CheckFinished(fsys, dir); err != nil {
+func InspectDir(life *run.Lifecycle, fsys vfs.FS, dir, coldDir string) (c *DirSummary, files *lsm.Report, err error) {
+	if err := CheckBackupFinished(fsys, dir); err != nil {
 		return nil, nil, err
 	}
 	if _, err := fsys.Stat(DataDir(dir)); dir == "" || errors.Is(err, fs.ErrNotExist) {
@@ -396,7 +396,7 @@ func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, coldDir string) (c *Contents
 	case err != nil:
 		return nil, nil, errs.FromOpen(dir, err)
 	case len(report.Problems) > 0:
-		return nil, &report, ExplainSource(dir, fmt.Errorf("%w: %w", lsm.ErrCorrupt, report.Problems[0]))
+		return nil, &report, WrapRestoreSourceError(dir, fmt.Errorf("%w: %w", lsm.ErrCorrupt, report.Problems[0]))
 	case report.Checkpoint && len(report.Orphans) > 0: // The engine would refuse to open such a checkpoint.
 		return nil, &report, fmt.Errorf("%w: %s has files that are not of its checkpoint, such as %s; "+
 			"was one backup copied over another? Copy it again, into an empty directory", errs.Corrupt, dir, report.Orphans[0])
@@ -414,13 +414,13 @@ func Inspect(life *run.Lifecycle, fsys vfs.FS, dir, coldDir string) (c *Contents
 		c, err = s.loadDirSummary(fsys, report.Damaged)
 	}
 	if err != nil {
-		return nil, &report, ExplainSource(dir, err)
+		return nil, &report, WrapRestoreSourceError(dir, err)
 	}
 	return c, &report, nil
 }
 
-// ExplainSource adds the directory's name and advice to an error from reading a restore source.
-func ExplainSource(dir string, err error) error {
+// WrapRestoreSourceError adds the directory's name and advice to an error from reading a restore source.
+func WrapRestoreSourceError(dir string, err error) error {
 	switch {
 	case err == ErrNoMember:
 		return errs.Invalidf("source %q: %w; leave it out if the node had not joined yet, "+

@@ -16,20 +16,20 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// An IncrementalResult is the result of BackupIncremental. See kvstore.BackupInfo.
-type IncrementalResult struct {
+// An IncrementalBackupResult is the result of BackupIncremental. See kvstore.BackupInfo.
+type IncrementalBackupResult struct {
 	Dir                      string
 	CopiedBytes, SharedBytes int64
 	Removed, Warnings        []string
 }
 
-func (inc *IncrementalResult) warnf(format string, a ...any) {
+func (inc *IncrementalBackupResult) warnf(format string, a ...any) {
 	inc.Warnings = append(inc.Warnings, fmt.Sprintf(format, a...))
 }
 
 // BackupIncremental adds a backup to the series in dir and removes the oldest backups. keep is the number of
 // backups to retain. The node must be a cluster member, and metadata is used as in Checkpoint.
-func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, metadata BackupMetadata) (inc IncrementalResult, err error) {
+func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, metadata BackupMetadata) (inc IncrementalBackupResult, err error) {
 	fsys := s.cfg.FS
 	work := path.Join(dir, series.UnfinishedName)
 	if err := checkSeriesDir(fsys, dir); err != nil {
@@ -68,7 +68,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	}
 	if err != nil {
 		_ = RemoveAll(fsys, work) // If this fails, the next backup removes it.
-		return IncrementalResult{}, publicBackupError(ctx, err)
+		return IncrementalBackupResult{}, publicBackupError(ctx, err)
 	}
 	inc.Dir = next
 
@@ -79,7 +79,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 
 // PruneBackups removes old incremental backups. keep is the number to retain, counting back from the given backup.
 // Newer backups are neither removed nor counted, because they may belong to a backup job that will still fail.
-func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc IncrementalResult, err error) {
+func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc IncrementalBackupResult, err error) {
 	backup = path.Clean(backup)
 	fsys := s.cfg.FS
 	dir := path.Dir(backup)
@@ -98,7 +98,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	if err != nil {
 		return inc, publicBackupError(ctx, err)
 	}
-	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalResult{}) // BackupIncremental has already reported the warnings
+	own, err := filterOwnBackups(fsys, found, metadata, &IncrementalBackupResult{}) // BackupIncremental has already reported the warnings
 	if err != nil {
 		return inc, err
 	}
@@ -121,8 +121,8 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 
 // pruneSeries removes old backups from a list sorted newest first. keep is the number to retain. The newest
 // complete backup is never removed.
-func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalResult) {
-	best := slices.IndexFunc(all, series.Backup.Complete)
+func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalBackupResult) {
+	best := slices.IndexFunc(all, series.Backup.IsComplete)
 	if best >= keep {
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
 	}
@@ -164,7 +164,7 @@ func checkSeriesDir(fsys vfs.FS, dir string) error {
 
 // filterOwnBackups returns the backups that are known to belong to the node described by own. It fails if a backup
 // belongs to another node, because pruning would then delete that node's backups.
-func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, inc *IncrementalResult) (earlier []series.Backup, err error) {
+func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, inc *IncrementalBackupResult) (earlier []series.Backup, err error) {
 	for _, b := range found {
 		n, err := loadMetadata(fsys, b.Dir)
 		switch {
@@ -186,7 +186,7 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 }
 
 // writeIncremental writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].
-func (s *Store) writeIncremental(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalResult) error {
+func (s *Store) writeIncremental(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalBackupResult) error {
 	fsys := s.cfg.FS
 	base := ""
 	if earlier != nil {
@@ -217,7 +217,7 @@ func renameForDeletion(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	_, next, err := series.Discarded(fsys, path.Dir(dir))
+	_, next, err := series.ListDiscarded(fsys, path.Dir(dir))
 	if err != nil {
 		return err
 	}
@@ -226,7 +226,7 @@ func renameForDeletion(fsys vfs.FS, dir string) error {
 
 // deleteDiscarded deletes the discarded backups in dir, and returns a warning for each one that it cannot delete.
 func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
-	discarded, _, err := series.Discarded(fsys, dir)
+	discarded, _, err := series.ListDiscarded(fsys, dir)
 	if err == nil && discarded != nil {
 		// Sync the renames first. Otherwise a crash could restore the original name of a half-deleted backup.
 		err = fsys.SyncDir(dir)

@@ -52,11 +52,11 @@ func (pl *Place) Strong() (supportsPaxos bool) { return pl != nil && pl.Ballots 
 
 func (b *Ballots) load() error {
 	keys := &b.store.Keys
-	former, err := keys.Number(keyBallots)
-	promised, bad := keys.Number(keyPromised)
+	former, err := keys.GetUint64(keyBallots)
+	promised, bad := keys.GetUint64(keyPromised)
 	b.previousRunBound = former
-	if former == ballotsInUse || b.store.Damage.KeysLost() {
-		b.previousRunBound = b.store.Clock.OldCeiling()
+	if former == ballotsInUse || b.store.Damage.HasLostSystemKeys() {
+		b.previousRunBound = b.store.Clock.PreviousRunCeiling()
 	}
 	// Versions up to 0.5.0 do not record whether they ever promised a ballot, so assume that they did.
 	unrecorded := keys.Get(keyBallots) != nil && keys.Get(keyPromised) == nil
@@ -67,10 +67,10 @@ func (b *Ballots) load() error {
 func (b *Ballots) restoreRangePromise() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
-			b.NoteOwnBlanket(b.previousRunBound)
+			b.NoteOwnRangePromise(b.previousRunBound)
 		}
-		b.RaiseBlanket(0, LastToken, b.previousRunBound)
-		b.NoteStart(b.store.Clock.PreviousRunEnd())
+		b.RaiseRangePromise(0, LastToken, b.previousRunBound)
+		b.NoteRestart(b.store.Clock.PreviousRunEnd())
 		b.restarted.Store(true)
 	}
 }
@@ -85,15 +85,15 @@ func (b *Ballots) SetStartTime(ago time.Duration) {
 		return
 	}
 	s := b.store
-	began := s.Clock.StampIn(-ago)
-	b.NoteStart(began)
+	began := s.Clock.StampFromNow(-ago)
+	b.NoteRestart(began)
 	if !s.Place().Alone() {
 		s.Watermark.noteRestart(ago, max(began, s.Clock.Last()))
 	}
 }
 
-// Reserved reports whether a ballot may be promised without a write to the disk. It never blocks.
-func (b *Ballots) Reserved(ballot uint64) bool {
+// IsReserved reports whether a ballot may be promised without a write to the disk. It never blocks.
+func (b *Ballots) IsReserved(ballot uint64) bool {
 	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryNext(ballot)
 }
 
@@ -115,7 +115,7 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise
 		if promised {
 			mark = 1
 		}
-		err := errs.FromEngine(b.store.Keys.Set(Number(keyBallots, ballotsInUse), Number(keyPromised, mark)))
+		err := errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, ballotsInUse), Uint64Setting(keyPromised, mark)))
 		if errors.Is(err, errs.Uncertain) {
 			// Do not report an unknown outcome. Only the metadata write is uncertain, and the caller's write has not
 			// begun.
@@ -145,17 +145,17 @@ func (b *Ballots) promiseRangesLocked(partitions ring.Set, ballot uint64, maySki
 		return err
 	}
 	if maySkipOwner {
-		b.NoteOwnBlanket(ballot)
+		b.NoteOwnRangePromise(ballot)
 	}
 	for lo, hi := range place.tokenRanges(partitions) {
-		b.RaiseBlanket(lo, hi, ballot)
+		b.RaiseRangePromise(lo, hi, ballot)
 	}
 	return nil
 }
 
-// Admit returns OK if this node may now promise the ballot for a token, given the proposer's epoch. If the status
+// AdmitPrepare returns OK if this node may now promise the ballot for a token, given the proposer's epoch. If the status
 // is Superseded, higher is the timestamp that a ballot must exceed.
-func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
+func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
 	if s.installingEpoch.Load() {
 		// Check for an epoch change before loading the placement, so that no ballot is promised in an outgoing
@@ -167,16 +167,16 @@ func (b *Ballots) Admit(epoch, token, ballot uint64) (status replica.Status, hig
 	switch status := place.Admit(epoch, p); {
 	case status != replica.OK:
 		return status, 0
-	case s.Damage.Incomplete().Has(p):
+	case s.Damage.IncompletePartitions().Has(p):
 		return replica.Damaged, 0
 	case b.MustWaitForClock(token, ballot):
 		return replica.NotReady, 0
-	case ballot <= s.Horizons.At(p).Promised:
-		return replica.Superseded, s.Horizons.At(p).Promised
-	case ballot <= s.Clock.OldCeiling() && place.Alone():
+	case ballot <= s.Horizons.ForPartition(p).Promised:
+		return replica.Superseded, s.Horizons.ForPartition(p).Promised
+	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
 		// A single node without data has no closed timestamp to reject old ballots. Reject every ballot that may
 		// date from before the restart instead.
-		return replica.Superseded, s.Clock.OldCeiling()
+		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
 }
@@ -197,7 +197,7 @@ func (b *Ballots) endStaleLeases(old *Place) {
 // crash, the node promises a ballot in the near future for all keys. Rejecting a request with that ballot would
 // push the sender's clock into the future too.
 func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
-	return !b.Below(stamp) && stamp <= b.Blanket(token) && b.store.Clock.StampIn(time.Millisecond) < b.Blanket(token)
+	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
 }
 
 // voteOnWrite casts this replica's vote on a client write that has just become visible. It returns zero to accept
@@ -207,19 +207,19 @@ func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
 	}
-	return b.Objection(rec.Token, rec.Max, rec.Newer, run.Now)
+	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
 // supersedingDot decides whether the reply to a read repair of write d must mention a newer local record. It must
 // if this node may reject the original write, which its coordinator would then repeat with a new timestamp (rule:
 // read-once). The result is the newer record's dot in that case, and zero otherwise.
 func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
-	finality := paxos.FinalityOf(d)
-	mayBeStampedAgain := !d.Strong() && finality != paxos.Low
+	finality := paxos.RetryClassOf(d)
+	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.hasClientCallEnded(d) || !b.MayObject(token, d, finality == paxos.Final) {
+	if b.store.hasClientCallEnded(d) || !b.MayReject(token, d, finality == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer
@@ -235,7 +235,7 @@ const (
 
 // SweepPromises discards obsolete Paxos promises. If the promise table is over half full, it also frees the entries
 // older than the request timeout, by promising their ballots for a whole token range. It may block on the disk.
-func (b *Ballots) Sweep() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
+func (b *Ballots) SweepPromises() { b.sweepPromises(b.sweeps.Add(1)%fullSweepEvery == 0) }
 
 // sweepPromises implements SweepPromises. Unless thorough is set, it keeps old promises that it cannot check without reading the
 // disk.
@@ -243,8 +243,8 @@ func (b *Ballots) sweepPromises(thorough bool) {
 	s := b.store
 	promises := b.Promises()
 	crowded := len(promises) > paxos.MaxPromises/2 || worst.Blankets
-	abandoned := s.Clock.StampIn(-s.life.MaxRequest)
-	young := s.Clock.StampIn(-youngPromiseAge)
+	abandoned := s.Clock.StampFromNow(-s.life.MaxRequest)
+	young := s.Clock.StampFromNow(-youngPromiseAge)
 	obsolete := promises[:0]
 	var key []byte
 	for i, p := range promises {
@@ -256,8 +256,8 @@ func (b *Ballots) sweepPromises(thorough bool) {
 		case b.isPromiseObsolete(p, key, thorough || crowded || p.Ballot > young):
 			obsolete = append(obsolete, p)
 		case crowded && p.Ballot < abandoned:
-			b.NoteOwnBlanket(p.Ballot)
-			b.RaiseBlanket(p.Token, p.Token, p.Ballot)
+			b.NoteOwnRangePromise(p.Ballot)
+			b.RaiseRangePromise(p.Token, p.Token, p.Ballot)
 			obsolete = append(obsolete, p)
 		}
 	}
@@ -291,13 +291,13 @@ func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk boo
 		// This also catches a promise that was released, if it was the key's first: its ballot is reset to 0.
 		return true
 	}
-	return b.localRecordSatisfies(key, mayReadDisk, func(c LocalRecord) bool { return p.Obsolete(&c.Record, c.Horizon.Stamp) })
+	return b.localRecordSatisfies(key, mayReadDisk, func(c LocalRecord) bool { return p.IsObsolete(&c.Record, c.Horizon.Stamp) })
 }
 
 // localRecordSatisfies reports whether the local record of key can be read and satisfies condition.
 func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition func(LocalRecord) bool) (met bool) {
 	test := func(c LocalRecord) { met = condition(c) }
-	inMemory := b.store.Peek(key, test)
+	inMemory := b.store.VisitInMemory(key, test)
 	if inMemory || !mayReadDisk {
 		return met
 	}
@@ -313,7 +313,7 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 // horizon will be above the ballot and make it obsolete.
 func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool {
 	s := b.store
-	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.At(p).Recorded < horizon })
+	rising := s.Place().Ring.Select(func(p int) bool { return partitions.Has(p) && s.Horizons.ForPartition(p).Recorded < horizon })
 	if rising.Len() == 0 || !defences.MissedRecords {
 		return false
 	}
@@ -323,7 +323,7 @@ func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool
 	}
 	// Check per-key promises before the promise that covers all keys. A concurrent sweep may merge the former into
 	// the latter.
-	return slices.ContainsFunc(b.Answered(horizon), hasMissed) || horizon < b.OwnBlanket()
+	return slices.ContainsFunc(b.AnsweredPromises(horizon), hasMissed) || horizon < b.OwnRangePromise()
 }
 
 // close saves the highest outstanding Paxos promise, so that the restarted node rejects as few ballots as possible.
@@ -332,5 +332,5 @@ func (b *Ballots) close() error {
 		return nil
 	}
 	b.sweepPromises(true)
-	return errs.FromEngine(b.store.Keys.Set(Number(keyBallots, b.Highest())))
+	return errs.FromEngine(b.store.Keys.Set(Uint64Setting(keyBallots, b.HighestPromise())))
 }

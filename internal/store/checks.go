@@ -84,14 +84,14 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 		return
 	}
 	here := wasNewestKey{s, writeID{rec.Token, rec.Max}}
-	if n.tracksHistory && rec.Kind != lsm.Causal && !s.Damage.Any() {
+	if n.tracksHistory && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
 		s.assertNewerDotIsExact(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {
-		use := paxos.UseOf(answer)
+		use := paxos.ParentStatusOf(answer)
 		deniesBase := use == paxos.Unused && ghost.Has(wasParentWriteKey(here))
 		invariants.Check(!deniesBase, "plain-once", "says that %v is unused, but has held a strong write that began with it", rec.Max)
-		deniesRecord := use == paxos.Overtaken && ghost.Has(here)
+		deniesRecord := use == paxos.SupersededUnseen && ghost.Has(here)
 		invariants.Check(!deniesRecord, "receipts", "says that %v was overtaken, but has had it as its newest", rec.Max)
 	}
 	if rec.Newer.IsZero() {
@@ -137,6 +137,6 @@ func (r *readCheck) verify(c *LocalRecord) {
 	}
 	now, _ := r.store.highestStoredDot(r.token)
 	mayBePurged := !r.store.Horizons.purgeableUpTo(r.token).Less(r.stored)
-	mayBeLost := now != r.highestDotKey || r.store.Damage.Any()
+	mayBeLost := now != r.highestDotKey || r.store.Damage.NeedsRecovery()
 	invariants.Check(mayBePurged || mayBeLost, "synced-visible", "reads %v of a key for which it has stored %v", c.Dot, r.stored)
 }

@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Damage tracks the data that this node may have lost: a corrupt table or WAL segment that was quarantined, writes
+// DataLossTracker tracks the data that this node may have lost: a corrupt table or WAL segment that was quarantined, writes
 // that were never synced, or the writes missing from a stale directory. The engine persists the affected ranges and
 // rejects reads of them. The node is an incomplete owner of the partitions that they overlap
 // (rule: incomplete-owner):
@@ -27,14 +27,14 @@ import (
 //	    └──── MarkRecovered ──── package repair has fetched the data from enough owners
 //
 // An incomplete owner still accepts writes, unless it is replacing a lost directory.
-type Damage struct {
+type DataLossTracker struct {
 	store *Store
 	// replicated is set if other nodes have replicas, so that this node can keep running without a corrupt file.
 	replicated bool
 	// asyncSync is set if writes are acknowledged before they are synced. keyAsyncSync records that on disk.
 	asyncSync bool
 
-	underRecovery atomic.Pointer[Loss]
+	underRecovery atomic.Pointer[DataLoss]
 	losses        atomic.Uint64 // number of times that data loss was detected
 	lossSignal    run.Signal    // set whenever data loss is detected
 	quarantined   run.Signal    // set when the engine has quarantined a corrupt file
@@ -46,8 +46,8 @@ type Damage struct {
 	markedStale  bool
 }
 
-// A Loss is a snapshot of the known data loss.
-type Loss struct {
+// A DataLoss is a snapshot of the known data loss.
+type DataLoss struct {
 	// Partitions is the number of this node's partitions that are affected.
 	Partitions int
 	// UpTo is an upper bound on the timestamps of the lost records.
@@ -60,38 +60,40 @@ type Loss struct {
 // MinRecoveryDelay returns the minimum time between a data loss and its recovery. The delay lets every clock pass
 // the timestamps of the lost records, which may be MaxClockOffset in the future. It also outlasts a typical read,
 // so a replica cannot lose and recover data between two steps of that read.
-func (d *Damage) MinRecoveryDelay() time.Duration {
+func (d *DataLossTracker) MinRecoveryDelay() time.Duration {
 	return max(2*d.store.life.MaxClockOffset, time.Second)
 }
 
 // NoteCorruption is called by the engine when it finds a corrupt range. It never blocks.
-func (d *Damage) NoteCorruption(lsm.Range) {
+func (d *DataLossTracker) NoteCorruption(lsm.Range) {
 	d.signalLoss()
 	d.quarantined.Set()
 }
 
-func (d *Damage) signalLoss() {
+func (d *DataLossTracker) signalLoss() {
 	d.losses.Add(1)
 	d.lossSignal.Set()
 }
 
 // LossSignal returns the channel that wakes the recovery goroutine when data loss is detected. It supports only one
 // receiver.
-func (d *Damage) LossSignal() <-chan struct{} { return d.lossSignal }
+func (d *DataLossTracker) LossSignal() <-chan struct{} { return d.lossSignal }
 
-// Any reports whether any data or metadata needs to be recovered.
-func (d *Damage) Any() bool { return len(d.store.tree.Damaged()) > 0 || d.KeysLost() }
+// NeedsRecovery reports whether any data or metadata needs to be recovered.
+func (d *DataLossTracker) NeedsRecovery() bool {
+	return len(d.store.tree.Damaged()) > 0 || d.HasLostSystemKeys()
+}
 
 // LostMoreSince reports whether more data was lost after the snapshot l was taken. It returns true if l is zero.
-func (d *Damage) LostMoreSince(l Loss) bool { return l.losses != d.losses.Load() }
+func (d *DataLossTracker) LostMoreSince(l DataLoss) bool { return l.losses != d.losses.Load() }
 
-// Incomplete returns the partitions that may be missing data, or nil if there is no damage.
-func (d *Damage) Incomplete() ring.Set {
+// IncompletePartitions returns the partitions that may be missing data, or nil if there is no damage.
+func (d *DataLossTracker) IncompletePartitions() ring.Set {
 	return partitionsInRanges(d.store.Place(), d.store.tree.Damaged())
 }
 
-// LostSynced returns the incomplete partitions that may be missing more than just unsynced writes.
-func (d *Damage) LostSynced() ring.Set {
+// PartitionsMissingSyncedData returns the incomplete partitions that may be missing more than just unsynced writes.
+func (d *DataLossTracker) PartitionsMissingSyncedData() ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
 	return partitionsInRanges(d.store.Place(), slices.DeleteFunc(slices.Clone(d.store.tree.Damaged()), unsynced))
 }
@@ -127,7 +129,7 @@ func clipToPartitions(place *Place, ranges []lsm.Range, partitions ring.Set) (pa
 
 // MarkStaleDirectory durably marks all partitions as incomplete, because the data directory has turned out to be an
 // old copy (rule: older-copy). It takes effect at most once per run.
-func (d *Damage) MarkStaleDirectory(why string) error {
+func (d *DataLossTracker) MarkStaleDirectory(why string) error {
 	d.markingStale.Lock()
 	defer d.markingStale.Unlock()
 	if d.markedStale {
@@ -148,16 +150,16 @@ func (d *Damage) MarkStaleDirectory(why string) error {
 // tombstone GC horizons of the affected partitions and picks a new writer ID for causal writes. A partition that
 // lost only unsynced writes keeps its horizon, because all writes below a horizon have been synced (rule:
 // kept-horizon).
-func (d *Damage) Assess() (Loss, error) {
+func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	s := d.store
-	l := Loss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
-	partitions := s.Place().Held.Intersect(d.Incomplete())
+	l := DataLoss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
+	partitions := s.Place().Held.Intersect(d.IncompletePartitions())
 	l.Partitions = partitions.Len()
-	if !d.KeysLost() {
-		keepHorizon := s.Place().Owned.Without(d.LostSynced())
+	if !d.HasLostSystemKeys() {
+		keepHorizon := s.Place().Owned.Without(d.PartitionsMissingSyncedData())
 		partitions = partitions.Without(keepHorizon)
 	}
-	err := s.Horizons.Forget(partitions)
+	err := s.Horizons.ResetHorizons(partitions)
 	if err == nil && partitions.Len() > 0 {
 		// Stop retaining tombstones for the archive. Some may be lost, and recovery cannot bring them back if the
 		// other owners have purged them.
@@ -169,23 +171,25 @@ func (d *Damage) Assess() (Loss, error) {
 		l.UpTo, err = s.replaceCausalActor()
 	}
 	if err != nil {
-		return Loss{}, err
+		return DataLoss{}, err
 	}
 	d.underRecovery.Store(&l)
 	return l, nil
 }
 
-// Assessed returns the last result of PrepareRecovery, or the zero DataLoss.
-func (d *Damage) Assessed() Loss { return *cmp.Or(d.underRecovery.Load(), &Loss{}) }
+// LossUnderRecovery returns the last result of PrepareRecovery, or the zero DataLoss.
+func (d *DataLossTracker) LossUnderRecovery() DataLoss {
+	return *cmp.Or(d.underRecovery.Load(), &DataLoss{})
+}
 
 // RecoveryDelay returns how long to wait before recovering from l. Recovery makes the other owners reject writes up
 // to l.UpTo, so their clocks must have passed that time first.
-func (d *Damage) RecoveryDelay(l Loss) time.Duration {
+func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
 
-// DismissUnowned clears the data loss markers of partitions that this node does not store.
-func (d *Damage) DismissUnowned() error {
+// ClearUnownedLosses clears the data loss markers of partitions that this node does not store.
+func (d *DataLossTracker) ClearUnownedLosses() error {
 	d.store.changing.Lock() // Without the lock the node might gain one of the partitions meanwhile.
 	defer d.store.changing.Unlock()
 	ranges := d.store.tree.Damaged()
@@ -194,7 +198,7 @@ func (d *Damage) DismissUnowned() error {
 		ranges = clipToPartitions(place, ranges, partitionsInRanges(place, ranges).Without(place.Held))
 	}
 	err := d.store.tree.Healed(ranges...)
-	if d.Replacing() {
+	if d.IsReplacingLostNode() {
 		d.updateUnwritablePartitions(place)
 	}
 	return err
@@ -202,7 +206,7 @@ func (d *Damage) DismissUnowned() error {
 
 // MarkRecovered records that the partitions have all their data again, and adopts the GC horizons of the replicas
 // that supplied it. It fails if the epoch has changed or more data was lost during the recovery.
-func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Dot, began Generation) error {
+func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizons []vclock.Dot, began Generation) error {
 	s := d.store
 	t := d.store.Horizons.currentTable()
 	s.changing.Lock()
@@ -234,7 +238,7 @@ func (d *Damage) MarkRecovered(l Loss, partitions ring.Set, horizons []vclock.Do
 	for p := range partitions.All() {
 		t.purgeable[p].Store(horizons[p].Stamp)
 	}
-	if d.Replacing() {
+	if d.IsReplacingLostNode() {
 		d.updateUnwritablePartitions(s.Place())
 	}
 	return nil
@@ -249,12 +253,12 @@ const (
 	quarantineTimeout = 10 * time.Second
 )
 
-// KeysLost reports whether some of the node's system keys may be missing from both disk and memory. It stays true
-// until RestoreKeys succeeds.
-func (d *Damage) KeysLost() bool { return d.keysLost.Load() }
+// HasLostSystemKeys reports whether some of the node's system keys may be missing from both disk and memory. It stays true
+// until RestoreSystemKeys succeeds.
+func (d *DataLossTracker) HasLostSystemKeys() bool { return d.keysLost.Load() }
 
 // loadSystemKeys loads the node's system keys, salvaging what it can if files are corrupt.
-func (d *Damage) loadSystemKeys() error {
+func (d *DataLossTracker) loadSystemKeys() error {
 	s := d.store
 	d.signalLoss()
 	for range maxSalvageAttempts {
@@ -286,7 +290,7 @@ func (d *Damage) loadSystemKeys() error {
 }
 
 // damagedSystemRanges returns the parts of the corrupt ranges that hold the node's system keys and hints.
-func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
+func (d *DataLossTracker) damagedSystemRanges() (parts []lsm.Range) {
 	for _, r := range d.store.tree.Damaged() {
 		r.Lo = max(r.Lo, lsm.FirstSystemToken)
 		if r.Lo <= r.Hi {
@@ -301,15 +305,15 @@ func (d *Damage) damagedSystemRanges() (parts []lsm.Range) {
 //
 // The compensate callback lets other packages repair their own lost state. Its argument is l.UpTo in that case, and
 // 0 otherwise.
-func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error {
+func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, compensate func(closed uint64) error) error {
 	s := d.store
 	parts := d.damagedSystemRanges()
-	if len(parts) == 0 && !d.KeysLost() {
+	if len(parts) == 0 && !d.HasLostSystemKeys() {
 		return nil
 	}
 	var closed uint64
 	err := s.Keys.rewriteAll()
-	if err == nil && d.KeysLost() {
+	if err == nil && d.HasLostSystemKeys() {
 		all := s.Place().Ring.Select(func(int) bool { return true })
 		s.changing.Lock()
 		s.Horizons.currentTable().advanceClosedTimestamps(all, l.UpTo)
@@ -323,7 +327,7 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 	if err == nil {
 		err = s.tree.Healed(parts...)
 	}
-	if err == nil && d.KeysLost() {
+	if err == nil && d.HasLostSystemKeys() {
 		err = s.Keys.Remove(keySalvaged)
 		d.keysLost.Store(err != nil)
 	}
@@ -335,12 +339,12 @@ func (d *Damage) RestoreKeys(l Loss, compensate func(closed uint64) error) error
 //
 // A checkpoint does not count as a crash. It is treated like any other stale directory and must keep its horizons,
 // or merging several checkpoints would resurrect deleted keys.
-func (d *Damage) markUnsyncedLoss() (err error) {
+func (d *DataLossTracker) markUnsyncedLoss() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
 	wasAsync := s.Keys.Get(keyAsyncSync) != nil
 	crashedWhileAsync := wasAsync && !s.Self.FromCopy
-	mayHaveLostFlag := isAsync && d.KeysLost()
+	mayHaveLostFlag := isAsync && d.HasLostSystemKeys()
 	mayLackWrites := crashedWhileAsync || mayHaveLostFlag
 	if mayLackWrites && d.replicated && defences.DoubtUnsynced {
 		chain, err := s.storedEpochs()
@@ -367,26 +371,26 @@ func (d *Damage) markUnsyncedLoss() (err error) {
 }
 
 // close records that all acknowledged writes are synced. It must be the last write to the WAL.
-func (d *Damage) close() error {
+func (d *DataLossTracker) close() error {
 	if !d.asyncSync {
 		return nil
 	}
 	return errs.FromEngine(d.store.Keys.Remove(keyAsyncSync))
 }
 
-// Replacing reports whether this node replaces a member whose directory was lost, and has not recovered all data
+// IsReplacingLostNode reports whether this node replaces a member whose directory was lost, and has not recovered all data
 // yet. It rejects writes to a partition until that partition is recovered, because the old node may still be alive
 // and the two must not both count towards quorums. After recovery, enough owners are in the epoch that excludes the
 // old node.
-func (d *Damage) Replacing() bool { return d.unwritable.Load() != nil }
+func (d *DataLossTracker) IsReplacingLostNode() bool { return d.unwritable.Load() != nil }
 
-func (d *Damage) isUnwritable(p int) bool {
+func (d *DataLossTracker) isUnwritable(p int) bool {
 	set := d.unwritable.Load()
 	return set != nil && set.Has(p)
 }
 
 // updateUnwritablePartitions makes this node reject writes to exactly those partitions that are still missing data.
-func (d *Damage) updateUnwritablePartitions(place *Place) {
+func (d *DataLossTracker) updateUnwritablePartitions(place *Place) {
 	if lost := partitionsInRanges(place, d.store.tree.Damaged()); lost != nil && defences.RefuseWrites {
 		d.unwritable.Store(&lost)
 	} else {
@@ -396,7 +400,7 @@ func (d *Damage) updateUnwritablePartitions(place *Place) {
 
 // beginReplacingLostNode marks all partitions as incomplete if this node joins to replace a lost directory. The returned
 // settings must be saved together with the epoch. Until then it is safe to call beginReplacingLostNode again.
-func (d *Damage) beginReplacingLostNode(place *Place) ([]Setting, error) {
+func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error) {
 	s := d.store
 	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
 		return nil, nil
@@ -414,18 +418,18 @@ func (d *Damage) beginReplacingLostNode(place *Place) ([]Setting, error) {
 	return []Setting{flagSetting(keyReplacing), flagSetting(keySalvaged)}, nil
 }
 
-// CheckReplacing resumes an unfinished replacement of a lost directory, possibly from an earlier run, or records
+// UpdateReplacementState resumes an unfinished replacement of a lost directory, possibly from an earlier run, or records
 // that it has finished. If keyReplacing may have been lost, it is assumed to have been set.
-func (d *Damage) CheckReplacing() error {
+func (d *DataLossTracker) UpdateReplacementState() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil
-	presumed := !begun && d.KeysLost() && s.Place().Predecessors(s.Self.UID) != nil
+	presumed := !begun && d.HasLostSystemKeys() && s.Place().Predecessors(s.Self.UID) != nil
 	if !begun && !presumed {
 		return nil
 	}
 	d.updateUnwritablePartitions(s.Place())
 	switch {
-	case !d.Replacing():
+	case !d.IsReplacingLostNode():
 		return s.Keys.Remove(keyReplacing)
 	case !begun:
 		return s.Keys.setOrDefer(flagSetting(keyReplacing))

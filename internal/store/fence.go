@@ -39,8 +39,8 @@ func (f *JoinFence) admitWrite() bool {
 // MarkHasData records that this node holds data, so that it never agrees to a join that assumes an empty cluster.
 func (f *JoinFence) MarkHasData() { f.hasData.Store(true) }
 
-// Raised reports whether the fence is up.
-func (f *JoinFence) Raised() bool { return f.raised.Load() }
+// IsRaised reports whether the fence is up.
+func (f *JoinFence) IsRaised() bool { return f.raised.Load() }
 
 // Raise raises the fence unless this node has ever accepted data. It reports whether the node has data.
 func (f *JoinFence) Raise() (hasData bool) {
@@ -63,9 +63,9 @@ func (f *JoinFence) Lower() {
 	}
 }
 
-// Await waits until the fence is down.
-func (f *JoinFence) Await(ctx context.Context, deadline time.Time) (err error) {
-	if f.Raised() {
+// AwaitLowered waits until the fence is down.
+func (f *JoinFence) AwaitLowered(ctx context.Context, deadline time.Time) (err error) {
+	if f.IsRaised() {
 		f.waiting.Add(1)
 		defer f.waiting.Add(-1)
 		_, err = run.Wait(ctx, deadline, *f.lowered.Load())
@@ -73,5 +73,5 @@ func (f *JoinFence) Await(ctx context.Context, deadline time.Time) (err error) {
 	return err
 }
 
-// Awaited reports whether any goroutine is waiting for the fence to be lowered.
-func (f *JoinFence) Awaited() bool { return f.waiting.Load() > 0 }
+// HasWaiters reports whether any goroutine is waiting for the fence to be lowered.
+func (f *JoinFence) HasWaiters() bool { return f.waiting.Load() > 0 }

@@ -63,21 +63,23 @@ func HorizonDot(stamp uint64) vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: math.MaxUint64}
 }
 
-// At returns the closed timestamp and the horizon of partition p.
-func (h *Horizons) At(p int) replica.Horizon {
+// ForPartition returns the closed timestamp and the horizon of partition p.
+func (h *Horizons) ForPartition(p int) replica.Horizon {
 	t := h.currentTable()
 	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the closed timestamp.
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
 // HorizonAsDot returns the GC horizon of partition p as a dot. Anti-entropy only needs to compare newer records.
-func (h *Horizons) Dot(p int) vclock.Dot { return HorizonDot(h.currentTable().recorded[p].Load()) }
+func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
+	return HorizonDot(h.currentTable().recorded[p].Load())
+}
 
-// Dots returns the horizon of every partition as a dot.
-func (h *Horizons) Dots() []vclock.Dot {
+// AllHorizonsAsDots returns the horizon of every partition as a dot.
+func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 	horizons := make([]vclock.Dot, len(h.currentTable().recorded))
 	for p := range horizons {
-		horizons[p] = h.Dot(p)
+		horizons[p] = h.HorizonAsDot(p)
 	}
 	return horizons
 }
@@ -87,11 +89,11 @@ func (h *Horizons) Dots() []vclock.Dot {
 //
 // actor is this node's current writer ID for causal writes. It is 0 if one of the node's earlier IDs may have
 // written above stamp.
-func (h *Horizons) CloseUpTo(partitions ring.Set, stamp uint64) (actor uint64, err error) {
+func (h *Horizons) AdvanceClosedTimestamp(partitions ring.Set, stamp uint64) (actor uint64, err error) {
 	s := h.store
 	// Advance the clock past the closed timestamp. Otherwise local writes would be rejected if the wall clock were
 	// set back.
-	s.Clock.Adopt(stamp)
+	s.Clock.ForceAdvance(stamp)
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	h.currentTable().advanceClosedTimestamps(partitions, stamp)
@@ -114,7 +116,7 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 // owner's result from AdvanceClosedTimestamp, or nil if any result was 0.
 //
 // Compactions see the new horizon last, once all writes checked against the old horizon are in memtables.
-func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
+func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
 	s := h.store
 	t := h.currentTable()
 	if s.Ballots.blocksHorizonAdvance(partitions, stamp) {
@@ -147,7 +149,7 @@ func (h *Horizons) Record(partitions ring.Set, stamp uint64, began Generation, a
 }
 
 // ResetHorizons durably sets the partitions' GC horizons to 0. Their closed timestamps are unchanged.
-func (h *Horizons) Forget(partitions ring.Set) error {
+func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 	h.store.changing.Lock()
 	defer h.store.changing.Unlock()
 	h.currentTable().resetHorizons(partitions)
@@ -160,7 +162,7 @@ func (h *Horizons) Forget(partitions ring.Set) error {
 func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
-	if !ofThatRound || !e.Open(h.At(p)) {
+	if !ofThatRound || !e.Open(h.ForPartition(p)) {
 		return nil
 	}
 	return &e.Ended
@@ -182,8 +184,8 @@ func (h *Horizons) classifyWrite(p int, rec *lsm.Record, from replica.Source) re
 	if rec.Min.Stamp > h.currentTable().maxClosed.Load() || !defences.ClosedStamp {
 		return replica.Take
 	}
-	at := h.At(p)
-	purgeable := rec.Max.Stamp <= at.Recorded && Record(*rec).Gone(at.Recorded)
+	at := h.ForPartition(p)
+	purgeable := rec.Max.Stamp <= at.Recorded && ToReplicaRecord(*rec).Gone(at.Recorded)
 	return at.Judge(from, rec.Min, rec.Max, purgeable)
 }
 
@@ -207,7 +209,7 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 		return vclock.Dot{}
 	}
 	stamp := t.purgeable[token>>t.shift].Load()
-	if held := h.store.Hold.Point(); held != nil && len(held.Horizons) == len(t.purgeable) {
+	if held := h.store.Hold.PinnedPoint(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
 	// An idle single node may purge up to the wall clock. A busy node must not, because a running call may have
@@ -275,7 +277,7 @@ func (h *Horizons) load(partitions int) error {
 			t.advanceClosedTimestamp(p, closed)
 			t.recorded[p].Store(recorded)
 			t.purgeable[p].Store(recorded)
-			h.store.Clock.Resume(closed)
+			h.store.Clock.ResumeAbove(closed)
 		}
 	}
 	h.table.Store(t)
@@ -340,13 +342,13 @@ func (s partitionStamps) raise(partitions ring.Set, to uint64) {
 //
 // In an idle cluster the horizons do not advance, so the age counts from when the replicas were last found equal.
 // For a partition without a horizon it counts from this node's start.
-func (h *Horizons) Age() (age time.Duration) {
+func (h *Horizons) OldestHorizonAge() (age time.Duration) {
 	place := h.store.Place()
 	if place == nil || place.Alone() {
 		return 0
 	}
 	t := h.currentTable()
-	now := h.store.Clock.StampIn(0)
+	now := h.store.Clock.StampFromNow(0)
 	oldest := now
 	none := false
 	for p := range place.Owned.All() {
@@ -362,8 +364,8 @@ func (h *Horizons) Age() (age time.Duration) {
 	return max(age, vclock.StampTime(now).Sub(vclock.StampTime(oldest)))
 }
 
-// Lowest returns the lowest horizon of an owned partition, or 0 if this node owns none.
-func (h *Horizons) Lowest() uint64 {
+// LowestHorizon returns the lowest horizon of an owned partition, or 0 if this node owns none.
+func (h *Horizons) LowestHorizon() uint64 {
 	place := h.store.Place()
 	if place == nil || place.Owned.Len() == 0 {
 		return 0
@@ -380,7 +382,7 @@ func (h *Horizons) Lowest() uint64 {
 // storing the new horizon, with Store.changing held.
 func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
-	now := h.store.Clock.StampIn(0)
+	now := h.store.Clock.StampFromNow(0)
 	for p := range partitions.All() {
 		if t.recorded[p].Load() == horizon {
 			t.confirmed[p].Store(now)
@@ -390,7 +392,7 @@ func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
 	}
 }
 
-// singleNodeState is the state that AdvanceAlone keeps between calls.
+// singleNodeState is the state that AdvanceOnSingleNode keeps between calls.
 type singleNodeState struct {
 	// stamp is a sample of Clock.Last, and the next field is when it was taken. Store.changing guards both.
 	stamp uint64
@@ -407,13 +409,13 @@ type singleNodeState struct {
 // a write from an earlier run, whose timestamps are at or below the clock's durable upper bound. These horizons
 // therefore need not be durable: the next start derives a higher one from that bound. They follow timestamps, so
 // they advance even if the wall clock is set back.
-func (h *Horizons) AdvanceAlone() {
+func (h *Horizons) AdvanceOnSingleNode() {
 	s := h.store
-	if !s.JoinFence.hasData.Load() || s.Loading.Pending() != nil || !defences.Rounds {
+	if !s.JoinFence.hasData.Load() || s.Loading.PendingPartitions() != nil || !defences.Rounds {
 		return // Others may still join, and there is nothing to purge.
 	}
 	t := h.currentTable()
-	partitions := s.Place().Owned.Without(s.Damage.Incomplete())
+	partitions := s.Place().Owned.Without(s.Damage.IncompletePartitions())
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if !s.Place().Alone() {

@@ -23,8 +23,8 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Self is this node's identity. Its exported fields do not change after Open.
-type Self struct {
+// LocalNode is this node's identity. Its exported fields do not change after Open.
+type LocalNode struct {
 	ID     string
 	UID    uint64 // random ID of the data directory
 	Starts uint64 // number of times the directory has been opened, including this run
@@ -35,7 +35,7 @@ type Self struct {
 	// Former is an epoch of the cluster that this node belongs to, if its data is gone or was set
 	// aside and it has not joined since. Such a node must not form a new cluster.
 	Former *topology.Epoch
-	// FromCopy is set if the directory was a checkpoint or a backup, and no earlier run has called ConfirmCopy.
+	// FromCopy is set if the directory was a checkpoint or a backup, and no earlier run has called ClearStartedFromBackup.
 	FromCopy bool
 	// Newcomer is set if the directory has never been a cluster member, and so has no data.
 	Newcomer bool
@@ -49,23 +49,25 @@ type Self struct {
 
 // PlainActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
 // may be retried with a new timestamp.
-func (s *Self) PlainActor(finality paxos.Finality) uint64 { return s.Actor&^3 | uint64(finality) }
+func (s *LocalNode) PlainActor(finality paxos.RetryClass) uint64 {
+	return s.Actor&^3 | uint64(finality)
+}
 
 // CausalActor returns the writer ID for causal writes. It differs from Actor because a version vector entry
 // supersedes all earlier writes with the same ID, which must not include plain writes. The ID is replaced whenever
 // data is lost.
-func (s *Self) CausalActor() uint64 { return s.causalActor.Load() }
+func (s *LocalNode) CausalActor() uint64 { return s.causalActor.Load() }
 
 // replaceCausalActor picks a new writer ID for causal writes, and returns an upper bound on the timestamps written
 // under the old IDs. Call it after losing or dropping data. Otherwise the next causal write would supersede this
 // node's missing writes without having seen them. Store.changing must be held.
 func (s *Store) replaceCausalActor() (upTo uint64, err error) {
-	upTo = max(s.Clock.Current(), s.Clock.StampIn(s.life.MaxClockOffset))
+	upTo = max(s.Clock.Current(), s.Clock.StampFromNow(s.life.MaxClockOffset))
 	if !defences.FreshActors {
 		return upTo, nil
 	}
 	actor := run.Mix(s.Self.CausalActor()^uint64(s.life.Clock().UnixNano())) | 1
-	if err := s.Keys.Set(Number(keyCausal, actor)); err != nil {
+	if err := s.Keys.Set(Uint64Setting(keyCausal, actor)); err != nil {
 		return 0, errs.FromEngine(err)
 	}
 	s.Self.formerActorsUpTo.Store(max(upTo, s.Clock.Current()))
@@ -74,11 +76,11 @@ func (s *Store) replaceCausalActor() (upTo uint64, err error) {
 }
 
 // Rand returns a random number generator for the given stream. It is deterministic if Options.Seed is set.
-func (s *Self) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
+func (s *LocalNode) Rand(stream uint64) *rand.Rand { return run.Rand(s.seed, s.ID+s.listen, stream) }
 
 // Jitter returns a per-node delay of less than a millisecond, so that the timers of nodes that started together do
 // not fire together.
-func (s *Self) Jitter() time.Duration {
+func (s *LocalNode) Jitter() time.Duration {
 	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
 }
 
@@ -95,12 +97,12 @@ func (s *Store) loadOrCreateIdentity() error {
 	dir := s.cfg.Dir
 	id := s.Keys.Get(keyNode)
 	name := s.Keys.Get(keyCluster)
-	starts, err1 := s.Keys.Number(keyStarts)
-	uid, err2 := s.Keys.Number(keyUID)
+	starts, err1 := s.Keys.GetUint64(keyStarts)
+	uid, err2 := s.Keys.GetUint64(keyUID)
 	if err := cmp.Or(err1, err2); err != nil {
 		return errs.FromOpen(dir, err)
 	}
-	if s.Damage.KeysLost() {
+	if s.Damage.HasLostSystemKeys() {
 		if second, err := s.readIdentity(); err == nil {
 			id = []byte(second.ID)
 			name = []byte(second.Cluster)
@@ -135,7 +137,7 @@ func (s *Store) loadOrCreateIdentity() error {
 	self.Actor = max(run.Mix(draw.Uint64()^wall), 2)
 	causal := run.Mix(draw.Uint64()^wall) | 1
 	if !defences.FreshActors {
-		old, _ := s.Keys.Number(keyCausal)
+		old, _ := s.Keys.GetUint64(keyCausal)
 		causal = cmp.Or(old, causal)
 	}
 	if !defences.CausalActors {
@@ -143,7 +145,7 @@ func (s *Store) loadOrCreateIdentity() error {
 	}
 	self.causalActor.Store(causal)
 	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},
-		Number(keyUID, uid), Number(keyStarts, self.Starts), Number(keyCausal, causal)))
+		Uint64Setting(keyUID, uid), Uint64Setting(keyStarts, self.Starts), Uint64Setting(keyCausal, causal)))
 }
 
 // checkDataNotWiped detects a directory that has an identity file but no engine data. It returns an error unless other

@@ -45,9 +45,9 @@ const (
 	KeyExchange    = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of a repair request
 )
 
-// Keys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
+// SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
 // goroutine at a time may write a given key.
-type Keys struct {
+type SystemKeys struct {
 	// SyncTime tracks the disk's sync latency, and is used to scale disk timeouts. It is measured on system key
 	// writes, so it adds no cost to user writes.
 	SyncTime pace.SyncTime
@@ -76,18 +76,18 @@ type Setting struct {
 	value []byte
 }
 
-// Number returns a Setting that sets key to n.
-func Number(key string, n uint64) Setting {
+// Uint64Setting returns a Setting that sets key to n.
+func Uint64Setting(key string, n uint64) Setting {
 	return Setting{key, binary.LittleEndian.AppendUint64(nil, n)}
 }
 
-// Bytes returns a Setting that sets key to b.
-func Bytes(key string, b []byte) Setting { return Setting{key, b} }
+// BytesSetting returns a Setting that sets key to b.
+func BytesSetting(key string, b []byte) Setting { return Setting{key, b} }
 
 func flagSetting(key string) Setting { return Setting{key, []byte{1}} }
 
 // load reads all system keys into memory. It fails if corruption affects any system key or stored hint.
-func (k *Keys) load() error {
+func (k *SystemKeys) load() error {
 	k.mu.records = map[string]lsm.Record{}
 	for rec, err := range k.tree.Scan(lsm.FirstSystemToken, lsm.SystemToken) {
 		if err != nil {
@@ -101,7 +101,7 @@ func (k *Keys) load() error {
 }
 
 // Get returns the value of key, which must not be modified, or nil.
-func (k *Keys) Get(key string) []byte {
+func (k *SystemKeys) Get(key string) []byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if rec := k.mu.records[key]; rec.Kind == lsm.Value {
@@ -110,8 +110,8 @@ func (k *Keys) Get(key string) []byte {
 	return nil
 }
 
-// Number returns the number at key, or 0.
-func (k *Keys) Number(key string) (uint64, error) {
+// GetUint64 returns the number at key, or 0.
+func (k *SystemKeys) GetUint64(key string) (uint64, error) {
 	b := k.Get(key)
 	if b == nil {
 		return 0, nil
@@ -123,7 +123,7 @@ func (k *Keys) Number(key string) (uint64, error) {
 }
 
 // ListPrefix returns the keys that begin with prefix, with the prefix removed.
-func (k *Keys) ListPrefix(prefix string) (found []string) {
+func (k *SystemKeys) ListPrefix(prefix string) (found []string) {
 	for _, rec := range k.sortedRecords() {
 		if rest, ok := strings.CutPrefix(string(rec.Key), prefix); ok && rec.Kind == lsm.Value {
 			found = append(found, rest)
@@ -132,14 +132,14 @@ func (k *Keys) ListPrefix(prefix string) (found []string) {
 	return found
 }
 
-func (k *Keys) sortedRecords() []lsm.Record {
+func (k *SystemKeys) sortedRecords() []lsm.Record {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.SortedFunc(maps.Values(k.mu.records), func(a, b lsm.Record) int { return bytes.Compare(a.Key, b.Key) })
 }
 
 // Set stores the settings in a single synced WAL batch.
-func (k *Keys) Set(settings ...Setting) error {
+func (k *SystemKeys) Set(settings ...Setting) error {
 	if k.deferred.Load() != nil {
 		k.flushing.Lock()
 		defer k.flushing.Unlock()
@@ -161,7 +161,7 @@ func (k *Keys) Set(settings ...Setting) error {
 
 // setOrDefer is like Set, but defers the write if the volume is full, so that the node can still open and serve
 // reads.
-func (k *Keys) setOrDefer(settings ...Setting) error {
+func (k *SystemKeys) setOrDefer(settings ...Setting) error {
 	if err := k.Set(settings...); !errors.Is(err, lsm.ErrNoSpace) {
 		return err
 	}
@@ -173,7 +173,7 @@ func (k *Keys) setOrDefer(settings ...Setting) error {
 }
 
 // Remove deletes the keys in a single synced WAL batch.
-func (k *Keys) Remove(keys ...string) error {
+func (k *SystemKeys) Remove(keys ...string) error {
 	settings := make([]Setting, len(keys))
 	for i, key := range keys {
 		settings[i].key = key
@@ -182,7 +182,7 @@ func (k *Keys) Remove(keys ...string) error {
 }
 
 // write stores the settings, giving each record a higher dot than the record that it replaces.
-func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
+func (k *SystemKeys) write(kind lsm.Kind, settings []Setting) error {
 	batch := make([]lsm.Record, len(settings))
 	k.mu.Lock()
 	for i, x := range settings {
@@ -204,7 +204,7 @@ func (k *Keys) write(kind lsm.Kind, settings []Setting) error {
 
 // rewriteAll writes every system key to disk again. It keeps their versions, so that a concurrent Set takes
 // precedence.
-func (k *Keys) rewriteAll() error {
+func (k *SystemKeys) rewriteAll() error {
 	for batch := range slices.Chunk(k.sortedRecords(), 256) {
 		if err := k.tree.ApplySync(batch); err != nil {
 			return err

@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Moves tracks the local state of partitions that move between nodes. A partition goes through these states:
+// PartitionMoves tracks the local state of partitions that move between nodes. A partition goes through these states:
 //
 //	        move begins         Ingest, MarkReceived         commit
 //	empty ──────────────> gained ─────────────────> received ──────> owned
@@ -27,7 +27,7 @@ import (
 // data is dropped. The owners may have deleted and purged those records in the meantime (rule: drop-first).
 //
 // Only one goroutine may call MarkReceived and DropLeftover.
-type Moves struct {
+type PartitionMoves struct {
 	store *Store
 	state atomic.Pointer[moveState] // nil until the epoch's format supports moves; writers hold Store.changing
 	// tables serializes Ingest and DropLeftover, so that no table is ingested after its partition was dropped.
@@ -54,7 +54,7 @@ func (st *moveState) encodeSettings() []Setting {
 
 // load reads the saved move state. If it was lost, every partition that the node does not own is assumed to contain
 // leftover data.
-func (m *Moves) load(place *Place) {
+func (m *PartitionMoves) load(place *Place) {
 	if !place.Movable() {
 		return
 	}
@@ -63,7 +63,7 @@ func (m *Moves) load(place *Place) {
 	size := len(place.Owned)
 	if len(b) == 8+2*size && binary.LittleEndian.Uint64(b) == place.MoveID() {
 		saved := ring.Set(b[8 : 8+size])
-		if m.store.Damage.KeysLost() {
+		if m.store.Damage.HasLostSystemKeys() {
 			// Losing a corrupt table may have exposed an older version of the state.
 			saved = saved.Union(st.leftover.Without(place.Held))
 		}
@@ -77,7 +77,7 @@ func (m *Moves) load(place *Place) {
 // stateForEpoch returns the move state for a new epoch, and the partitions that start moving to this node. Those
 // partitions reject writes from before the move from now on, and the caller must reset their GC horizons. The old
 // placement may be nil or several epochs behind. Store.changing must be held.
-func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
+func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s := m.store
 	before := cmp.Or(m.state.Load(), &moveState{})
 	st = &moveState{place: place}
@@ -116,7 +116,7 @@ func (m *Moves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set,
 // checkStoredThroughoutRead returns an error unless the node stored the tokens lo to hi during a whole read. The
 // first argument is the state when the read began. A read that overlaps with dropping the partition would wrongly
 // report "not found".
-func (m *Moves) checkStoredThroughoutRead(before *moveState, lo, hi uint64) error {
+func (m *PartitionMoves) checkStoredThroughoutRead(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
 		return nil
@@ -136,26 +136,26 @@ func (m *Moves) checkStoredThroughoutRead(before *moveState, lo, hi uint64) erro
 	return nil
 }
 
-// Leftover returns the partitions whose obsolete data is waiting for DropLeftover.
-func (m *Moves) Leftover() ring.Set {
+// PartitionsToDrop returns the partitions whose obsolete data is waiting for DropLeftover.
+func (m *PartitionMoves) PartitionsToDrop() ring.Set {
 	if st := m.state.Load(); st != nil {
 		return st.leftover
 	}
 	return nil
 }
 
-// Pending returns the partitions that the node still has to stream in the given epoch, including those that it must
+// PartitionsToStream returns the partitions that the node still has to stream in the given epoch, including those that it must
 // stream again after a data loss.
-func (m *Moves) Pending(place *Place) ring.Set {
+func (m *PartitionMoves) PartitionsToStream(place *Place) ring.Set {
 	st := m.state.Load()
 	if st == nil || st.place.MoveID() != place.MoveID() {
 		return place.Pulls
 	}
-	return place.Pulls.Without(st.received).Union(place.Gains().Intersect(m.store.Damage.Incomplete()))
+	return place.Pulls.Without(st.received).Union(place.Gains().Intersect(m.store.Damage.IncompletePartitions()))
 }
 
 // DropLeftover deletes the records of partitions that have moved away or whose incoming move was canceled.
-func (m *Moves) DropLeftover() error {
+func (m *PartitionMoves) DropLeftover() error {
 	s := m.store
 	st := m.state.Load()
 	if st == nil || st.leftover.Len() == 0 {
@@ -212,7 +212,7 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 //
 // The node adopts the old owners' closed timestamps and GC horizons. The horizons are capped at the start of the
 // move, because this node has only been rejecting writes older than that.
-func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss Loss, began Generation) error {
+func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
 	s.changing.Lock()
@@ -240,7 +240,7 @@ func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, los
 	// enough, because the clock has observed their replies. Owners that keep the partition do the same: with fewer
 	// replicas, the new majority may consist of nodes that never saw a ballot.
 	if defences.MoveBlanket {
-		stamp := max(s.Clock.Last(), s.Clock.StampIn(0))
+		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
 		if err := s.Ballots.promiseRangesLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
 			return err
 		}
@@ -253,13 +253,13 @@ func (m *Moves) MarkReceived(place *Place, horizons map[int]replica.Horizon, los
 	}
 	if err != nil {
 		t.resetHorizons(gains)
-	} else if s.Damage.Replacing() {
+	} else if s.Damage.IsReplacingLostNode() {
 		s.Damage.updateUnwritablePartitions(place)
 	}
 	return err
 }
 
-func (m *Moves) saveLocked(next *moveState, more []Setting) error {
+func (m *PartitionMoves) saveLocked(next *moveState, more []Setting) error {
 	if err := m.store.Keys.Set(append(next.encodeSettings(), more...)...); err != nil {
 		return errs.FromEngine(err)
 	}
@@ -267,8 +267,8 @@ func (m *Moves) saveLocked(next *moveState, more []Setting) error {
 	return nil
 }
 
-// An Intake writes streamed records and blocks directly into tables. Each must be added in scan order.
-type Intake struct {
+// An StreamIngester writes streamed records and blocks directly into tables. Each must be added in scan order.
+type StreamIngester struct {
 	store   *Store
 	engine  *lsm.Intake
 	place   *Place
@@ -279,11 +279,11 @@ type Intake struct {
 // partitions that the node is gaining or rebuilding. Those partitions purge no tombstones yet, so old records
 // cannot resurrect deleted keys. If the partitions move away in the meantime, the next DropLeftover removes the
 // data.
-func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
+func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) error {
 	m.tables.Lock()
 	defer m.tables.Unlock()
-	rebuilding := m.store.Place().Owned.Intersect(m.store.Damage.Incomplete())
-	in := &Intake{store: m.store, place: place, allowed: place.Gains().Union(rebuilding).Without(m.Leftover())}
+	rebuilding := m.store.Place().Owned.Intersect(m.store.Damage.IncompletePartitions())
+	in := &StreamIngester{store: m.store, place: place, allowed: place.Gains().Union(rebuilding).Without(m.PartitionsToDrop())}
 	err := m.store.tree.Import(func(engine *lsm.Intake) error {
 		in.engine = engine
 		return fill(in)
@@ -295,7 +295,7 @@ func (m *Moves) Ingest(place *Place, fill func(*Intake) error) error {
 }
 
 // Add adds one record.
-func (in *Intake) Add(r *replica.KeyRecord) error {
+func (in *StreamIngester) Add(r *replica.KeyRecord) error {
 	rec, err := engineRecord(r)
 	if err != nil {
 		return err
@@ -313,7 +313,7 @@ func (in *Intake) Add(r *replica.KeyRecord) error {
 }
 
 // AddBlocks adds table blocks of one partition, and returns the number of records in them.
-func (in *Intake) AddBlocks(b lsm.Blocks) (records int, err error) {
+func (in *StreamIngester) AddBlocks(b lsm.Blocks) (records int, err error) {
 	if len(b.Encoded) == 0 {
 		return 0, nil
 	}

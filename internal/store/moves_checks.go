@@ -14,7 +14,7 @@ import (
 
 // checkNewEpoch asserts that this node becomes an owner only of partitions that it has streamed, and updates the
 // ledger for the new placement. old is nil for a process's first epoch.
-func (m *Moves) checkNewEpoch(old, place *Place) {
+func (m *PartitionMoves) checkNewEpoch(old, place *Place) {
 	m.store.withLedger(place, func(_ *writeLedger, own *nodeLedger) {
 		if old == nil {
 			// Forget the previous process's writes, which it may have lost without noticing.
@@ -34,7 +34,7 @@ func (m *Moves) checkNewEpoch(old, place *Place) {
 }
 
 // noteStreamed adds a streamed record, which bypasses the WAL, to the ledger.
-func (in *Intake) noteStreamed(rec lsm.Record) {
+func (in *StreamIngester) noteStreamed(rec lsm.Record) {
 	in.store.withLedger(in.place, func(_ *writeLedger, own *nodeLedger) { own.noteSeen(&rec) })
 }
 
@@ -46,7 +46,7 @@ func (in *Intake) noteStreamed(rec lsm.Record) {
 //  3. A and B drop the partition, and with it the only copies.
 //
 // The test scenario missedPutsMove in package move reproduces it.
-func (m *Moves) checkStreamed(place *Place, partitions ring.Set) {
+func (m *PartitionMoves) checkStreamed(place *Place, partitions ring.Set) {
 	m.store.withLedger(place, func(l *writeLedger, own *nodeLedger) {
 		for i, member := range place.Members {
 			source := l.ledgerForNode(member.UID)

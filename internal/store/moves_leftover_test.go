@@ -19,7 +19,7 @@ func TestRemovedNodeKeepsItsData(t *testing.T) {
 		}
 	}
 	require.NoError(t, s.InstallEpochs(chain[:1], nil, func() {}))
-	require.NoError(t, s.TakeAndWait(writeOf(10, "last copy")))
+	require.NoError(t, s.ApplyWriteAndWait(writeOf(10, "last copy")))
 	owned := s.Place().Owned
 
 	require.NoError(t, s.InstallEpochs(chain, nil, func() {}))
@@ -28,5 +28,5 @@ func TestRemovedNodeKeepsItsData(t *testing.T) {
 	_, found, err := s.tree.Get([]byte("last copy"))
 	require.NoError(t, err)
 	require.True(t, found, "the record was dropped")
-	require.Equal(t, owned, s.Moves.Leftover())
+	require.Equal(t, owned, s.Moves.PartitionsToDrop())
 }

@@ -19,11 +19,11 @@ const maxNoOpChecks = 256
 // checkNoOpProposals never blocks. If its background read of the local record comes too late, as on a saturated
 // disk, the sibling stays.
 func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
-	if !paxos.HasSeal(&r.Record) {
+	if !paxos.HasNoOp(&r.Record) {
 		return
 	}
 	var own LocalRecord
-	inMemory := s.Peek(r.Key, func(c LocalRecord) {
+	inMemory := s.VisitInMemory(r.Key, func(c LocalRecord) {
 		if c.Causal { // only a causal record knows which values it has superseded
 			own = c
 			own.Value = bytes.Clone(c.Value)
@@ -39,7 +39,7 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 		if !inMemory {
 			// Share the clients' read queue, so that a burst of these reads does not delay WAL writes. An error can
 			// be ignored, because an empty record causes no write below.
-			own, _ = s.ReadForCall(incoming.Key, run.Now().Add(s.life.MaxRequest))
+			own, _ = s.ReadWithDeadline(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
 		s.dropSupersededNoOps(epoch, incoming, own)
 	})
@@ -49,7 +49,7 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 // re-proposed after they had been overwritten locally. It does nothing if there are no such values, or if the GC
 // horizon has moved since the local record was read.
 func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
-	merged, dropped := paxos.WithoutReplaced(incoming.Record, own.Record)
+	merged, dropped := paxos.WithoutReplacedNoOps(incoming.Record, own.Record)
 	if !dropped {
 		return
 	}
@@ -59,6 +59,6 @@ func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, ow
 		Origin:  Background,
 		Source:  replica.Exchanged,
 	}
-	w.Valid = func(p int) bool { return s.Horizons.At(p).Recorded == own.Horizon.Stamp }
-	_ = s.TakeAndWait(w)
+	w.Valid = func(p int) bool { return s.Horizons.ForPartition(p).Recorded == own.Horizon.Stamp }
+	_ = s.ApplyWriteAndWait(w)
 }

@@ -35,13 +35,13 @@ type Place struct {
 	InMove ring.Set
 	// successors maps the UID of a lost directory to the UID of the member that replaced it.
 	successors map[uint64]uint64
-	sumKey     sums.Key
+	sumKey     sums.RecordHasher
 }
 
 // newPlace returns the placement of the node uid in the last epoch of chain.
 func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 	pl := &Place{Epoch: chain[len(chain)-1], successors: map[uint64]uint64{}}
-	pl.sumKey = sums.NewKey(pl.Cluster)
+	pl.sumKey = sums.NewRecordHasher(pl.Cluster)
 	pl.Self = int32(slices.IndexFunc(pl.Members, func(m topology.Member) bool { return m.UID == uid }))
 	if pl.Self >= 0 && pl.Standing(int(pl.Self)).Expelled {
 		pl.Self = -1
@@ -172,12 +172,14 @@ func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Ep
 // Place returns this node's placement in the current epoch, or nil if no epoch is known yet.
 func (s *Store) Place() *Place { return s.place.Load() }
 
-// Head returns the header for a reply: the given status, and this node's timestamp and epoch.
-func (s *Store) Head(status replica.Status) replica.Reply { return s.HeadAt(run.Now(), status) }
+// ReplyHeader returns the header for a reply: the given status, and this node's timestamp and epoch.
+func (s *Store) ReplyHeader(status replica.Status) replica.Reply {
+	return s.ReplyHeaderAt(run.Now(), status)
+}
 
-// HeadAt is like ReplyHeader but reuses a recent result of run.Now.
-func (s *Store) HeadAt(now time.Time, status replica.Status) replica.Reply {
-	p := replica.Reply{Status: status, Stamp: s.Clock.At(now)}
+// ReplyHeaderAt is like ReplyHeader but reuses a recent result of run.Now.
+func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Reply {
+	p := replica.Reply{Status: status, Stamp: s.Clock.NowFromReading(now)}
 	if place := s.Place(); place != nil {
 		p.Epoch = place.Number
 	}
@@ -190,7 +192,7 @@ func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) 
 	if err != nil {
 		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
 	}
-	if s.Damage.KeysLost() {
+	if s.Damage.HasLostSystemKeys() {
 		id, err := s.readIdentity()
 		if n := len(id.Chain); n > 0 && (len(chain) == 0 || id.Chain[n-1].Number > chain[len(chain)-1].Number) {
 			chain = id.Chain
@@ -264,9 +266,9 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 	return settings
 }
 
-// Resume installs the last epoch of a loaded chain while the node is opening. If system keys were lost, it saves
+// ResumeFromEpochs installs the last epoch of a loaded chain while the node is opening. If system keys were lost, it saves
 // the chain and the topology agent's state again.
-func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
+func (s *Store) ResumeFromEpochs(chain []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(chain)
 	s.place.Store(newPlace(chain, s.Self.UID))
 	if invariants.Enabled {
@@ -275,9 +277,9 @@ func (s *Store) Resume(chain []*topology.Epoch, state []byte) error {
 	s.Moves.load(s.Place())
 	err := s.Loading.resumeLoading(s.Place())
 	if err == nil {
-		err = s.Damage.CheckReplacing()
+		err = s.Damage.UpdateReplacementState()
 	}
-	if err == nil && s.Damage.KeysLost() {
+	if err == nil && s.Damage.HasLostSystemKeys() {
 		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().encodeSettings()...)...)
 	}
 	if err != nil {

@@ -51,17 +51,17 @@ func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 		return true
 	}
 	// The remaining cases matter only for a Paxos proposal, which a majority may not have accepted.
-	return (c.Contested || c.Swept) && paxos.Proposed(&c.Record)
+	return (c.Contested || c.PromiseDropped) && paxos.HasProposedValue(&c.Record)
 }
 
 // VisitInMemory passes the local replica of key to the callback if that needs no disk read, and reports whether it
 // did. VisitInMemory never blocks, and the callback must not block either. The value points into the engine's
 // memory, which may be unmapped once the callback returns.
-func (s *Store) Peek(key []byte, use func(LocalRecord)) (used bool) {
+func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
 	// Load this state before the record, to detect a partition drop, a promise sweep or a purge during the read.
 	moves := s.Moves.state.Load()
-	drops := s.Ballots.Drops()
+	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
 	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
@@ -70,10 +70,10 @@ func (s *Store) Peek(key []byte, use func(LocalRecord)) (used bool) {
 		}
 		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
-			c.Record = Record(rec)
+			c.Record = ToReplicaRecord(rec)
 		}
-		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-		c.MayHaveExpired = s.Watermark.MayHaveForgotten(&c.Record)
+		c.Doubts = s.Ballots.DoubtsAboutRecord(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)
 		}
@@ -106,7 +106,7 @@ func (c *LocalRecord) cloneFrom(borrowed LocalRecord) {
 func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	token := lsm.Token(key)
 	moves := s.Moves.state.Load() // loaded before the record, as in VisitInMemory
-	drops := s.Ballots.Drops()
+	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
 	var moved error
@@ -117,10 +117,10 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 		}
 		c := LocalRecord{Horizon: HorizonDot(horizon)}
 		if found {
-			c.Record = Record(rec)
+			c.Record = ToReplicaRecord(rec)
 		}
-		c.Doubts = s.Ballots.Doubts(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
-		c.MayHaveExpired = s.Watermark.MayHaveForgotten(&c.Record)
+		c.Doubts = s.Ballots.DoubtsAboutRecord(drops, token, key, &c.Record, c.Horizon.Stamp, run.Now)
+		c.MayHaveExpired = s.Watermark.MayHaveForgottenExpiry(&c.Record)
 		if invariants.Enabled {
 			check.verify(&c)
 		}
@@ -135,7 +135,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 // VisitWithDeadline passes the local replica of key to the callback, reading the disk if necessary. If the disk is
 // saturated, the read is queued, and fails with Overloaded if it cannot start in time. On error the callback is not
 // called.
-func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(LocalRecord)) error {
+func (s *Store) VisitWithDeadline(key []byte, deadline time.Time, use func(LocalRecord)) error {
 	turn, inTime := s.readQueue.Enter(run.Now(), deadline)
 	if !inTime {
 		return errs.Overloaded
@@ -144,17 +144,17 @@ func (s *Store) VisitForCall(key []byte, deadline time.Time, use func(LocalRecor
 	return s.visitRecord(key, use)
 }
 
-// ReadForCall is like VisitForCall but returns a LocalRecord whose value the caller owns.
-func (s *Store) ReadForCall(key []byte, deadline time.Time) (c LocalRecord, err error) {
-	err = s.VisitForCall(key, deadline, c.cloneFrom)
+// ReadWithDeadline is like VisitWithDeadline but returns a LocalRecord whose value the caller owns.
+func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord, err error) {
+	err = s.VisitWithDeadline(key, deadline, c.cloneFrom)
 	return c, err
 }
 
-// ReadsQuickly reports whether ReadForCall can be expected to return soon.
+// ReadsQuickly reports whether ReadWithDeadline can be expected to return soon.
 func (s *Store) ReadsQuickly(now time.Time) bool { return s.readQueue.IsQuick(now) }
 
-// ReadWhole rereads a record found by ScanAbove, to include any siblings that the scan omitted.
-func (s *Store) ReadWhole(found lsm.Record) (lsm.Record, error) {
+// ReadWithAllSiblings rereads a record found by ScanAbove, to include any siblings that the scan omitted.
+func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)
 	if !exists {
 		return found, err
@@ -172,18 +172,18 @@ func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 	return func() error { return s.Moves.checkStoredThroughoutRead(moves, lo, hi) }
 }
 
-// Go runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
+// StartRead runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
 // MaxReaders reads are already running.
-func (s *Store) Go(read func()) bool { return s.readers.Run(read) }
+func (s *Store) StartRead(read func()) bool { return s.readers.Run(read) }
 
-// GoForPeer is like StartRead, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
+// StartPeerRead is like StartRead, for reads requested by other nodes. Up to run.MaxWorkers may run at once. They have their
 // own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
-func (s *Store) GoForPeer(read func()) bool { return s.peerReaders.Run(read) }
+func (s *Store) StartPeerRead(read func()) bool { return s.peerReaders.Run(read) }
 
 // hasRecordInMemory reports, without reading the disk, whether rec or a later version is stored and no unfinished
 // Paxos round can undo that. The second result identifies the later version, if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
-	s.Peek(rec.Key, func(c LocalRecord) { held, newer = c.coversRecord(Record(*rec)) })
+	s.VisitInMemory(rec.Key, func(c LocalRecord) { held, newer = c.coversRecord(ToReplicaRecord(*rec)) })
 	return held, newer
 }
 
@@ -202,9 +202,9 @@ func (c *LocalRecord) coversRecord(r replica.Record) (held bool, newer vclock.Do
 // isAllowedOnFullDisk reports whether r is a Paxos proposal that adds no data. A full volume still accepts those,
 // so that reads and deletes keep working.
 func isAllowedOnFullDisk(r *lsm.Record) bool {
-	set, err := Record(*r).Set()
+	set, err := ToReplicaRecord(*r).Set()
 	ofBallot := err == nil && r.Max.Strong()
-	return ofBallot && paxos.AddsNothing(set) && defences.VitalBallots
+	return ofBallot && paxos.AddsNoValue(set) && defences.VitalBallots
 }
 
 // A Reader is the read-only interface of the storage engine. See lsm.Tree for its methods.

@@ -25,8 +25,8 @@ func engineRecord(r *replica.KeyRecord) (lsm.Record, error) {
 	return rec, err
 }
 
-// Record converts an lsm.Record to a replica.Record that shares its value.
-func Record(rec lsm.Record) replica.Record {
+// ToReplicaRecord converts an lsm.Record to a replica.Record that shares its value.
+func ToReplicaRecord(rec lsm.Record) replica.Record {
 	return replica.Record{
 		Dot:       rec.Max,
 		Causal:    rec.Kind == lsm.Causal,
@@ -65,5 +65,5 @@ func (s *Store) SetExpiredBefore(millis int64) { s.expiredBefore.Store(millis) }
 // strong write is kept, because proposers use it to learn whether their writes took effect.
 func expiredValueBytesToKeep(r *lsm.Record) int {
 	s := vclock.Sibling{Dot: r.Max, Deadline: r.Deadline, Value: r.Value}
-	return len(r.Value) - len(paxos.Shown(s).Value)
+	return len(r.Value) - len(paxos.VisibleSibling(s).Value)
 }

@@ -27,9 +27,9 @@ const (
 	claimName = "claim"
 )
 
-// A Claim records that this node bootstrapped its own cluster by mistake. It was started with an empty directory,
+// A MembershipClaim records that this node bootstrapped its own cluster by mistake. It was started with an empty directory,
 // but another cluster lists it as a member.
-type Claim struct {
+type MembershipClaim struct {
 	ID    string          // the node's ID in the other cluster
 	Epoch *topology.Epoch // an epoch of the other cluster
 }
@@ -38,22 +38,22 @@ type Claim struct {
 func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, claimName) }
 
 // SaveClaim makes a MembershipClaim durable.
-func (s *Store) SaveClaim(c Claim) error {
+func (s *Store) SaveClaim(c MembershipClaim) error {
 	if s.cfg.Volatile {
 		return errors.New("it is in memory")
 	}
 	return s.writeIdentity(s.ClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
-// Claim returns the MembershipClaim that SaveClaim stored for this directory. A corrupt file is ignored, because the conflict
+// LoadClaim returns the MembershipClaim that SaveClaim stored for this directory. A corrupt file is ignored, because the conflict
 // is detected again when the other cluster's members dial this node.
-func (s *Store) Claim() (c Claim, ok bool) {
+func (s *Store) LoadClaim() (c MembershipClaim, ok bool) {
 	b, _ := readFile(s.cfg.FS, s.ClaimPath())
 	id, err := DecodeIdentity(b)
 	if err != nil || id.UID != s.Self.UID || len(id.Chain) != 1 {
-		return Claim{}, false
+		return MembershipClaim{}, false
 	}
-	return Claim{id.ID, id.Chain[0]}, true
+	return MembershipClaim{id.ID, id.Chain[0]}, true
 }
 
 // HasNoUserData reports whether the directory holds no user data.
@@ -78,7 +78,7 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 		return last
 	}
 	// Leave a cluster that this node bootstrapped by mistake only if it has no data and no other members.
-	c, ok := s.Claim()
+	c, ok := s.LoadClaim()
 	claimed := ok && c.ID == s.Self.ID
 	if claimed && last.Number == 1 && s.HasNoUserData() {
 		return c.Epoch
@@ -176,7 +176,7 @@ func (s *Store) moveEngine(former string) error {
 // loadFormerIdentity gives an empty engine the node ID and cluster from the identity file of the directory's
 // previous data. It does so at every start until the node has joined.
 func (s *Store) loadFormerIdentity() {
-	if chain, err := s.storedEpochs(); err != nil || len(chain) > 0 || s.Damage.KeysLost() {
+	if chain, err := s.storedEpochs(); err != nil || len(chain) > 0 || s.Damage.HasLostSystemKeys() {
 		return
 	}
 	id, err := s.readIdentity()

@@ -22,8 +22,8 @@ const (
 	// UnfinishedDir is the subdirectory in which a restore builds the engine. It is renamed to DataDir when
 	// complete.
 	UnfinishedDir = "restore.tmp"
-	// IdleSlices is the number of token slices in a restored engine, the same as in every node.
-	IdleSlices         = 8
+	// OfflineSlices is the number of token slices in a restored engine, the same as in every node.
+	OfflineSlices      = 8
 	offlineMemoryBytes = 16 << 20
 )
 
@@ -33,8 +33,8 @@ type OfflineStore struct{ Store *Store }
 
 // OpenOffline opens the engine in dir.
 func OpenOffline(life *run.Lifecycle, cfg Config, dir string) (_ *OfflineStore, err error) {
-	s := &Store{life: life, cfg: cfg, Self: Self{ID: cfg.NodeID}}
-	o := &lsm.Options{FS: cfg.FS, MemoryBytes: offlineMemoryBytes, Slices: IdleSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,
+	s := &Store{life: life, cfg: cfg, Self: LocalNode{ID: cfg.NodeID}}
+	o := &lsm.Options{FS: cfg.FS, MemoryBytes: offlineMemoryBytes, Slices: OfflineSlices, ColdDir: cfg.ColdDir, ColdAfter: cfg.ColdAfter,
 		Horizon: func(uint64) vclock.Dot { return vclock.Dot{} }}
 	s.tree, err = lsm.Open(dir, o)
 	if err != nil {
@@ -57,7 +57,7 @@ func (s *OfflineStore) Close() error { return s.Store.tree.Close() }
 
 // Describe returns the DirSummary of a restore source, reading its metadata file from fsys. It flushes the memtables,
 // so that only one source's WAL is in memory at a time.
-func (s *OfflineStore) Describe(fsys vfs.FS) (*Contents, error) {
+func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 	c, err := s.Store.loadDirSummary(fsys, s.Store.tree.Damaged())
 	if err != nil {
 		return nil, err
@@ -68,8 +68,8 @@ func (s *OfflineStore) Describe(fsys vfs.FS) (*Contents, error) {
 // Format returns the directory's format version, which is at least the format of its epochs.
 func (s *OfflineStore) Format() int { return s.Store.tree.Format() }
 
-// Ceiling returns an upper bound on all timestamps that the store's node has issued, closed or promised.
-func (s *OfflineStore) Ceiling() uint64 { return s.Store.Clock.ResumedFrom() }
+// ClockUpperBound returns an upper bound on all timestamps that the store's node has issued, closed or promised.
+func (s *OfflineStore) ClockUpperBound() uint64 { return s.Store.Clock.ResumedFrom() }
 
 // Add stores records, in any order, without checking them against horizons or ownership.
 func (s *OfflineStore) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
@@ -103,7 +103,7 @@ func (s *OfflineStore) BootstrapLike(old *topology.Epoch, format int, ceiling ui
 	}
 	chain := []*topology.Epoch{first}
 	s.Store.place.Store(newPlace(chain, self.UID))
-	return errs.FromEngine(s.Store.Keys.Set(append(epochSettings(nil, chain), Number(keyCeiling, ceiling))...))
+	return errs.FromEngine(s.Store.Keys.Set(append(epochSettings(nil, chain), Uint64Setting(keyCeiling, ceiling))...))
 }
 
 // RemoveAll removes a file or a directory with its contents, or as much of them as it can.
@@ -132,23 +132,23 @@ func RemoveAll(fsys vfs.FS, name string) error {
 // keyLoading is the system key that holds the bitmap of partitions still to be restored.
 const keyLoading = "restore/pending"
 
-// Loading tracks the partitions that an initial member of a restored cluster still has to load. Until all are
+// RestoreProgress tracks the partitions that an initial member of a restored cluster still has to load. Until all are
 // loaded, the node serves neither reads nor writes (rule: load-first).
-type Loading struct {
+type RestoreProgress struct {
 	store   *Store
 	pending atomic.Pointer[ring.Set]
 	saving  run.Semaphore // held while pending is changed and saved
 }
 
-// Pending returns the partitions that remain to be loaded, or nil.
-func (l *Loading) Pending() ring.Set {
+// PendingPartitions returns the partitions that remain to be loaded, or nil.
+func (l *RestoreProgress) PendingPartitions() ring.Set {
 	if set := l.pending.Load(); set != nil {
 		return *set
 	}
 	return nil
 }
 
-func (l *Loading) setPending(pending ring.Set) {
+func (l *RestoreProgress) setPending(pending ring.Set) {
 	if pending.Len() == 0 {
 		l.pending.Store(nil)
 	} else {
@@ -159,7 +159,7 @@ func (l *Loading) setPending(pending ring.Set) {
 // beginLoading marks the partitions that this node must load in a restored cluster, and returns the settings to
 // save with its first epoch. Only the initial members load anything. Nodes that join later own no partitions yet,
 // and replacements of lost nodes recover from their peers.
-func (l *Loading) beginLoading(first *Place) []Setting {
+func (l *RestoreProgress) beginLoading(first *Place) []Setting {
 	s := l.store
 	if first.Origin == "" {
 		return nil
@@ -175,7 +175,7 @@ func (l *Loading) beginLoading(first *Place) []Setting {
 // resumeLoading continues a restore that a restart interrupted. If corruption has made the progress unknown, the
 // node recovers from the other owners instead, because loading a partition twice could resurrect keys deleted in
 // between.
-func (l *Loading) resumeLoading(place *Place) error {
+func (l *RestoreProgress) resumeLoading(place *Place) error {
 	s := l.store
 	if place.Origin == "" {
 		return nil
@@ -183,7 +183,7 @@ func (l *Loading) resumeLoading(place *Place) error {
 	s.JoinFence.MarkHasData()
 	pending := ring.Set(s.Keys.Get(keyLoading))
 	notedAsLoaded := pending != nil && pending.Len() == 0
-	if notedAsLoaded || !s.Damage.KeysLost() {
+	if notedAsLoaded || !s.Damage.HasLostSystemKeys() {
 		l.setPending(pending)
 		return nil
 	}
@@ -196,7 +196,7 @@ func (l *Loading) resumeLoading(place *Place) error {
 
 // Ingest stores everything that fill adds to the intake, and then marks the partitions that fill returns as loaded.
 // After a crash between the two steps they are loaded again, which is harmless. Ingest may be called concurrently.
-func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
+func (l *RestoreProgress) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	s := l.store
 	var loaded ring.Set
 	err := s.tree.Import(func(in *lsm.Intake) (err error) {
@@ -211,7 +211,7 @@ func (l *Loading) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	}
 	l.saving.Lock()
 	defer l.saving.Unlock()
-	rest := l.Pending().Without(loaded)
+	rest := l.PendingPartitions().Without(loaded)
 	if err := s.Keys.Set(Setting{keyLoading, rest}); err != nil {
 		return errs.FromEngine(err)
 	}

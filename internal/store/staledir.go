@@ -63,7 +63,7 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 		case lost.Has(p):
 			former.horizons[p] = 0
 		case !incomplete.Has(p):
-			former.horizons[p] = s.Horizons.At(p).Recorded
+			former.horizons[p] = s.Horizons.ForPartition(p).Recorded
 		}
 	}
 	return former.horizons
@@ -72,7 +72,7 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 // LastProvenHorizons returns each partition's GC horizon. A stale directory that is still recovering returns the
 // horizons from before they were reset. They let a peer with an even older directory find out that it is stale too,
 // before this node recovers from it.
-func (h *Horizons) ProvenDots() []vclock.Dot {
+func (h *Horizons) LastProvenHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
 		horizons = append(horizons, HorizonDot(stamp))
@@ -120,9 +120,9 @@ func (s *Store) markStale() error {
 // AnyAboveClosedTimestamp reports whether a peer's GC horizon for any of the partitions is above this node's closed
 // timestamp. A horizon advances only after every owner has durably closed it, so this node's directory must then be
 // an old copy (rule: older-copy).
-func (h *Horizons) AboveClosed(partitions ring.Set, peerHorizons []vclock.Dot) bool {
+func (h *Horizons) AnyAboveClosedTimestamp(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
-		if peerHorizons[p].Stamp > h.At(p).Promised {
+		if peerHorizons[p].Stamp > h.ForPartition(p).Promised {
 			return defences.OldCopy
 		}
 	}

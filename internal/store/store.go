@@ -54,18 +54,18 @@ type Config struct {
 
 // A Store is an open data directory.
 type Store struct {
-	Self      Self
-	Keys      Keys
+	Self      LocalNode
+	Keys      SystemKeys
 	Clock     clock.Clock
 	JoinFence JoinFence
 	Horizons  Horizons
-	Sums      Sums
-	Damage    Damage
-	Moves     Moves
+	Sums      PartitionChecksums
+	Damage    DataLossTracker
+	Moves     PartitionMoves
 	Ballots   Ballots
-	Watermark Watermark
+	Watermark ExpiryWatermark
 	Hold      RetentionPin
-	Loading   Loading
+	Loading   RestoreProgress
 	Throttle  throttle.Throttle
 
 	life            *run.Lifecycle
@@ -114,14 +114,14 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	s := &Store{life: life, cfg: cfg, readers: run.NewWorkers(MaxReaders), changing: run.NewSemaphore(1)}
 	s.peerReaders = run.NewWorkers(run.MaxWorkers)
 	s.noOpChecks = run.NewWorkers(maxNoOpChecks)
-	s.Self = Self{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
+	s.Self = LocalNode{ID: cfg.NodeID, Named: cfg.NodeID != "", seed: cfg.Seed, listen: cfg.Listen}
 	s.Moves.tables = run.NewSemaphore(1)
 	s.Horizons.store = s
 	s.Sums.store = s
 	s.Moves.store = s
 	s.Ballots.store = s
 	s.Watermark.life = s.life
-	s.Damage = Damage{store: s, lossSignal: run.NewSignal(), quarantined: run.NewSignal(), markingStale: run.NewSemaphore(1)}
+	s.Damage = DataLossTracker{store: s, lossSignal: run.NewSignal(), quarantined: run.NewSignal(), markingStale: run.NewSemaphore(1)}
 	s.Hold.store = s
 	s.Hold.saving = run.NewSemaphore(1)
 	s.Loading.store = s
@@ -141,7 +141,7 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 		return nil, wording.Errorf("%w: a {Restore|restore} into %s has not finished; {call it|run 'kvctl restore'} again",
 			errs.Corrupt, cfg.Dir)
 	}
-	if err := CheckFinished(cfg.FS, cfg.Dir); err != nil {
+	if err := CheckBackupFinished(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
 	if err := s.checkNotBackupParent(); err != nil {
@@ -183,7 +183,7 @@ func (s *Store) openEngine() (err error) {
 		// The WAL buffer absorbs a burst of large values before writes are rejected.
 		LogBufferBytes:      int(min(s.cfg.MemoryBytes/16, 2*MaxValueBytes)),
 		Horizon:             s.Horizons.purgeableUpTo,
-		Loading:             func() bool { return s.Loading.Pending() != nil },
+		Loading:             func() bool { return s.Loading.PendingPartitions() != nil },
 		ExpiredBefore:       s.expiredBefore.Load,
 		HeaderBytes:         expiredValueBytesToKeep,
 		Vital:               isAllowedOnFullDisk,
@@ -219,7 +219,7 @@ func (s *Store) load() error {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
 	knowsEpoch := s.Keys.Get(epochKey(1)) != nil || s.Keys.Get(keyNewest) != nil
-	s.Self.Newcomer = !knowsEpoch && !s.Damage.KeysLost()
+	s.Self.Newcomer = !knowsEpoch && !s.Damage.HasLostSystemKeys()
 	s.loadFormerIdentity()
 	if err := s.loadOrCreateIdentity(); err != nil {
 		return err
@@ -230,7 +230,7 @@ func (s *Store) load() error {
 	if err := s.Ballots.load(); err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
 	}
-	s.Self.formerActorsUpTo.Store(s.Clock.OldCeiling())
+	s.Self.formerActorsUpTo.Store(s.Clock.PreviousRunCeiling())
 	// The node has data if the scan finds any record, or a corrupt range that other owners can repair.
 	for _, err := range s.tree.Scan(0, LastToken) {
 		healable := s.Damage.replicated && errors.Is(err, lsm.ErrCorrupt)
@@ -244,11 +244,11 @@ func (s *Store) load() error {
 }
 
 func (s *Store) openClock() error {
-	stamp, err := s.Keys.Number(keyCeiling)
+	stamp, err := s.Keys.GetUint64(keyCeiling)
 	if err != nil {
 		return err
 	}
-	slowLead, err := s.Keys.Number(keySlowLead)
+	slowLead, err := s.Keys.GetUint64(keySlowLead)
 	if err != nil {
 		return err
 	}
@@ -257,9 +257,9 @@ func (s *Store) openClock() error {
 }
 
 func (s *Store) saveClockCeiling(c clock.Ceiling) error {
-	settings := []Setting{Number(keyCeiling, c.Stamp)}
+	settings := []Setting{Uint64Setting(keyCeiling, c.Stamp)}
 	if c.SlowLead > 0 || s.Keys.Get(keySlowLead) != nil {
-		settings = append(settings, Number(keySlowLead, uint64(c.SlowLead)))
+		settings = append(settings, Uint64Setting(keySlowLead, uint64(c.SlowLead)))
 	}
 	return s.Keys.Set(settings...)
 }
@@ -272,8 +272,8 @@ func (s *Store) Start() {
 		s.Ballots.restoreRangePromise()
 	}
 	if s.Place().Alone() {
-		s.Horizons.alone.stamp = s.Clock.OldCeiling() // no earlier run issued a higher timestamp
-		s.Horizons.AdvanceAlone()
+		s.Horizons.alone.stamp = s.Clock.PreviousRunCeiling() // no earlier run issued a higher timestamp
+		s.Horizons.AdvanceOnSingleNode()
 	}
 	s.life.Go(func() {
 		for s.Keys.deferred.Load() != nil && s.life.Pause(time.Second) {
@@ -291,7 +291,7 @@ func (s *Store) Close() error {
 	s.peerReaders.Wait()
 	s.noOpChecks.Wait()
 	var failed []error
-	if s.Clock.Opened() {
+	if s.Clock.IsOpen() {
 		for _, err := range []error{s.Ballots.close(), s.Clock.Close(), s.Damage.close()} {
 			if !errors.Is(err, errs.NoSpace) { // on a full volume, the next start simply recovers as after a crash
 				failed = append(failed, err)

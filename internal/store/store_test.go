@@ -74,7 +74,7 @@ func TestTakeRules(t *testing.T) {
 		"fence":           {func(_ *testing.T, s *Store, _ *Write) { s.JoinFence.Raise() }, errs.Stale},
 		"owners changed":  {func(t *testing.T, s *Store, _ *Write) { enter(t, s, "abc", "abd") }, errs.Stale},
 		"no owner":        {func(t *testing.T, s *Store, w *Write) { enter(t, s, "abc", "bcd"); w.Epoch = 2 }, errs.NotOwner},
-		"closed":          {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.CloseUpTo(s.Place().Owned, 10) }, errs.Behind},
+		"closed":          {func(_ *testing.T, s *Store, _ *Write) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 10) }, errs.Behind},
 		"no longer valid": {func(_ *testing.T, _ *Store, w *Write) { w.Valid = func(int) bool { return false } }, errs.Behind},
 		"replacing":       {func(_ *testing.T, s *Store, _ *Write) { s.Damage.unwritable.Store(&s.Place().Owned) }, errs.NotReady},
 		"opened on a full volume without syncs": {func(_ *testing.T, s *Store, _ *Write) {
@@ -83,13 +83,13 @@ func TestTakeRules(t *testing.T) {
 		}, errs.NoSpace},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, origin := range []Origin{Background, Local, Remote} {
+			for _, origin := range []WriteOrigin{Background, Local, Remote} {
 				for _, w := range []*Write{writeOf(10, "k"), writeOf(10, "j", "k")} {
 					s := open(t)
 					enter(t, s, "abc")
 					w.Origin = origin
 					rule.prepare(t, s, w)
-					require.Equal(t, rule.want, s.TakeAndWait(w))
+					require.Equal(t, rule.want, s.ApplyWriteAndWait(w))
 					got, err := s.Read([]byte("k"))
 					require.NoError(t, err)
 					require.Equal(t, rule.want == nil, got.Found())
@@ -107,7 +107,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 		w := writeOf(0, "k")
 		w.Origin, w.Source = Remote, source
 		w.Records[0].Dot = paxos.Dot(paxos.BallotAbove(s.Clock.Now(), 0))
-		return s.TakeAndWait(w)
+		return s.ApplyWriteAndWait(w)
 	}
 	s := open(t)
 	enter(t, s, "abc")
@@ -122,7 +122,7 @@ func TestIncompleteOwnerDoesNotVote(t *testing.T) {
 func TestChangesDrain(t *testing.T) {
 	for name, change := range map[string]func(*Store){
 		"epoch":            func(s *Store) { enter(t, s, "abc", "abc") },
-		"closed timestamp": func(s *Store) { s.Horizons.CloseUpTo(s.Place().Owned, 5) },
+		"closed timestamp": func(s *Store) { s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 5) },
 	} {
 		s := open(t)
 		enter(t, s, "abc")
@@ -138,7 +138,7 @@ func TestChangesDrain(t *testing.T) {
 			}
 			return true
 		}
-		require.NoError(t, s.TakeAndWait(w), name)
+		require.NoError(t, s.ApplyWriteAndWait(w), name)
 		require.True(t, <-visible, name)
 	}
 }
@@ -150,12 +150,12 @@ func TestEpochsSkipped(t *testing.T) {
 		s := open(t)
 		enter(t, s, "abc")
 		began := s.Generation(1)
-		_, err := s.Horizons.CloseUpTo(s.Place().Owned, 6)
+		_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, 6)
 		require.NoError(t, err)
-		require.NoError(t, s.Horizons.Record(s.Place().Owned, 5, began, nil))
+		require.NoError(t, s.Horizons.AdvanceHorizon(s.Place().Owned, 5, began, nil))
 		enter(t, s, "abc", between, "abc")
-		require.Equal(t, errs.Stale, s.Horizons.Record(s.Place().Owned, 6, began, nil))
-		require.Equal(t, want, s.Horizons.At(7).Recorded)
+		require.Equal(t, errs.Stale, s.Horizons.AdvanceHorizon(s.Place().Owned, 6, began, nil))
+		require.Equal(t, want, s.Horizons.ForPartition(7).Recorded)
 	}
 }
 
@@ -176,16 +176,16 @@ func TestOutboxTokens(t *testing.T) {
 // it was set or removed in this start or loaded from an earlier one.
 func TestKeysRewrite(t *testing.T) {
 	s := open(t)
-	require.NoError(t, s.Keys.Set(Number("loaded", 1), Number("changed", 1), Number("removed", 1)))
+	require.NoError(t, s.Keys.Set(Uint64Setting("loaded", 1), Uint64Setting("changed", 1), Uint64Setting("removed", 1)))
 	require.NoError(t, s.Keys.load())
 	older := s.Keys.sortedRecords()
-	require.NoError(t, errors.Join(s.Keys.Set(Number("changed", 2)), s.Keys.Remove("removed")))
+	require.NoError(t, errors.Join(s.Keys.Set(Uint64Setting("changed", 2)), s.Keys.Remove("removed")))
 
 	require.NoError(t, s.tree.DropRange(lsm.SystemToken, lsm.SystemToken))
 	require.NoError(t, s.tree.ApplySync(slices.DeleteFunc(older, func(r lsm.Record) bool { return string(r.Key) == "loaded" })))
 	require.NoError(t, errors.Join(s.Keys.rewriteAll(), s.Keys.load()))
 	for key, want := range map[string]uint64{"loaded": 1, "changed": 2, "removed": 0} {
-		got, err := s.Keys.Number(key)
+		got, err := s.Keys.GetUint64(key)
 		require.NoError(t, err)
 		require.Equal(t, want, got, key)
 	}
@@ -197,14 +197,14 @@ func TestFailedHeal(t *testing.T) {
 	s := open(t)
 	enter(t, s, "abc")
 	require.NoError(t, s.Damage.MarkStaleDirectory("a test"))
-	loss, err := s.Damage.Assess()
+	loss, err := s.Damage.PrepareRecovery()
 	require.NoError(t, err)
 	s.Keys.deferred.Store(&[]Setting{flagSetting(strings.Repeat("k", MaxKeyBytes+1))}) // Set fails
 	require.Error(t, s.Damage.MarkRecovered(loss, s.Place().Owned, slices.Repeat([]vclock.Dot{HorizonDot(20)}, 64), s.Generation(1)))
 	s.Keys.deferred.Store(nil)
 	w := writeOf(20, "k")
 	w.Source, w.Records[0].Tombstone, w.Records[0].Value = replica.Exchanged, true, nil
-	require.NoError(t, s.TakeAndWait(w))
+	require.NoError(t, s.ApplyWriteAndWait(w))
 	require.Equal(t, 1, w.Stored)
 }
 
@@ -212,10 +212,10 @@ func TestFailedHeal(t *testing.T) {
 func TestDeferredKeys(t *testing.T) {
 	s := open(t)
 	for range 500 {
-		s.Keys.deferred.Store(&[]Setting{Number("k", 1)})
-		run.ForEachParallel(2, [][]Setting{{Number("k", 2)}, nil}, func(x []Setting) { require.NoError(t, s.Keys.Set(x...)) })
+		s.Keys.deferred.Store(&[]Setting{Uint64Setting("k", 1)})
+		run.ForEachParallel(2, [][]Setting{{Uint64Setting("k", 2)}, nil}, func(x []Setting) { require.NoError(t, s.Keys.Set(x...)) })
 		require.NoError(t, s.Keys.load())
-		n, _ := s.Keys.Number("k")
+		n, _ := s.Keys.GetUint64("k")
 		require.EqualValues(t, 2, n)
 	}
 }

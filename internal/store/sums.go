@@ -22,7 +22,7 @@ const slotsInFlight = 3
 // The checksums live in memory, and become unknown after a restart, a data loss or a new epoch. They are valid
 // again after the next advance of the horizon, which first gives every replica the records that were not counted.
 // Correctness therefore does not depend on clocks.
-type Sums struct {
+type PartitionChecksums struct {
 	store *Store
 	mu    struct {
 		sync.Mutex
@@ -38,7 +38,7 @@ type Sums struct {
 // keys and values are invalid after ApplyWrite returns.
 type checksumDelta struct {
 	generation Generation
-	terms      []sums.Term
+	terms      []sums.RecordSum
 	state      [sums.Bytes]byte
 }
 
@@ -48,7 +48,7 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 	if place.Alone() {
 		return
 	}
-	x := sums.Term{Partition: place.Ring.Partition(rec.Token), Stamp: rec.Max.Stamp, Sum: place.sumKey.Sum(r, &t.state)}
+	x := sums.RecordSum{Partition: place.Ring.Partition(rec.Token), Stamp: rec.Max.Stamp, Sum: place.sumKey.Sum(r, &t.state)}
 	t.terms = append(t.terms, x)
 	if rec.Min == rec.Max {
 		return
@@ -62,15 +62,15 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 	}
 }
 
-// Width returns the range of timestamps that share one checksum bucket.
-func (s *Sums) Width() uint64 {
+// BucketWidth returns the range of timestamps that share one checksum bucket.
+func (s *PartitionChecksums) BucketWidth() uint64 {
 	life := s.store.life
 	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/slotsInFlight, 1)
 }
 
 // add applies the checksums of a completed write. It ignores a write from an earlier generation, whose records may
 // have been lost.
-func (s *Sums) add(t *checksumDelta) {
+func (s *PartitionChecksums) add(t *checksumDelta) {
 	if len(t.terms) == 0 {
 		return
 	}
@@ -92,18 +92,18 @@ type PartitionSum struct {
 
 // ChecksumsUpTo returns each partition's checksum of the records from its GC horizon up to stamp. The range is
 // rounded outwards to whole time buckets.
-func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
+func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 	all := make([]PartitionSum, 0, partitions.Len())
 	horizons := make([]uint64, 0, partitions.Len())
-	width := s.Width()
-	incomplete := s.store.Damage.Incomplete()
+	width := s.BucketWidth()
+	incomplete := s.store.Damage.IncompletePartitions()
 	s.mu.Lock()
 	s.refreshLocked()
 	for p := range partitions.All() {
-		horizon := s.store.Horizons.At(p).Recorded
+		horizon := s.store.Horizons.ForPartition(p).Recorded
 		countsAll := s.mu.known.Has(p) && !incomplete.Has(p)
 		known := (countsAll || !defences.UnknownSums) && !worst.Sums
-		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Slots(p).Between(horizon, stamp, width)})
+		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
 	// Make unknown checksums differ from every peer's. The nonce also changes with stamp, until stamp is past all
@@ -117,14 +117,14 @@ func (s *Sums) UpTo(partitions ring.Set, stamp uint64) []PartitionSum {
 		if !all[i].Known {
 			nonce = unknown
 		}
-		all[i].Sum = all[i].Sum.Plus(sums.Initial(all[i].Partition, horizons[i], nonce))
+		all[i].Sum = all[i].Sum.Plus(sums.InitialSum(all[i].Partition, horizons[i], nonce))
 	}
 	return all
 }
 
 // noteHorizonRecorded marks the partitions' checksums as valid after the GC horizon has advanced, and drops the
 // time buckets below it. It does nothing if the epoch has changed or data was lost in the meantime.
-func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Generation) {
+func (s *PartitionChecksums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
@@ -133,29 +133,29 @@ func (s *Sums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Ge
 	}
 	for p := range partitions.All() {
 		s.mu.known.Add(p)
-		s.mu.table.Slots(p).Drop(horizon)
+		s.mu.table.Buckets(p).DropUpTo(horizon)
 	}
 }
 
 // noteNewEpoch resets the checksums for a new epoch, before any write is accepted in it. A node that has never had
 // data has no uncounted records, so its checksums are known immediately, and a cluster's initial load needs no
 // anti-entropy exchange.
-func (s *Sums) noteNewEpoch() {
+func (s *PartitionChecksums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.refreshLocked()
-	if !s.store.JoinFence.hasData.Load() && !s.store.Damage.Any() && defences.JoinFence {
+	if !s.store.JoinFence.hasData.Load() && !s.store.Damage.NeedsRecovery() && defences.JoinFence {
 		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
 	}
 }
 
 // refreshLocked resets the checksums if the generation has changed. s.mu must be held.
-func (s *Sums) refreshLocked() {
+func (s *PartitionChecksums) refreshLocked() {
 	place := s.store.Place()
 	if now := s.store.Generation(place.Number); now != s.mu.moment {
 		s.mu.moment = now
-		s.mu.table = sums.NewTable(place.Ring.Partitions(), s.Width(), s.store.Horizons.At)
+		s.mu.table = sums.NewTable(place.Ring.Partitions(), s.BucketWidth(), s.store.Horizons.ForPartition)
 		s.mu.known = place.Ring.NewSet()
-		s.mu.uncountedUpTo = s.store.Clock.StampIn(s.store.life.MaxClockOffset)
+		s.mu.uncountedUpTo = s.store.Clock.StampFromNow(s.store.life.MaxClockOffset)
 	}
 }

@@ -16,7 +16,7 @@ import (
 // as expired does not reappear on another (rule: read-expiry).
 //
 // The watermark is kept only in memory, and only until every clock has passed it.
-type Watermark struct {
+type ExpiryWatermark struct {
 	life    *run.Lifecycle
 	current atomic.Pointer[passedDeadline]
 	lost    atomic.Pointer[lostWatermark]
@@ -36,7 +36,7 @@ type lostWatermark struct {
 }
 
 // Load returns the watermark in Unix milliseconds, or 0 if there is none.
-func (w *Watermark) Load() int64 {
+func (w *ExpiryWatermark) Load() int64 {
 	if w.current.Load() == nil {
 		return 0
 	}
@@ -44,7 +44,7 @@ func (w *Watermark) Load() int64 {
 }
 
 // loadOrClear is the slow path of Load. It clears a watermark that every clock has passed.
-func (w *Watermark) loadOrClear() int64 {
+func (w *ExpiryWatermark) loadOrClear() int64 {
 	for current := w.current.Load(); current != nil; current = w.current.Load() {
 		if run.Since(current.keepUntil) <= 0 {
 			return current.millis
@@ -56,7 +56,7 @@ func (w *Watermark) loadOrClear() int64 {
 
 // Raise records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns false and
 // does nothing if the deadline is so far ahead of the local time that the member's clock must be wrong.
-func (w *Watermark) Raise(deadline int64, now time.Time) bool {
+func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) bool {
 	spread := 2 * w.life.MaxClockOffset // One clock may be fast and another slow by the maximum offset.
 	if deadline > now.Add(spread).UnixMilli() {
 		return false
@@ -78,7 +78,7 @@ func (w *Watermark) Raise(deadline int64, now time.Time) bool {
 
 // noteRestart records that a restart erased the watermark the given duration ago. maxStamp is an upper bound on the
 // timestamps that the previous process saw.
-func (w *Watermark) noteRestart(ago time.Duration, maxStamp uint64) {
+func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
 	w.lost.Store(&lostWatermark{
@@ -91,19 +91,19 @@ func (w *Watermark) noteRestart(ago time.Duration, maxStamp uint64) {
 
 // MayBeLost reports whether the node has restarted so recently that some clock may still be behind the watermark of
 // its previous process.
-func (w *Watermark) MayBeLost() bool {
+func (w *ExpiryWatermark) MayBeLost() bool {
 	lost := w.lost.Load()
 	return lost != nil && run.Since(lost.keepUntil) <= 0
 }
 
 // MayHaveForgottenExpiry reports whether the node may have reported a value in r as expired before it restarted,
 // and no longer knows that. This is possible only for MaxClockOffset after a restart.
-func (w *Watermark) MayHaveForgotten(r *replica.Record) bool {
+func (w *ExpiryWatermark) MayHaveForgottenExpiry(r *replica.Record) bool {
 	return w.lost.Load() != nil && w.lostWatermarkMayCover(r)
 }
 
-// lostWatermarkMayCover is the slow path of MayHaveForgotten.
-func (w *Watermark) lostWatermarkMayCover(r *replica.Record) bool {
+// lostWatermarkMayCover is the slow path of MayHaveForgottenExpiry.
+func (w *ExpiryWatermark) lostWatermarkMayCover(r *replica.Record) bool {
 	lost := w.lost.Load()
 	if lost == nil || run.Since(lost.keepUntil) > 0 {
 		w.lost.Store(nil)
@@ -112,6 +112,6 @@ func (w *Watermark) lostWatermarkMayCover(r *replica.Record) bool {
 	covered := max(lost.minDeadline, w.Load())
 	set, _ := r.Set() // The reader reports a damaged record.
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
-		return covered < s.Deadline && s.Deadline <= lost.maxDeadline && paxos.Shown(s).Dot.Stamp <= lost.maxStamp
+		return covered < s.Deadline && s.Deadline <= lost.maxDeadline && paxos.VisibleSibling(s).Dot.Stamp <= lost.maxStamp
 	})
 }

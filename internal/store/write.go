@@ -17,12 +17,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An Origin says on whose behalf records are written.
-type Origin uint8
+// An WriteOrigin says on whose behalf records are written.
+type WriteOrigin uint8
 
 const (
 	// Background is for hinted handoff and repair, which yield to client writes.
-	Background Origin = iota
+	Background WriteOrigin = iota
 	// Local is a client write that this node coordinates. The local clock has already observed its timestamps.
 	Local
 	// Remote is a client's write that another node coordinates.
@@ -36,7 +36,7 @@ type Write struct {
 	Records []replica.KeyRecord
 	// Epoch is the epoch in which the records were sent.
 	Epoch  uint64
-	Origin Origin
+	Origin WriteOrigin
 	Source replica.Source
 	// Began is the arrival time of a client write. It may be zero if the caller has no recent clock reading.
 	Began time.Time
@@ -84,10 +84,10 @@ type acceptedRecord struct {
 func (w *Write) addToBatch(i int, rec lsm.Record, tracksHistory bool) {
 	n := acceptedRecord{index: i, tracksHistory: tracksHistory}
 	if tracksHistory && rec.Max.Strong() {
-		n.parent = paxos.BaseOf(&w.Records[i].Record)
+		n.parent = paxos.ParentWriteOf(&w.Records[i].Record)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
-		n.carried = paxos.CarriedBy(&w.Records[i].Record)
+		n.carried = paxos.CarriedBallot(&w.Records[i].Record)
 	}
 	// Rejecting a write as superseded guarantees that it was never the newest version here. Make the engine find an
 	// actual newer record, instead of inferring one from a table's maximum timestamp.
@@ -102,7 +102,7 @@ type WriteResult uint8
 const (
 	// Handled means that Done was or will be called.
 	Handled WriteResult = iota
-	// EpochChanging means that a new epoch is being agreed on or installed. Nothing was written. Call AwaitOpen and
+	// EpochChanging means that a new epoch is being agreed on or installed. Nothing was written. Call AwaitEpochChange and
 	// retry.
 	EpochChanging
 	// Reread means that the record is so old that it may have been deleted and purged here. Nothing was written.
@@ -114,13 +114,13 @@ const (
 )
 
 // ApplyWrite validates the records of w and submits the acceptable ones to the WAL. It never blocks.
-func (s *Store) Take(w *Write) WriteResult {
+func (s *Store) ApplyWrite(w *Write) WriteResult {
 	switch status := s.WriteAdmission(); status {
 	case replica.OK:
 	case replica.NotReady:
 		return EpochChanging
 	default:
-		w.End(status)
+		w.FinishWithStatus(status)
 		return Handled
 	}
 	w.reset()
@@ -139,7 +139,7 @@ func (s *Store) Take(w *Write) WriteResult {
 		}
 		freshPlainWrite := w.Source == replica.Fresh && !rec.Max.Strong()
 		if w.CanWait && freshPlainWrite {
-			w.Free = s.Ballots.Leased(rec.Token, rec.Key, run.Now)
+			w.Free = s.Ballots.LeaseEnd(rec.Token, rec.Key, run.Now)
 			if w.Free != nil {
 				return KeyLeased
 			}
@@ -180,15 +180,15 @@ func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
 
 // hasClientCallEnded reports whether the call that issued the dot d must have ended, allowing for clock skew.
 func (s *Store) hasClientCallEnded(d vclock.Dot) bool {
-	return d.Stamp < s.Clock.StampIn(-s.life.MaxRequest-2*s.life.MaxClockOffset)
+	return d.Stamp < s.Clock.StampFromNow(-s.life.MaxRequest-2*s.life.MaxClockOffset)
 }
 
-// TakeAndWait is a blocking ApplyWrite for background work that can tolerate failure. It returns once the records are
+// ApplyWriteAndWait is a blocking ApplyWrite for background work that can tolerate failure. It returns once the records are
 // synced, and returns an error if any was rejected.
-func (s *Store) TakeAndWait(w *Write) error {
+func (s *Store) ApplyWriteAndWait(w *Write) error {
 	synced := make(chan error, 1)
 	w.Done = func(err error) { synced <- err }
-	if s.Take(w) != Handled {
+	if s.ApplyWrite(w) != Handled {
 		return errs.Stale
 	}
 	err := <-synced
@@ -215,9 +215,9 @@ func (s *Store) WriteAdmission() replica.Status {
 	return replica.OK
 }
 
-// AwaitOpen waits for the end of the epoch change that made ApplyWrite return EpochChanging.
-func (s *Store) AwaitOpen(ctx context.Context, deadline time.Time) error {
-	if err := s.JoinFence.Await(ctx, deadline); err != nil || !s.installingEpoch.Load() {
+// AwaitEpochChange waits for the end of the epoch change that made ApplyWrite return EpochChanging.
+func (s *Store) AwaitEpochChange(ctx context.Context, deadline time.Time) error {
+	if err := s.JoinFence.AwaitLowered(ctx, deadline); err != nil || !s.installingEpoch.Load() {
 		return err
 	}
 	if err := s.changing.LockBefore(ctx, deadline); err != nil {
@@ -249,12 +249,12 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	case w.Source != replica.Exchanged && s.Damage.isUnwritable(p):
 		// A node that replaces a lost directory accepts only recovery writes until the partition is complete.
 		return rec, replica.NotReady
-	case s.Moves.Leftover().Has(p), s.Loading.Pending() != nil:
+	case s.Moves.PartitionsToDrop().Has(p), s.Loading.PendingPartitions() != nil:
 		// The partition has yet to be dropped (rule: drop-first) or loaded (rule: load-first).
 		return rec, replica.NotReady
 	case fresh && s.Ballots.MustWaitForClock(rec.Token, rec.Max.Stamp):
 		return rec, replica.NotReady
-	case fresh && rec.Max.Strong() && s.Damage.Incomplete().Has(p):
+	case fresh && rec.Max.Strong() && s.Damage.IncompletePartitions().Has(p):
 		// An owner that has lost data may have lost Paxos promises too, so it must not vote.
 		return rec, replica.Damaged
 	case w.Valid != nil && !w.Valid(p):
@@ -266,7 +266,7 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 // answerIfStored completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
 func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
-	if s.Damage.Incomplete() != nil {
+	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
 	token := rec.Token
@@ -287,17 +287,17 @@ func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
 	})
 }
 
-// ConfirmFromDisk completes a single read repair if its record is already stored, and reports whether it did.
+// ConfirmReadRepairFromDisk completes a single read repair if its record is already stored, and reports whether it did.
 // Unlike ApplyWrite, it may block on the disk and works on a full volume.
-func (s *Store) ConfirmFromDisk(w *Write) bool {
+func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
 	// Check the epoch after reading the record. If it is still valid now, the record was stored before any
 	// ownership change.
-	if err != nil || s.WriteAdmission() != replica.OK || s.installingEpoch.Load() || s.Damage.Incomplete() != nil {
+	if err != nil || s.WriteAdmission() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
 		return false
 	}
 	rec, status := s.validateRecord(s.Place(), w, &w.Records[0])
-	held, newer := c.coversRecord(Record(rec))
+	held, newer := c.coversRecord(ToReplicaRecord(rec))
 	if status != replica.OK || !held {
 		return false
 	}
@@ -333,7 +333,7 @@ func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
 	}
-	ballotInTheWay := newer.Strong() || s.Ballots.Contests(token, d)
+	ballotInTheWay := newer.Strong() || s.Ballots.HasPromiseAbove(token, d)
 	return ballotInTheWay && defences.ContestedReads
 }
 
@@ -447,7 +447,7 @@ func (w *Write) finish(err error) {
 		w.Stored++
 		isNewest := rec.Newer.IsZero()
 		if isNewest {
-			w.store.Ballots.NoteBase(rec.Token, n.parent)
+			w.store.Ballots.NoteParentWrite(rec.Token, n.parent)
 		}
 		if client && w.Source == replica.Fresh {
 			a.Dot = w.store.Ballots.voteOnWrite(rec)
@@ -460,10 +460,10 @@ func (w *Write) finish(err error) {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
 		if w.Source != replica.Fresh && n.tracksHistory && isNewest {
-			w.store.Ballots.NoteCopy(rec.Token, rec.Max)
+			w.store.Ballots.NoteRepairedWrite(rec.Token, rec.Max)
 		}
 		if !n.carried.IsZero() && !w.store.hasClientCallEnded(n.carried) {
-			w.store.Ballots.NoteCopy(rec.Token, n.carried)
+			w.store.Ballots.NoteRepairedWrite(rec.Token, n.carried)
 		}
 		if invariants.Enabled {
 			w.store.assertReplyMatchesHistory(w, rec, n, a.Dot)
@@ -491,8 +491,8 @@ func (s *Store) LacksSpace() bool {
 	return at != nil && run.Since(*at) < noSpaceWindow
 }
 
-// End completes a write that ApplyWrite has not handled, giving all its records the same status.
-func (w *Write) End(status replica.Status) {
+// FinishWithStatus completes a write that ApplyWrite has not handled, giving all its records the same status.
+func (w *Write) FinishWithStatus(status replica.Status) {
 	w.reset()
 	for i := range w.Answers {
 		w.Answers[i].Status = status
@@ -500,9 +500,9 @@ func (w *Write) End(status replica.Status) {
 	w.Done(errs.FromStatus(status))
 }
 
-// Detach copies the keys and values so that w no longer references the caller's memory. It returns their total
+// CloneRecords copies the keys and values so that w no longer references the caller's memory. It returns their total
 // size.
-func (w *Write) Detach() (size int) {
+func (w *Write) CloneRecords() (size int) {
 	for i := range w.Records {
 		r := &w.Records[i]
 		r.Key = bytes.Clone(r.Key)

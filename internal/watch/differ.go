@@ -26,7 +26,7 @@ type State[T any] struct {
 }
 
 // An Update contains everything that has happened to the watched keys since a consumer's last poll.
-type News[T any] struct {
+type Update[T any] struct {
 	// States yields the states of the keys that may have changed.
 	States iter.Seq[*State[T]]
 	// Whole is true if States is a full snapshot, which means that no other key has a value.
@@ -65,7 +65,7 @@ type Event[T any] struct {
 
 // A Differ turns states into events by comparing them with what one consumer has already received. It is therefore
 // safe to pass it a state twice, or to pass a full snapshot when the changed keys are unknown.
-type Teller[T any] struct {
+type Differ[T any] struct {
 	// inOrder holds the delivered keys that arrived in token order.
 	inOrder tokenOrderedList[deliveredKey]
 	// others holds the delivered keys that are not in inOrder.
@@ -94,21 +94,21 @@ type deliveredKey struct {
 func (k deliveredKey) itemKey() string { return k.key }
 
 // NewDiffer creates the Differ for a watch. If cursor is not empty, the watch resumes from it.
-func NewTeller[T any](filter wire.Filter, cursor string) (*Teller[T], error) {
+func NewDiffer[T any](filter wire.Filter, cursor string) (*Differ[T], error) {
 	if _, err := strconv.ParseUint(cursor, 16, 64); cursor != "" && err != nil {
 		return nil, errs.Invalidf("%.40q is not the cursor of a watch; pass the cursor of an event, or none", cursor)
 	}
 	empty := run.Mix(ring.Token(filter.Key))
-	return &Teller[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
+	return &Differ[T]{others: map[string]*deliveredKey{}, sum: empty, emptySum: empty, resumeCursor: cursor}, nil
 }
 
 // KnowsNoKeys reports whether the consumer has no live keys and is not resuming from a cursor. A full snapshot can
 // then only add keys, so it may be passed in parts like ordinary changes.
-func (t *Teller[T]) Blank() bool {
+func (t *Differ[T]) KnowsNoKeys() bool {
 	return t.resumeCursor == "" && len(t.inOrder.items) == t.deadKeys && len(t.others) == 0
 }
 
-func (t *Teller[T]) cursor() string {
+func (t *Differ[T]) cursor() string {
 	if t.resumeCursor != "" {
 		return t.resumeCursor
 	}
@@ -116,7 +116,7 @@ func (t *Teller[T]) cursor() string {
 }
 
 // EmitEvents calls yield for each event that results from n. It stops and returns false if yield returns false.
-func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
+func (t *Differ[T]) EmitEvents(n Update[T], yield func(Event[T]) bool) bool {
 	emit := func(e Event[T]) bool {
 		e.Cursor = t.cursor()
 		return yield(e)
@@ -127,7 +127,7 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 			return false
 		}
 	}
-	mayLack := n.Whole && !t.Blank()
+	mayLack := n.Whole && !t.KnowsNoKeys()
 	if mayLack {
 		t.snapshots++
 	}
@@ -159,7 +159,7 @@ func (t *Teller[T]) Tell(n News[T], yield func(Event[T]) bool) bool {
 
 // resumeFromCursor reports whether a full snapshot matches the consumer's cursor. If so, it marks all the states as
 // delivered.
-func (t *Teller[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
+func (t *Differ[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 	for s := range states {
 		t.applyState(s)
 	}
@@ -177,7 +177,7 @@ func (t *Teller[T]) resumeFromCursor(states iter.Seq[*State[T]]) (same bool) {
 
 // applyState marks s as delivered. It returns the kind of event to emit, or 0 if the consumer already has this
 // state.
-func (t *Teller[T]) applyState(s *State[T]) Kind {
+func (t *Differ[T]) applyState(s *State[T]) Kind {
 	k := t.inOrder.find(s.Key)
 	inOrder := k != nil
 	if !inOrder {
@@ -214,7 +214,7 @@ func (t *Teller[T]) applyState(s *State[T]) Kind {
 	return Deleted
 }
 
-func (t *Teller[T]) add(k deliveredKey) {
+func (t *Differ[T]) add(k deliveredKey) {
 	t.sum += k.hash
 	appended := t.inOrder.add(k)
 	if !appended {
@@ -224,7 +224,7 @@ func (t *Teller[T]) add(k deliveredKey) {
 
 // noteDeadKey records that a key in inOrder has lost its value. Such keys are removed once they make up more than
 // half of the list.
-func (t *Teller[T]) noteDeadKey() {
+func (t *Differ[T]) noteDeadKey() {
 	t.deadKeys++
 	if t.deadKeys > len(t.inOrder.items)/2 {
 		t.inOrder.deleteFunc(func(k deliveredKey) bool { return k.hash == 0 })
@@ -234,7 +234,7 @@ func (t *Teller[T]) noteDeadKey() {
 
 // keysMissingFromSnapshot returns the delivered live keys that the last full snapshot did not contain, sorted by
 // key.
-func (t *Teller[T]) keysMissingFromSnapshot() (keys []deliveredKey) {
+func (t *Differ[T]) keysMissingFromSnapshot() (keys []deliveredKey) {
 	for _, k := range t.inOrder.items {
 		if k.hash != 0 && k.snapshot != t.snapshots {
 			keys = append(keys, k)

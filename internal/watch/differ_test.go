@@ -19,7 +19,7 @@ import (
 func TestTellerAgainstAMap(t *testing.T) {
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		teller, err := NewTeller[int](wire.Filter{}, "")
+		teller, err := NewDiffer[int](wire.Filter{}, "")
 		require.NoError(t, err)
 		want, got := map[string]uint64{}, map[string]uint64{}
 		for range 40 {
@@ -40,7 +40,7 @@ func TestTellerAgainstAMap(t *testing.T) {
 			if random.IntN(4) > 0 {
 				slices.SortFunc(states, func(a, b *State[int]) int { return cmp.Compare(ring.Token(a.Key), ring.Token(b.Key)) })
 			}
-			teller.Tell(News[int]{States: slices.Values(states), Whole: whole}, func(e Event[int]) bool {
+			teller.EmitEvents(Update[int]{States: slices.Values(states), Whole: whole}, func(e Event[int]) bool {
 				require.NotEqual(t, got[e.State.Key], e.State.Hash, "seed %d", seed)
 				require.Equal(t, e.State.Hash != 0, e.Kind == Stored)
 				got[e.State.Key] = e.State.Hash
@@ -48,16 +48,16 @@ func TestTellerAgainstAMap(t *testing.T) {
 			})
 			maps.DeleteFunc(got, func(_ string, hash uint64) bool { return hash == 0 })
 			require.Equal(t, want, got, "seed %d", seed)
-			require.Equal(t, len(want) == 0, teller.Blank())
+			require.Equal(t, len(want) == 0, teller.KnowsNoKeys())
 			require.LessOrEqual(t, len(teller.inOrder.items), 2*len(want), "deleted keys are kept")
 		}
-		resumed, err := NewTeller[int](wire.Filter{}, teller.cursor())
+		resumed, err := NewDiffer[int](wire.Filter{}, teller.cursor())
 		require.NoError(t, err)
-		require.False(t, resumed.Blank())
+		require.False(t, resumed.KnowsNoKeys())
 		var last []*State[int]
 		for key, hash := range want {
 			last = append(last, &State[int]{Key: key, Hash: hash})
 		}
-		require.True(t, resumed.Tell(News[int]{States: slices.Values(last), Whole: true}, func(Event[int]) bool { return false }), "seed %d", seed)
+		require.True(t, resumed.EmitEvents(Update[int]{States: slices.Values(last), Whole: true}, func(Event[int]) bool { return false }), "seed %d", seed)
 	}
 }

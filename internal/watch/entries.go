@@ -17,7 +17,7 @@ import (
 type entry struct {
 	key string
 	// state is nil until the key has been read. Watchers load it without holding Hub.mu.
-	state atomic.Pointer[State[Read]]
+	state atomic.Pointer[State[ReadResult]]
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
 	readAt     instant
 	reportedAt instant
@@ -184,7 +184,7 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		f := first.feed
 		e := first.entry
 		h.mu.expiring.set(f, e, 0)
-		if !defences.WatchRenewal && f.storeStateLocked(e, Read{e.state.Load().Value.Record, at}) {
+		if !defences.WatchRenewal && f.storeStateLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
 		// A node with a faster clock may have seen the value expire slightly earlier, and a watcher that started

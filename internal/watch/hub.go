@@ -90,7 +90,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 
 // RegisterHandler lets other nodes poll this node for changed keys, with wire.OpLink. Without the handler, they
 // treat this node like version 0.2.0 and scan it periodically.
-func (h *Hub) Serve() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
+func (h *Hub) RegisterHandler() { h.cluster.Handle(wire.OpLink, h.reporter.serve) }
 
 // Start starts the hub's background work, which runs until the node stops.
 func (h *Hub) Start() {

@@ -94,7 +94,7 @@ func (l *link) removeFeedLocked(f *feed) {
 		l.remoteFeeds--
 	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: f.id, End: true})
-	if len(l.changes) > 2*len(l.sources)+wire.LinkEntries && l.failure != nil {
+	if len(l.changes) > 2*len(l.sources)+wire.MaxLinkEntries && l.failure != nil {
 		// The owner is unreachable while watches come and go. Restart so that the unconfirmed filter changes do not
 		// pile up.
 		l.restartLocked()
@@ -187,7 +187,7 @@ func (l *link) nextRequest() (q wire.LinkRequest, ok bool) {
 		return q, false
 	}
 	n := 0
-	for size := 0; n < min(len(l.changes), wire.LinkEntries) && size < maxMessageBytes && !(l.unsupported && n > 0); n++ {
+	for size := 0; n < min(len(l.changes), wire.MaxLinkEntries) && size < maxMessageBytes && !(l.unsupported && n > 0); n++ {
 		size += len(l.changes[n].Key)
 	}
 	l.number++

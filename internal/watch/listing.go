@@ -336,9 +336,9 @@ func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error)
 	allowance := &owner.Health.Allowances.Listings
 	for step := allowance.Next(); ; step = allowance.After(step) {
 		a := h.askAcrossEpochs(q, func(q replica.ScanRequest) cluster.Answer {
-			return h.cluster.AskStep(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
+			return h.cluster.AskWithAdaptiveTimeout(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
 		})
-		h.cluster.NoteStep(allowance, step, a)
+		h.cluster.UpdateAdaptiveTimeout(allowance, step, a)
 		if a.Err != errs.Timeout || step.IsLast() || !s.isStillNeeded() {
 			return cluster.Decode(a, replica.DecodeScanReply)
 		}
@@ -367,10 +367,10 @@ func (s *feedSource) isStillNeeded() bool {
 
 // readLocalPage reads a scan page from the local store.
 func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
-	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
+	if !h.cluster.TrustedInCentre() || h.store.JoinFence.IsRaised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
-	return h.owner.Page(new(owner.Memory), &q, owner.Form{}, run.Now().Add(h.life.MaxRequest))
+	return h.owner.ScanPage(new(owner.Arena), &q, owner.PageOptions{}, run.Now().Add(h.life.MaxRequest))
 }
 
 // rereadMissingLocked schedules reads of the cached keys that this owner should hold but did not list.

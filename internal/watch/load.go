@@ -47,7 +47,7 @@ type initialLoad struct {
 
 // A pageResult is a page from one owner, or the error from requesting it.
 type pageResult struct {
-	page owner.Listed
+	page owner.ListReply
 	err  error
 }
 
@@ -230,7 +230,7 @@ func (l *initialLoad) requestPages(holders []*feedSource, q replica.ScanRequest)
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(
 	holders []*feedSource, asked []chan pageResult, after []byte,
-) (pages []owner.Listed, last []byte, err error) {
+) (pages []owner.ListReply, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
 		a, err := run.Wait(l.feed.hub.life.Context(), until, done)
@@ -257,7 +257,7 @@ func (l *initialLoad) awaitPages(
 
 // addToForecast adds the smallest of the pages to the size forecast. Larger pages may come from owners that missed
 // deletes.
-func (l *initialLoad) addToForecast(pages []owner.Listed, reached uint64, now time.Time) {
+func (l *initialLoad) addToForecast(pages []owner.ListReply, reached uint64, now time.Time) {
 	before := l.size
 	for i := range pages {
 		after := before
@@ -270,7 +270,7 @@ func (l *initialLoad) addToForecast(pages []owner.Listed, reached uint64, now ti
 
 // applyPages adds the records in the owners' scan pages to the feed. It fails if the feed has ended or the owners
 // have changed.
-func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, requestedAt clockReadings) error {
+func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.ListReply, requestedAt clockReadings) error {
 	f := l.feed
 	h := l.feed.hub
 	h.mu.Lock()
@@ -312,7 +312,7 @@ func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.Listed, re
 
 // peekNextRecord returns the record that comes first in scan order among the pages. agreed is true if every page
 // starts with that same record, and no Paxos ballot in progress can undo any record in the pages.
-func peekNextRecord(pages []owner.Listed) (first *replica.KeyRecord, agreed bool) {
+func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed bool) {
 	agreed = true
 	for i := range pages {
 		p := &pages[i]
@@ -332,7 +332,7 @@ func peekNextRecord(pages []owner.Listed) (first *replica.KeyRecord, agreed bool
 				first = r
 			}
 		}
-		agreed = agreed && p.Firm
+		agreed = agreed && p.Uncontested
 	}
 	return first, agreed
 }
@@ -345,25 +345,25 @@ func (f *feed) addAgreedRecordLocked(key string, r replica.Record, at time.Time)
 		// Clone the value so that the entry does not keep the whole page in memory.
 		r.Value = bytes.Clone(r.Value)
 		// No watcher has started yet, so the change need not be announced.
-		f.storeStateLocked(e, Read{r, at})
+		f.storeStateLocked(e, ReadResult{r, at})
 	}
 	return e
 }
 
 // fetchLoadPage requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot in progress
 // could undo any record.
-func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.Listed, error) {
+func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.ListReply, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
 		a := h.askAcrossEpochs(q, func(q replica.ScanRequest) cluster.Answer {
 			return h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline)
 		})
-		return cluster.Decode(a, owner.DecodeListed)
+		return cluster.Decode(a, owner.DecodeListReply)
 	}
-	if !h.cluster.TrustedInCentre() || h.store.JoinFence.Raised() {
-		return owner.Listed{}, errs.NotReady
+	if !h.cluster.TrustedInCentre() || h.store.JoinFence.IsRaised() {
+		return owner.ListReply{}, errs.NotReady
 	}
-	return h.owner.List(&q, deadline)
+	return h.owner.ScanPageForWatch(&q, deadline)
 }
 
 const (

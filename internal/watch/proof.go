@@ -204,7 +204,7 @@ func (f *feed) staleCauseLocked(now instant) error {
 	h := f.hub
 	switch {
 	case !h.cluster.Ready():
-		return h.cluster.NotReady()
+		return h.cluster.NotReadyError()
 	case f.readErr != nil:
 		return f.readErr
 	case f.plan != nil && f.plan.err != nil:

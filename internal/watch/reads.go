@@ -30,7 +30,7 @@ const (
 
 // A ReadResult is a record together with the time at which its expiry was evaluated. The record's value is shared
 // and must not be modified.
-type Read struct {
+type ReadResult struct {
 	Record replica.Record
 	At     time.Time
 }
@@ -137,7 +137,7 @@ func (f *feed) readQueuedKeys() {
 				e.queued = false
 				continue
 			}
-			changed = f.storeStateLocked(e, Read{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
+			changed = f.storeStateLocked(e, ReadResult{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
 			f.finishReadLocked(e, began, e.reports != b.reports[i])
 		}
 		if changed {
@@ -197,7 +197,7 @@ func newReadBatch(entries []*entry) readBatch {
 }
 
 // storeStateLocked sets the state of e from a read, and reports whether the change is visible to watchers.
-func (f *feed) storeStateLocked(e *entry, r Read) (changed bool) {
+func (f *feed) storeStateLocked(e *entry, r ReadResult) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
 	// An expired value stays expired even if the clocks are set back. A changed record is evaluated at the new
@@ -228,14 +228,14 @@ func (f *feed) storeStateLocked(e *entry, r Read) (changed bool) {
 
 // stateOf builds a key's State from the live values in r. It also returns their earliest expiry time, or 0 if none
 // expires.
-func stateOf(key string, r Read) (s *State[Read], expires int64) {
+func stateOf(key string, r ReadResult) (s *State[ReadResult], expires int64) {
 	// Fast path: most records have a single value without expiry, and need not be decoded.
 	alive := []vclock.Sibling{{Dot: r.Record.Dot}}
 	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
 		set, _ := rec.Set() // The read has already validated the record.
 		alive = siblings.Alive(set, r.At)
 	}
-	s = &State[Read]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
+	s = &State[ReadResult]{Key: key, Deadline: siblings.LastDeadline(alive), Value: r}
 	for _, v := range alive {
 		s.Hash += run.Mix(run.Mix(run.Mix(ring.Token(key)^v.Dot.Stamp)^v.Dot.Actor) ^ uint64(v.Deadline))
 		if v.Deadline != 0 && (expires == 0 || v.Deadline < expires) {
@@ -251,11 +251,11 @@ func stateOf(key string, r Read) (s *State[Read], expires int64) {
 // expiredAt returns the time at which a key's value expired, or 0 if the value was deleted. It needs the old state
 // because the new record may not show the difference: a strong call deletes a value that it finds expired, and
 // compaction purges expired values.
-func expiredAt(old *State[Read], r Read) int64 {
+func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 	set, _ := r.Record.Set()
 	gone := r.At
 	if len(set.Siblings) > 0 {
-		newest := paxos.Shown(set.Siblings[0])
+		newest := paxos.VisibleSibling(set.Siblings[0])
 		if !newest.Tombstone {
 			return vclock.Expiry(newest.Deadline)
 		}

@@ -88,9 +88,9 @@ func (o *reporter) serve(r cluster.Request) {
 	}
 	q.Wait = min(q.Wait, r.Deadline.Sub(r.Arrived)/2)
 	o.handleRequest(&q, r.Arrived, func(p wire.LinkReply, err error) {
-		head := o.store.Head(errs.Status(err))
+		head := o.store.ReplyHeader(errs.Status(err))
 		if !r.TryReply(p.Append(head.AppendHead(nil)), nil) {
-			r.Answer(replica.Overloaded)
+			r.ReplyWithStatus(replica.Overloaded)
 		}
 	})
 }
@@ -156,7 +156,7 @@ func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedLink {
 		return nil
 	}
 	o.mu.links[l.id] = l
-	o.store.Observe(o.observeRecord)
+	o.store.SetWriteObserver(o.observeRecord)
 	return l
 }
 
@@ -171,7 +171,7 @@ func (o *reporter) observeRecord(rec lsm.Record) {
 		return
 	}
 	key := string(rec.Key)
-	history := historyOf(store.Record(rec))
+	history := historyOf(store.ToReplicaRecord(rec))
 	for _, s := range matched {
 		s.link.mu.Lock()
 		s.link.addReportLocked(wire.Report{Feed: s.feed, Key: key, History: history})
@@ -228,7 +228,7 @@ func (o *reporter) serveLink(l *servedLink) {
 		case asked == nil:
 		case mustDrop:
 			asked.answer(wire.LinkReply{Gone: true}, nil)
-		case !o.cluster.TrustedInCentre() || o.store.JoinFence.Raised():
+		case !o.cluster.TrustedInCentre() || o.store.JoinFence.IsRaised():
 			asked.answer(wire.LinkReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)
@@ -258,7 +258,7 @@ func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.
 	}
 	all := l.mu.waiting
 	n := 0
-	for size := 0; n < min(len(all), wire.LinkEntries) && size < maxMessageBytes; n++ {
+	for size := 0; n < min(len(all), wire.MaxLinkEntries) && size < maxMessageBytes; n++ {
 		size += len(all[n].Key) + 16*len(all[n].History.V)
 	}
 	p = wire.LinkReply{Held: max(now.Sub(asked.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
@@ -289,7 +289,7 @@ func (o *reporter) dropLink(l *servedLink) {
 		o.mu.index.remove(s)
 	}
 	if len(o.mu.links) == 0 {
-		o.store.Observe(nil)
+		o.store.SetWriteObserver(nil)
 	}
 	o.mu.Unlock()
 	l.mu.Lock()

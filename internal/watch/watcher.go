@@ -69,14 +69,14 @@ func (w *Watcher) Close() {
 type Changes []*entry
 
 // Pop removes the first key and returns its state, or nil if the key has not been read yet.
-func (c *Changes) Pop() *State[Read] {
+func (c *Changes) Pop() *State[ReadResult] {
 	e := (*c)[0]
 	*c = (*c)[1:]
 	return e.state.Load()
 }
 
 // All yields the states of the keys that have been read, without removing them from c.
-func (c Changes) All(yield func(*State[Read]) bool) {
+func (c Changes) All(yield func(*State[ReadResult]) bool) {
 	for rest := c; len(rest) > 0; {
 		if s := rest.Pop(); s != nil && !yield(s) {
 			return
@@ -86,7 +86,7 @@ func (c Changes) All(yield func(*State[Read]) bool) {
 
 // Poll returns the next update without waiting. ok is false if there is none. n.States iterates over changes. An
 // empty update means that the initial load is still running. Poll returns an error if the feed has ended.
-func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
+func (w *Watcher) Poll() (n Update[ReadResult], changes Changes, ok bool, err error) {
 	changes, ok, err = w.takeUpdate(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {
 		slices.SortFunc(changes, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
@@ -97,10 +97,10 @@ func (w *Watcher) Poll() (n News[Read], changes Changes, ok bool, err error) {
 
 // Await blocks until Poll returns an update or an error, ctx ends, or the node stops. The wake callback that was
 // passed to Watch must set woken.
-func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], error) {
+func (w *Watcher) Await(ctx context.Context, woken run.Signal) (Update[ReadResult], error) {
 	for life := w.feed.hub.life; !life.Stopped(); {
 		if err := run.ContextErr(ctx); err != nil {
-			return News[Read]{}, err
+			return Update[ReadResult]{}, err
 		}
 		if n, _, ok, err := w.Poll(); ok || err != nil {
 			return n, err
@@ -111,12 +111,12 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (News[Read], erro
 		case <-life.Context().Done():
 		}
 	}
-	return News[Read]{}, errs.Closed
+	return Update[ReadResult]{}, errs.Closed
 }
 
 // takeUpdate fills in n except for States, and returns the changed entries. It does both under one lock, so that
 // CaughtUp is never delivered before the changes that it covers.
-func (w *Watcher) takeUpdate(n *News[Read]) (entries []*entry, ok bool, err error) {
+func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, err error) {
 	f := w.feed
 	h := w.feed.hub
 	h.mu.Lock()

@@ -61,10 +61,10 @@ func Features() uint64 {
 
 // SetErrorWording selects whether the error messages in p name Go options or kvctl flags, according to the client's
 // feature bits.
-func (p *Reply) WordFor(features uint64) { p.reader = ReaderOf(features) }
+func (p *Reply) SetErrorWording(features uint64) { p.reader = ErrorWordingFor(features) }
 
 // ErrorWordingFor returns the wording of errors (Go or kvctl) that a client with the given feature bits wants.
-func ReaderOf(features uint64) wording.Reader {
+func ErrorWordingFor(features uint64) wording.Reader {
 	if features&ForKvctl != 0 {
 		return wording.Kvctl
 	}

@@ -15,7 +15,7 @@ import (
 const OpLink replica.Op = 30
 
 // MaxLinkEntries is the maximum number of filter changes in a LinkRequest, and of reports in a LinkReply.
-const LinkEntries = 4096
+const MaxLinkEntries = 4096
 
 // A Filter selects the keys to watch: exactly Key, or all keys that start with Key if Prefix is set.
 type Filter struct {
@@ -95,7 +95,7 @@ func DecodeLinkRequest(b []byte) (LinkRequest, error) {
 		After:  r.readNumber(),
 		Wait:   r.readDuration(),
 	}
-	for n := r.readCount(LinkEntries); n > 0 && r.err == nil; n-- {
+	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
 		c := FilterChange{Feed: r.readNumber()}
 		r.readFlags(&c.Prefix, &c.End)
 		c.Key = r.readString()
@@ -119,7 +119,7 @@ func DecodeLinkReply(b []byte) (p LinkReply, err error) {
 	r := decoder{b: rest, err: err}
 	r.readFlags(&p.Gone, &p.More, &p.Skipped)
 	p.Held = r.readDuration()
-	for n := r.readCount(LinkEntries); n > 0 && r.err == nil; n-- {
+	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
 		p.Reports = append(p.Reports, Report{r.readNumber(), r.readString(), r.readHistory()})
 	}
 	return p, r.err

@@ -38,7 +38,7 @@ type Request struct {
 	Entries  []Entry
 	Session  *session.Excerpt
 	Deadline Deadline
-	Wishes
+	ScanOptions
 	// Reader selects whether error messages name Go options or kvctl flags. The node sets it from the connection's
 	// handshake.
 	Reader wording.Reader
@@ -50,7 +50,7 @@ type Request struct {
 // also filter the results. The encoding is:
 //
 //	flags 1 | name prefix
-type Wishes struct {
+type ScanOptions struct {
 	KeysOnly bool
 	// NamePrefix restricts the scan of a group to the names that start with this prefix.
 	NamePrefix string
@@ -89,7 +89,7 @@ type Reply struct {
 	Session *session.Excerpt
 	// ClockReading is the time on the node's uptime clock. It is set only in replies to AwaitLayout and in refusals
 	// of late writes.
-	Reading time.Duration
+	ClockReading time.Duration
 
 	// reader selects whether the reply's error messages name Go options or kvctl flags. It is not sent.
 	reader wording.Reader
@@ -163,7 +163,7 @@ func (q *Request) Append(b []byte) []byte {
 	if q.Deadline.Clock != 0 {
 		b = appendNumber(b, q.Deadline.At)
 	}
-	if q.Wishes != (Wishes{}) {
+	if q.ScanOptions != (ScanOptions{}) {
 		b = appendBytes(appendFlags(b, q.KeysOnly), q.NamePrefix)
 	}
 	return b
@@ -233,7 +233,7 @@ func (p *Reply) Append(b []byte) []byte {
 	for i := range p.Results {
 		b = p.Results[i].append(b, p.reader)
 	}
-	return appendNumber(appendSession(b, p.Session), p.Reading)
+	return appendNumber(appendSession(b, p.Session), p.ClockReading)
 }
 
 // DecodeReply decodes a message encoded by Reply.Append.
@@ -248,7 +248,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 		r.readResult(&p.Results[i])
 	}
 	p.Session = r.readSession()
-	p.Reading = time.Duration(r.readNumber())
+	p.ClockReading = time.Duration(r.readNumber())
 	return p, r.err
 }
 
@@ -357,7 +357,7 @@ func (r *decoder) readSession() *session.Excerpt {
 	e := &session.Excerpt{}
 	dotsLeft := maxSessionDots
 	for n := r.readCount(replica.ManyKeys); n > 0 && r.err == nil; n-- {
-		k := session.Seen{Key: r.readString(), Past: r.readHistory()}
+		k := session.KeyHistory{Key: r.readString(), Past: r.readHistory()}
 		for range r.readCount(dotsLeft) {
 			k.Own = append(k.Own, r.readDot())
 		}

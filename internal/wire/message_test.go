@@ -18,14 +18,14 @@ import (
 
 var (
 	dot     = vclock.Dot{Stamp: 1, Actor: 2}
-	excerpt = &session.Excerpt{Keys: []session.Seen{{Key: "k", Own: []vclock.Dot{dot}}}}
+	excerpt = &session.Excerpt{Keys: []session.KeyHistory{{Key: "k", Own: []vclock.Dot{dot}}}}
 	item    = Item{Value: []byte("v"), Found: true, Conflicted: true, Modified: 3, Expires: 4, Siblings: []Item{{Value: []byte("v")}, {Key: "k"}}}
 	request = Request{Number: 5, Deadline: Deadline{Clock: 9, At: 10}, Session: excerpt, Entries: []Entry{
 		{Key: "k", Options: coord.Options{TTL: 6, Sloppy: true, Replaces: true, Seen: vclock.Version{Own: dot}}},
 		{Delete: true, Options: coord.Options{IfUnchanged: true, Seen: vclock.Version{Own: dot}, KeepTTL: true}},
 		{Options: coord.Options{IfAbsent: true, Touch: true}},
 	}}
-	reply = Reply{More: true, Number: 7, Reading: 11, Body: []byte("b"), Session: excerpt, Results: []Result{
+	reply = Reply{More: true, Number: 7, ClockReading: 11, Body: []byte("b"), Session: excerpt, Results: []Result{
 		{Item: item}, {Err: &Conflict{item, true}}, {Err: coord.Abort{Err: access.ErrDenied, Unknown: true}},
 		{Err: &coord.Failure{Op: "put", Required: 2, Alive: 1, Kind: errs.Timeout, Unknown: true, Replicas: []coord.ReplicaError{{Node: "n", Err: errs.NoSpace, Took: 8}}}},
 	}}
@@ -57,7 +57,7 @@ func TestAConcealedErrorCarriesNoKey(t *testing.T) {
 		for _, reader := range []wording.Reader{wording.Go, wording.Kvctl} {
 			p := Reply{Result: Result{Err: concealed}, reader: reader}
 			require.NotContains(t, string(p.Append(nil)), "hush")
-			require.NotContains(t, string((&News{Err: concealed}).Append(nil, reader)), "hush")
+			require.NotContains(t, string((&WatchUpdate{Err: concealed}).Append(nil, reader)), "hush")
 			got, bad := DecodeReply(p.Append(nil))
 			require.NoError(t, bad)
 			require.Equal(t, errors.Is(err, errs.Timeout), errors.Is(got.Err, errs.Timeout))

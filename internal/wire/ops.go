@@ -96,20 +96,20 @@ func (op Op) Class() access.Class { return operations[op].class }
 // Class returns the permission that op needs for this entry. A write that reveals the key's contents, such as a
 // conditional write, also needs read permission.
 func (e *Entry) Class(op Op) access.Class {
-	if op.Writes() && (e.HasMore() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
+	if op.IsWrite() && (e.HasMore() || (op == Mutate && bytes.HasPrefix(e.Value, []byte(AndGet)))) {
 		return access.ReadWrite
 	}
 	return op.Class()
 }
 
 // IsRead reports whether op is read-only, and therefore safe to repeat.
-func (op Op) Reads() bool { return operations[op].traits&traitReads != 0 }
+func (op Op) IsRead() bool { return operations[op].traits&traitReads != 0 }
 
 // IsWrite reports whether op starts a write. Such requests carry a Deadline.
-func (op Op) Writes() bool { return operations[op].traits&traitWrites != 0 }
+func (op Op) IsWrite() bool { return operations[op].traits&traitWrites != 0 }
 
 // IsMultiStep reports whether op starts a multi-step call, which Next continues and Stop ends.
-func (op Op) Converses() bool { return operations[op].traits&traitMultiStep != 0 }
+func (op Op) IsMultiStep() bool { return operations[op].traits&traitMultiStep != 0 }
 
 const (
 	// Heartbeat is the longest that a node waits before it answers an AwaitLayout, a Listen or a step of an admin
@@ -144,7 +144,7 @@ type Layout struct {
 }
 
 // A LayoutRequest is the body of an AwaitLayout request. It carries the latest epoch that the client knows.
-type Known struct{ Epoch uint64 }
+type LayoutRequest struct{ Epoch uint64 }
 
 // AndGet is a prefix for the mutation in a Mutate request, and asks the node to return the resulting item. It is a
 // prefix rather than an option so that a node that does not support it refuses the mutation.

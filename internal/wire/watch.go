@@ -17,13 +17,13 @@ const MaxSteps = 1024
 
 // TypicalStatesPerReply is roughly how many small keys fit in one Listen reply. It caps the preallocation of
 // WatchUpdate.States.
-const UsualStates = 5000
+const TypicalStatesPerReply = 5000
 
 // A WatchStep is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
 // update. The node sends one WatchUpdate for each step that does not end the watch. The encoding is:
 //
 //	watch | flags 1 | level 1 and key, if it begins
-type Step struct {
+type WatchStep struct {
 	Watch      uint64
 	Begin, End bool
 	Filter
@@ -34,7 +34,7 @@ type Step struct {
 // A WatchUpdate carries the changes for one watch, and is the wire form of watch.Update. The encoding is:
 //
 //	watch | flags 1 | as of, zigzag | error | count | (hash | deadline | item)*
-type News struct {
+type WatchUpdate struct {
 	Watch uint64
 	// Whole is true if the states belong to a full snapshot.
 	Whole bool
@@ -60,7 +60,7 @@ type State struct {
 }
 
 // AppendSteps appends the Value of a Subscribe request. If first is true, the request starts a new subscription.
-func AppendSteps(b []byte, first bool, steps []Step) []byte {
+func AppendSteps(b []byte, first bool, steps []WatchStep) []byte {
 	b = appendNumber(appendFlags(b, first), len(steps))
 	for _, s := range steps {
 		b = appendFlags(appendNumber(b, s.Watch), s.Begin, s.End, s.Prefix, s.Heartbeat)
@@ -72,11 +72,11 @@ func AppendSteps(b []byte, first bool, steps []Step) []byte {
 }
 
 // DecodeSteps is the reverse of AppendSteps.
-func DecodeSteps(b []byte) (first bool, steps []Step, err error) {
+func DecodeSteps(b []byte) (first bool, steps []WatchStep, err error) {
 	r := decoder{b: b}
 	r.readFlags(&first)
 	for n := r.readCount(MaxSteps); n > 0 && r.err == nil; n-- {
-		s := Step{Watch: r.readNumber()}
+		s := WatchStep{Watch: r.readNumber()}
 		r.readFlags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
 		if s.Begin {
 			s.Level = coord.Level(r.readByte())
@@ -89,7 +89,7 @@ func DecodeSteps(b []byte) (first bool, steps []Step, err error) {
 
 // Append appends the encoding of n, with its error worded for the given reader. The body of a Listen reply is a
 // sequence of these encodings.
-func (n *News) Append(b []byte, to wording.Reader) []byte {
+func (n *WatchUpdate) Append(b []byte, to wording.Reader) []byte {
 	b = appendFlags(appendNumber(b, n.Watch), n.Whole, n.More, n.CaughtUp, n.Stale)
 	b = appendNumber(appendError(appendNumber(b, n.AsOf<<1^n.AsOf>>63), n.Err, to), len(n.States))
 	for i := range n.States {
@@ -100,16 +100,16 @@ func (n *News) Append(b []byte, to wording.Reader) []byte {
 }
 
 // DecodeWatchUpdates reads the body of the reply to a Listen.
-func DecodeNews(b []byte) (all []News, err error) {
+func DecodeWatchUpdates(b []byte) (all []WatchUpdate, err error) {
 	r := decoder{b: b}
 	for len(r.b) > 0 {
-		n := News{Watch: r.readNumber()}
+		n := WatchUpdate{Watch: r.readNumber()}
 		r.readFlags(&n.Whole, &n.More, &n.CaughtUp, &n.Stale)
 		zigzag := r.readNumber()
 		n.AsOf = time.Duration(zigzag>>1) ^ -time.Duration(zigzag&1)
 		n.Err = r.readError()
 		count := r.readCount(len(r.b))
-		n.States = slices.Grow(n.States, min(count, UsualStates))
+		n.States = slices.Grow(n.States, min(count, TypicalStatesPerReply))
 		for ; count > 0 && r.err == nil; count-- {
 			n.States = append(n.States, State{r.readNumber(), int64(r.readNumber()), Item{}})
 			r.readItem(&n.States[len(n.States)-1].Item, vclock.MaxSiblings)

@@ -101,7 +101,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	// Log segments cannot be pruned until a newer base backup contains all their writes. Until then they retain
 	// deleted values and may require an old encryption key.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
-		return u.Through >= Millis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)
+		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)
 	})
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))
 	n.Outdated = (horizon > b.horizon && (spared > cost+slackBytes || n.Stale)) || (n.Stale && rekey)
@@ -110,7 +110,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 
 // CaughtUpOwners returns the UIDs of the owners of partition p whose data is fully archived, from the newest base
 // up to their newest tail. Only these owners count towards the read quorum that covers new times.
-func (h *History) CountingOwners(p int) []uint64 {
+func (h *History) CaughtUpOwners(p int) []uint64 {
 	bases := h.classOf[p].bases
 	if len(bases) == 0 {
 		return nil

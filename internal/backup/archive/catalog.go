@@ -56,12 +56,12 @@ func (c *Catalog) Refresh(ctx context.Context) (*Catalog, error) {
 
 // RefreshUntilCovered is like Refresh, but if the given time is very recent, it waits briefly for the uploads that
 // make that time restorable.
-func (c *Catalog) RefreshFor(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
+func (c *Catalog) RefreshUntilCovered(ctx context.Context, at int64, now func() time.Time) (*Catalog, error) {
 	const poll = 250 * time.Millisecond
 	for began := run.Now(); ; {
-		age := now().Sub(Time(at))
+		age := now().Sub(TimeFromMillis(at))
 		next, err := c.Refresh(ctx)
-		if err != nil || next.Covered("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxTailInterval() {
+		if err != nil || next.RestorableTimes("").Last() >= at || age < -time.Second || max(age, run.Since(began)) > next.MaxTailInterval() {
 			return next, err
 		}
 		c = next
@@ -80,7 +80,7 @@ func (c *Catalog) MaxTailInterval() time.Duration {
 
 // RefreshExcludingDefect is like Refresh, but treats the upload with the defect f as unusable. The new listing may show
 // that compaction or pruning has merely deleted the upload.
-func (c *Catalog) RefreshWithout(ctx context.Context, f *Defect) (*Catalog, error) {
+func (c *Catalog) RefreshExcludingDefect(ctx context.Context, f *Defect) (*Catalog, error) {
 	next := *c
 	next.unreadable = map[Name]*Defect{f.name.partName(0): f}
 	maps.Copy(next.unreadable, c.unreadable)
@@ -153,15 +153,15 @@ func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error)
 func (c *Catalog) IsEmpty() bool { return len(c.listed) == 0 }
 
 // HasObject reports whether the bucket's listing contained the object n.
-func (c *Catalog) Has(n Name) bool { return c.listed[n] }
+func (c *Catalog) HasObject(n Name) bool { return c.listed[n] }
 
 // HasCluster reports whether the bucket contained an upload of the given cluster.
 func (c *Catalog) HasCluster(cluster string) bool {
-	return c.Newest(func(n Name) bool { return n.Cluster == cluster }).Cluster != ""
+	return c.NewestUpload(func(n Name) bool { return n.Cluster == cluster }).Cluster != ""
 }
 
 // NewestUpload returns the name of the latest upload that matches, or the zero Name.
-func (c *Catalog) Newest(matches func(Name) bool) (newest Name) {
+func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
 	for _, n := range c.headNames() {
 		if n.Through >= newest.Through && matches(n) {
 			newest = n
@@ -342,11 +342,11 @@ func (c *Catalog) CheckNotForked() error {
 // CheckMayWrite returns an error unless the cluster with this ID and origin may write to the bucket with the
 // catalog's keys.
 func (c *Catalog) CheckMayWrite(ctx context.Context, cluster string, origin Origin) error {
-	own := c.Newest(func(n Name) bool {
+	own := c.NewestUpload(func(n Name) bool {
 		return n.Cluster == cluster || (origin.Generation > 0 && n.Cluster == origin.Cluster)
 	})
 	if own.Cluster == "" {
-		if other := c.Newest(func(Name) bool { return true }); other.Cluster != "" {
+		if other := c.NewestUpload(func(Name) bool { return true }); other.Cluster != "" {
 			return classifiedErrorf(errs.Incompatible, "the archive belongs to another cluster, %s; "+
 				"to go on with its data, start empty nodes that also have it as "+
 				"{Options.RestoreFrom|--restore-from}, or else name an empty directory or prefix", other.Cluster)

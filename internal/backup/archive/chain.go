@@ -116,7 +116,7 @@ func (c *partitionClass) heldDataArchivedSince(ch *tailChain, t *ownershipInterv
 	since := int64(never)
 	// No record is logged before its timestamp. So if the chain was already recording this interval before the
 	// base's horizon, it contains every record that is newer than that horizon.
-	if ch.epochEntryTime(t.first) < Millis(b.horizon) {
+	if ch.epochEntryTime(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}
 	if b.upload != nil && ch.spansUpload(b.upload, t) {

@@ -222,7 +222,7 @@ func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[i
 // TestATimeIsCoveredOnceAReadQuorumHasArchivedIt reproduces this.
 func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, timesByOwner map[int32]Spans) Spans {
 	var ofGroups []Spans
-	for _, owners := range restore.Quorums(r, c.partition) {
+	for _, owners := range restore.QuorumGroups(r, c.partition) {
 		var each []Spans
 		for _, owner := range owners {
 			each = append(each, timesByOwner[owner])

@@ -71,7 +71,7 @@ func (r trio) nextTerm() {
 	}
 	e, err := change()
 	require.NoError(r.t, err)
-	require.Greater(r.t, PlacementOf(e), PlacementOf(r.epoch))
+	require.Greater(r.t, PlacementNumberOf(e), PlacementNumberOf(r.epoch))
 	r.enter(e)
 }
 
@@ -87,7 +87,7 @@ func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 		r.tailOf(uid, 10+uid, []EpochMarker{back, r.mark(35)}, 50)
 	}
 	require.Equal(t, spanBetween(15, 20), r.covered())
-	require.Empty(t, r.catalog().Histories[0].CountingOwners(0), "the owners have to upload a patch or a base")
+	require.Empty(t, r.catalog().Histories[0].CaughtUpOwners(0), "the owners have to upload a patch or a base")
 }
 
 func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {

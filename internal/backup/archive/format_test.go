@@ -47,7 +47,7 @@ func newLone(t testing.TB, secrets ...[]byte) *lone {
 
 func (l *lone) begin(kind Kind, from, through int64) *Writer {
 	l.uploads++
-	w := l.NewWriter(l.t.Context(), Name{Cluster: ClusterOf(l.epoch), Kind: kind, From: from, Through: through, UID: 1, Stream: 1, Random: l.uploads})
+	w := l.NewWriter(l.t.Context(), Name{Cluster: ClusterIDOf(l.epoch), Kind: kind, From: from, Through: through, UID: 1, Stream: 1, Random: l.uploads})
 	if kind == Tail {
 		w.Began, w.Marks = 1, []EpochMarker{{Time: from}, {from, 1, 1}}
 	}
@@ -82,7 +82,7 @@ func (l *lone) read(at int64) (map[string]replica.Record, error) {
 }
 
 func dotAt(millis int64) vclock.Dot {
-	return vclock.Dot{Stamp: vclock.NewStamp(Time(millis)), Actor: 4 * uint64(millis)}
+	return vclock.Dot{Stamp: vclock.NewStamp(TimeFromMillis(millis)), Actor: 4 * uint64(millis)}
 }
 
 func plain(key string, millis int64, value []byte) lsm.Record {
@@ -226,7 +226,7 @@ func FuzzArchive(f *testing.F) {
 	f.Add(name, `{"epoch":1,"extents":[{"first":0,"last":0,"floor":1}]}`, uint8(1), records, make([]byte, 24))
 	f.Add(name, `{"extents":[{"bridges":true}],"gap_stream":1,"parts":[{"bytes":1,"index_bytes":1}]}`, uint8(2), records, s2.Encode(nil, records))
 	f.Fuzz(func(t *testing.T, name, header string, kind uint8, records, blocks []byte) {
-		defer invariants.Observe(func(invariants.Violation) {})() // The rules hold only for headers that nodes write.
+		defer invariants.ObserveViolations(func(invariants.Violation) {})() // The rules hold only for headers that nodes write.
 		if n, ok := ParseName(name); ok {
 			require.Equal(t, name, n.String())
 		}

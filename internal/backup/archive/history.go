@@ -203,7 +203,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 		for _, b := range c.bases {
 			highest = max(highest, b.horizon)
 		}
-		prunable = min(prunable, Millis(highest))
+		prunable = min(prunable, StampMillis(highest))
 	}
 	for _, u := range h.missingPlacements {
 		if h.classes == nil || u.until >= min(prunable, now-u.keep) {
@@ -240,7 +240,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 
 // IsConsistentWithEpoch reports whether e can follow all archived ownership assignments. It is false if the cluster
 // was rolled back to before a change of owners.
-func (h *History) LeadsTo(e *topology.Epoch) bool {
+func (h *History) IsConsistentWithEpoch(e *topology.Epoch) bool {
 	owners := func(e *topology.Epoch, p int) (sum uint64) {
 		for _, i := range e.Ring.Owners(p) {
 			sum += run.Mix(e.Members[i].UID)

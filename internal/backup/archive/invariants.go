@@ -49,7 +49,7 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 				return ch.last.Through >= at || ch.epochEntryTime(t.next) < never
 			})
 		}
-		hasQuorum = hasQuorum || !hasMajority(restore.Quorums(t.epoch.Ring, c.partition), isSilent)
+		hasQuorum = hasQuorum || !hasMajority(restore.QuorumGroups(t.epoch.Ring, c.partition), isSilent)
 	}
 	invariants.Check(hasQuorum, "archive-covers", "partition %d is covered at %d, which the tails of a majority do not reach",
 		c.partition, at)
@@ -62,9 +62,9 @@ func (c *partitionClass) checkCaughtUpOwners() {
 		return
 	}
 	e := c.intervals[len(c.intervals)-1].epoch
-	counting := c.history.CountingOwners(c.partition)
+	counting := c.history.CaughtUpOwners(c.partition)
 	lastChange := c.history.LastChange()
-	groups := slices.Concat(restore.Quorums(e.Ring, c.partition), restore.Quorums(e.Target(), c.partition))
+	groups := slices.Concat(restore.QuorumGroups(e.Ring, c.partition), restore.QuorumGroups(e.Target(), c.partition))
 	for _, uid := range counting {
 		at := c.history.LastTail(uid).Through
 		isBehind := func(owner int32) bool {
@@ -164,7 +164,7 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 			byNewer = union(byNewer, times)
 			for _, s := range h.classOf[c.partition].sourcesAboveBase(&b, times.Last()) {
 				invariants.Check(!isDeleted(s.Upload), "archive-keeps",
-					"%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, Millis(b.horizon))
+					"%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, StampMillis(b.horizon))
 			}
 		}
 	}

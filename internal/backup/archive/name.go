@@ -113,7 +113,7 @@ func (f *Defect) Error() string { return "kvstore: in the archive, " + f.text }
 func (f *Defect) Unwrap() error { return f.kind }
 
 // TimeFromMillis converts Unix milliseconds to a time.Time. It returns the zero time for 0.
-func Time(millis int64) time.Time {
+func TimeFromMillis(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}
 	}
@@ -129,7 +129,7 @@ func FormatTime(millis int64) string {
 }
 
 // TimeToMillis converts t to Unix milliseconds. It returns 0 for the zero time, and 1 for any other time before 1970.
-func MillisOf(t time.Time) int64 {
+func TimeToMillis(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}

@@ -15,7 +15,7 @@ type TokenFilter func(lo, hi uint64) bool
 func allTokens(_, _ uint64) bool { return true }
 
 // TokensBetween returns a filter that accepts the tokens from first to last.
-func Between(first, last uint64) TokenFilter {
+func TokensBetween(first, last uint64) TokenFilter {
 	return func(lo, hi uint64) bool { return lo <= last && hi >= first }
 }
 

@@ -58,7 +58,7 @@ func (c *partitionClass) incompleteBases(reached, at int64) (found []*Upload) {
 		case b.upload == nil:
 		case b.covered.latestUpTo(at) >= max(reached, 1):
 			return found
-		case Millis(b.horizon) < reached && !b.complete.contains(reached):
+		case StampMillis(b.horizon) < reached && !b.complete.contains(reached):
 			found = append(found, b.upload)
 		}
 	}

@@ -72,7 +72,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	if !c.mayBePrunedBy(cluster) {
 		return nil
 	}
-	keepFrom := p.KeepFrom(c, now)
+	keepFrom := p.RetentionStart(c, now)
 	obsolete, replacements := c.findObsolete(keepFrom, GracePeriod(p.Keep).Milliseconds())
 	obsolete, err := p.withoutPlacementCopies(ctx, c, obsolete, replacements)
 	if err != nil {
@@ -113,7 +113,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 
 // WasDeleted reports whether the last call of Prune deleted the upload n, which its catalog still lists. That call
 // must have succeeded.
-func (p *Pruner) Deleted(n Name) bool { return p.deleted[n] }
+func (p *Pruner) WasDeleted(n Name) bool { return p.deleted[n] }
 
 // mayBePrunedBy reports whether the given cluster can safely decide what to delete. It cannot if it lacks the
 // encryption key of some upload, or if it is not the sole successor of all other clusters:
@@ -136,7 +136,7 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 //   - A is started without the option Keep, or with a shorter one. So each tail stays for the Keep that it was written with.
 //
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
-func (p *Pruner) KeepFrom(c *Catalog, now int64) int64 {
+func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	if p.firstCallMillis == 0 {
 		p.firstCallMillis = now
 		p.firstCallAt = run.Now()

@@ -26,7 +26,7 @@ func whenKeeping(from int64) int64 { return from + (testKeep + GracePeriod(testK
 
 // prune has a new pruner of the present cluster keep the times since from.
 func (l *lone) prune(from int64) error {
-	return newPruner().Prune(l.t.Context(), l.catalog(), ClusterOf(l.epoch), whenKeeping(from))
+	return newPruner().Prune(l.t.Context(), l.catalog(), ClusterIDOf(l.epoch), whenKeeping(from))
 }
 
 // restoreAt goes on with a cluster of one node that is restored from the present one, and has a tail from then on.
@@ -102,7 +102,7 @@ func (l *lone) pruneForTwoPages(p *Pruner, began time.Time) error {
 		}
 		return nil
 	}
-	return p.Prune(l.t.Context(), l.catalog(), ClusterOf(l.epoch), whenKeeping(50)+time.Since(began).Milliseconds())
+	return p.Prune(l.t.Context(), l.catalog(), ClusterIDOf(l.epoch), whenKeeping(50)+time.Since(began).Milliseconds())
 }
 
 func TestVerificationGoesOnAfterAnInterruption(t *testing.T) {
@@ -246,7 +246,7 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 			}
 			return nil
 		}
-		err := p.Prune(t.Context(), r.catalog(), ClusterOf(r.epoch), whenKeeping(50))
+		err := p.Prune(t.Context(), r.catalog(), ClusterIDOf(r.epoch), whenKeeping(50))
 		if err == nil {
 			break
 		}
@@ -266,7 +266,7 @@ func TestOnlyPartsThatStayWithoutAHeadAreDeleted(t *testing.T) {
 		p.Keep = 7 * 24 * time.Hour
 		pruneAfter := func(pause time.Duration) {
 			time.Sleep(pause)
-			require.NoError(t, p.Prune(t.Context(), l.catalog(), ClusterOf(l.epoch), time.Now().UnixMilli()))
+			require.NoError(t, p.Prune(t.Context(), l.catalog(), ClusterIDOf(l.epoch), time.Now().UnixMilli()))
 		}
 		daysAgo := time.Now().Add(-72 * time.Hour).UnixMilli()
 		l.finish(l.begin(Tail, 1, daysAgo))

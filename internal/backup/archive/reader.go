@@ -166,7 +166,7 @@ func (r *Reader) seekBasePage(c *cursor, token uint64) error {
 // horizon, because the base already reflects it, and replaying it could resurrect a deleted key.
 func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == Base
-	if !inBase && (c.Dot.Stamp <= r.horizon || Millis(c.Dot.Stamp)+c.lag > c.cutoff) {
+	if !inBase && (c.Dot.Stamp <= r.horizon || StampMillis(c.Dot.Stamp)+c.lag > c.cutoff) {
 		return nil
 	}
 	if c.token != r.token {
@@ -258,7 +258,7 @@ func (r *Reader) removePurgedSiblings(k *keyVersions) error {
 		r.blockRecords = map[string]replica.Record{}
 		for rec, err := range r.blocks.Records() {
 			sum := r.blockRecords[string(rec.Key)]
-			err = errors.Join(err, mergeInto(&sum, new(store.Record(rec))))
+			err = errors.Join(err, mergeInto(&sum, new(store.ToReplicaRecord(rec))))
 			if err != nil {
 				return err
 			}

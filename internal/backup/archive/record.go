@@ -19,13 +19,13 @@ import (
 const fixedBytes = 17
 
 // StampMillis converts a hybrid logical clock timestamp to Unix milliseconds.
-func Millis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
+func StampMillis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
 
 func appendRecord(b []byte, r *lsm.Record, logged int64) []byte {
 	b = binary.LittleEndian.AppendUint64(append(b, byte(r.Kind)), r.Max.Actor)
 	// Big-endian order puts the bytes that records have in common first, which compresses better.
 	b = binary.BigEndian.AppendUint64(b, r.Max.Stamp)
-	b = binary.AppendUvarint(b, uint64(max(logged-Millis(r.Max.Stamp), 0)))
+	b = binary.AppendUvarint(b, uint64(max(logged-StampMillis(r.Max.Stamp), 0)))
 	b = binary.AppendUvarint(b, uint64(r.Deadline))
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(len(r.Key))), uint64(len(r.Value)))
 	return append(append(b, r.Key...), r.Value...)

@@ -94,7 +94,7 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 			//  3. The write is only in tails of B and C that have ended before 40.
 			//
 			// TestTailsStayFromTheHorizonOfABase reproduces this.
-			r.tailsFrom = min(r.tailsFrom, Millis(b.horizon))
+			r.tailsFrom = min(r.tailsFrom, StampMillis(b.horizon))
 		}
 	}
 	return r

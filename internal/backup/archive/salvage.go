@@ -139,7 +139,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	covered, err := c.coveredView(cluster, at, now)
 	if err == nil && at != 0 {
 		covered.partial = true
-		return c.ViewOf(covered.Origin(false))
+		return c.ViewOfOrigin(covered.Origin(false))
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
@@ -179,7 +179,7 @@ func (v *View) withoutLostPages(ctx context.Context, defect *Defect) (*Catalog, 
 			next.lost[name] = lost
 		}
 	}
-	return next.RefreshWithout(ctx, defect)
+	return next.RefreshExcludingDefect(ctx, defect)
 }
 
 // MayLackWrites reports whether a partial view may lack writes, made before v.Reached, to keys with tokens from lo

@@ -65,7 +65,7 @@ func (s Spans) latestUpTo(t int64) (latest int64) {
 }
 
 // UpTo returns the times in s that are not after t.
-func (s Spans) Through(t int64) Spans { return intersection(s, spanBetween(0, t)) }
+func (s Spans) UpTo(t int64) Spans { return intersection(s, spanBetween(0, t)) }
 
 // Since returns the times in s that are not before t.
 func (s Spans) Since(t int64) Spans { return intersection(s, spanBetween(t, never)) }

@@ -36,19 +36,19 @@ func newTrio(t *testing.T) trio {
 // enter makes e the current epoch and uploads its placement.
 func (r trio) enter(e *topology.Epoch) {
 	r.epoch = e
-	w := r.NewWriter(r.t.Context(), Name{Cluster: ClusterOf(e), Kind: Placement, From: 2, Through: 2, UID: ownerA, Stream: PlacementOf(e)})
+	w := r.NewWriter(r.t.Context(), Name{Cluster: ClusterIDOf(e), Kind: Placement, From: 2, Through: 2, UID: ownerA, Stream: PlacementNumberOf(e)})
 	w.Topology, _ = e.AppendBinary(nil)
 	r.finish(w)
 }
 
 // mark returns a marker that puts a node in the current epoch from the given time on.
 func (r trio) mark(at int64) EpochMarker {
-	return EpochMarker{at, r.epoch.Number, PlacementOf(r.epoch)}
+	return EpochMarker{at, r.epoch.Number, PlacementNumberOf(r.epoch)}
 }
 
 func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
 	r.uploads++
-	name := Name{Cluster: ClusterOf(r.epoch), Kind: kind, From: from, Through: through, UID: uid, Stream: uid, Random: r.uploads}
+	name := Name{Cluster: ClusterIDOf(r.epoch), Kind: kind, From: from, Through: through, UID: uid, Stream: uid, Random: r.uploads}
 	return r.NewWriter(r.t.Context(), name)
 }
 
@@ -78,7 +78,7 @@ func (l *lone) catalog() *Catalog {
 	return c
 }
 
-func (l *lone) covered() Spans { return l.catalog().Covered("") }
+func (l *lone) covered() Spans { return l.catalog().RestorableTimes("") }
 
 // keysAt returns the sorted keys that the archive holds for the given time.
 func (l *lone) keysAt(at int64) (keys []string) {

@@ -112,11 +112,11 @@ type Part struct {
 func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
 
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
-func ClusterOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
+func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
 // PlacementNumberOf returns e's placement number, which is the last epoch up to e in which the owners of any partition
 // changed.
-func PlacementOf(e *topology.Epoch) (number uint64) {
+func PlacementNumberOf(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))
 	}

@@ -103,14 +103,14 @@ func (v *View) checkDefects(cluster string) error {
 	case h.parent.endTime() < o.At && len(v.catalog.Defects) == 0:
 		return missingWritesError(errs.Corrupt, "the last objects of cluster "+o.Cluster+" are missing", o.Reached)
 	}
-	_, err := v.catalog.ViewOf(o)
+	_, err := v.catalog.ViewOfOrigin(o)
 	return err
 }
 
 // checkLag returns an error if some nodes kept writing long after other nodes stopped uploading without a clean
 // shutdown.
 func (v *View) checkLag() error {
-	written := Millis(v.history.highestStamp)
+	written := StampMillis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.MaxTailInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
@@ -135,7 +135,7 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 	switch {
 	case c.IsEmpty():
 		return nil, classifiedErrorf(errs.Invalid, "the archive is empty, or not there; check its address")
-	case len(c.Defects) == 0 && c.Newest(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
+	case len(c.Defects) == 0 && c.NewestUpload(func(n Name) bool { return n.Kind != Placement }).Cluster == "":
 		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
 			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
@@ -150,7 +150,7 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 }
 
 // RestorableTimes returns the times to which the named cluster can be restored. An empty name stands for all clusters.
-func (c *Catalog) Covered(cluster string) Spans {
+func (c *Catalog) RestorableTimes(cluster string) Spans {
 	histories, _ := c.matchingHistories(cluster)
 	return coveredBy(histories)
 }
@@ -229,7 +229,7 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 }
 
 // ViewOfOrigin returns the view that o describes. It fails if the archive has lost objects that the view needs.
-func (c *Catalog) ViewOf(o Origin) (*View, error) {
+func (c *Catalog) ViewOfOrigin(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.coveredViewOf(o)
 	}
@@ -289,9 +289,9 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 		if err != nil {
 			return nil, err
 		}
-		return c.ViewOf(v.Origin(false))
+		return c.ViewOfOrigin(v.Origin(false))
 	}
-	c, err := v.catalog.RefreshWithout(ctx, defect)
+	c, err := v.catalog.RefreshExcludingDefect(ctx, defect)
 	if err != nil {
 		return nil, err
 	}
@@ -325,7 +325,7 @@ func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*repl
 
 func (v *View) scan(ctx context.Context, lo, hi uint64, wanted TokenFilter, visit func(*replica.KeyRecord) error) error {
 	for {
-		ahead := Between(lo, hi)
+		ahead := TokensBetween(lo, hi)
 		r := v.NewReader(ctx, func(first, last uint64) bool { return ahead(first, last) && wanted(first, last) })
 		err := func() error {
 			defer r.Close()

@@ -92,8 +92,8 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
 	a.collector.init(a, a.tails.previousRun.Through)
-	st.Tap(a.collector.addRecord)
-	cl.HandleAll(opArchive, a.handleReportRequest)
+	st.SetArchiveObserver(a.collector.addRecord)
+	cl.HandleBroadcast(opArchive, a.handleReportRequest)
 	return a
 }
 
@@ -107,8 +107,8 @@ func (a *Archiver) Start() {
 // Close uploads the remaining writes. The node must have stopped writing. Close retries until ctx ends, and then
 // returns the bucket's last error.
 func (a *Archiver) Close(ctx context.Context) error {
-	a.store.AwaitLogged()
-	if !a.collector.hasEverStoredPartitions() || a.store.Loading.Pending() != nil {
+	a.store.AwaitPendingWrites()
+	if !a.collector.hasEverStoredPartitions() || a.store.Loading.PendingPartitions() != nil {
 		return nil
 	}
 	var lastErr error
@@ -148,7 +148,7 @@ func (a *Archiver) releasePinOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.PinPoint
 	for a.life.Pause(every + a.store.Self.Jitter()) {
-		held := a.store.Hold.Point()
+		held := a.store.Hold.PinnedPoint()
 		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastTail().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
@@ -183,7 +183,7 @@ func (a *Archiver) newRandomID() uint64 { return run.Mix(a.store.Self.Actor + a.
 
 func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) archive.Name {
 	return archive.Name{
-		Cluster: archive.ClusterOf(a.store.Place().Epoch),
+		Cluster: archive.ClusterIDOf(a.store.Place().Epoch),
 		Kind:    kind,
 		From:    from,
 		Through: from,

@@ -77,7 +77,7 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
 	err := m.archiver.tails.flush(ctx, flushAlways)
 	last := m.archiver.lastTail()
-	now := auditScope{last.Stream, archive.PlacementOf(v.Epoch)}
+	now := auditScope{last.Stream, archive.PlacementNumberOf(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
 		m.behindSince = run.Now()
@@ -101,7 +101,7 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 		return nil, errVanished
 	}
 	m.ownTails = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
-	if held := m.archiver.store.Hold.Point(); held != nil && held.Stream != last.Stream && s.streamReaches(held.Stream, held.Through) {
+	if held := m.archiver.store.Hold.PinnedPoint(); held != nil && held.Stream != last.Stream && s.streamReaches(held.Stream, held.Through) {
 		s.gap = held
 	}
 	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
@@ -197,7 +197,7 @@ func (m *maintenance) logHarmlessDefect() {
 func (s *auditSnapshot) caughtUpStreams() (streams, uncounted []uint64) {
 	isUncounted := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
-		counting := s.history.CountingOwners(p)
+		counting := s.history.CaughtUpOwners(p)
 		for _, i := range s.Ring.Owners(p) {
 			isUncounted[i] = isUncounted[i] || !slices.Contains(counting, s.Nodes[i].UID)
 		}
@@ -338,12 +338,12 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster no longer has. A
 	// restore would revive them, unless it starts from a base backup whose horizon is later than the rollback.
-	mayRevive := c.rolledBackAt != 0 && archive.Millis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
+	mayRevive := c.rolledBackAt != 0 && archive.StampMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
-	roundIsDue := c.awaitsRound && archive.Millis(state.ownHorizon) <= c.tailsBegan
+	roundIsDue := c.awaitsRound && archive.StampMillis(state.ownHorizon) <= c.tailsBegan
 	patchSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
 	switch {
-	case mayRevive && archive.Millis(state.ownHorizon) <= c.rolledBackAt:
+	case mayRevive && archive.StampMillis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
 	case mayRevive:
 		// An incremental backup cannot undo the rolled-back writes, so a new base backup is needed.
@@ -372,20 +372,20 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 	base := uploadTask{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
 	renewal := uploadTask{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
 	needOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
-	incomplete := m.archiver.store.Damage.Incomplete()
+	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)
 	isCaughtUp = true
 	// hasMadeUp stays true if the writes that this node dropped from its buffer are now archived.
 	hasMadeUp := true
 	wakes := false
 	for p := range s.Owned.All() {
-		horizon := m.archiver.store.Horizons.At(p).Recorded
+		horizon := m.archiver.store.Horizons.ForPartition(p).Recorded
 		need := needOf(p, horizon)
 		state := partitionState{
 			BackupStatus:      need,
 			partition:         p,
 			ownHorizon:        horizon,
-			caughtUpOwners:    s.history.CountingOwners(p),
+			caughtUpOwners:    s.history.CaughtUpOwners(p),
 			missedOwnerChange: need.OwnersSinceEpoch > s.Number,
 		}
 		counts := need.HasBase && slices.Contains(state.caughtUpOwners, s.self)
@@ -449,8 +449,8 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	if s != nil {
 		last := s.history.Covered.Last()
 		// Leave out earlier times, which may be pruned before the next audit.
-		kept := min(m.pruner.KeepFrom(m.catalog, next.at), last)
-		next.covered = m.catalog.Covered("").Since(kept).Through(last)
+		kept := min(m.pruner.RetentionStart(m.catalog, next.at), last)
+		next.covered = m.catalog.RestorableTimes("").Since(kept).UpTo(last)
 	}
 	m.behindSince = cmp.Or(m.behindSince, run.Now())
 	if isCaughtUp {

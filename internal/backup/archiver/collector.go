@@ -71,7 +71,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	defer c.mu.Unlock()
 	c.markEpochLocked()
 	b := c.mu.batch
-	if archive.Millis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
+	if archive.StampMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
 		c.nowLocked()
 		c.mu.readAt = run.Now()
 	}
@@ -94,8 +94,8 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 // because its own clock may be wrong.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
-	stamp, _ := clock.Position(c.a.cluster.Ready())
-	c.mu.time = max(c.mu.time, archive.Millis(max(stamp, clock.Last())))
+	stamp, _ := clock.StampAndSyncState(c.a.cluster.Ready())
+	c.mu.time = max(c.mu.time, archive.StampMillis(max(stamp, clock.Last())))
 	marks := c.mu.batch.markers
 	for i := len(marks) - 1; i >= 0 && marks[i].Time == 0; i-- {
 		marks[i].Time = c.mu.time
@@ -110,7 +110,7 @@ func (c *recordCollector) now() int64 {
 }
 
 // NoteEpochEntered records in the current batch that the node has entered a new epoch.
-func (a *Archiver) Entered() {
+func (a *Archiver) NoteEpochEntered() {
 	a.collector.mu.Lock()
 	defer a.collector.mu.Unlock()
 	a.collector.markEpochLocked()
@@ -128,12 +128,12 @@ func (c *recordCollector) markEpochLocked() {
 		b.markers = b.markers[:1]
 		b.epochs = b.epochs[:1]
 	}
-	if c.mu.place == nil && (s.Self.Newcomer || s.Loading.Pending() != nil) {
+	if c.mu.place == nil && (s.Self.Newcomer || s.Loading.PendingPartitions() != nil) {
 		b.markers = append(b.markers, archive.EpochMarker{})
 		b.epochs = append(b.epochs, nil)
 	}
 	c.mu.place = place
-	c.mu.placementNumber = archive.PlacementOf(place.Epoch)
+	c.mu.placementNumber = archive.PlacementNumberOf(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
 	// Make the next record read the clock, which dates the new marker.
 	c.mu.readAt = time.Time{}

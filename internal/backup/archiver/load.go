@@ -33,22 +33,22 @@ const (
 	loaderBytes = 64 << 20
 )
 
-// Entered implements cluster.Origin. It is called when the node enters an epoch.
+// Entered implements cluster.InitialDataSource. It is called when the node enters an epoch.
 func (r *Restorer) Entered(e *topology.Epoch) {
-	if r.Store.Loading.Pending() != nil {
+	if r.Store.Loading.PendingPartitions() != nil {
 		origin, _ := archive.ParseOrigin(e.Origin) // Restorer.load reports a parse error.
-		r.Store.Clock.Inherit(origin.Ceiling)
+		r.Store.Clock.InheritCeiling(origin.Ceiling)
 	}
 	if r.Archiver != nil {
-		r.Archiver.Entered()
+		r.Archiver.NoteEpochEntered()
 	}
 	r.becameMember.Set()
 }
 
-// Progress implements cluster.Origin. It returns an error that says how many partitions are loaded.
+// Progress implements cluster.InitialDataSource. It returns an error that says how many partitions are loaded.
 func (r *Restorer) Progress() error {
 	owned := r.Store.Place().Owned.Len()
-	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.Pending().Len(), owned)
+	err := fmt.Errorf("restoring: %d of this node's %d partitions are loaded", owned-r.Store.Loading.PendingPartitions().Len(), owned)
 	if trouble := r.lastLoadError.Load(); trouble != nil {
 		return fmt.Errorf("%w; it tries again after: %v", err, *trouble)
 	}
@@ -63,7 +63,7 @@ func (r *Restorer) Start() {
 		if _, err := run.Wait(ctx, run.Forever, r.becameMember); err != nil {
 			return
 		}
-		if r.Store.Loading.Pending() == nil {
+		if r.Store.Loading.PendingPartitions() == nil {
 			r.warnIfNotRestoring()
 			return
 		}
@@ -123,10 +123,10 @@ func (r *Restorer) load(ctx context.Context) error {
 	}
 	l := loader{restorer: r, place: r.Store.Place(), origin: origin, began: run.Now()}
 	r.Life.Logger.Info("kvstore: restoring", "cluster", origin.Cluster, "time", archive.FormatTime(origin.Reached),
-		"partitions", r.Store.Loading.Pending().Len(), "of", l.place.Owned.Len())
+		"partitions", r.Store.Loading.PendingPartitions().Len(), "of", l.place.Owned.Len())
 	for {
 		if r.Source.Remote == nil {
-			err = r.withBackups(func(c *restore.Copies) error { return l.loadFromBackups(ctx, c) })
+			err = r.withBackups(func(c *restore.BackupSet) error { return l.loadFromBackups(ctx, c) })
 		} else {
 			err = l.loadFromArchive(ctx)
 		}
@@ -170,7 +170,7 @@ type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // splitAndLoad divides the pending partitions into ranges, and loads the ranges concurrently.
 func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ring.Set) error) error {
-	pending := l.restorer.Store.Loading.Pending().List()
+	pending := l.restorer.Store.Loading.PendingPartitions().List()
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
 	return loadConcurrently(ctx, shares, func(ctx context.Context, share []uint32) error {
 		return load(ctx, l.place.Ring.NewSet(share...))
@@ -197,7 +197,7 @@ func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.
 	return context.Cause(ctx)
 }
 
-func (l *loader) loadFromBackups(ctx context.Context, copies *restore.Copies) error {
+func (l *loader) loadFromBackups(ctx context.Context, copies *restore.BackupSet) error {
 	if l.restorer.originOf(copies) != l.origin {
 		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
 	}
@@ -208,7 +208,7 @@ func (l *loader) loadFromBackups(ctx context.Context, copies *restore.Copies) er
 			bytes += len(rec.Key) + len(rec.Value)
 			return in.Add(rec)
 		})
-		l.restorer.Store.Clock.Adopt(highest)
+		l.restorer.Store.Clock.ForceAdvance(highest)
 		return bytes, err
 	}
 	return l.splitAndLoad(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
@@ -218,7 +218,7 @@ func (l *loader) loadFromArchive(ctx context.Context) error {
 	if l.view == nil {
 		catalog, err := l.restorer.Source.Remote.EmptyCatalog().Refresh(ctx)
 		if err == nil {
-			l.view, err = catalog.ViewOf(l.origin)
+			l.view, err = catalog.ViewOfOrigin(l.origin)
 		}
 		if err != nil {
 			return err

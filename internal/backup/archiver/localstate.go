@@ -62,7 +62,7 @@ func OpenLocalState(st *store.Store) *LocalState {
 	l.update(func(r *savedState) {
 		r.IsBackup = r.IsBackup || st.Self.FromCopy
 		if r.Start != 0 && r.Ceiling == 0 {
-			r.Ceiling = max(st.Clock.OldCeiling(), 1)
+			r.Ceiling = max(st.Clock.PreviousRunCeiling(), 1)
 		}
 	})
 	return l
@@ -94,7 +94,7 @@ func (l *LocalState) update(edit func(*savedState)) {
 	l.mu.Unlock()
 	if after != before {
 		text, _ := json.Marshal(after) // Marshaling this struct cannot fail.
-		_ = l.store.Keys.Set(store.Bytes(keyLocalState, text))
+		_ = l.store.Keys.Set(store.BytesSetting(keyLocalState, text))
 	}
 }
 
@@ -141,7 +141,7 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		if err := t.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
-		t.previousRun = store.HoldTail{}
+		t.previousRun = store.ArchivedTail{}
 		t.archiver.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
 	}
 	now := max(t.archiver.collector.now(), last.Through+1)
@@ -166,7 +166,7 @@ func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 		return err
 	}
 	epoch := t.archiver.store.Place().Epoch
-	if h := catalog.History(archive.ClusterOf(epoch)); h != nil && !h.LeadsTo(epoch) {
+	if h := catalog.History(archive.ClusterIDOf(epoch)); h != nil && !h.IsConsistentWithEpoch(epoch) {
 		return wording.Errorf("%w: the cluster was put back to before a change of its members, which its archive cannot follow; "+
 			"give all members an empty directory or prefix as {Options.Archive|--archive}", errs.Incompatible)
 	}

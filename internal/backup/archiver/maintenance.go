@@ -125,11 +125,11 @@ func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 		// The next heartbeat upload reports a failing bucket.
 		return false
 	}
-	foreign := listing.Newest(func(n archive.Name) bool { return n.Cluster != last.Cluster && !m.catalog.Has(n) })
-	gone := m.catalog.Newest(func(n archive.Name) bool {
-		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.Has(n)
+	foreign := listing.NewestUpload(func(n archive.Name) bool { return n.Cluster != last.Cluster && !m.catalog.HasObject(n) })
+	gone := m.catalog.NewestUpload(func(n archive.Name) bool {
+		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.HasObject(n)
 	})
-	isUnlisted := func(t *archive.Upload) bool { return !listing.Has(t.Name) }
+	isUnlisted := func(t *archive.Upload) bool { return !listing.HasObject(t.Name) }
 	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownTails, isUnlisted)
 }
 
@@ -205,7 +205,7 @@ func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.
 func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 	if defect, ok := errors.AsType[*archive.Defect](err); ok {
 		var without *archive.Catalog
-		without, err = m.catalog.RefreshWithout(ctx, defect)
+		without, err = m.catalog.RefreshExcludingDefect(ctx, defect)
 		m.catalog = cmp.Or(without, m.catalog)
 		m.ownTails = nil
 		m.unfinished = err == nil
@@ -234,7 +234,7 @@ func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *a
 		}
 	}
 	for _, stream := range slices.Sorted(maps.Keys(ended)) {
-		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return m.pruner.Deleted(t.Name) })
+		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return m.pruner.WasDeleted(t.Name) })
 		if _, err := m.compactTails(ctx, left, true); err != nil {
 			return err
 		}

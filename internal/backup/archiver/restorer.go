@@ -43,7 +43,7 @@ type Source struct {
 	IfArchived, AllowPartial bool
 }
 
-// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.Origin. Its exported fields
+// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.InitialDataSource. Its exported fields
 // must be set before cluster.Listen.
 type Restorer struct {
 	Life     *run.Lifecycle
@@ -83,7 +83,7 @@ type notReadyError struct{ error }
 
 func (d notReadyError) Unwrap() []error { return []error{d.error, errs.NotReady} }
 
-// Choose implements cluster.Origin. It returns the encoded state to restore and a hash of its source, or zero
+// Choose implements cluster.InitialDataSource. It returns the encoded state to restore and a hash of its source, or zero
 // values if the cluster starts empty.
 func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error) {
 	if r.Source == nil && r.Archiver == nil {
@@ -150,10 +150,10 @@ func (r *Restorer) checkTargetArchive(ctx context.Context, origin archive.Origin
 	return nil
 }
 
-func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
+func (r *Restorer) withBackups(use func(*restore.BackupSet) error) error {
 	r.backups.Lock()
 	defer r.backups.Unlock()
-	copies, err := restore.OpenCompleteSet(r.Life, r.Source.FS, r.Source.Backups, archive.Time(r.Source.At),
+	copies, err := restore.OpenCompleteSet(r.Life, r.Source.FS, r.Source.Backups, archive.TimeFromMillis(r.Source.At),
 		path.Join(r.Store.Dir(), "sources.tmp"))
 	if errors.Is(err, errs.Locked) {
 		// Another initial member may be reading the same stopped node's directory.
@@ -166,16 +166,16 @@ func (r *Restorer) withBackups(use func(*restore.Copies) error) error {
 }
 
 func (r *Restorer) originFromBackups() (o archive.Origin, err error) {
-	err = r.withBackups(func(c *restore.Copies) error {
+	err = r.withBackups(func(c *restore.BackupSet) error {
 		o = r.originOf(c)
 		return nil
 	})
 	return o, err
 }
 
-func (r *Restorer) originOf(c *restore.Copies) archive.Origin {
+func (r *Restorer) originOf(c *restore.BackupSet) archive.Origin {
 	return archive.Origin{
-		Cluster: archive.ClusterOf(c.Epoch),
+		Cluster: archive.ClusterIDOf(c.Epoch),
 		Asked:   r.Source.At,
 		Reached: max(c.AsOf.UnixMilli(), 0),
 		Ceiling: c.ClockUpperBound(),
@@ -186,7 +186,7 @@ func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err
 	if r.catalog == nil {
 		r.catalog = r.Source.Remote.EmptyCatalog()
 	}
-	catalog, err := r.catalog.RefreshFor(ctx, r.Source.At, r.Life.Clock)
+	catalog, err := r.catalog.RefreshUntilCovered(ctx, r.Source.At, r.Life.Clock)
 	if err != nil || (catalog.IsEmpty() && r.Source.IfArchived) {
 		return o, err
 	}
@@ -225,7 +225,7 @@ func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err
 // bucket, so the source is listed again before an error is reported.
 func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Catalog) error {
 	end := func(c *archive.Catalog) int64 {
-		return c.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
+		return c.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail }).Through
 	}
 	if end(target) <= end(r.catalog) {
 		return nil
@@ -288,5 +288,5 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 }
 
 func hasNewTails(now, before *archive.Catalog) bool {
-	return now.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && !before.Has(n) }).Cluster != ""
+	return now.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && !before.HasObject(n) }).Cluster != ""
 }

@@ -102,8 +102,8 @@ func (m *maintenance) uploadPartitions(
 		}
 		done.Add(p)
 	}
-	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.Incomplete())
-	if lostData || (c.gap != nil && m.archiver.store.Hold.Point() != c.pin) {
+	lostData := m.archiver.store.Generation(0) != began || done.Overlaps(m.archiver.store.Damage.IncompletePartitions())
+	if lostData || (c.gap != nil && m.archiver.store.Hold.PinnedPoint() != c.pin) {
 		return nil, errInterrupted
 	}
 	s.Through = m.archiver.collector.now()
@@ -117,7 +117,7 @@ func (m *maintenance) uploadPartitions(
 }
 
 func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.PinPoint) error {
-	horizon := s.store.Horizons.At(p).Recorded
+	horizon := s.store.Horizons.ForPartition(p).Recorded
 	if gap != nil {
 		horizon = gap.Horizons[p]
 	}
@@ -141,7 +141,7 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.P
 	}
 	if s.Kind == archive.Patch && gap == nil {
 		// The horizon may have advanced during the scan, and tombstones below it may have been purged.
-		horizon = max(horizon, s.store.Horizons.At(p).Recorded)
+		horizon = max(horizon, s.store.Horizons.ForPartition(p).Recorded)
 	}
 	s.AddPartition(p, horizon, gap != nil)
 	return end()
@@ -181,7 +181,7 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 		}
 		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon {
 			// The record may have siblings in tables that the scan skipped.
-			rec, err = s.store.ReadWhole(rec)
+			rec, err = s.store.ReadWithAllSiblings(rec)
 		}
 		if err != nil {
 			return 0, err

@@ -69,7 +69,7 @@ func (a *Archiver) localReport() memberReport {
 		r.Counting = known.caughtUpStreams
 	}
 	failed := cmp.Or(a.stageError(stageSend), a.stageError(stageBackfill))
-	r.Able = failed == nil && !a.store.Damage.Any()
+	r.Able = failed == nil && !a.store.Damage.NeedsRecovery()
 	if failed == nil && a.LocalState.get().PutBack != 0 {
 		failed = errStaleDirectory
 	}
@@ -91,7 +91,7 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 			a.maintenance.wake.Set()
 		}
 	}
-	head := a.store.Head(replica.OK)
+	head := a.store.ReplyHeader(replica.OK)
 	text, _ := json.Marshal(a.localReport()) // Marshaling this struct cannot fail.
 	return append(head.AppendHead(nil), text...)
 }
@@ -139,7 +139,7 @@ type Status struct {
 func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	reports := a.collectReports(ctx, v, 0)
 	covered := slices.MaxFunc(reports, func(x, y memberReport) int { return cmp.Compare(x.Audited, y.Audited) }).Covered
-	placement := archive.PlacementOf(v.Epoch)
+	placement := archive.PlacementNumberOf(v.Epoch)
 	since := int64(1)
 	var streams []uint64
 	for i := range reports {
@@ -158,7 +158,7 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	until := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Current })
 	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
 	a.mu.Lock()
-	if covered == nil && a.store.Clock.Time().Sub(archive.Time(a.mu.reportedUntil)) > a.Keep {
+	if covered == nil && a.store.Clock.Time().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
 		// Forget a time older than Keep, because members that have since left may have pruned it.
 		a.mu.reportedUntil = 0
 		a.mu.uploadedUntil = 0
@@ -176,11 +176,11 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	s.Gaps = covered.Gaps()
 	a.mu.Unlock()
 	s.From = min(since, s.Until)
-	s.Behind = max(a.store.Clock.Time().Sub(archive.Time(s.Until)), 0)
+	s.Behind = max(a.store.Clock.Time().Sub(archive.TimeFromMillis(s.Until)), 0)
 	if len(covered) > 0 {
 		s.From = covered[0].From
 	}
-	if ahead := archive.Time(s.Until).Sub(a.cluster.Time()); ahead > time.Minute {
+	if ahead := archive.TimeFromMillis(s.Until).Sub(a.cluster.Time()); ahead > time.Minute {
 		s.Fault = cmp.Or(s.Fault, fmt.Sprintf("its times are %v ahead, since clocks were put back; "+
 			"until they have caught up, add that to a time that you ask for", ahead.Round(time.Second)))
 	}

@@ -57,9 +57,9 @@ type tailUploader struct {
 	// busy is held during an upload, and guards the fields below.
 	busy run.Semaphore
 	// previousRun is where the tails of the node's previous run ended.
-	previousRun store.HoldTail
+	previousRun store.ArchivedTail
 	// stream describes the current stream, as far as it is uploaded.
-	stream        store.HoldTail
+	stream        store.ArchivedTail
 	lastPlacement uint64
 	sending, free *tailBatch
 	// emptyTailCount is the number of consecutive tails without changes.
@@ -114,7 +114,7 @@ func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	var hold *store.PinPoint
 	if when == flushAtClose || run.Since(t.pinSampledAt) >= minPinInterval {
-		hold = t.archiver.store.Hold.CurrentPoint()
+		hold = t.archiver.store.Hold.CapturePoint()
 		t.pinSampledAt = run.Now()
 	}
 	if when == flushIfDue && !t.isDue() {
@@ -156,12 +156,12 @@ func (t *tailUploader) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := listing.CheckMayWrite(ctx, archive.ClusterOf(epoch), origin); err != nil {
+	if err := listing.CheckMayWrite(ctx, archive.ClusterIDOf(epoch), origin); err != nil {
 		return err
 	}
 	// The data directory may be a stale copy, or the bucket may have changed since the last run.
-	last := listing.Newest(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
-	t.warnIfArchiveVanished(listing, archive.ClusterOf(epoch))
+	last := listing.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
+	t.warnIfArchiveVanished(listing, archive.ClusterIDOf(epoch))
 	if err := t.detectStaleDirectory(ctx, last); err != nil {
 		return err
 	}
@@ -179,12 +179,12 @@ func (t *tailUploader) beginStream(b *tailBatch) {
 		t.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
 			"from", archive.FormatTime(t.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}
-	t.stream = store.HoldTail{Stream: stream, Began: b.markers[0].Time}
+	t.stream = store.ArchivedTail{Stream: stream, Began: b.markers[0].Time}
 	if t.previousRun.Closed {
 		t.stream = t.previousRun
 		b.markers[0].Time = t.previousRun.Through
 	}
-	t.previousRun = store.HoldTail{}
+	t.previousRun = store.ArchivedTail{}
 	t.end.Store(&streamEnd{stream: t.stream.Stream})
 }
 
@@ -264,7 +264,7 @@ func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
 // advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. The pin
 // stays in place while a gap in the tails is not bridged.
 func (t *tailUploader) advanceRetentionPin(to *store.PinPoint) {
-	old := t.archiver.store.Hold.Point()
+	old := t.archiver.store.Hold.PinnedPoint()
 	switch {
 	case to == nil:
 		return
@@ -279,6 +279,6 @@ func (t *tailUploader) advanceRetentionPin(to *store.PinPoint) {
 		return
 	}
 	t.stream.Epoch = to.Epoch
-	to.HoldTail = t.stream
-	t.archiver.store.Hold.MoveTo(to)
+	to.ArchivedTail = t.stream
+	t.archiver.store.Hold.AdvanceTo(to)
 }

@@ -256,7 +256,7 @@ func testAllPutBack(t *testing.T, policy kvstore.SyncPolicy) {
 		}
 		time.Sleep(sim.TwoRounds)
 		if policy == kvstore.SyncAlways { // a lazy log keeps them longer; there the copies must not pool
-			require.Zero(c.T, sim.Tombstones(c))
+			require.Zero(c.T, sim.CountTombstones(c))
 		}
 		backups = append(backups, s.take(1), s.take(2))
 		for i := range 40 {

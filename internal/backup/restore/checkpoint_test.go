@@ -27,7 +27,7 @@ func TestCheckpoint(t *testing.T) {
 	effort.Long(t)
 	dir := t.TempDir()
 	db := launch.Open(t, filepath.Join(dir, "node"), &kvstore.Options{NodeID: "n"})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	for i := range 100 {
 		_, err := db.Put(ctx, fmt.Sprint("key", i), []byte("before"))
 		require.NoError(t, err)
@@ -42,7 +42,7 @@ func TestCheckpoint(t *testing.T) {
 		require.NoError(t, err)
 	}
 	restored := launch.Open(t, copies[0], &kvstore.Options{NodeID: "n"})
-	launch.Ready(t, restored)
+	launch.AwaitReady(t, restored)
 	for i := range 100 {
 		it, err := restored.Get(ctx, fmt.Sprint("key", i))
 		require.NoError(t, err)
@@ -73,7 +73,7 @@ func TestCheckpoint(t *testing.T) {
 func TestBackup(t *testing.T) {
 	dir := t.TempDir()
 	db := launch.Open(t, filepath.Join(dir, "node"), nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err := db.Put(ctx, "key", []byte("value"))
 	require.NoError(t, err)
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "volume", "lost+found"), 0o700))
@@ -90,7 +90,7 @@ func TestBackup(t *testing.T) {
 	require.NoError(t, db.Close())
 	require.ErrorIs(t, db.Backup(ctx, filepath.Join(dir, "closed")), kvstore.ErrClosed)
 	restored := launch.Open(t, filepath.Join(dir, "volume"), nil)
-	launch.Ready(t, restored)
+	launch.AwaitReady(t, restored)
 	it, err := restored.Get(ctx, "key")
 	require.NoError(t, err)
 	require.Equal(t, "value", string(it.Value))
@@ -116,7 +116,7 @@ func TestColdDir(t *testing.T) {
 	}
 	late := func() time.Time { return time.Now().Add(24 * time.Hour) }
 	db := launch.Open(t, filepath.Join(dir, "node"), o)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err := db.Put(ctx, "k", []byte("v"))
 	require.NoError(t, err)
 	require.NoError(t, probe.Compact(db))
@@ -124,7 +124,7 @@ func TestColdDir(t *testing.T) {
 
 	o.Clock = late
 	db = launch.Open(t, filepath.Join(dir, "node"), o)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	require.NoError(t, probe.Compact(db))
 	require.Eventually(t, func() bool { return db.Metrics().Engine.ColdBytes > 0 }, time.Minute, 10*time.Millisecond)
 	it, err := db.Get(ctx, "k")
@@ -153,7 +153,7 @@ func three(t *testing.T, dir string) (dbs []*kvstore.DB, reopen func(i int, dir 
 		}
 		dbs = append(dbs, db)
 	}
-	launch.Ready(t, dbs...)
+	launch.AwaitReady(t, dbs...)
 	for _, db := range dbs {
 		require.Eventually(t, func() bool {
 			s, err := db.Status(ctx)
@@ -171,9 +171,9 @@ func whole(t *testing.T, db, like *kvstore.DB) {
 		return m.Healed > 0 && m.Incomplete == 0
 	}, 60*time.Second, 20*time.Millisecond)
 	require.Eventually(t, func() bool {
-		a, err := probe.Holds(db)
+		a, err := probe.LocalRecords(db)
 		require.NoError(t, err)
-		b, err := probe.Holds(like)
+		b, err := probe.LocalRecords(like)
 		require.NoError(t, err)
 		return fmt.Sprint(a) == fmt.Sprint(b)
 	}, 60*time.Second, 100*time.Millisecond)
@@ -199,7 +199,7 @@ func TestDeletedTable(t *testing.T) {
 	names := tablesIn(t, home)
 	require.NoError(t, os.Remove(names[len(names)-1])) // with the node's own state, too
 	db := reopen(2, home)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	whole(t, db, dbs[0])
 	for i := range 200 {
 		it, err := db.Get(ctx, fmt.Sprint("key", i), kvstore.One)
@@ -228,18 +228,18 @@ func TestRestoredDirectory(t *testing.T) {
 	}
 	restored := filepath.Join(dir, "restored")
 	require.NoError(t, dbs[2].Checkpoint(ctx, restored))
-	ceiling := probe.Ceiling(dbs[2])
+	ceiling := probe.ClockUpperBound(dbs[2])
 	before := sim.ActorOf(t, write(2, "after"))
 	require.Eventually(t, func() bool {
 		for i := range 50 {
 			write(i, "after")
 		}
-		return probe.Reached(dbs[0], dbs[2]) > ceiling && probe.Reached(dbs[1], dbs[2]) > ceiling
+		return probe.HighestStampSeen(dbs[0], dbs[2]) > ceiling && probe.HighestStampSeen(dbs[1], dbs[2]) > ceiling
 	}, 30*time.Second, 50*time.Millisecond)
 	require.NoError(t, dbs[2].Close())
 
 	dbs[2] = reopen(2, restored)
-	launch.Ready(t, dbs[2])
+	launch.AwaitReady(t, dbs[2])
 	for i := range 100 {
 		want := "before"
 		if i < 50 {
@@ -261,7 +261,7 @@ func TestRestoredDirectory(t *testing.T) {
 func TestIdentityFile(t *testing.T) {
 	dir := t.TempDir()
 	db := launch.Open(t, dir, &kvstore.Options{NodeID: "n", Partitions: 8})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	text, err := os.ReadFile(filepath.Join(dir, "identity"))
 	require.NoError(t, err)
 	id, uid, epochs, err := probe.DecodeIdentity(text)
@@ -304,7 +304,7 @@ func TestIdentityWithoutData(t *testing.T) {
 	require.NoError(t, os.RemoveAll(data))
 	require.NoError(t, os.Rename(away, data))
 	db = launch.Open(t, dir, nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "v", string(it.Value))
@@ -335,11 +335,11 @@ func TestIdentityRefills(t *testing.T) {
 		t.Fatal("a node is no member")
 		return kvstore.MemberStatus{}
 	}
-	launch.Ready(t, dbs[0])
+	launch.AwaitReady(t, dbs[0])
 	first := self(dbs[0]).Addr
 	require.NoError(t, start(1, first))
 	require.NoError(t, start(2, first))
-	launch.Ready(t, dbs...)
+	launch.AwaitReady(t, dbs...)
 	require.Eventually(t, func() bool {
 		s, err := dbs[0].Status(ctx)
 		return err == nil && len(s.Members) == 3
@@ -359,7 +359,7 @@ func TestIdentityRefills(t *testing.T) {
 			require.NoError(t, db.Close())
 		}
 	}()
-	launch.Ready(t, dbs[2])
+	launch.AwaitReady(t, dbs[2])
 	require.Equal(t, id, self(dbs[2]).ID)
 	require.Eventually(t, func() bool {
 		it, err := dbs[2].Get(ctx, "k", kvstore.All)

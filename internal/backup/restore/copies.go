@@ -17,7 +17,7 @@ import (
 )
 
 // A BackupSet is a set of open node backups whose merged records can be read by token range.
-type Copies struct {
+type BackupSet struct {
 	// Epoch is the newest epoch in any of the backups. AsOf is the time up to which they contain every quorum
 	// write.
 	Epoch *topology.Epoch
@@ -29,8 +29,8 @@ type Copies struct {
 
 // OpenCompleteSet opens a set of node backups for a running node to load. It fails if the backups together may lack
 // acknowledged writes.
-func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*Copies, error) {
-	from, err := series.Choose(fsys, from, before)
+func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before time.Time, scratchDir string) (*BackupSet, error) {
+	from, err := series.ChooseBackups(fsys, from, before)
 	if err != nil {
 		return nil, err
 	}
@@ -41,11 +41,11 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 	if err != nil {
 		return nil, errs.FromOpen(scratchDir, err)
 	}
-	c := &Copies{cleanUp: func() {
+	c := &BackupSet{cleanUp: func() {
 		hints.Close()
 		store.RemoveAll(fsys, scratchDir)
 	}}
-	err = c.open(life, fsys, hints, from, scratchDir, "", func(contents []*store.Contents) error {
+	err = c.open(life, fsys, hints, from, scratchDir, "", func(contents []*store.DirSummary) error {
 		v, err := CheckCoverage(contents)
 		if err == nil && v.Gaps != nil {
 			return wording.Errorf("%w; add copies of other nodes, "+
@@ -64,16 +64,16 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 // open opens the backups, and fails if checkSources rejects them. Their hints are not stored in key order, so open
 // sorts them by copying them into hintStore, which must be empty. That store is then merged like any other source,
 // so that an old hint cannot resurrect a deleted key.
-func (c *Copies) open(
+func (c *BackupSet) open(
 	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string,
-	checkSources func([]*store.Contents) error,
+	checkSources func([]*store.DirSummary) error,
 ) error {
-	var contents []*store.Contents
+	var contents []*store.DirSummary
 	for i, dir := range DistinctDirs(from) {
 		src := &source{dir: dir}
 		c.sources = append(c.sources, src)
 		if err := src.open(life, fsys, cold, path.Join(scratchDir, fmt.Sprint(i))); err != nil {
-			return store.ExplainSource(src.dir, err)
+			return store.WrapRestoreSourceError(src.dir, err)
 		}
 		contents = append(contents, src.contents)
 		life.Logger.Info("kvstore: restoring", "source", dir, "node", src.contents.Node, "taken", src.contents.Taken)
@@ -81,12 +81,12 @@ func (c *Copies) open(
 	if err := checkSources(contents); err != nil {
 		return err
 	}
-	newest := store.Newest(contents)
+	newest := store.NewestByEpoch(contents)
 	c.Epoch = newest.Place.Epoch
 	for _, src := range c.sources {
-		src.horizonValid = src.contents.Owned(newest)
+		src.horizonValid = src.contents.OwnedPartitions(newest)
 		if err := src.copyHints(hintStore); err != nil {
-			return store.ExplainSource(src.dir, err)
+			return store.WrapRestoreSourceError(src.dir, err)
 		}
 	}
 	c.sources = append(c.sources, &source{dir: hintStore.Store.Dir(), store: hintStore, borrowed: true, horizonValid: c.Epoch.Ring.NewSet()})
@@ -94,16 +94,16 @@ func (c *Copies) open(
 }
 
 // ClockUpperBound returns a timestamp above every timestamp that the backed-up nodes have issued or promised.
-func (c *Copies) ClockUpperBound() (ceiling uint64) {
+func (c *BackupSet) ClockUpperBound() (ceiling uint64) {
 	for _, src := range c.sources {
-		ceiling = max(ceiling, src.store.Ceiling())
+		ceiling = max(ceiling, src.store.ClockUpperBound())
 	}
 	return ceiling
 }
 
 // Read calls add with the merged record of each key with a token from lo to hi, in the engine's order. It is safe
 // for concurrent use.
-func (c *Copies) Read(lo, hi uint64, add func(lsm.Record) error) error {
+func (c *BackupSet) Read(lo, hi uint64, add func(lsm.Record) error) error {
 	var refused error
 	err := mergeSources(c.sources, c.Epoch.Ring, lo, hi, func(rec lsm.Record) bool {
 		refused = add(rec)
@@ -113,7 +113,7 @@ func (c *Copies) Read(lo, hi uint64, add func(lsm.Record) error) error {
 }
 
 // Close closes the sources.
-func (c *Copies) Close() {
+func (c *BackupSet) Close() {
 	for _, src := range c.sources {
 		src.close()
 	}

@@ -28,13 +28,13 @@ type Coverage struct {
 	// Gaps lists the reasons why acknowledged writes may be missing. Notes lists less serious findings.
 	Gaps, Notes []string
 
-	newest *store.Contents
+	newest *store.DirSummary
 }
 
 // CheckCoverage checks that the backups can be restored together, and reports how much of the cluster they contain.
 // copies must not be empty.
-func CheckCoverage(copies []*store.Contents) (Coverage, error) {
-	newest := store.Newest(copies)
+func CheckCoverage(copies []*store.DirSummary) (Coverage, error) {
+	newest := store.NewestByEpoch(copies)
 	v := Coverage{newest: newest}
 	for _, c := range copies {
 		differs := func(e *topology.Epoch) bool { return e.Number == c.Place.Number && e.Hash() != c.Place.Hash() }
@@ -49,7 +49,7 @@ func CheckCoverage(copies []*store.Contents) (Coverage, error) {
 		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
-	byMember := make([][]*store.Contents, len(v.newest.Place.Members))
+	byMember := make([][]*store.DirSummary, len(v.newest.Place.Members))
 	for _, c := range copies {
 		uid := v.newest.Place.Successor(c.UID)
 		if i := slices.IndexFunc(v.newest.Place.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
@@ -64,12 +64,12 @@ func CheckCoverage(copies []*store.Contents) (Coverage, error) {
 }
 
 // countIncompletePartitions sets v.Missing, v.Short and v.AsOf.
-func (v *Coverage) countIncompletePartitions(copies []*store.Contents, byMember [][]*store.Contents) {
+func (v *Coverage) countIncompletePartitions(copies []*store.DirSummary, byMember [][]*store.DirSummary) {
 	r := v.newest.Place.Ring
 	missing := r.Select(func(int) bool { return true })
-	complete := map[*store.Contents]ring.Set{}
+	complete := map[*store.DirSummary]ring.Set{}
 	for _, c := range copies {
-		owned := c.Owned(v.newest)
+		owned := c.OwnedPartitions(v.newest)
 		missing = missing.Without(owned.Without(c.Lost))
 		complete[c] = owned.Without(c.Incomplete)
 	}
@@ -77,17 +77,17 @@ func (v *Coverage) countIncompletePartitions(copies []*store.Contents, byMember 
 	var moments []time.Time
 	for p := range r.Partitions() {
 		short := false
-		for _, owners := range Quorums(r, p) {
+		for _, owners := range QuorumGroups(r, p) {
 			// taken holds the time of each owner's newest usable backup.
 			var taken []time.Time
 			for _, i := range owners {
-				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.Contents) bool {
+				usable := slices.DeleteFunc(slices.Clone(byMember[i]), func(c *store.DirSummary) bool {
 					// Skip backups from when the partition had more owners. A write of that time may have reached
 					// its quorum without the owners that remain.
 					return !complete[c].Has(p) || len(c.Place.Ring.Owners(p)) > len(r.Owners(p))
 				})
 				if len(usable) > 0 {
-					taken = append(taken, slices.MaxFunc(usable, func(a, b *store.Contents) int { return a.Taken.Compare(b.Taken) }).Taken)
+					taken = append(taken, slices.MaxFunc(usable, func(a, b *store.DirSummary) int { return a.Taken.Compare(b.Taken) }).Taken)
 				}
 			}
 			if !replica.Heals(len(owners), len(taken)) {
@@ -111,7 +111,7 @@ func (v *Coverage) countIncompletePartitions(copies []*store.Contents, byMember 
 
 // QuorumGroups returns the groups of a partition's owners in which a majority can acknowledge a write: all owners, and
 // for LocalQuorum the owners in each data centre.
-func Quorums(r *ring.Ring, p int) [][]int32 {
+func QuorumGroups(r *ring.Ring, p int) [][]int32 {
 	owners := r.Owners(p)
 	nodes := r.Nodes()
 	all := [][]int32{owners}
@@ -125,7 +125,7 @@ func Quorums(r *ring.Ring, p int) [][]int32 {
 }
 
 // describeGaps sets v.Gaps and adds the remaining v.Notes.
-func (v *Coverage) describeGaps(copies []*store.Contents, byMember [][]*store.Contents) {
+func (v *Coverage) describeGaps(copies []*store.DirSummary, byMember [][]*store.DirSummary) {
 	var absent []string
 	for i, memberCopies := range byMember {
 		switch id := v.newest.Place.Members[i].ID; {
@@ -180,7 +180,7 @@ func (v *Coverage) addNotef(format string, a ...any) {
 
 // checkSourcesSuffice returns an error unless the backups are sufficient for a restore with these options. It logs
 // what the restore may lack.
-func checkSourcesSuffice(copies []*store.Contents, o Options, log *slog.Logger) error {
+func checkSourcesSuffice(copies []*store.DirSummary, o Options, log *slog.Logger) error {
 	v, err := CheckCoverage(copies)
 	switch {
 	case err != nil:

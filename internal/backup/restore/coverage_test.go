@@ -15,7 +15,7 @@ import (
 
 // copiesOf gives a copy of each member of a cluster in which all own everything. Member i is in
 // the data centre centres[i], and was copied in second i.
-func copiesOf(t *testing.T, n int, centres ...string) (copies []*store.Contents) {
+func copiesOf(t *testing.T, n int, centres ...string) (copies []*store.DirSummary) {
 	e := &topology.Epoch{Number: 1}
 	var nodes []ring.Node
 	for i, centre := range centres {
@@ -27,7 +27,7 @@ func copiesOf(t *testing.T, n int, centres ...string) (copies []*store.Contents)
 	require.NoError(t, err)
 	for i, m := range e.Members {
 		place := &store.Place{Epoch: e, Self: int32(i), Owned: e.Ring.Select(func(int) bool { return true })}
-		copies = append(copies, &store.Contents{Dir: m.ID, UID: m.UID, Place: place, Chain: []*topology.Epoch{e}, Taken: time.Unix(int64(i), 0)})
+		copies = append(copies, &store.DirSummary{Dir: m.ID, UID: m.UID, Place: place, Chain: []*topology.Epoch{e}, Taken: time.Unix(int64(i), 0)})
 	}
 	return copies
 }
@@ -35,7 +35,7 @@ func copiesOf(t *testing.T, n int, centres ...string) (copies []*store.Contents)
 func TestHowManyOwnersAreEnough(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		copies []*store.Contents
+		copies []*store.DirSummary
 		asOf   int64 // -1 for a gap
 	}{
 		{"one of two, since a quorum needs both", copiesOf(t, 2, "", "")[1:], 1},

@@ -55,7 +55,7 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 			require.NoError(c.T, c.Node(0).Delete(ctx, key))
 		}
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		for i := range 3 {
 			s.takeIncremental(i)
 		}
@@ -64,7 +64,7 @@ func TestIncrementalOfFormerMember(t *testing.T) {
 		disk, err := s.try(kvstore.RestoreOptions{Before: morning, Strict: true}, all...)
 		require.NoError(c.T, err)
 		db := launch.Open(c.T, "/new", &kvstore.Options{FS: disk, MemoryBytes: 1 << 20})
-		launch.Ready(c.T, db)
+		launch.AwaitReady(c.T, db)
 		require.ElementsMatch(c.T, append(keys, "kept"), scannedKeys(c.T, db))
 	})
 }
@@ -133,7 +133,7 @@ func TestIncrementalFollowsNoLink(t *testing.T) {
 		}
 		return nil
 	})})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	old, err := db.BackupIncremental(ctx, dir+"/nightly", 1)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(elsewhere+"/file", nil, 0o600))

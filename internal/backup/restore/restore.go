@@ -50,7 +50,7 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 	if err := checkEmpty(fsys, dir); err != nil {
 		return err
 	}
-	from, err := series.Choose(fsys, from, o.Before)
+	from, err := series.ChooseBackups(fsys, from, o.Before)
 	if err != nil {
 		return err
 	}
@@ -92,9 +92,9 @@ func Run(life *run.Lifecycle, cfg store.Config, from []string, o Options) error 
 
 // populateStore merges the sources into the empty store s. The sources get working directories under scratchDir.
 func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from []string, scratchDir string, o Options) error {
-	var c Copies
+	var c BackupSet
 	defer c.Close()
-	err := c.open(life, fsys, s, from, scratchDir, o.ColdDir, func(contents []*store.Contents) error {
+	err := c.open(life, fsys, s, from, scratchDir, o.ColdDir, func(contents []*store.DirSummary) error {
 		return checkSourcesSuffice(contents, o, life.Logger)
 	})
 	if err != nil {
@@ -104,8 +104,8 @@ func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from
 	old := c.Epoch
 	var ceiling uint64
 	// Ingest one slice of the token space at a time, because Ingest keeps the indexes of all its tables in memory.
-	const width = 1 << 64 / store.IdleSlices
-	for i := range uint64(store.IdleSlices) {
+	const width = 1 << 64 / store.OfflineSlices
+	for i := range uint64(store.OfflineSlices) {
 		written := s.Ingest(func(yield func(lsm.Record) bool) {
 			err = mergeSources(sources, old.Ring, i*width, min(i*width+width-1, store.LastToken), func(rec lsm.Record) bool {
 				ceiling = max(ceiling, rec.Max.Stamp)
@@ -140,7 +140,7 @@ func mergeSources(all []*source, r *ring.Ring, lo, hi uint64, yield func(lsm.Rec
 		for _, src := range sources {
 			if src.atCurrentKey {
 				if err := src.advance(); err != nil {
-					return store.ExplainSource(src.dir, err)
+					return store.WrapRestoreSourceError(src.dir, err)
 				}
 			}
 			if src.hasHead && (first == nil || src.head.Compare(first.Token, first.Key) < 0) {

@@ -81,7 +81,7 @@ func (s *shelf) restore(o kvstore.Options, from ...string) *kvstore.DB {
 	require.NoError(s.c.T, err)
 	o.FS, o.MemoryBytes = disk, 1<<20
 	db := launch.Open(s.c.T, "/new", &o)
-	launch.Ready(s.c.T, db)
+	launch.AwaitReady(s.c.T, db)
 	return db
 }
 
@@ -122,7 +122,7 @@ func TestRestoreJoins(t *testing.T) {
 		require.ElementsMatch(c.T, []string{"0", "1", "2"}, sim.Values(items[0]))
 		require.Equal(c.T, ttl.Expires, items[1].Expires)
 		require.NoError(c.T, db.Counter("count").Add(ctx, 8))
-		require.EqualValues(c.T, 15, sim.Count(c.T, db.Counter("count")))
+		require.EqualValues(c.T, 15, sim.ReadCounter(c.T, db.Counter("count")))
 	})
 }
 
@@ -141,13 +141,13 @@ func TestRestorePurged(t *testing.T) {
 		require.NoError(c.T, c.Node(0).Delete(ctx, "gone"))
 		require.NoError(c.T, c.Node(0).Delete(ctx, "hinted"))
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restore(kvstore.Options{}, old, s.take(1))))
 
 		// The node ends between the loss and forgetting its horizon.
 		c.Stop(1)
 		lossy := s.take(1)
-		require.NoError(c.T, probe.LoseStopped(lossy, &kvstore.Options{FS: s.disk}, "kept"))
+		require.NoError(c.T, probe.LoseKeyOnStoppedNode(lossy, &kvstore.Options{FS: s.disk}, "kept"))
 		require.Equal(c.T, []string{"kept"}, scannedKeys(c.T, s.restore(kvstore.Options{}, old, lossy)))
 		_, err := s.try(kvstore.RestoreOptions{}, lossy)
 		require.ErrorIs(c.T, err, kvstore.ErrDataLoss)
@@ -181,7 +181,7 @@ func TestRestoreHintsAndParts(t *testing.T) {
 		require.NoError(c.T, err)
 		require.Regexp(c.T, `missing=2\d partitions=64`, log.String())
 		db := launch.Open(c.T, "/new", &kvstore.Options{FS: disk})
-		launch.Ready(c.T, db)
+		launch.AwaitReady(c.T, db)
 		require.Equal(c.T, []string{"key"}, scannedKeys(c.T, db))
 	})
 }
@@ -230,7 +230,7 @@ func TestRestoreInterrupted(t *testing.T) {
 			db, err := kvstore.Open("/new", &kvstore.Options{FS: disk, MemoryBytes: 1 << 20})
 			require.NoError(c.T, err)
 			defer db.Close()
-			launch.Ready(c.T, db)
+			launch.AwaitReady(c.T, db)
 			require.Len(c.T, scannedKeys(c.T, db), 2)
 		}
 		var mu sync.Mutex
@@ -246,7 +246,7 @@ func TestRestoreInterrupted(t *testing.T) {
 		}))))
 		require.Len(c.T, scannedKeys(c.T, s.restore(kvstore.Options{}, older)), 1, "nothing of the first attempt stays")
 		for i, cut := range cuts {
-			if !sim.Full() && i%41 != 0 && i < len(cuts)-8 {
+			if !sim.IsFullRun() && i%41 != 0 && i < len(cuts)-8 {
 				continue
 			}
 			if _, err := cut.Stat("/new/restore.tmp"); err == nil {
@@ -281,7 +281,7 @@ func TestRestoreBesideCluster(t *testing.T) {
 	require.ErrorIs(t, kvstore.Restore(in("test"), []string{in("n0")}, nil), kvstore.ErrLocked)
 	require.NoError(t, kvstore.Restore(in("test"), []string{in("backup")}, &kvstore.RestoreOptions{NodeID: "n1"}))
 	db := launch.Open(t, in("test"), &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", Seeds: []string{launch.AddrOf(t, dbs[0])}, GossipInterval: 5 * time.Millisecond})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	require.NotEqual(t, probe.Store(dbs[0]).Place().Cluster, probe.Store(db).Place().Cluster)
 	_, err = db.Put(ctx, "test", nil, kvstore.All)
 	require.NoError(t, err)

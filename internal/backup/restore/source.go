@@ -31,7 +31,7 @@ type source struct {
 	store *store.OfflineStore
 	// borrowed is set if the caller closes the store.
 	borrowed bool
-	contents *store.Contents
+	contents *store.DirSummary
 	// horizonValid holds the partitions for which the source's horizon can be trusted.
 	horizonValid ring.Set
 	// handedOver holds the partitions that the node had handed over but not yet deleted.
@@ -49,7 +49,7 @@ type cursor struct {
 }
 
 func (src *source) open(life *run.Lifecycle, fsys vfs.FS, cold, work string) error {
-	if err := store.CheckFinished(fsys, src.dir); err != nil {
+	if err := store.CheckBackupFinished(fsys, src.dir); err != nil {
 		return err
 	}
 	data := store.DataDir(src.dir)
@@ -91,7 +91,7 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, cold, work string) err
 		return err
 	}
 	if s.Store.Place().Self >= 0 {
-		src.handedOver = s.Store.Moves.Leftover()
+		src.handedOver = s.Store.Moves.PartitionsToDrop()
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (src *cursor) record() replica.Record {
 	if !src.atCurrentKey {
 		return replica.Record{}
 	}
-	return store.Record(src.head)
+	return store.ToReplicaRecord(src.head)
 }
 
 // copyHints stores the source's hints as records. Any hint may be the last copy of an acknowledged write, whether

@@ -35,7 +35,7 @@ type Grant struct {
 
 // A GrantError is a validation error that locates the invalid part of a grant, so that the parser of a grants file can
 // report the line. It never quotes a token.
-type Fault struct {
+type GrantError struct {
 	// Grant is the index of the invalid grant.
 	Grant int
 	// Field is the lower-case name of the invalid field.
@@ -45,12 +45,12 @@ type Fault struct {
 	Why  string
 }
 
-func (f *Fault) Error() string {
+func (f *GrantError) Error() string {
 	return fmt.Sprintf("%v: grant %d: %s: %s", errs.Invalid, f.Grant+1, f.Field, f.Why)
 }
 
 // Unwrap returns errs.Invalid.
-func (f *Fault) Unwrap() error { return errs.Invalid }
+func (f *GrantError) Unwrap() error { return errs.Invalid }
 
 // Check returns a *GrantError if the grants are invalid or use one of the reserved secrets as a token.
 func Check(grants []Grant, reserved ...string) error {
@@ -83,9 +83,9 @@ func newGrantIndex(grants []Grant, reserved []string) (*grantIndex, error) {
 		switch {
 		case fault != nil:
 		case names[g.Name]:
-			fault = &Fault{Field: "name", Why: "an earlier grant has this name; give each its own"}
+			fault = &GrantError{Field: "name", Why: "an earlier grant has this name; give each its own"}
 		case p.bySubject[g.Subject] != nil:
-			fault = &Fault{Field: "subject", Why: "an earlier grant has this subject; put all its rights into one"}
+			fault = &GrantError{Field: "subject", Why: "an earlier grant has this subject; put all its rights into one"}
 		default:
 			fault = p.addTokens(g.Tokens, r, reserved)
 		}
@@ -103,35 +103,35 @@ func newGrantIndex(grants []Grant, reserved []string) (*grantIndex, error) {
 	return p, nil
 }
 
-func checkFields(g *Grant) *Fault {
+func checkFields(g *Grant) *GrantError {
 	if g.Name == "" || len(g.Name) > maxNameBytes || !isPrintableLine(g.Name) {
-		return &Fault{Field: "name",
+		return &GrantError{Field: "name",
 			Why: fmt.Sprintf("give a name of 1 to %d bytes, in printable characters and without blanks at either end", maxNameBytes)}
 	}
 	if !isPrintableLine(g.Subject) {
-		return &Fault{Field: "subject", Why: "use printable characters, without blanks at either end"}
+		return &GrantError{Field: "subject", Why: "use printable characters, without blanks at either end"}
 	}
 	return cmp.Or(checkPrefixes("read", g.Read), checkPrefixes("write", g.Write))
 }
 
-func checkPrefixes(field string, given []string) *Fault {
+func checkPrefixes(field string, given []string) *GrantError {
 	for i, prefix := range given {
 		switch {
 		case strings.HasPrefix(prefix, "\xff"):
 			// Group keys start with this byte, and a prefix must not match part of their binary encoding.
-			return &Fault{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
+			return &GrantError{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
-			return &Fault{Field: field, Item: i,
+			return &GrantError{Field: field, Item: i,
 				Why: `a prefix is no pattern, and covers all that begins with it; end it before the *, as in "cart/", or give "" for all keys`}
 		}
 	}
 	return nil
 }
 
-func (p *grantIndex) addTokens(tokens []string, r *rights, reserved []string) *Fault {
+func (p *grantIndex) addTokens(tokens []string, r *rights, reserved []string) *GrantError {
 	for i, token := range tokens {
 		token = strings.TrimSpace(token)
-		fault := &Fault{Field: "tokens", Item: i}
+		fault := &GrantError{Field: "tokens", Item: i}
 		d := hashToken(token)
 		switch holder := p.byToken.find(&d); {
 		case token == "" || len(token) > maxTokenBytes || !isPrintableLine(token):

@@ -25,7 +25,7 @@ var encoding = base64.RawURLEncoding.Strict()
 
 // FromKey returns the cursor for a key. The cursor is normally the key itself. A key that looks like a text cursor
 // or a corrupted cursor is encoded instead.
-func Of(key string) string {
+func FromKey(key string) string {
 	if IsText(key) || isMangled(key) {
 		return Encode(key)
 	}

@@ -8,7 +8,7 @@ func Off(name string) (restore func()) {
 	rule := Switch(name)
 	before := *rule
 	*rule = false
-	resume := invariants.Tolerate()
+	resume := invariants.IgnoreViolations()
 	return func() {
 		resume()
 		*rule = before

@@ -38,7 +38,7 @@ func Check(holds bool, rule, format string, args ...any) {
 
 // IgnoreViolations makes Check ignore violations until resume is called. A function registered with
 // ObserveViolations still receives them. It is for tests that break a rule on purpose.
-func Tolerate() (resume func()) {
+func IgnoreViolations() (resume func()) {
 	tolerated.Add(1)
 	return func() { tolerated.Add(-1) }
 }
@@ -53,7 +53,7 @@ func ReportInsteadOfPanic(report func(Violation)) (restore func()) {
 // ObserveViolations passes all violations in the process to report until restore is called, and lets execution
 // continue. A test can use it to verify that a check fails when a safety rule is disabled. report may be called
 // from any goroutine, with any lock held.
-func Observe(report func(Violation)) (restore func()) {
+func ObserveViolations(report func(Violation)) (restore func()) {
 	before := observer.Swap(&report)
 	return func() { observer.Store(before) }
 }

@@ -10,7 +10,7 @@ func TestCheck(t *testing.T) {
 	require.NotPanics(t, func() { Check(true, "votes", "holds %d", 1) })
 
 	var seen []Violation
-	restore := Observe(func(v Violation) { seen = append(seen, v) })
+	restore := ObserveViolations(func(v Violation) { seen = append(seen, v) })
 	Check(false, "votes", "holds %d", 2)
 	restore()
 	require.Equal(t, []Violation{{Rule: "votes", Why: "holds 2"}}, seen)
@@ -28,9 +28,9 @@ func TestWhoIsTold(t *testing.T) {
 	restoreSecond := ReportInsteadOfPanic(tell("second"))
 	Check(false, "votes", "1")
 	restoreSecond()
-	resume := Tolerate()
+	resume := IgnoreViolations()
 	Check(false, "votes", "2")
-	stop := Observe(tell("observer"))
+	stop := ObserveViolations(tell("observer"))
 	Check(false, "votes", "3")
 	stop()
 	resume()

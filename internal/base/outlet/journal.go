@@ -19,7 +19,7 @@ type Journal struct {
 }
 
 // WrapLogger returns a logger that writes to both l and the journal.
-func (j *Journal) Tap(l *slog.Logger) *slog.Logger {
+func (j *Journal) WrapLogger(l *slog.Logger) *slog.Logger {
 	return slog.New(journalHandler{next: l.Handler(), journal: j})
 }
 

@@ -13,7 +13,7 @@ func TestChatterPushesNoWarningOut(t *testing.T) {
 		j       Journal
 		written strings.Builder
 	)
-	log := j.Tap(slog.New(slog.NewTextHandler(&written, &slog.HandlerOptions{Level: slog.LevelWarn})))
+	log := j.WrapLogger(slog.New(slog.NewTextHandler(&written, &slog.HandlerOptions{Level: slog.LevelWarn})))
 	log.With("node", "a").Warn("full", "free", 7)
 	for i := range 3 * JournalLines {
 		log.Info("member", "number", i)

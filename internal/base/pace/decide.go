@@ -63,20 +63,20 @@ const (
 // A Load is a snapshot of a node's application traffic, CPU usage and disk latency.
 type Load struct {
 	// HasActiveCallers is set if the application has recently written, or is reading at a significant rate.
-	Callers bool
+	HasActiveCallers bool
 	// Cores is the number of CPU cores that the process may use, and IdleCores is how many of them are idle. Both
 	// are 0 if unknown.
-	Cores, Idle float64
+	Cores, IdleCores float64
 	// WriteDelay is the recent WAL latency of application writes.
-	Delay time.Duration
+	WriteDelay time.Duration
 	// CallerWriteRate is the application's write rate in bytes per second.
-	Written int64
+	CallerWriteRate int64
 	// SpareLogRate is the additional bytes per second that the WAL can accept without slowing application writes.
-	Spare int64
+	SpareLogRate int64
 }
 
 // IsCPUSaturated reports whether almost no CPU is idle. It returns false if CPU usage is unknown.
-func (l Load) IsCPUSaturated() bool { return l.Idle < idleCoreReserve*l.Cores }
+func (l Load) IsCPUSaturated() bool { return l.IdleCores < idleCoreReserve*l.Cores }
 
 // A Grant specifies how fast a background job may run.
 type Grant struct {
@@ -89,18 +89,18 @@ type Grant struct {
 // Decide returns how fast a job may run. The job gets the capacity that the application leaves unused, or a minimum
 // that grows with the age of its outstanding work, whichever is more.
 func Decide(l Load, job Job, debtAge time.Duration) Grant {
-	if !l.Callers {
-		return Grant{Share: 1, LogRate: l.Spare}
+	if !l.HasActiveCallers {
+		return Grant{Share: 1, LogRate: l.SpareLogRate}
 	}
 	urgency := jobPolicies[job].overdueShare
 	if debtAge < jobPolicies[job].deadline {
 		urgency *= float64(debtAge) / float64(jobPolicies[job].deadline)
 	}
-	diskHeadroom := max(1-float64(l.Delay)/float64(maxWriteDelay), 0)
-	leftOver := min(idleFactor*(l.Idle-idleCoreReserve*l.Cores), 1) * diskHeadroom
+	diskHeadroom := max(1-float64(l.WriteDelay)/float64(maxWriteDelay), 0)
+	leftOver := min(idleFactor*(l.IdleCores-idleCoreReserve*l.Cores), 1) * diskHeadroom
 	return Grant{
 		Share:   max(leftOver, urgency, minShare),
-		LogRate: max(l.Spare, int64(urgency*diskHeadroom*repayFactor*float64(l.Written))),
+		LogRate: max(l.SpareLogRate, int64(urgency*diskHeadroom*repayFactor*float64(l.CallerWriteRate))),
 	}
 }
 

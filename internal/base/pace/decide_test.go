@@ -38,9 +38,9 @@ func TestShareOfTheTime(t *testing.T) {
 		{"an overdue round on a strained log", Round, time.Minute, s, 0, 1, 1},
 	} {
 		for cores, want := range map[float64]float64{2: c.of2, 64: c.ofMany} {
-			l := Load{Callers: true, Cores: cores, Idle: c.idle * cores, Delay: c.delay}
+			l := Load{HasActiveCallers: true, Cores: cores, IdleCores: c.idle * cores, WriteDelay: c.delay}
 			assert.InDelta(t, want, Decide(l, c.job, c.age).Share, 1e-9, "%s, %v cores", c.name, cores)
-			l.Callers = false
+			l.HasActiveCallers = false
 			assert.EqualValues(t, 1, Decide(l, c.job, c.age).Share, "%s, without callers", c.name)
 		}
 	}
@@ -63,7 +63,7 @@ func TestShareOfTheLog(t *testing.T) {
 		{"a fixed debt takes no more than they do", Verify, time.Hour, 0, 100, written},
 		{"routine work takes only what is spare", Routine, time.Hour, 0, 100, 100},
 	} {
-		l := Load{Callers: true, Delay: c.delay, Written: written, Spare: c.spare}
+		l := Load{HasActiveCallers: true, WriteDelay: c.delay, CallerWriteRate: written, SpareLogRate: c.spare}
 		assert.InDelta(t, c.want, Decide(l, c.job, c.age).LogRate, 1, c.name)
 	}
 }
@@ -73,10 +73,10 @@ func TestJobsShareIdleCores(t *testing.T) {
 	for _, cores := range []float64{2, 64} {
 		for _, running := range []float64{1, 4} {
 			const left = 0.5 // cores, beyond the reserve
-			l, used := Load{Callers: true, Cores: cores}, 0.0
+			l, used := Load{HasActiveCallers: true, Cores: cores}, 0.0
 			for range 200 {
 				used = running * Decide(l, Routine, 0).Share
-				l.Idle += (idleCoreReserve*cores + left - used - l.Idle) / 8
+				l.IdleCores += (idleCoreReserve*cores + left - used - l.IdleCores) / 8
 			}
 			require.Greater(t, used, 0.6*left, "%v jobs, %v cores", running, cores)
 			require.Less(t, used, left, "%v jobs, %v cores", running, cores)

@@ -52,7 +52,7 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 		d.baselineAt = now
 	}
 	limit := d.Limit(now)
-	queued := IsSlow(took) && took > 2*d.baseline
+	queued := IsSlowRead(took) && took > 2*d.baseline
 	// A slow read normally joins the running queueCheck. If the read started during a check that has seen no
 	// queueing, that check was triggered by an unrelated outlier, so start a new check.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
@@ -91,7 +91,7 @@ func (d *ReadLimiter) IsChecking() bool { return !d.check.from.IsZero() }
 
 // IsSlowRead reports whether a read with the given latency may have queued at the disk. Faster reads need to be
 // reported to a ReadLimiter only while it has a limit or IsChecking is true.
-func IsSlow(took time.Duration) bool { return took > slowRead }
+func IsSlowRead(took time.Duration) bool { return took > slowRead }
 
 const (
 	// minQueuedReads is the number of queued reads that a queueCheck must see before it is complete.

@@ -33,7 +33,7 @@ func (g *Gate) Leave() {
 }
 
 // ActiveCalls returns the number of active calls.
-func (g *Gate) Inside() int64 { return g.state.Load() >> 1 }
+func (g *Gate) ActiveCalls() int64 { return g.state.Load() >> 1 }
 
 // Shut makes the gate refuse new calls, and reports whether it was still open. Drained is closed when the last
 // active call leaves.

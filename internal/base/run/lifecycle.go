@@ -23,7 +23,7 @@ type Settings struct {
 
 // WallTimeAt returns the current time of Clock. now must be a recent result of Now, and saves reading the system clock
 // again.
-func (s *Settings) WallAt(now time.Time) time.Time {
+func (s *Settings) WallTimeAt(now time.Time) time.Time {
 	if s.SystemClock {
 		return now
 	}
@@ -71,7 +71,7 @@ func (l *Lifecycle) Go(loop func()) { l.loops.Go(loop) }
 
 // RunUntilStop runs long work on the calling goroutine. Unlike an ordinary call, the work is not allowed to finish at
 // shutdown: Stop cancels its context and waits for it to return.
-func (l *Lifecycle) Background(ctx context.Context, work func(context.Context) error) error {
+func (l *Lifecycle) RunUntilStop(ctx context.Context, work func(context.Context) error) error {
 	if !l.Calls.Enter() {
 		return ErrClosed
 	}

@@ -37,7 +37,7 @@ func TestBackground(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		life := NewLifecycle(Settings{})
 		var ended error
-		go life.Background(t.Context(), func(ctx context.Context) error {
+		go life.RunUntilStop(t.Context(), func(ctx context.Context) error {
 			err := Pause(ctx, time.Hour)
 			_ = Pause(t.Context(), time.Second)
 			ended = err
@@ -48,6 +48,6 @@ func TestBackground(t *testing.T) {
 		<-life.Calls.Drained
 		life.Stop()
 		require.Equal(t, ErrClosed, ended)
-		require.Equal(t, ErrClosed, life.Background(t.Context(), nil))
+		require.Equal(t, ErrClosed, life.RunUntilStop(t.Context(), nil))
 	})
 }

@@ -14,7 +14,7 @@ import (
 func TestGate(t *testing.T) {
 	g := NewGate()
 	require.True(t, g.Enter())
-	require.Equal(t, int64(1), g.Inside())
+	require.Equal(t, int64(1), g.ActiveCalls())
 	require.True(t, g.Shut())
 	require.False(t, g.Shut(), "it is shut")
 	require.False(t, g.Enter())
@@ -26,7 +26,7 @@ func TestGate(t *testing.T) {
 	g.Leave()
 	<-g.Drained
 	require.False(t, g.Enter())
-	require.Zero(t, g.Inside())
+	require.Zero(t, g.ActiveCalls())
 }
 
 // TestWorkers: so many functions run at a time, and no more are taken.

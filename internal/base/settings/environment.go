@@ -24,7 +24,7 @@ func readFile(name string) ([]byte, error) { return os.ReadFile(name) }
 
 // FillFromEnv parses the environment variable KVSTORE_<name> into *field, if the variable is set and the field is still
 // zero.
-func Fill[T any](field *T, name string, parse func(string) (T, error)) error {
+func FillFromEnv[T any](field *T, name string, parse func(string) (T, error)) error {
 	if Variable(name) == "" || !reflect.ValueOf(field).Elem().IsZero() {
 		return nil
 	}
@@ -65,7 +65,7 @@ func FillSecret(field *string, name string) error {
 	if v := Variable(name); v != "" && strings.TrimSpace(v) == "" {
 		return fmt.Errorf("KVSTORE_%s is only white space; give a secret, or leave it out", name)
 	}
-	return errors.Join(Fill(field, name, Text), Fill(field, name+"_FILE", Secret))
+	return errors.Join(FillFromEnv(field, name, Text), FillFromEnv(field, name+"_FILE", Secret))
 }
 
 // Text is the parser for string settings. It returns s unchanged.
@@ -109,7 +109,7 @@ var Names = strings.Fields(`
 var serveOnly = strings.Fields("autoscale drain max-connections redis redis-advertise")
 
 // ServeOnlyWarnings returns a warning for each variable that is set but only has an effect in 'kvctl serve'.
-func ServeOnly() (warnings []string) {
+func ServeOnlyWarnings() (warnings []string) {
 	for _, name := range serveOnly {
 		variable := VariableOf(name)
 		if value := os.Getenv(variable); value != "" && value != "off" {
@@ -143,15 +143,15 @@ func VariableOf(name string) string {
 
 // MatchesFlagName reports whether spelling matches the flag name or the flag's library option, ignoring case and
 // separators.
-func Spells(spelling, name string) bool {
-	spelling = Fold(spelling)
-	name = Fold(name)
+func MatchesFlagName(spelling, name string) bool {
+	spelling = NormalizeName(spelling)
+	name = NormalizeName(name)
 	return spelling == name || flagByOptionName[spelling] == name
 }
 
 // UnknownVariableWarnings returns a warning for each KVSTORE_ variable that is not a known setting. The warnings
 // omit the values, which may be secrets.
-func Unknown() (warnings []string) {
+func UnknownVariableWarnings() (warnings []string) {
 	all := environment()
 	for _, pair := range slices.Sorted(slices.Values(all)) {
 		variable, value, _ := strings.Cut(pair, "=")
@@ -159,7 +159,7 @@ func Unknown() (warnings []string) {
 		if !ours || value == "" || unrelatedVariable.MatchString(pair) {
 			continue
 		}
-		i := slices.IndexFunc(Names, func(name string) bool { return Spells(rest, name) })
+		i := slices.IndexFunc(Names, func(name string) bool { return MatchesFlagName(rest, name) })
 		if i < 0 {
 			warnings = append(warnings, fmt.Sprintf("%s is no setting and is ignored; the names are those of 'kvctl serve --help'", variable))
 			continue

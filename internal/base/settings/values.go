@@ -77,7 +77,7 @@ func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
 	return func(s string) (none T, err error) {
 		var names []string
 		for _, c := range choices {
-			if Fold(s) == Fold(c.String()) {
+			if NormalizeName(s) == NormalizeName(c.String()) {
 				return c, nil
 			}
 			names = append(names, strings.ReplaceAll(c.String(), " ", "-"))
@@ -87,13 +87,13 @@ func OneOf[T fmt.Stringer](choices ...T) func(string) (T, error) {
 }
 
 // NormalizeName normalizes a setting's name so that node-id, NODE_ID and NodeID compare equal.
-func Fold(name string) string {
+func NormalizeName(name string) string {
 	return strings.ToLower(strings.NewReplacer("-", "", "_", "", " ", "").Replace(name))
 }
 
 // DefaultExpect returns the default for Options.Expect. That is the number of distinct seeds if all are fixed addresses
 // and this node is among them, and 0 otherwise.
-func Expect(seeds []string, listen, advertise string) int {
+func DefaultExpect(seeds []string, listen, advertise string) int {
 	seeds = slices.Compact(slices.Sorted(slices.Values(seeds)))
 	isName := func(s string) bool { return strings.Contains(s, "://") }
 	isSelf := func(s string) bool { return sameAddress(s, listen) || sameAddress(s, advertise) }

@@ -140,13 +140,13 @@ func (s state) ownSteps(t *testing.T) (all []state) {
 }
 
 func (s state) stopSteps(t *testing.T, i int) []state {
-	switch step := NextStep(s.Epoch, i, s.of(i).stop, s.up); {
+	switch step := NextShutdownStep(s.Epoch, i, s.of(i).stop, s.up); {
 	case step == Close, step == Retire && s.agrees():
 		return []state{s.after(i, "closes", func(_ *state, p *process) {
 			p.down, p.forGood, p.closed = true, !s.Policy.Persistent, step == Retire || s.Standing(i).Turn || !s.Policy.Persistent
 		})}
 	case step == TakeTurn && s.count(func(j int) bool { return s.HoldsData(j) && !s.up(j) || s.lacks(j) }) == 0:
-		next, err := WithTurn(s.Epoch, i)
+		next, err := WithTurnToStop(s.Epoch, i)
 		require.NoError(t, err)
 		return []state{s.entering(next)}
 	}

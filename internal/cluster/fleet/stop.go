@@ -6,22 +6,22 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A Step is what a member that is shutting down does next.
-type Step int
+// A ShutdownStep is what a member that is shutting down does next.
+type ShutdownStep int
 
 // These are the steps of a shutdown.
 const (
-	Announce  Step = iota // get the shutdown recorded in an epoch
-	HandOver              // wait until a successor has the member's data
-	AwaitTurn             // wait until the member whose turn it is to stop has restarted
-	TakeTurn              // propose WithTurn, if it is safe to stop
-	Retire                // the member holds no data; close once most voters know that
-	Close                 // close now and keep the data on disk
+	Announce  ShutdownStep = iota // get the shutdown recorded in an epoch
+	HandOver                      // wait until a successor has the member's data
+	AwaitTurn                     // wait until the member whose turn it is to stop has restarted
+	TakeTurn                      // propose WithTurnToStop, if it is safe to stop
+	Retire                        // the member holds no data; close once most voters know that
+	Close                         // close now and keep the data on disk
 )
 
 // NextShutdownStep returns what the member at index self should do next to shut down. stopID identifies its
 // process, and isUp reports whether it can reach member i.
-func NextStep(e *topology.Epoch, self int, stopID uint64, isUp func(i int) bool) Step {
+func NextShutdownStep(e *topology.Epoch, self int, stopID uint64, isUp func(i int) bool) ShutdownStep {
 	staying := 0
 	for i := range e.Members {
 		st := e.Standing(i)
@@ -49,7 +49,7 @@ func NextStep(e *topology.Epoch, self int, stopID uint64, isUp func(i int) bool)
 
 // WithTurnToStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
 // has that permission (rule: one-turn).
-func WithTurn(e *topology.Epoch, self int) (*topology.Epoch, error) {
+func WithTurnToStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
 	next := copyStandings(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)

@@ -103,7 +103,7 @@ func believed(c *kvtest.Cluster, n int) (members [][]kvstore.MemberStatus) {
 // TestFencedMembers: members that promised for a join, and do not hear that it was
 // decided, read nothing behind the writes of the next epoch.
 func TestFencedMembers(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{Nodes: 4, Stopped: true}, func(c *kvtest.Cluster) {
 			for i := range 3 {
 				c.Restart(i)
@@ -116,7 +116,7 @@ func TestFencedMembers(t *testing.T) {
 				time.Sleep(50 * time.Microsecond)
 			}
 			c.Partition([]int{0, 3}, []int{1, 2})
-			key := sim.KeyOf(c.Node(0).DB(), "n0", "n3")
+			key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n3")
 			short := func() context.Context {
 				ctx, cancel := context.WithTimeout(ctx, 30*time.Millisecond)
 				c.T.Cleanup(cancel)
@@ -149,7 +149,7 @@ func TestFencedReads(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		lower := probe.RaiseFence(c.Node(1).DB())
+		lower := probe.RaiseJoinFence(c.Node(1).DB())
 		defer lower()
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
@@ -164,7 +164,7 @@ func TestFencedReads(t *testing.T) {
 
 		fence, awaited := &probe.Store(c.Node(1).DB()).JoinFence, make(chan bool, 1)
 		time.AfterFunc(time.Second, func() {
-			awaited <- fence.Awaited()
+			awaited <- fence.HasWaiters()
 			lower()
 		})
 		for i := range 2 {
@@ -172,7 +172,7 @@ func TestFencedReads(t *testing.T) {
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		}
 		require.True(c.T, <-awaited, "the member knows that a call waits")
-		require.False(c.T, fence.Awaited())
+		require.False(c.T, fence.HasWaiters())
 	})
 }
 
@@ -184,16 +184,16 @@ func TestMemberWithoutListener(t *testing.T) {
 	a, err := kvstore.Open("/node", &kvstore.Options{FS: disk, Listen: "a:1", Transport: net.Transport("a")})
 	require.NoError(t, err)
 	defer a.Close()
-	launch.Ready(t, a)
+	launch.AwaitReady(t, a)
 	b := launch.Open(t, "/node", &kvstore.Options{FS: vfs.NewMem(2), Listen: "b:1", Transport: net.Transport("b"), Seeds: []string{"a:1"}})
-	launch.Ready(t, b)
+	launch.AwaitReady(t, b)
 	require.NoError(t, a.Close())
 
 	_, err = kvstore.Open("/node", &kvstore.Options{FS: disk})
 	require.ErrorIs(t, err, kvstore.ErrInvalid)
 	require.ErrorContains(t, err, "Options.Listen")
 	a = launch.Open(t, "/node", &kvstore.Options{FS: disk, Listen: "a:2", Transport: net.Transport("a")})
-	launch.Ready(t, a)
+	launch.AwaitReady(t, a)
 }
 
 // TestEmptyDirectory: over real connections, a node that starts with an empty directory

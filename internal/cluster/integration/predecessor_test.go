@@ -23,7 +23,7 @@ func archiving(b kvstore.Bucket) *kvstore.Options {
 // openArchived opens a node, and waits until its archive can be restored.
 func openArchived(t *testing.T, o *kvstore.Options) *kvstore.DB {
 	db := launch.Open(t, "", o)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	require.Eventually(t, func() bool {
 		s, err := db.Status(t.Context())
 		return err == nil && !s.Archive.RestorableUntil.IsZero()
@@ -86,5 +86,5 @@ func TestAProxyThatHangsUpIsNoSignOfLife(t *testing.T) {
 	left := bucket.Clone() // as after a crash
 	second := archiving(left)
 	second.RestoreFrom = &kvstore.RestoreFrom{Bucket: left}
-	launch.Ready(t, launch.Open(t, "", second))
+	launch.AwaitReady(t, launch.Open(t, "", second))
 }

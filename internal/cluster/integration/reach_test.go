@@ -39,7 +39,7 @@ func TestUnreachable(t *testing.T) {
 	effort.Long(t)
 	t.Parallel() // it waits
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0", GossipInterval: 100 * time.Millisecond})
-	launch.Ready(t, first)
+	launch.AwaitReady(t, first)
 	seeds := []string{"127.0.0.1:" + portOf(t, first)}
 	other, err := net.Listen("tcp", "127.0.0.1:0") // a program that is no node
 	require.NoError(t, err)
@@ -80,7 +80,7 @@ func TestUnreachable(t *testing.T) {
 	require.NoError(t, other.Close())
 
 	db := start("127.0.0.1:0") // the port listened on
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err = first.Put(ctx, "k", []byte("v"))
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
@@ -89,6 +89,6 @@ func TestUnreachable(t *testing.T) {
 	waitFor(t, db, "set Options.Advertise to one")
 	require.NoError(t, db.Close())
 	db = start("")
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	require.NoError(t, db.Close())
 }

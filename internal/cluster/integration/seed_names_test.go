@@ -31,7 +31,7 @@ func TestSeedByName(t *testing.T) {
 	t.Parallel() // it waits
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	second := launch.Open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{"dns://localhost:" + portOf(t, first)}})
-	launch.Ready(t, first, second)
+	launch.AwaitReady(t, first, second)
 }
 
 // TestSeedNameComesLate: a node is in soon after a name of its seeds has an address, whichever
@@ -43,7 +43,7 @@ func TestSeedNameComesLate(t *testing.T) {
 	dns := serveNames(t)
 	dns.ignore("silent.test")
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
-	launch.Ready(t, first)
+	launch.AwaitReady(t, first)
 	port := portOf(t, first)
 	n, err := strconv.ParseUint(port, 10, 16)
 	require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestSeedOfMany(t *testing.T) {
 		t.Skip("this machine has one loopback address only: ", err)
 	}
 	t.Cleanup(func() { require.NoError(t, first.Close()) })
-	launch.Ready(t, first)
+	launch.AwaitReady(t, first)
 	dns, port := serveNames(t), portOf(t, first)
 	addrs := []string{"127.0.53.1", there, "127.0.53.3"}
 	for i := range 20 {
@@ -122,11 +122,11 @@ func TestSeedNameComesLateToFounder(t *testing.T) {
 	t.Parallel() // it waits
 	dns := serveNames(t)
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
-	launch.Ready(t, first)
+	launch.AwaitReady(t, first)
 	second := launch.Open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{"dns://late.test:" + portOf(t, first)}, Bootstrap: true})
 	require.Eventually(t, func() bool { return dns.asked("late.test") > 0 }, 20*time.Second, time.Millisecond)
 	dns.set("late.test", "127.0.0.1")
-	launch.Ready(t, second)
+	launch.AwaitReady(t, second)
 	s, err := second.Status(ctx)
 	require.NoError(t, err)
 	require.Len(t, s.Members, 2)
@@ -145,7 +145,7 @@ func TestASeedThatIsNotFoundIsInTheAdvice(t *testing.T) {
 	serveNames(t)
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0"})
 	second := launch.Open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", Seeds: []string{first.Addr(), "dns://misspelt.test.:1"}})
-	launch.Ready(t, first, second)
+	launch.AwaitReady(t, first, second)
 	require.Eventually(t, func() bool {
 		s, err := second.Status(ctx)
 		return err == nil && strings.Contains(s.Advice, "the seed dns://misspelt.test.:1 is not found")

@@ -14,10 +14,10 @@ import (
 // TestPauseDoesNotMoveTheAgreedTime: a node with a wrong clock goes by the others' time. An answer that a
 // pause has delayed tells that time only roughly, and must not make values expire early.
 func TestPauseDoesNotMoveTheAgreedTime(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		wrong, right := probe.Cluster(c.Node(1).DB()), probe.Cluster(c.Node(2).DB())
 		c.Skew(1, time.Hour)
-		sim.Until(c, time.Minute, "the node notices", wrong.ClockWrong)
+		sim.Until(c, time.Minute, "the node notices", wrong.IsClockWrong)
 		for range 40 {
 			c.Freeze(0, 200*time.Millisecond)
 			for range 13 {
@@ -33,7 +33,7 @@ func TestPauseDoesNotMoveTheAgreedTime(t *testing.T) {
 // the time only roughly. That of a near member is precise.
 func TestSimWrongClockGoesByTheNearest(t *testing.T) {
 	o := &kvtest.Options{Distance: func(from, to int) time.Duration { return time.Duration((from+to)%2) * 60 * time.Millisecond }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		c.Stop(0)
 		c.Skew(0, time.Hour)
 		c.Restart(0)

@@ -38,7 +38,7 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 		for _, wrong := range []time.Duration{time.Hour, -time.Hour} {
 			t.Run(fmt.Sprint(name, ", by ", wrong), func(t *testing.T) {
 				o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { scene.configure(o) }}
-				sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+				sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 					well := func() bool { return c.Node(1).DB().Health(t.Context()) == nil }
 					write(c, 10)
 					c.Crash(1)
@@ -52,7 +52,7 @@ func TestSimWrongClockAtBootLeavesNoTrace(t *testing.T) {
 					time.Sleep(10 * time.Second)
 					c.Skew(1, 0)
 					sim.Until(c, time.Minute, "the node heals", well)
-					require.Less(t, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampIn(time.Minute))
+					require.Less(t, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampFromNow(time.Minute))
 				})
 			})
 		}
@@ -101,7 +101,7 @@ func TestSimTwoFoundersBeginAtTheSlowerClock(t *testing.T) {
 // TestSimConfinedSavesNoFastCeiling: a node boots with a fast clock while its data centre is cut off, and takes writes.
 func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
 	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 5, 10, kvstore.All)
+		sim.PutIncompressible(c, 5, 10, kvstore.All)
 		c.Partition(westCentre)
 		c.Stop(1)
 		c.Skew(1, time.Hour)
@@ -109,27 +109,27 @@ func TestSimConfinedSavesNoFastCeiling(t *testing.T) {
 		for i := range 300 {
 			_, _ = c.Node(0).DB().Put(ctx, fmt.Sprint("key", i), nil) // only the arrival at node 1 matters
 			time.Sleep(50 * time.Millisecond)
-			require.Less(c.T, probe.Ceiling(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampIn(time.Minute))
+			require.Less(c.T, probe.ClockUpperBound(c.Node(1).DB()), probe.Store(c.Node(0).DB()).Clock.StampFromNow(time.Minute))
 		}
-		require.True(c.T, probe.Cluster(c.Node(1).DB()).Confined())
+		require.True(c.T, probe.Cluster(c.Node(1).DB()).IsConfinedToCentre())
 	})
 }
 
 // TestSimStartBesideOneFastClock: a node starts, and finds only a member whose clock is fast. It cannot tell which of
 // the two is wrong, and must not take values for expired.
 func TestSimStartBesideOneFastClock(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Stop(0)
 		c.Stop(1)
 		c.Skew(2, time.Hour)
 		c.Restart(0)
 		started := probe.Cluster(c.Node(0).DB())
-		sim.Until(c, time.Minute, "the clocks are compared", started.ClockWrong)
+		sim.Until(c, time.Minute, "the clocks are compared", started.IsClockWrong)
 		require.WithinDuration(t, time.Now(), started.Time(), time.Second)
 	})
 }
 
 func TestSimBootClockDefences(t *testing.T) {
-	sim.NeedSwitches(t)
+	sim.SkipWithoutRuleSwitches(t)
 	launch.RequireFailsWithout(t, "ComparedClock", "TestSimWrongClockAtBootLeavesNoTrace")
 }

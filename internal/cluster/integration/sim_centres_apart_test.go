@@ -19,7 +19,7 @@ var westCentre = []int{3, 4, 5}
 // inTwoCentres runs three nodes in each of two data centres, at LocalQuorum. The spares belong to the second.
 func inTwoCentres(t *testing.T, spares int, set func(*kvstore.Options), test func(c *kvtest.Cluster)) {
 	site := func(node int) int { return min(node/3, 1) }
-	sim.RunFar(t, kvtest.Options{Nodes: max(6-spares, 3), Spares: spares, Configure: func(i int, o *kvstore.Options) {
+	sim.RunAcrossSites(t, kvtest.Options{Nodes: max(6-spares, 3), Spares: spares, Configure: func(i int, o *kvstore.Options) {
 		o.DataCenter, o.Read, o.Write = fmt.Sprint("centre", site(i)), kvstore.LocalQuorum, kvstore.LocalQuorum
 		if set != nil {
 			set(o)
@@ -45,7 +45,7 @@ func requireHealthy(c *kvtest.Cluster, nodes ...int) {
 func TestSimCentreStandsAlone(t *testing.T) {
 	effort.Long(t)
 	inTwoCentres(t, 0, func(o *kvstore.Options) { o.HintBytes = 1 }, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 5, 10, kvstore.All)
+		sim.PutIncompressible(c, 5, 10, kvstore.All)
 		c.Partition(westCentre)
 		require.NoError(c.T, c.Node(3).DB().Delete(ctx, "k3"))
 		for i := range 3 {
@@ -76,9 +76,9 @@ func TestSimCentreStandsAlone(t *testing.T) {
 		_, err = db.Put(ctx, "name", nil, kvstore.IfAbsent)
 		require.NoError(c.T, err)
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		for i := range c.Nodes() {
-			require.Len(c.T, sim.Holds(c, i), 3)
+			require.Len(c.T, sim.LocalRecords(c, i), 3)
 		}
 	})
 }
@@ -147,7 +147,7 @@ func TestSimCutDuringStart(t *testing.T) {
 	effort.Long(t)
 	for _, after := range []time.Duration{100, 200, 900} {
 		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-			sim.PutNoise(c, 5, 10, kvstore.All)
+			sim.PutIncompressible(c, 5, 10, kvstore.All)
 			forEach(c.Crash, 0, 1, 2, 3, 4, 5)
 			forEach(c.Restart, 0, 1, 2, 3, 4, 5)
 			time.Sleep(after * time.Millisecond)
@@ -162,7 +162,7 @@ func TestSimCutDuringStart(t *testing.T) {
 // TestSimRecoveryWhileConfined: a far member that runs is not taken for dead, so its writes are kept.
 func TestSimRecoveryWhileConfined(t *testing.T) {
 	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 5, 10, kvstore.All)
+		sim.PutIncompressible(c, 5, 10, kvstore.All)
 		c.Partition(westCentre)
 		_, err := c.Node(3).DB().Put(ctx, "west", nil)
 		require.NoError(c.T, err)
@@ -187,7 +187,7 @@ func TestSimWrongClocksInOneCentre(t *testing.T) {
 	effort.Long(t)
 	for _, after := range []time.Duration{0, 20 * time.Second} {
 		inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-			sim.PutNoise(c, 5, 10, kvstore.All)
+			sim.PutIncompressible(c, 5, 10, kvstore.All)
 			c.Partition(westCentre)
 			forEach(c.Crash, westCentre...)
 			forEach(c.Restart, westCentre...)

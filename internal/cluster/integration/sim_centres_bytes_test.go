@@ -32,7 +32,7 @@ func TestSimOneCopyCrosses(t *testing.T) {
 	effort.Long(t)
 	const keys, size = 100, 40_000
 	inTwoCentres(t, 4, func(o *kvstore.Options) { o.MoveBytesPerSecond = 400_000 }, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, keys, size, kvstore.All)
+		sim.PutIncompressible(c, keys, size, kvstore.All)
 		time.Sleep(sim.TwoRounds)
 		for i := 3; i < 7; i++ {
 			c.Restart(i)
@@ -43,9 +43,9 @@ func TestSimOneCopyCrosses(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		moved := crossed(c)
 		require.InDelta(c.T, 1.2, moved/(keys*size), 0.2)
-		require.Equal(c.T, 3*keys, len(sim.Holds(c, 3))+len(sim.Holds(c, 4))+len(sim.Holds(c, 5))+len(sim.Holds(c, 6)))
+		require.Equal(c.T, 3*keys, len(sim.LocalRecords(c, 3))+len(sim.LocalRecords(c, 4))+len(sim.LocalRecords(c, 5))+len(sim.LocalRecords(c, 6)))
 
-		sim.PutNoise(c, keys, size, kvstore.All)
+		sim.PutIncompressible(c, keys, size, kvstore.All)
 		sim.Fill(c.T, c.Node(1).DB(), "single", keys, size, kvstore.All)
 		require.InDelta(c.T, 1.1, (crossed(c)-moved)/(2*keys*size), 0.1)
 	})
@@ -75,12 +75,12 @@ func TestSimHintsCrossOnce(t *testing.T) {
 	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
 		c.Partition(westCentre)
 		time.Sleep(30 * time.Second)
-		sim.PutNoise(c, keys, size, kvstore.LocalQuorum)
+		sim.PutIncompressible(c, keys, size, kvstore.LocalQuorum)
 		c.Heal()
 		time.Sleep(sim.TwoRounds)
 		require.InDelta(c.T, 1.1, crossed(c)/(keys*size), 0.1)
 		for _, i := range westCentre {
-			require.Len(c.T, sim.Holds(c, i), keys)
+			require.Len(c.T, sim.LocalRecords(c, i), keys)
 		}
 
 		c.Partition(westCentre)
@@ -98,11 +98,11 @@ func TestSimHintsCrossOnce(t *testing.T) {
 // TestSimNewCentreWithoutLead: joiners that do not reach each other get their data over the link.
 func TestSimNewCentreWithoutLead(t *testing.T) {
 	inTwoCentres(t, 3, nil, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 50, 10, kvstore.All)
+		sim.PutIncompressible(c, 50, 10, kvstore.All)
 		c.Cut(3, 4)
 		forEach(c.Restart, westCentre...)
 		require.NoError(c.T, readyWithin(c.Node(3).DB(), time.Minute))
-		require.Len(c.T, sim.Holds(c, 3), 50)
+		require.Len(c.T, sim.LocalRecords(c, 3), 50)
 	})
 }
 
@@ -110,7 +110,7 @@ func TestSimNewCentreWithoutLead(t *testing.T) {
 func TestSimSilentFarOwner(t *testing.T) {
 	effort.Long(t)
 	inTwoCentres(t, 0, nil, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 1, 10, kvstore.All)
+		sim.PutIncompressible(c, 1, 10, kvstore.All)
 		c.Freeze(5, 5*time.Second)
 		for range 36 {
 			_, err := c.Node(0).DB().Put(ctx, "key", make([]byte, 1e6))
@@ -136,7 +136,7 @@ func TestSimRelayOverThinLinks(t *testing.T) {
 	}, func(c *kvtest.Cluster) {
 		c.Settle()
 		time.Sleep(2 * time.Second)
-		sim.PutNoise(c, 1, size, kvstore.All)
+		sim.PutIncompressible(c, 1, size, kvstore.All)
 		require.InDelta(c.T, 1, crossed(c)/size, 0.2)
 	})
 }

@@ -39,7 +39,7 @@ func TestSimClockSample(t *testing.T) {
 		}
 		c.Settle()
 		sim.Put(c, 0, "k", 1)
-		time.Sleep(sim.NoticeClock)
+		time.Sleep(sim.ClockJumpDetectionTime)
 		require.InEpsilon(c.T, 2*4, tap.rate(c), 0.1)
 		sampledRefusals(c, tap)
 		sampledClocks(c)
@@ -99,12 +99,12 @@ func sampledRefusals(c *kvtest.Cluster, tap *clockTap) {
 	time.Sleep(7 * time.Second)
 	require.True(c.T, coordinates(c, 1))
 	tap.refusers.Store(0)
-	time.Sleep(2 * sim.NoticeClock)
+	time.Sleep(2 * sim.ClockJumpDetectionTime)
 	tap.refusers.Store(half + 1)
 	time.Sleep(2 * time.Second)
 	require.False(c.T, coordinates(c, 1))
 	tap.refusers.Store(0)
-	time.Sleep(sim.NoticeClock)
+	time.Sleep(sim.ClockJumpDetectionTime)
 	require.True(c.T, coordinates(c, 1))
 }
 
@@ -116,7 +116,7 @@ func sampledClocks(c *kvtest.Cluster) {
 		}
 		time.Sleep(wait)
 		for i, n := range c.Running() {
-			require.Equal(c.T, wrong(i), probe.Cluster(n.DB()).ClockWrong(), "node %d, when %d are off by %v", i, first, by)
+			require.Equal(c.T, wrong(i), probe.Cluster(n.DB()).IsClockWrong(), "node %d, when %d are off by %v", i, first, by)
 		}
 	}
 	few, most := len(c.Running())/5, len(c.Running())-1
@@ -124,13 +124,13 @@ func sampledClocks(c *kvtest.Cluster) {
 	require.WithinDuration(c.T, time.Now(), probe.StampedAt(sim.Put(c, 0, "k", 2)), time.Second)
 	skew(few, 0, 700*time.Millisecond, func(int) bool { return false })
 
-	skew(most, time.Minute, sim.NoticeClock, func(i int) bool { return i == most })
+	skew(most, time.Minute, sim.ClockJumpDetectionTime, func(i int) bool { return i == most })
 	require.WithinDuration(c.T, time.Now().Add(time.Minute), probe.Store(c.Node(most).DB()).Clock.Time(), time.Second)
 	skew(len(c.Nodes()), time.Minute, time.Second, func(int) bool { return false })
 }
 
 func sampledOlderCopy(c *kvtest.Cluster) {
-	i := slices.IndexFunc(c.Running(), func(n *kvtest.Node) bool { return len(sim.Holds(c, n.Index)) > 0 })
+	i := slices.IndexFunc(c.Running(), func(n *kvtest.Node) bool { return len(sim.LocalRecords(c, n.Index)) > 0 })
 	old := c.Node(i).Disk().Strict()
 	for id := range 6 {
 		time.Sleep(time.Second)

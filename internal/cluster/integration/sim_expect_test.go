@@ -164,7 +164,7 @@ func TestExpectOptions(t *testing.T) {
 		require.ErrorIs(t, err, kvstore.ErrInvalid)
 		require.ErrorContains(t, err, why)
 	}
-	launch.Ready(t, launch.Open(t, "", &kvstore.Options{Expect: 1}))
+	launch.AwaitReady(t, launch.Open(t, "", &kvstore.Options{Expect: 1}))
 	own := func(_ int, o *kvstore.Options) { o.Seeds, o.Expect = []string{o.Listen}, 1 }
 	sim.Run(t, 1, &kvtest.Options{Nodes: 1, Configure: own}, (*kvtest.Cluster).Ready)
 }

@@ -25,7 +25,7 @@ func TestSimReadsAskTheNearest(t *testing.T) {
 			return kvtest.Link{Delay: 40 * time.Millisecond}
 		}}, func(c *kvtest.Cluster) {
 			c.Settle()
-			sim.PutNoise(c, 20, 10, kvstore.All)
+			sim.PutIncompressible(c, 20, 10, kvstore.All)
 			time.Sleep(2 * time.Second)
 			for i := range 20 {
 				began := c.Now()
@@ -43,7 +43,7 @@ func TestSimBandwidth(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Link: thin}, func(c *kvtest.Cluster) {
 		c.Settle()
 		began := c.Now()
-		sim.PutNoise(c, 1, 1e6, kvstore.All)
+		sim.PutIncompressible(c, 1, 1e6, kvstore.All)
 		require.InDelta(c.T, 2, (c.Now() - began).Seconds(), 0.1)
 	})
 }
@@ -72,8 +72,8 @@ func TestSimOnlyBridge(t *testing.T) {
 // TestSimBurstOverLongLinks: of more puts than fit on the links, each succeeds or is refused without an effect.
 func TestSimBurstOverLongLinks(t *testing.T) {
 	effort.Long(t)
-	sim.RunFar(t, kvtest.Options{Nodes: 3, Configure: func(int, *kvstore.Options) {}}, func(node int) int { return node }, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 1, 10, kvstore.All)
+	sim.RunAcrossSites(t, kvtest.Options{Nodes: 3, Configure: func(int, *kvstore.Options) {}}, func(node int) int { return node }, func(c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 1, 10, kvstore.All)
 		var puts sync.WaitGroup
 		failures := make([]error, 5000)
 		for i := range failures {
@@ -91,7 +91,7 @@ func TestSimBurstOverLongLinks(t *testing.T) {
 			require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
 		}
 		require.Less(c.T, stored, len(failures))
-		require.Len(c.T, sim.Holds(c, 0), stored)
+		require.Len(c.T, sim.LocalRecords(c, 0), stored)
 	})
 }
 

@@ -62,7 +62,7 @@ func TestSeparateStoresSaySo(t *testing.T) {
 
 func TestANodeThatIsTurnedAwayIsInTheAdvice(t *testing.T) {
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "first", Listen: "127.0.0.1:0", ClusterKey: []byte("the key of the member")})
-	launch.Ready(t, first)
+	launch.AwaitReady(t, first)
 	launch.Open(t, "", &kvstore.Options{NodeID: "second", Listen: "127.0.0.1:0", ClusterKey: []byte("the key of a stranger"), Seeds: []string{first.Addr()}})
 	require.Eventually(t, func() bool {
 		s, err := first.Status(ctx)

@@ -17,7 +17,7 @@ import (
 // newest one that a majority knows. Here it was replaced meanwhile, so whatever it acknowledged
 // would be lost, and what it holds has been overwritten.
 func TestSimRestartsBehind(t *testing.T) {
-	sim.Few(t, 8, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 8, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{MinDelay: 5 * time.Millisecond, MaxDelay: 50 * time.Millisecond}, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
@@ -117,7 +117,7 @@ func twins(t *testing.T, seed uint64, scenario func(c *kvtest.Cluster)) {
 // TestSimCopiedDirectory: a copy of a running member's directory serves nothing and is told why.
 // The original goes on, and gets every write.
 func TestSimCopiedDirectory(t *testing.T) {
-	sim.Few(t, 4, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 4, func(t *testing.T, seed uint64) {
 		twins(t, seed, func(c *kvtest.Cluster) {
 			c.PutDisk(3, c.Node(2).Disk().Strict())
 			c.Restart(3)
@@ -127,7 +127,7 @@ func TestSimCopiedDirectory(t *testing.T) {
 				key := c.Now().String()
 				_, err = c.Node(int(seed%3)).DB().Put(ctx, key, []byte("v"), kvstore.All)
 				require.NoError(c.T, err)
-				require.Contains(c.T, sim.Holds(c, 2), key)
+				require.Contains(c.T, sim.LocalRecords(c, 2), key)
 				_, err = c.Node(3).DB().Get(ctx, "k", kvstore.One)
 				require.ErrorIs(c.T, err, kvstore.ErrNotReady)
 			}

@@ -300,7 +300,7 @@ func TestClaimedInMemory(t *testing.T) {
 	key := []byte("a key of at least 16 bytes")
 	first := launch.Open(t, "", &kvstore.Options{NodeID: "n1", Listen: "127.0.0.1:0", ClusterKey: key, Partitions: 16})
 	second := launch.Open(t, "", &kvstore.Options{NodeID: "n2", Listen: "127.0.0.1:0", ClusterKey: key, Seeds: []string{first.Addr()}})
-	launch.Ready(t, second)
+	launch.AwaitReady(t, second)
 	require.NoError(t, first.Close())
 	again := launch.Open(t, "", &kvstore.Options{NodeID: "n1", Listen: first.Addr(), ClusterKey: key})
 	require.Eventually(t, func() bool { return errors.Is(again.Health(ctx), kvstore.ErrJoinRefused) }, time.Minute, 20*time.Millisecond)

@@ -102,12 +102,12 @@ func TestTLSRenewed(t *testing.T) {
 	for i := range 2 {
 		dbs[i] = launch.Open(t, "", o(i))
 	}
-	launch.Ready(t, dbs[:2]...)
+	launch.AwaitReady(t, dbs[:2]...)
 	for _, dir := range dirs {
 		after.write(dir, "127.0.0.1")
 	}
 	dbs[2] = launch.Open(t, "", o(2))
-	launch.Ready(t, dbs[2])
+	launch.AwaitReady(t, dbs[2])
 	_, err := dbs[2].Put(ctx, "k", []byte("v"), kvstore.All)
 	require.NoError(t, err)
 	_, err = dbs[0].Get(ctx, "k", kvstore.All)
@@ -143,7 +143,7 @@ func TestTLSByName(t *testing.T) {
 		}
 		dbs = append(dbs, launch.Open(t, "", o))
 	}
-	launch.Ready(t, dbs...)
+	launch.AwaitReady(t, dbs...)
 	_, err := dbs[2].Put(ctx, "k", []byte("v"), kvstore.All)
 	require.NoError(t, err)
 }
@@ -158,7 +158,7 @@ func TestTLSSeedByName(t *testing.T) {
 		TLS: &tls.Config{RootCAs: a.pool, Certificates: []tls.Certificate{a.certificate("localhost")}}}
 	first := launch.Open(t, "", &o)
 	o.Seeds = []string{"dns://" + launch.AddrOf(t, first)}
-	launch.Ready(t, first, launch.Open(t, "", &o))
+	launch.AwaitReady(t, first, launch.Open(t, "", &o))
 }
 
 // TestTLSRefusedByOpen: a configuration with which nodes could not connect, or strangers

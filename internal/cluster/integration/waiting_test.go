@@ -66,7 +66,7 @@ func TestAdviceDirectory(t *testing.T) {
 	dir := t.TempDir()
 	db, err := kvstore.Open(dir, nil)
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	s, err := db.Status(ctx)
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
@@ -77,7 +77,7 @@ func TestAdviceDirectory(t *testing.T) {
 	for _, id := range []string{"", s.NodeID} {
 		db, err := kvstore.Open(dir, &kvstore.Options{NodeID: id, Listen: "127.0.0.1:0"})
 		require.NoError(t, err)
-		launch.Ready(t, db)
+		launch.AwaitReady(t, db)
 		require.NoError(t, db.Close())
 	}
 	_, err = kvstore.Open(dir, &kvstore.Options{Cluster: "other"})

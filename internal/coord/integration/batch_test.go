@@ -41,7 +41,7 @@ func beginWith(t *testing.T, c *kvtest.Cluster, value string) {
 
 // TestSimLateCallAwaitsTheNextBallot: a call that begins during a prepare must see what has been written since the owners answered.
 func TestSimLateCallAwaitsTheNextBallot(t *testing.T) {
-	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		beginWith(t, c, "old")
 		decline := func(want string) func() {
 			return func() {
@@ -66,7 +66,7 @@ var errDeclined = errors.New("declined")
 
 // TestSimOvertakenUpdateRunsAgain: a put reaches all owners before the record of an Update, and so leaves no receipts.
 func TestSimOvertakenUpdateRunsAgain(t *testing.T) {
-	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		beginWith(t, c, "1")
 		meanwhile(func() {
 			it, err := db(c, 0).Update(ctx, "key", increment)
@@ -82,7 +82,7 @@ func TestSimOvertakenUpdateRunsAgain(t *testing.T) {
 // TestSimBallotLeadsAmongPlainWrites: after one put, a second one is on its way when an Update begins. It is stamped above the
 // first ballot, and would wipe out that one's record where one owner has had it and one cannot tell.
 func TestSimBallotLeadsAmongPlainWrites(t *testing.T) {
-	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		beginWith(t, c, "0")
 		c.Partition([]int{2})
 		first, second := plainRecord(c, 1, 0, "1"), plainRecord(c, 1, 15*time.Millisecond, "10")
@@ -100,7 +100,7 @@ func TestSimBallotLeadsAmongPlainWrites(t *testing.T) {
 // TestSimChangeOutlastsALostBallot: an element is added under a ballot that is outbid, and takes effect through the next one.
 // The ballot in between has not seen it, and a change at One on top of that one claims its first dot.
 func TestSimChangeOutlastsALostBallot(t *testing.T) {
-	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		beginWith(t, c, "")
 		var lost uint64
 		meanwhile(func() {

@@ -26,7 +26,7 @@ func TestSimOtherKeysOvertakeNoWrite(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := regions(40 * time.Millisecond)
 			o.Configure = func(_ int, o *kvstore.Options) { o.Sync = sync }
-			sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 				far := db(c, 2)
 				flushAfter := func(d time.Duration, write func()) {
 					put(t, far, "key", "1", kvstore.All)
@@ -38,7 +38,7 @@ func TestSimOtherKeysOvertakeNoWrite(t *testing.T) {
 						}
 						time.Sleep(d)
 						for n := range 40 {
-							require.NoError(t, probe.Take(db(c, i), fmt.Sprint("other", n), nil, probe.Store(db(c, i)).Clock.Now()))
+							require.NoError(t, probe.StoreLocally(db(c, i), fmt.Sprint("other", n), nil, probe.Store(db(c, i)).Clock.Now()))
 						}
 						require.NoError(t, probe.Flush(db(c, i)))
 					})
@@ -78,7 +78,7 @@ func TestSimLosingBallotKeepsLowWrites(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := farApart
 			o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.MaxRequest = kvstore.One, time.Second }
-			sim.Settled(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &o, func(t *testing.T, c *kvtest.Cluster) {
 				const keys = 60 // of which some have node 0 as their first owner, and some meet the cut at the right moment
 				key := func(k int) string { return fmt.Sprint("key", k) }
 				together(keys, func(k int) { require.NoError(t, scene.write(db(c, 0), key(k), kvstore.All)) })
@@ -132,7 +132,7 @@ func requireWriteAtOne(t *testing.T, node *kvstore.DB, key string) {
 func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
 	o := farApart
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
-	sim.Settled(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &o, func(t *testing.T, c *kvtest.Cluster) {
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.One))
 		promise(t, c, "key", 0, 1, 2) // so the owners' answers are not firm
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.TTL(time.Second)))
@@ -148,7 +148,7 @@ func TestSimChosenBallotReplacesLowChanges(t *testing.T) {
 func TestSimLowChangesFailNoOthers(t *testing.T) {
 	o := regions(55 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		var added atomic.Int64
 		together(5, func(i int) {
 			level := []kvstore.Consistency{kvstore.Quorum, kvstore.Quorum, kvstore.One, kvstore.One, kvstore.One}[i]
@@ -168,7 +168,7 @@ func TestSimLowChangesFailNoOthers(t *testing.T) {
 func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 	o := regions(150 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		var added, inDoubt, atMajority atomic.Int64
 		together(6, func(i int) {
 			level := []kvstore.Consistency{kvstore.Quorum, kvstore.One}[i/3]
@@ -196,7 +196,7 @@ func TestSimDistantChangesAreSeldomInDoubt(t *testing.T) {
 // TestSimSealAsksEveryLiveOwner: promises that were never used push a seal above a write that only the third owner has.
 func TestSimSealAsksEveryLiveOwner(t *testing.T) {
 	o := &kvtest.Options{Distance: func(a, b int) time.Duration { return time.Duration(a/2+b/2) * 30 * time.Millisecond }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "old", kvstore.All)
 		time.Sleep(time.Second)
 		copyTo(t, c, 2, "key", plainRecord(c, 2, 0, "new"))
@@ -222,7 +222,7 @@ func TestSimFindingNothingKeepsLowChanges(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				c.Partition([]int{0})
 				time.Sleep(20 * time.Second)
 				require.NoError(t, db(c, 0).Counter("key").Add(ctx, 17, kvstore.One))
@@ -244,7 +244,7 @@ func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
 	const distance = 110 * time.Millisecond
 	o := regions(distance)
 	o.Nodes = 2
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		for after := 20 * time.Millisecond; after < 12*distance; after += 50 * time.Millisecond {
 			key := after.String()
 			old, err := db(c, 1).Put(ctx, key, []byte("old"), kvstore.Replaces(kvstore.Version{}))
@@ -270,10 +270,10 @@ func TestSimLowCausalWriteWaitsForASeal(t *testing.T) {
 // TestSimLowWritesYieldSideBySide: a stream of ballots keeps a key held. Each causal write yields to that for a moment, and
 // they would fall behind if they did so in turn.
 func TestSimLowWritesYieldSideBySide(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
 		s := probe.Store(db(c, 0))
-		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.SendStamp(), Lease: time.Hour,
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: s.Clock.StampForMessage(), Lease: time.Hour,
 			Decided: func(replica.Status, uint64) {}})
 		began := c.Now()
 		together(30, func(i int) { put(t, db(c, 0), "key", fmt.Sprint(i), kvstore.Replaces(kvstore.Version{}), kvstore.One) })
@@ -285,7 +285,7 @@ func TestSimLowWritesYieldSideBySide(t *testing.T) {
 // one would wait for two round trips of every other.
 func TestSimCausalWritesShareABallot(t *testing.T) {
 	const distance, writes = 40 * time.Millisecond, 30
-	sim.Settled(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
 		promise(t, c, "key", 0, 1, 2)
 		began := c.Now()
@@ -299,7 +299,7 @@ func TestSimCausalWritesShareABallot(t *testing.T) {
 
 // TestSimConditionNeedsItsSession: the session's write is only at a node that the others cannot reach.
 func TestSimConditionNeedsItsSession(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Partition([]int{0})
 		time.Sleep(20 * time.Second)
 		inSession := kvstore.WithSession(ctx)
@@ -317,7 +317,7 @@ func TestSimConditionNeedsItsSession(t *testing.T) {
 // that takes a ballot.
 func TestCallsAtAllSeeWritesAtOne(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Read = kvstore.One }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		for i := range 12 {
 			writer, reader := i%3, (i+1)%3

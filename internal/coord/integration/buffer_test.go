@@ -26,8 +26,8 @@ func elementsOf(key string) (elements []string) {
 // an owner that is cut off wait to become hints.
 func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 	const keys = 6
-	sim.Off(t, "Exchange") // It would make up for a hint that is spoilt.
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.DisableRule(t, "Exchange") // It would make up for a hint that is spoilt.
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Cut(0, 2)
 		together(2*keys, func(i int) {
 			key := fmt.Sprint("set", i/2)
@@ -52,7 +52,7 @@ func TestSimLargeChangesKeepTheirValues(t *testing.T) {
 
 // TestSimReadersOwnTheirCausalValues: a caller may overwrite what it was given.
 func TestSimReadersOwnTheirCausalValues(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		node, elements := db(c, 0), elementsOf("set")
 		spoil := func(it kvstore.Item) {
 			assert.Contains(t, string(it.Value), elements[0])

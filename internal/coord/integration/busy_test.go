@@ -30,7 +30,7 @@ func ballots(c *kvtest.Cluster) (n uint64) {
 // TestSimCallsShareBallots: waiting calls are decided together, and each has a result of its own.
 func TestSimCallsShareBallots(t *testing.T) {
 	const callers, each = 60, 5
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var counts, values sync.Map
 		together(callers, func(i int) {
 			for range each {
@@ -55,7 +55,7 @@ func TestSimCallsShareBallots(t *testing.T) {
 
 // TestSimReadersTakeNoBallots: reads that meet an accept look again.
 func TestSimReadersTakeNoBallots(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{MinDelay: 100 * time.Microsecond, MaxDelay: 300 * time.Microsecond}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{MinDelay: 100 * time.Microsecond, MaxDelay: 300 * time.Microsecond}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "n", "0")
 		var done atomic.Bool
 		together(13, func(i int) {
@@ -75,7 +75,7 @@ func TestSimReadersTakeNoBallots(t *testing.T) {
 
 // TestSimDrainedCounterAddsUp: what Updates take from a counter, and what is left, is what was added.
 func TestSimDrainedCounterAddsUp(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var sum int64
 		drain := func() {
 			var taken int64
@@ -103,7 +103,7 @@ func TestSimDrainedCounterAddsUp(t *testing.T) {
 
 // TestSimSilentOwnerHoldsNobodyUp: two nodes take turns with a key while the third is without power.
 func TestSimSilentOwnerHoldsNobodyUp(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.Crash(2)
 		together(2, func(i int) {
 			for range 30 {
@@ -119,7 +119,7 @@ func TestSimSilentOwnerHoldsNobodyUp(t *testing.T) {
 // TestSimHungFunctionHoldsNobodyUp: nor does its result undo what the others have done meanwhile.
 func TestSimHungFunctionHoldsNobodyUp(t *testing.T) {
 	for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.One} {
-		sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 			hangs, goOn := make(chan struct{}), make(chan struct{})
 			hang := sync.OnceFunc(func() { close(hangs); <-goOn })
 			together(2, func(i int) {
@@ -143,7 +143,7 @@ func TestSimHungFunctionHoldsNobodyUp(t *testing.T) {
 // TestSimCallersLeaveTheQueue: whenever a caller gives up or the node closes, the outcome that it is told
 // is true, and the others of its batch are not harmed.
 func TestSimCallersLeaveTheQueue(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var applied, unknown atomic.Int64
 		closing := db(c, 2)
 		together(31, func(i int) {

@@ -26,7 +26,7 @@ func TestReplaces(t *testing.T) {
 	for _, r := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings} {
 		t.Run(r.String(), func(t *testing.T) {
 			db := launch.Open(t, "", &kvstore.Options{Conflicts: r})
-			launch.Ready(t, db)
+			launch.AwaitReady(t, db)
 			var never kvstore.Version
 			va, err := db.Put(ctx, "k", []byte("a"), kvstore.Replaces(never))
 			require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestMergeFunc(t *testing.T) {
 		return a
 	}
 	db := launch.Open(t, "", &kvstore.Options{Conflicts: kvstore.MergeFunc(longer)})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	for _, v := range []string{"x", "xxx", "xx"} {
 		_, err := db.Put(ctx, "k", []byte(v))
 		require.NoError(t, err)
@@ -154,7 +154,7 @@ func updatesAddUp(c *kvtest.Cluster) {
 // once for each and none meets another.
 func TestUpdateTurns(t *testing.T) {
 	db := launch.Open(t, t.TempDir(), nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	const callers, each = 32, 10
 	var runs atomic.Int64
 	var wg sync.WaitGroup
@@ -298,7 +298,7 @@ func TestCloseInUpdate(t *testing.T) {
 	fs := vfs.NewMem(1)
 	db, err := kvstore.Open("d", &kvstore.Options{FS: fs})
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err = db.Put(ctx, "k", []byte("old"))
 	require.NoError(t, err)
 	_, err = db.Update(ctx, "k", func(kvstore.Item) ([]byte, error) {
@@ -312,7 +312,7 @@ func TestCloseInUpdate(t *testing.T) {
 	require.ErrorIs(t, err, kvstore.ErrClosed)
 	require.Equal(t, kvstore.NotApplied, kvstore.OutcomeOf(err))
 	db = launch.Open(t, "d", &kvstore.Options{FS: fs})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "old", string(it.Value))

@@ -18,10 +18,10 @@ func everyRoute(t *testing.T, scenario func(t *testing.T, kv store, key string))
 	for name, resolver := range map[string]kvstore.Resolver{"last writer wins": kvstore.LastWriterWins, "siblings": kvstore.KeepSiblings} {
 		configure := func(_ int, o *kvstore.Options) { o.Conflicts = resolver }
 		t.Run(name+", one node", func(t *testing.T) {
-			sim.Settled(t, &kvtest.Options{Nodes: 1, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) { scenario(t, db(c, 0), "key") })
+			sim.RunWhenReady(t, &kvtest.Options{Nodes: 1, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) { scenario(t, db(c, 0), "key") })
 		})
 		t.Run(name+", five nodes", func(t *testing.T) {
-			sim.Settled(t, &kvtest.Options{Nodes: 5, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &kvtest.Options{Nodes: 5, Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 				for i := range 5 { // owners and others
 					scenario(t, db(c, i), fmt.Sprint("key", i/3))
 					require.NoError(t, db(c, i).Delete(ctx, fmt.Sprint("key", i/3)))
@@ -91,7 +91,7 @@ func TestSimDeadlines(t *testing.T) {
 }
 
 func TestSimWhatDoesNotGoTogether(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []interface {
 			store
 			kvstore.Mergeable
@@ -126,7 +126,7 @@ func TestSimWhatDoesNotGoTogether(t *testing.T) {
 
 func TestSimStrongAsTheDefault(t *testing.T) {
 	configure := func(_ int, o *kvstore.Options) { o.Read, o.Write = kvstore.Strong, kvstore.Strong }
-	sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 		kv := db(c, 0)
 		v := put(t, kv, "key", "strong")
 		require.True(t, v.Clock().Max().Strong())

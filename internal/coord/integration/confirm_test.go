@@ -26,7 +26,7 @@ func abandonRenewal(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) {
 		s := probe.Store(db(c, i))
 		held, err := s.Read([]byte(key))
 		require.NoError(t, err)
-		s.Ballots.NoteShown(&paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot}, &held.Record, held.Horizon.Stamp)
+		s.Ballots.NoteRecordShown(&paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: ballot}, &held.Record, held.Horizon.Stamp)
 	}
 }
 
@@ -40,7 +40,7 @@ func requireNoBallots(t *testing.T, c *kvtest.Cluster) {
 // Many callers refill a key at the moment at which it expires, by clocks that differ.
 func TestSimRefillsTakeNoBallots(t *testing.T) {
 	o := &kvtest.Options{MinSync: 2 * time.Millisecond, MaxSync: 8 * time.Millisecond}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(1, 50*time.Millisecond)
 		c.Skew(2, -50*time.Millisecond)
 		callers := []kvstore.KV{db(c, 0), db(c, 1), db(c, 2), c.Client(nil)}
@@ -64,7 +64,7 @@ func TestSimRefillsTakeNoBallots(t *testing.T) {
 
 // Reads of expired keys need no sync, so they are quick although one owner is down and another has a slow disk.
 func TestSimExpiredKeysAreReadQuickly(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var batch kvstore.Batch
 		keys := make([]string, 500)
 		for i := range keys {
@@ -91,7 +91,7 @@ func TestSimExpiredKeysAreReadQuickly(t *testing.T) {
 // An Update that has found the value expired cannot renew it, so a Get does not wait for its function.
 func TestSimExpiredKeyIsReadBesideAnUpdate(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
-		sim.Settled(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
 			put(t, db(c, 0), "key", "1", kvstore.TTL(time.Second))
 			time.Sleep(time.Second)
 			_, err := db(c, 0).Update(ctx, "key", func(it kvstore.Item) ([]byte, error) {
@@ -134,10 +134,10 @@ func TestSimWatermarkReachesAllCalls(t *testing.T) {
 			return true
 		},
 	}
-	sim.Settled(t, &kvtest.Options{Nodes: 4, Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4, Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		c.Skew(1, 400*time.Millisecond)
-		key := sim.KeyOf(db(c, 0), "n1", "n2", "n3")
+		key := sim.KeyOwnedBy(db(c, 0), "n1", "n2", "n3")
 		for name, find := range finds {
 			put(t, db(c, 0), key, "value", kvstore.TTL(time.Second))
 			time.Sleep(610 * time.Millisecond)
@@ -151,7 +151,7 @@ func TestSimWatermarkReachesAllCalls(t *testing.T) {
 // The owners lose their watermarks in a restart, while their clocks have yet to reach the deadline.
 func TestSimExpiryOutlastsARestart(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxClockOffset = 5 * time.Second }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, 4*time.Second)
 		deadline := time.Now().Add(10 * time.Second)
 		put(t, db(c, 1), "key", "value", kvstore.ExpiresAt(deadline), kvstore.All)
@@ -173,7 +173,7 @@ func TestSimExpiryOutlastsARestart(t *testing.T) {
 // An older member ignores watermarks, so a read deletes the value.
 func TestSimExpiryBesideAnOlderMember(t *testing.T) {
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { older.UpToFormat(o, 3) }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", kvstore.TTL(time.Second), kvstore.IfAbsent)
 		time.Sleep(time.Second)
 		before := db(c, 0).Metrics().Ballots

@@ -59,7 +59,7 @@ func TestSimBallotDefences(t *testing.T) {
 
 // TestSimStagedDefences is the same for the rules that have a test of their own.
 func TestSimStagedDefences(t *testing.T) {
-	sim.NeedSwitches(t)
+	sim.SkipWithoutRuleSwitches(t)
 	for _, staged := range []struct{ rule, test string }{
 		{"ExactNewer", "TestSimOtherKeysOvertakeNoWrite"},
 		{"Beside", "TestSimLosingBallotKeepsLowWrites"},

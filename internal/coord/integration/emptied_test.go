@@ -14,7 +14,7 @@ import (
 )
 
 func TestSimLastRemovalDeletesTheKey(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: replicas(3)}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		var keys []string
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum} {
@@ -43,7 +43,7 @@ func TestSimLastRemovalDeletesTheKey(t *testing.T) {
 
 // One side of a split empties a set while the other adds to it. The new element stays, and the removed one stays away.
 func TestSimEmptiedSetMerges(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		levels := []kvstore.Consistency{kvstore.One, kvstore.Quorum}
 		for _, level := range levels {

@@ -15,9 +15,9 @@ import (
 // TestWrongClockHandsNothingToAMemberThatHangs: the call ends soon and is not applied, so that its
 // caller can make it at another node.
 func TestWrongClockHandsNothingToAMemberThatHangs(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, time.Hour)
-		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).ClockWrong)
+		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).IsClockWrong)
 		put(t, db(c, 0), "key", "handed over", kvstore.One)
 
 		c.Partition([]int{0})
@@ -43,10 +43,10 @@ func TestWrongClockHandsNothingToAMemberThatHangs(t *testing.T) {
 
 // TestHandedOverReadLeavesAMemberThatFreezes: whichever member has the read, the other one answers it.
 func TestHandedOverReadLeavesAMemberThatFreezes(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", kvstore.All)
 		c.Skew(0, time.Hour)
-		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).ClockWrong)
+		sim.Until(c, time.Minute, "the node notices", probe.Cluster(db(c, 0)).IsClockWrong)
 		for _, frozen := range []int{1, 2} {
 			get(t, db(c, 0), "key", "value", kvstore.One) // Its probe spares the next read one.
 			c.Freeze(frozen, 3*time.Second)

@@ -41,7 +41,7 @@ func TestBatchOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := launch.Open(t, "", &kvstore.Options{Conflicts: tt.resolver})
-			launch.Ready(t, db)
+			launch.AwaitReady(t, db)
 			ctx := ctx
 			if tt.session {
 				ctx = kvstore.WithSession(ctx)
@@ -132,7 +132,7 @@ func served(dbs []*kvstore.DB) (n []uint64) {
 // TestBatchErrors: each key fails by itself, and the error tells which.
 func TestBatchErrors(t *testing.T) {
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	var b kvstore.Batch
 	b.Put("good", []byte("1"))
 	b.Put("", []byte("2"))
@@ -184,7 +184,7 @@ func TestScan(t *testing.T) {
 	o := &kvstore.Options{FS: disk, MemoryBytes: 1 << 20}
 	db, err := kvstore.Open("/node", o)
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	want := map[string]bool{}
 	for i := range 3000 {
 		key := fmt.Sprintf("%c/%d", 'a'+i%3, i)
@@ -214,7 +214,7 @@ func TestScan(t *testing.T) {
 		require.NoError(t, db.Close())
 		db, err = kvstore.Open("/node", o)
 		require.NoError(t, err)
-		launch.Ready(t, db)
+		launch.AwaitReady(t, db)
 	}
 	defer db.Close()
 	require.Len(t, got, len(want))
@@ -239,7 +239,7 @@ func TestScan(t *testing.T) {
 // owner is away, and what a quorum has when owners differ.
 func TestSimScan(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 4)
 			c.Settle()
@@ -291,7 +291,7 @@ func TestSimScan(t *testing.T) {
 // again. It gives each key once, in the order of tokens, though values change meanwhile.
 func TestSimScanRestarts(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
@@ -358,7 +358,7 @@ func TestOptionsCostNothing(t *testing.T) {
 		t.Skip("pools drop what they hold under the race detector")
 	}
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	value := []byte("value")
 	_, err := db.Put(ctx, "k", value)
 	require.NoError(t, err)
@@ -376,7 +376,7 @@ func TestOptionsCostNothing(t *testing.T) {
 // TestSimBatchOutcome: a write of a batch that an owner has stored under an earlier stamp is
 // Unknown, not NotApplied, when the time is over before it can be sent again.
 func TestSimBatchOutcome(t *testing.T) {
-	sim.Off(t, "Hints")
+	sim.DisableRule(t, "Hints")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -411,7 +411,7 @@ func TestBatchMeetsEpoch(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		sim.Put(c, 0, "k", 1)
-		lag := probe.Lag(c.Node(0).DB())
+		lag := probe.PrepareEpochRollback(c.Node(0).DB())
 		sim.LoseDisk(c, 2)
 		c.Settle()
 		sim.AwaitComplete(c, time.Minute)

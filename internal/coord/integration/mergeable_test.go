@@ -27,21 +27,21 @@ import (
 // nothing.
 func TestMergeable(t *testing.T) {
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	n := db.Counter("n")
-	require.Equal(t, int64(0), sim.Count(t, n))
+	require.Equal(t, int64(0), sim.ReadCounter(t, n))
 	require.NoError(t, n.Add(ctx, 5))
 	require.NoError(t, n.Add(ctx, -7, kvstore.RequestID("r"), kvstore.All))
 	require.NoError(t, n.Add(ctx, -7, kvstore.RequestID("r")))
-	require.Equal(t, int64(-2), sim.Count(t, n))
+	require.Equal(t, int64(-2), sim.ReadCounter(t, n))
 	require.NoError(t, db.Delete(ctx, "n"))
-	require.Equal(t, int64(0), sim.Count(t, n))
+	require.Equal(t, int64(0), sim.ReadCounter(t, n))
 	require.NoError(t, n.Add(ctx, 1))
-	require.Equal(t, int64(1), sim.Count(t, n))
+	require.Equal(t, int64(1), sim.ReadCounter(t, n))
 
-	require.NoError(t, probe.Forget(db, "n"))
+	require.NoError(t, probe.DeleteAndPurge(db, "n"))
 	require.NoError(t, n.Add(ctx, 2))
-	require.Equal(t, int64(2), sim.Count(t, n), "what was deleted and forgotten stays away")
+	require.Equal(t, int64(2), sim.ReadCounter(t, n), "what was deleted and forgotten stays away")
 
 	s := db.Set("s")
 	require.Empty(t, elements(t, s))
@@ -64,7 +64,7 @@ func TestMergeable(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "w", string(v))
 	require.NoError(t, m.Remove(ctx, crdt.Field{Name: "x", Kind: crdt.CounterKind}))
-	require.Equal(t, int64(0), sim.Count(t, m.Counter("x")))
+	require.Equal(t, int64(0), sim.ReadCounter(t, m.Counter("x")))
 	state, err := m.State(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []crdt.Field{{Name: "x", Kind: crdt.SetKind}, {Name: "x", Kind: crdt.RegisterKind}}, state.Fields())
@@ -98,7 +98,7 @@ func TestMergeableErrors(t *testing.T) {
 		require.ErrorContains(t, err, "a counter, not a set")
 
 		refused(db.Counter(key("n")).Add(ctx, 1), kvstore.ErrOverflow)
-		require.Equal(t, int64(math.MaxInt64), sim.Count(t, db.Counter(key("n"))))
+		require.Equal(t, int64(math.MaxInt64), sim.ReadCounter(t, db.Counter(key("n"))))
 		refused(db.Set(key("s")).Add(ctx, strings.Repeat("x", crdt.MaxNameBytes+1)), kvstore.ErrInvalid)
 		refused(db.Set(key("s")).Add(ctx, strings.Repeat("x", 1000)), kvstore.ErrValueTooLarge)
 		refused(db.Set(key("s")).Update(ctx, nil, []string{strings.Repeat("x", 1000)}), kvstore.ErrValueTooLarge)
@@ -114,7 +114,7 @@ func TestMergeableErrors(t *testing.T) {
 		refused(db.Counter(key("n")).Add(ctx, -1), kvstore.ErrWrongType)
 		require.NoError(t, db.Delete(ctx, key("n")))
 		require.NoError(t, db.Counter(key("n")).Add(ctx, -1))
-		require.Equal(t, int64(-1), sim.Count(t, db.Counter(key("n"))))
+		require.Equal(t, int64(-1), sim.ReadCounter(t, db.Counter(key("n"))))
 	}
 }
 
@@ -149,8 +149,8 @@ func TestMergeableTogether(t *testing.T) {
 	wg.Wait()
 	keys := []string{"m", "n", "s"}
 	for _, db := range dbs {
-		require.Equal(t, int64(callers*each), sim.Count(t, db.Counter("n")))
-		require.Equal(t, int64(callers*each), sim.Count(t, db.Map("m").Counter("n")))
+		require.Equal(t, int64(callers*each), sim.ReadCounter(t, db.Counter("n")))
+		require.Equal(t, int64(callers*each), sim.ReadCounter(t, db.Map("m").Counter("n")))
 		require.Len(t, elements(t, db.Set("s")), callers)
 		many, err := db.GetMany(ctx, keys)
 		require.NoError(t, err)
@@ -184,7 +184,7 @@ func TestMergeableLaws(t *testing.T) {
 		t.Skip("one goroutine merges")
 	}
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	var pool [][]byte
 	draw := rand.New(rand.NewPCG(1, 1))
 	for i := range 60 {
@@ -305,9 +305,9 @@ func TestSimMutateAndGet(t *testing.T) {
 			})
 		}
 		all.Wait()
-		require.EqualValues(c.T, each*len(c.Nodes()), sim.Count(c.T, counter))
+		require.EqualValues(c.T, each*len(c.Nodes()), sim.ReadCounter(c.T, counter))
 		time.Sleep(time.Minute + time.Second)
-		require.Zero(c.T, sim.Count(c.T, counter))
+		require.Zero(c.T, sim.ReadCounter(c.T, counter))
 	})
 }
 
@@ -336,8 +336,8 @@ func TestEmptyValueIsAbsentToMergeables(t *testing.T) {
 				require.Empty(c.T, it.Value)
 				counter, set, field := m.Counter(key+"n"), m.Set(key+"s"), m.Map(key+"m").Counter("milk")
 				for want := range 2 {
-					require.EqualValues(c.T, want, sim.Count(c.T, counter), key)
-					require.EqualValues(c.T, want, sim.Count(c.T, field), key)
+					require.EqualValues(c.T, want, sim.ReadCounter(c.T, counter), key)
+					require.EqualValues(c.T, want, sim.ReadCounter(c.T, field), key)
 					elements, err := set.Elements(ctx)
 					require.NoError(c.T, err, key)
 					require.Len(c.T, elements, want, key)
@@ -351,13 +351,13 @@ func TestEmptyValueIsAbsentToMergeables(t *testing.T) {
 		it, err := db.Get(ctx, "n")
 		require.NoError(c.T, err)
 		require.True(c.T, crdt.Encoded(it.Value))
-		require.EqualValues(c.T, 5, sim.Count(c.T, db.Counter("n")))
+		require.EqualValues(c.T, 5, sim.ReadCounter(c.T, db.Counter("n")))
 	})
 }
 
 // TestCounterWithTheLastStamp: a Put of such bytes makes later changes fail, and not panic.
 func TestCounterWithTheLastStamp(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		state, err := crdt.State{}.Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 1}, paxos.Dot(math.MaxUint64))
 		require.NoError(t, err)
 		put(t, db(c, 0), "key", string(state.Append(nil)))

@@ -22,7 +22,7 @@ import (
 // TestSimPlainDeleteReleasesOnce: waiters spin on IfAbsent, and holders release by a plain delete.
 // That delete must not act a second time, on the next holder's value.
 func TestSimPlainDeleteReleasesOnce(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{MaxDelay: 3 * time.Millisecond}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{MaxDelay: 3 * time.Millisecond}, func(t *testing.T, c *kvtest.Cluster) {
 		var holders, turns atomic.Int64
 		together(6, func(i int) {
 			for turns.Load() < 150 {
@@ -47,7 +47,7 @@ func TestSimPlainDeleteReleasesOnce(t *testing.T) {
 // TestSimAmongPlainWrites: many callers keep overwriting a key. Neither they nor strong calls starve.
 // An Update whose record a put has wiped out may not know its outcome, but most do.
 func TestSimAmongPlainWrites(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		var done atomic.Bool
 		together(13, func(i int) {
 			for i > 0 && !done.Load() {
@@ -78,7 +78,7 @@ func TestSimCountsAmongRenewals(t *testing.T) {
 			o.Read = kvstore.One // so that it can count while it is alone
 		}
 	}
-	sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range 10 {
 			key := fmt.Sprint("hits", round)
 			require.NoError(t, db(c, 0).Counter(key).Add(ctx, 1))
@@ -120,7 +120,7 @@ func TestSimCountsAmongRenewals(t *testing.T) {
 
 // TestSimTouchKeepsLowChangesOfAPutBack: the record of a counter is plain once its own bytes have been put back.
 func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		require.NoError(t, db(c, 0).Counter("key").Add(ctx, 1, kvstore.All))
 		it, err := db(c, 0).Get(ctx, "key")
 		require.NoError(t, err)
@@ -132,7 +132,7 @@ func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 		time.Sleep(time.Second)
 		require.NoError(t, db(c, 0).Touch(ctx, "key", time.Hour))
 		c.Heal()
-		time.Sleep(sim.Redialed)
+		time.Sleep(sim.MaxRedialTime)
 		c.Settle()
 		n, err := db(c, 0).Counter("key").Value(ctx, kvstore.All)
 		require.NoError(t, err)
@@ -144,7 +144,7 @@ func TestSimTouchKeepsLowChangesOfAPutBack(t *testing.T) {
 func withHiddenDelete(t *testing.T, ahead time.Duration, scenario func(t *testing.T, c *kvtest.Cluster, first int, deleted vclock.Dot)) {
 	o := regions(20 * time.Millisecond)
 	o.Configure = func(_ int, o *kvstore.Options) { o.Read, o.DataCenter = kvstore.One, "here" }
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that there is data", kvstore.All)
 		first := sim.OwnersOf(c, "key")[0]
 		deleted := plainRecord(c, first, ahead, "")
@@ -248,7 +248,7 @@ func TestSimHiddenChangeMayBeUnknown(t *testing.T) {
 
 // TestSimCausalDeleteAmongRenewals: a Touch keeps the version, so a delete of that version goes for it.
 func TestSimCausalDeleteAmongRenewals(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range 150 {
 			key := fmt.Sprint("key", round)
 			v := put(t, db(c, 0), key, "value", kvstore.IfAbsent)

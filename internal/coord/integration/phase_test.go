@@ -55,7 +55,7 @@ func TestSimBusyKeyRecoversFromAPause(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, regions(30*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, regions(30*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
 				var lastFailure atomic.Int64
 				stop := keepCalling(4*time.Millisecond, func() {
 					if call(db(c, 0)) != nil {
@@ -84,7 +84,7 @@ func TestSimHastyCallsDecideNoOthersFate(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, regions(45*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, regions(45*time.Millisecond), func(t *testing.T, c *kvtest.Cluster) {
 				defer keepCalling(20*time.Millisecond, func() { hasty(db(c, 0)) })()
 				for range 3 {
 					time.Sleep(300 * time.Millisecond)
@@ -97,7 +97,7 @@ func TestSimHastyCallsDecideNoOthersFate(t *testing.T) {
 
 // TestSimSharedBatchFailsEachCallAsItsOwn: calls that wait together learn why, with their own verb and outcome.
 func TestSimSharedBatchFailsEachCallAsItsOwn(t *testing.T) {
-	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		c.Stop(1)
 		c.Stop(2)
 		together(4, func(i int) {
@@ -120,7 +120,7 @@ func TestSimSharedBatchFailsEachCallAsItsOwn(t *testing.T) {
 // TestSimNewSessionCostsNothing: a session that has seen nothing of a key has nothing to bring to a majority first.
 func TestSimNewSessionCostsNothing(t *testing.T) {
 	const distance = 50 * time.Millisecond
-	sim.Settled(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, regions(distance), func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "other", "so that ballots have begun", kvstore.IfAbsent)
 		session, began := kvstore.WithSession(ctx), c.Now()
 		require.NoError(t, db(c, 0).Counter("counter").Add(session, 1))
@@ -134,7 +134,7 @@ func TestSimNewSessionCostsNothing(t *testing.T) {
 
 // TestSimSessionKeepsWhatABallotHasFound: node 2 has missed a delete, of which a session learns by a call that writes nothing.
 func TestSimSessionKeepsWhatABallotHasFound(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "old", kvstore.All)
 		c.Partition([]int{2})
 		require.NoError(t, db(c, 0).Delete(ctx, "key"))
@@ -154,7 +154,7 @@ func TestSimSessionKeepsWhatABallotHasFound(t *testing.T) {
 func TestSimDistantProposerGetsItsTurn(t *testing.T) {
 	const distance = 110 * time.Millisecond
 	o := &kvtest.Options{Distance: func(a, b int) time.Duration { return time.Duration(a/2+b/2) * distance }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		defer keepCalling(20*time.Millisecond, func() { assert.NoError(t, db(c, 0).Counter("key").Add(ctx, 1)) })()
 		for range 10 {
 			time.Sleep(time.Second)

@@ -34,7 +34,7 @@ func TestProcessesLinearizable(t *testing.T) {
 	if effort.Torture() {
 		faults = 300
 	}
-	nodes := launch.Nodes(t, 3)
+	nodes := launch.NewNodes(t, 3)
 	for _, n := range nodes {
 		n.Start(t)
 	}

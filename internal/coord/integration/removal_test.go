@@ -38,7 +38,7 @@ func TestRemovalFromNothingLeavesNoKey(t *testing.T) {
 	for _, level := range []kvstore.Consistency{kvstore.One, kvstore.LocalQuorum, kvstore.Quorum, kvstore.All} {
 		t.Run(level.String(), func(t *testing.T) {
 			o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Partitions = 4 }}
-			sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) { testRemovalFromNothing(t, c, level) })
+			sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) { testRemovalFromNothing(t, c, level) })
 		})
 	}
 }
@@ -73,12 +73,12 @@ func testRemovalFromNothing(t *testing.T, c *kvtest.Cluster, level kvstore.Consi
 	require.NoError(t, err)
 	require.Equal(t, []string{"later"}, elements)
 	time.Sleep(time.Minute)
-	require.Zero(t, sim.Tombstones(c))
+	require.Zero(t, sim.CountTombstones(c))
 }
 
 // A removal that finds no value takes nothing from the other side of a split, and a counter comes to be by adding 0.
 func TestRemovalFromNothingSparesOtherChanges(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		require.NoError(t, db(c, 0).Set("expired").Add(ctx, "old", kvstore.All, kvstore.TTL(time.Second)))
 		c.Partition([]int{2})

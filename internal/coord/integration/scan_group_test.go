@@ -67,7 +67,7 @@ func TestSimListing(t *testing.T) {
 }
 
 func TestSimListingByPrefix(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db, g := c.Node(0).DB(), kvstore.Group("a")
 		fill(t, db, g, 120)
 		fill(t, db, "aname11", 3)
@@ -149,7 +149,7 @@ func TestDeleteAllTakesSiblingsToo(t *testing.T) {
 
 // A request has 16 bits for the length of its cursor, so the rest of a longer one would become its prefix.
 func TestSimScanRefusesOverlongCursor(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
 			var refusal error
 			for _, refusal = range kv.Scan(ctx, kvstore.Cursor(strings.Repeat("c", 1<<16))) {

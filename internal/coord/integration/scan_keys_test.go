@@ -95,7 +95,7 @@ func TestSimKeysOnlyShowsTheSameItems(t *testing.T) {
 	})
 	for _, resolver := range []kvstore.Resolver{kvstore.LastWriterWins, kvstore.KeepSiblings, longer} {
 		configure := func(_ int, o *kvstore.Options) { o.Conflicts = resolver }
-		sim.Settled(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Configure: configure}, func(t *testing.T, c *kvtest.Cluster) {
 			db, cl := c.Node(0).DB(), c.Client(nil)
 			alive := writeEveryKind(t, db)
 			var want []string
@@ -105,25 +105,25 @@ func TestSimKeysOnlyShowsTheSameItems(t *testing.T) {
 			require.Less(t, receivedDuring(db, scanAll), withValues/25)
 			require.Equal(t, describeScan(t, cl, false), describeScan(t, cl, true))
 
-			probe.ForgetOperation(c.Node(1).DB(), owner.OpScanKeys)
+			probe.RemoveHandler(c.Node(1).DB(), owner.OpScanKeys)
 			require.InEpsilon(t, withValues/2, receivedDuring(db, scanAll), 0.1, "the older owner sends its values once")
-			probe.ForgetOperation(c.Node(2).DB(), owner.OpScanKeys)
+			probe.RemoveHandler(c.Node(2).DB(), owner.OpScanKeys)
 			scanAll()
 		})
 	}
 }
 
 func TestSimKeysOnlyRepairsWithWholeValues(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db, keys := c.Node(0).DB(), []string{"known to all", "new"}
 		_, err := db.Put(ctx, keys[0], []byte("old"), kvstore.All)
 		require.NoError(t, err)
 		for _, key := range keys {
-			require.NoError(t, probe.Take(c.Node(1).DB(), key, bulkyValue, probe.Store(db).Clock.Now()+1000))
+			require.NoError(t, probe.StoreLocally(c.Node(1).DB(), key, bulkyValue, probe.Store(db).Clock.Now()+1000))
 		}
 		require.ElementsMatch(t, keys, list(t, db, kvstore.All, kvstore.KeysOnly))
 		for _, key := range keys {
-			sim.Until(c, time.Second, "the whole value at all owners", func() bool { return sim.Holders(c, key, bulkyValue) == 3 })
+			sim.Until(c, time.Second, "the whole value at all owners", func() bool { return sim.CountNodesWithValue(c, key, bulkyValue) == 3 })
 		}
 	})
 }

@@ -47,7 +47,7 @@ func TestCursorSurvivesJSONAndURLs(t *testing.T) {
 }
 
 func TestSimScanChecksItsCursor(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		g := kvstore.Group("a")
 		fill(t, c.Node(0), g, 10)
 		for _, kv := range []kvstore.KV{c.Node(0).DB(), c.Client(nil)} {
@@ -74,7 +74,7 @@ func TestSimScanChecksItsCursor(t *testing.T) {
 }
 
 func TestSimFirstPageOfAGroupIsShort(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		g := kvstore.Group("large")
 		names := fill(t, db, g, 1000)

@@ -42,9 +42,9 @@ func TestSimScanOnThinLink(t *testing.T) {
 	}
 	t.Run("pages shrink, and grow again", func(t *testing.T) {
 		rate.Store(0)
-		sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			db := c.Node(0).DB()
-			sim.PutNoise(c, values, valueBytes, kvstore.All)
+			sim.PutIncompressible(c, values, valueBytes, kvstore.All)
 			rate.Store(thin)
 			scan(t, db)
 			require.Zero(t, scan(t, db), "the next scan begins with short pages")
@@ -61,12 +61,12 @@ func TestSimScanOnThinLink(t *testing.T) {
 	})
 	t.Run("keys that are read again", func(t *testing.T) {
 		rate.Store(0)
-		sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			db := c.Node(0).DB()
 			for i := range values {
 				stamp := probe.Store(db).Clock.Now()
 				for node := 1; node <= 2; node++ {
-					require.NoError(t, probe.Take(c.Node(node).DB(), fmt.Sprint(i), make([]byte, valueBytes), stamp))
+					require.NoError(t, probe.StoreLocally(c.Node(node).DB(), fmt.Sprint(i), make([]byte, valueBytes), stamp))
 				}
 			}
 			rate.Store(thin)

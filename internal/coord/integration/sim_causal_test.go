@@ -27,7 +27,7 @@ import (
 // plainly, until the returned function is called. Each remembers the last version
 // it saw of each key.
 func causalCrowd(c *kvtest.Cluster, n int, plain bool) (leave func()) {
-	return sim.CausalCrowdEvery(c, n, plain, 10*time.Millisecond)
+	return sim.StartCausalClients(c, n, plain, 10*time.Millisecond)
 }
 
 // causalStorm judges a history of causal writes under faults.
@@ -75,7 +75,7 @@ func TestSimCausalNotShadowed(t *testing.T) {
 	for _, restamp := range []bool{true, false} {
 		t.Run(fmt.Sprint("restamp ", restamp), func(t *testing.T) {
 			if !restamp {
-				sim.Off(t, "Restamp")
+				sim.DisableRule(t, "Restamp")
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -235,12 +235,12 @@ func TestSimCounterReuse(t *testing.T) {
 		}{{"all defences", true, true}, {"fresh actors alone", true, false}, {"none", false, false}} {
 			t.Run(loss.name+", "+tt.name, func(t *testing.T) {
 				if !tt.backups {
-					sim.Off(t, "DoubtUnsynced")
-					sim.Off(t, "OldCopy")
-					sim.Off(t, "Incomplete")
+					sim.DisableRule(t, "DoubtUnsynced")
+					sim.DisableRule(t, "OldCopy")
+					sim.DisableRule(t, "Incomplete")
 				}
 				if !tt.fresh {
-					sim.Off(t, "FreshActors")
+					sim.DisableRule(t, "FreshActors")
 				}
 				broken := 0
 				for seed := uint64(1); seed <= 12; seed++ {
@@ -322,10 +322,10 @@ func TestSimCausalNoSpace(t *testing.T) {
 	for _, first := range []bool{true, false} {
 		t.Run(fmt.Sprint("stored before it is sent ", first), func(t *testing.T) {
 			if !first {
-				sim.Off(t, "SyncFirst")
+				sim.DisableRule(t, "SyncFirst")
 			}
-			var s sim.SickDisk
-			sim.Run(t, 1, &kvtest.Options{Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
+			var s sim.FaultyDisk
+			sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 3)
 				c.Settle()
 				write := func(id int) {
@@ -360,7 +360,7 @@ func TestSimCausalTurns(t *testing.T) {
 	for _, turns := range []bool{true, false} {
 		t.Run(fmt.Sprint("one after the other ", turns), func(t *testing.T) {
 			if !turns {
-				sim.Off(t, "KeyLocks")
+				sim.DisableRule(t, "KeyLocks")
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -399,13 +399,13 @@ func TestSimCoordinatorDies(t *testing.T) {
 		{"causal, at the owner that has it from another node", true, 3, 0, 5, false}, // and the answer
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			sim.Few(t, 3, func(t *testing.T, seed uint64) {
+			sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 				steps, there := 0, 0
 				for over := false; !over; steps++ {
 					sim.Run(t, seed, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 						sim.AwaitMembers(c, 4)
 						c.Settle()
-						key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+						key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 						nodes := append(sim.OwnersOf(c, key), 3)
 						base := sim.Put(c, nodes[0], key, 0)
 						var opts []kvstore.PutOption
@@ -466,11 +466,11 @@ func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOpt
 			c.Ready()
 			sim.AwaitMembers(c, 4)
 			c.Settle()
-			key := sim.KeyOf(c.Node(3).DB(), "n0", "n1", "n2")
+			key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
 			first := sim.OwnersOf(c, key)[0]
 			sim.Put(c, first, key, 0)
 			c.Skew(3, wrong)
-			time.Sleep(sim.NoticeClock)
+			time.Sleep(sim.ClockJumpDetectionTime)
 			for bit, link := range [][2]int{{3, first}, {first, 3}, {first, (first + 1) % 3}, {(first + 2) % 3, first}} {
 				if cut>>bit&1 == 1 {
 					c.Cut(link[0], link[1])
@@ -485,7 +485,7 @@ func forwardedOutcomes(t *testing.T, wrong time.Duration, opts ...kvstore.PutOpt
 			}
 			c.Heal()
 			c.Skew(3, 0)
-			time.Sleep(sim.NoticeClock)
+			time.Sleep(sim.ClockJumpDetectionTime)
 			c.Check()
 		})
 	}
@@ -583,7 +583,7 @@ func TestSimUpdateTakenBack(t *testing.T) {
 // and gets nothing more, so that no Update is left with an unknown outcome.
 func TestSimCloseTells(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
@@ -632,7 +632,7 @@ func TestSimNextOwner(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n1", "n2", "n3")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n1", "n2", "n3")
 		c.Partition([]int{sim.OwnersOf(c, key)[0]})
 		c.Stop(0)
 		c.Restart(0)

@@ -18,7 +18,7 @@ import (
 
 // TestSimDefences switches off one rule of reads and causal writes after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	sim.Find(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.Bug{
 		{Name: "reads do not wait for the write-back", Find: halfWritten, Off: "WaitBack", Backups: []string{"Exchange", "Rounds"}, Rule: "K2", Seed: 1},
 		{Name: "reads repair no more than they wait for", Find: staleOwner, Off: "ReadRepair", Backups: []string{"Hints", "Exchange", "Rounds"}, Rule: "K5", Seed: 1},
 		{Name: "slow owners are waited for", Find: frozen, Off: "SpareReads", Rule: "K8", Seed: 1},
@@ -44,7 +44,7 @@ func causalShort(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 // first, which asks the second, and then through the third, which asks the first; the
 // disks of these are slow.
 func halfWritten(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		var keys []string
@@ -60,7 +60,7 @@ func halfWritten(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		}
 		c.Heal()
 		c.Settle()
-		time.Sleep(sim.Redialed)
+		time.Sleep(sim.MaxRedialTime)
 		c.SlowDisk(1, 20*time.Millisecond)
 		c.SlowDisk(2, 20*time.Millisecond)
 		for _, key := range keys {
@@ -70,13 +70,13 @@ func halfWritten(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 				time.Sleep(time.Microsecond) // calls of one instant are concurrent
 			}
 		}
-		return check.Dominance(c.History())
+		return check.QuorumMonotonicity(c.History())
 	})
 }
 
 // slowOwner has an owner with a slow disk make a causal write right after a plain one.
 func slowOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		c.SlowDisk(1, 50*time.Millisecond)
 		_, err := c.Node(1).Put(ctx, "k", check.Value("k", 1, 80))
@@ -90,7 +90,7 @@ func slowOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 
 // frozen has one node stand still for a moment while others read.
 func frozen(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		sim.Put(c, 0, "k", 1)
@@ -100,16 +100,16 @@ func frozen(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 			_, _ = c.Node(0).Get(ctx, "k")
 			time.Sleep(10 * time.Millisecond)
 		}
-		return check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{
-			{Name: "one node frozen", From: start, To: c.Now(), Success: 1, Within: 300 * time.Millisecond, Quantile: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{
+			{Name: "one node frozen", From: start, To: c.Now(), MinSuccessRate: 1, MaxLatency: 300 * time.Millisecond, Quantile: 1}}})
 	})
 }
 
 // counterReuse has a node that coordinated causal writes lose what was not synced, and
 // write again.
 func counterReuse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	set = sim.Also(set, func(o *kvstore.Options) { o.Sync = kvstore.SyncNever })
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	set = sim.CombineOptions(set, func(o *kvstore.Options) { o.Sync = kvstore.SyncNever })
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		blind := func(id int) {
 			_, err := c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
@@ -129,11 +129,11 @@ func counterReuse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check
 // ownersFillUp has the volume of an owner full while values are put causally, and then
 // those of two while a batch is applied.
 func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found []check.Violation) {
-	var one, two sim.SickDisk
+	var one, two sim.FaultyDisk
 	configure := func(i int, o *kvstore.Options) {
 		o.MaxRequest = time.Second
-		one.Disk(1)(i, o)
-		two.Disk(2)(i, o)
+		one.ConfigureNode(1)(i, o)
+		two.ConfigureNode(2)(i, o)
 		if set != nil {
 			set(o)
 		}
@@ -147,7 +147,7 @@ func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 			_, _ = c.Node(1).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 			time.Sleep(100 * time.Millisecond)
 		}
-		found = check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{{Name: "one volume full", From: start, To: c.Now(), Success: 1}}})
+		found = check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one volume full", From: start, To: c.Now(), MinSuccessRate: 1}}})
 		one.Full.Store(true)
 		two.Full.Store(true)
 		var b kvstore.Batch
@@ -165,21 +165,21 @@ func ownersFillUp(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 
 // blindWriters write what nobody has seen, and watch how many siblings there are.
 func blindWriters(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		for id := range kvstore.MaxSiblings + 20 {
 			_, _ = c.Node(id%3).Put(ctx, "k", check.Value("k", id, 80), kvstore.Replaces(kvstore.Version{}))
 		}
 		it, err := c.Node(0).Get(ctx, "k")
 		require.NoError(c.T, err)
-		return check.Liveness(nil, check.LivenessGoals{Peaks: []check.Peak{{Name: "siblings", Value: int64(len(it.Siblings())), Most: kvstore.MaxSiblings}}})
+		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.Peak{{Name: "siblings", Value: int64(len(it.Siblings())), Limit: kvstore.MaxSiblings}}})
 	})
 }
 
 // sessions are short ones at level One, through any node, of clients whose clocks
 // differ from those of others.
 func sessions(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Loss: 0.05}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Loss: 0.05}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		sim.AwaitMembers(c, 3)
 		for i := range 3 {

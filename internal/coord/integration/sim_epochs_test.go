@@ -27,7 +27,7 @@ func TestSimClosingAwaitsNoEpoch(t *testing.T) {
 		}
 		return 0
 	}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 1), "data", "for a move", kvstore.All)
 		for _, standby := range []int{3, distant} {
 			c.Restart(standby)
@@ -49,13 +49,13 @@ func TestSimClosingAwaitsNoEpoch(t *testing.T) {
 // must not wait for that.
 func TestSimEpochEndsLeases(t *testing.T) {
 	o := &kvtest.Options{Nodes: 3, Spares: 1, Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 1), "data", "for a move", kvstore.All)
 		c.Restart(3)
 		c.Settle()
 		s, token := probe.Store(db(c, 1)), ring.Token("key")
-		held := func() bool { return s.Ballots.Leased(token, []byte("key"), time.Now) != nil }
-		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: token, Ballot: s.Clock.SendStamp(), Lease: time.Hour,
+		held := func() bool { return s.Ballots.LeaseEnd(token, []byte("key"), time.Now) != nil }
+		s.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: "key", Token: token, Ballot: s.Clock.StampForMessage(), Lease: time.Hour,
 			Decided: func(replica.Status, uint64) {}})
 		require.True(t, held())
 		require.NoError(t, db(c, 0).Shutdown(ctx))

@@ -128,7 +128,7 @@ func TestSimReadsAtAFullOwnerWriteNothingBack(t *testing.T) {
 		_, err := c.Node(1).DB().Put(ctx, "missed", value)
 		require.NoError(c.T, err)
 		time.Sleep(time.Minute)
-		require.Equal(c.T, 2, sim.Holders(c, "missed", value))
+		require.Equal(c.T, 2, sim.CountNodesWithValue(c, "missed", value))
 
 		it, err := full.Get(ctx, "missed")
 		require.NoError(c.T, err)
@@ -176,7 +176,7 @@ func TestSimReadsOnFullVolumes(t *testing.T) {
 			for _, err := range n.DB().Scan(ctx) {
 				must.NoError(err)
 			}
-			must.Zero(probe.Seals(n.DB()), "these reads take no room")
+			must.Zero(probe.NoOpCount(n.DB()), "these reads take no room")
 		}
 		it, err := db.Get(ctx, "strong", kvstore.Strong)
 		must.NoError(err)

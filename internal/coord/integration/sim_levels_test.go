@@ -342,7 +342,7 @@ func TestSimTwoDataCentres(t *testing.T) {
 		}
 		c.Restart(1)
 		c.Settle()
-		c.T.Logf("both hold the same after %v", sim.Converge(c, 2*time.Minute))
+		c.T.Logf("both hold the same after %v", sim.AwaitConvergence(c, 2*time.Minute))
 		for key, id := range map[string]int{"cut0": 116, "cut1": 119, "local1": 17, "local3": 19, "each": 19, "causal": 19} {
 			for i := range 6 {
 				for _, level := range []kvstore.Consistency{kvstore.One, kvstore.LocalQuorum, kvstore.EachQuorum, kvstore.All} {
@@ -352,7 +352,7 @@ func TestSimTwoDataCentres(t *testing.T) {
 				}
 			}
 		}
-		require.Empty(c.T, sim.Differences(c, check.Exchanged))
+		require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
 	})
 }
 
@@ -407,8 +407,8 @@ const (
 // says, one that was not applied is nowhere, then or later, and an unknown one is
 // somewhere or not.
 func TestSimLossPatterns(t *testing.T) {
-	sim.Off(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
-	sim.Off(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
+	sim.DisableRule(t, "SharedTime") // so that an owner whose clock is behind refuses stamps
+	sim.DisableRule(t, "Probe")      // so that the first owner is given the write, though nothing reaches it
 	const maxRequest = 500 * time.Millisecond
 	for _, causal := range []bool{false, true} {
 		for place := range 4 { // of the coordinator among the owners; the last is none
@@ -427,7 +427,7 @@ func TestSimLossPatterns(t *testing.T) {
 				sim.Run(t, uint64(place+1), o, func(c *kvtest.Cluster) {
 					sim.AwaitMembers(c, 4)
 					c.Settle()
-					next := sim.KeysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+					next := sim.KeysWithSameOwners(c, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2"))
 					owners := sim.OwnersOf(c, next())
 					owners = append(owners, 3)
 					// links are those that have fates; the owner that coordinates has none.
@@ -477,10 +477,10 @@ func TestSimLossPatterns(t *testing.T) {
 							value := check.Value(key, 1, 80)
 							_, err = c.Node(owners[place]).Put(ctx, key, value, opts...)
 							outcome := kvstore.OutcomeOf(err)
-							atOnce := sim.Holders(c, key, value)
+							atOnce := sim.CountNodesWithValue(c, key, value)
 							outvoted := false // an owner has read the wrong clocks just then, and refuses although that is not its fate
 							for i, l := range links {
-								outvoted = outvoted || how[i] == arrives && outcome == kvstore.NotApplied && probe.Cluster(c.Node(l[1]).DB()).ClockWrong()
+								outvoted = outvoted || how[i] == arrives && outcome == kvstore.NotApplied && probe.Cluster(c.Node(l[1]).DB()).IsClockWrong()
 								late[l[0]][l[1]].Store(false)
 								late[l[1]][l[0]].Store(false)
 								if how[i] == refuses {
@@ -489,7 +489,7 @@ func TestSimLossPatterns(t *testing.T) {
 							}
 							c.Heal()
 							time.Sleep(time.Second) // what is late arrives
-							after := sim.Holders(c, key, value)
+							after := sim.CountNodesWithValue(c, key, value)
 							if outvoted {
 								require.Zero(c.T, atOnce+after)
 								pattern-- // it is tried again
@@ -513,7 +513,7 @@ func TestSimLossPatterns(t *testing.T) {
 					}
 					c.Check()
 					for _, key := range absent {
-						require.Zero(c.T, sim.Holders(c, key, check.Value(key, 1, 80)))
+						require.Zero(c.T, sim.CountNodesWithValue(c, key, check.Value(key, 1, 80)))
 					}
 				})
 				t.Log(outcomes)
@@ -562,7 +562,7 @@ func TestSimNotApplied(t *testing.T) {
 			sim.Run(t, uint64(away), &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 4)
 				c.Settle()
-				next := sim.KeysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+				next := sim.KeysWithSameOwners(c, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2"))
 				var there []int
 				for i, owner := range sim.OwnersOf(c, next()) {
 					if away>>i&1 == 1 {
@@ -600,7 +600,7 @@ func TestSimNotApplied(t *testing.T) {
 							outcomes[kvstore.OutcomeOf(err)]++
 							if len(there) >= tt.need {
 								require.NoError(c.T, err)
-								require.GreaterOrEqual(c.T, sim.Holders(c, key, value), tt.need)
+								require.GreaterOrEqual(c.T, sim.CountNodesWithValue(c, key, value), tt.need)
 								continue
 							}
 							require.ErrorIs(c.T, err, tt.err)
@@ -615,9 +615,9 @@ func TestSimNotApplied(t *testing.T) {
 					}
 				}
 				c.Check()
-				sim.Converge(c, 2*time.Minute)
+				sim.AwaitConvergence(c, 2*time.Minute)
 				for key, value := range absent {
-					require.Zero(c.T, sim.Holders(c, key, value))
+					require.Zero(c.T, sim.CountNodesWithValue(c, key, value))
 				}
 			})
 			t.Log(outcomes)

@@ -84,7 +84,7 @@ func TestSimCounterWithout(t *testing.T) {
 	t.Run("turns", func(t *testing.T) {
 		for _, locks := range []bool{true, false} {
 			if !locks {
-				sim.Off(t, "KeyLocks")
+				sim.DisableRule(t, "KeyLocks")
 			}
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Ready()
@@ -112,7 +112,7 @@ func TestSimCounterWithout(t *testing.T) {
 // TestSimCounterOnce: without faults that fail a call, each Add counts once, also without an
 // id, whatever the network duplicates.
 func TestSimCounterOnce(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{Duplicate: 0.3}, func(c *kvtest.Cluster) {
 			c.Ready()
 			sim.AwaitMembers(c, 3)
@@ -125,7 +125,7 @@ func TestSimCounterOnce(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			require.Equal(c.T, int64(120), sim.Count(c.T, c.Node(0).DB().Counter("n")))
+			require.Equal(c.T, int64(120), sim.ReadCounter(c.T, c.Node(0).DB().Counter("n")))
 		})
 	})
 }
@@ -221,8 +221,8 @@ func TestSimMergeablePartition(t *testing.T) {
 		c.Heal()
 		c.Settle()
 		for i := range 3 {
-			require.Equal(c.T, int64(-889), sim.Count(c.T, db(i).Counter("n"), kvstore.All))
-			require.Equal(c.T, int64(5), sim.Count(c.T, db(i).Counter("twice"), kvstore.All))
+			require.Equal(c.T, int64(-889), sim.ReadCounter(c.T, db(i).Counter("n"), kvstore.All))
+			require.Equal(c.T, int64(5), sim.ReadCounter(c.T, db(i).Counter("twice"), kvstore.All))
 			require.Equal(c.T, []string{"left", "right", "y"}, elements(c.T, db(i).Set("s"), kvstore.All))
 			require.Equal(c.T, []string{"u"}, elements(c.T, db(i).Map("m").Set("tags"), kvstore.All))
 			values, err := db(i).Map("m").Register("r").Values(ctx, kvstore.All)
@@ -249,7 +249,7 @@ func TestSimMergeablePartition(t *testing.T) {
 		require.Equal(c.T, []string{large("b"), "c"}, elements(c.T, db(2).Set("large"), kvstore.All))
 
 		ok(db(0).Counter("over").Add(ctx, -1), db(1).Counter("n").Add(ctx, 0), db(2).Map("m").Register("r").Put(ctx, []byte("one")))
-		require.Equal(c.T, int64(math.MaxInt64), sim.Count(c.T, db(2).Counter("over"), kvstore.All))
+		require.Equal(c.T, int64(math.MaxInt64), sim.ReadCounter(c.T, db(2).Counter("over"), kvstore.All))
 		it, err := db(2).Get(ctx, "n", kvstore.All)
 		ok(err)
 		require.Nil(c.T, it.Siblings(), "a change stores what was merged")
@@ -277,7 +277,7 @@ func TestSimMergeableAfterDelete(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		require.NoError(c.T, other.Counter("n").Add(ctx, 1))
 		for i := range 3 {
-			require.Equal(c.T, int64(1), sim.Count(c.T, c.Node(i).DB().Counter("n")))
+			require.Equal(c.T, int64(1), sim.ReadCounter(c.T, c.Node(i).DB().Counter("n")))
 		}
 	})
 }
@@ -384,7 +384,7 @@ func TestSimCountsTakenOver(t *testing.T) {
 				wg.Go(func() {
 					draw := rand.New(rand.NewPCG(c.Seed, uint64(client)))
 					pause := func() { time.Sleep(time.Duration(draw.ExpFloat64() * float64(500*time.Millisecond))) }
-					for i := 0; !sim.Closed(over); i++ {
+					for i := 0; !sim.IsClosed(over); i++ {
 						pause()
 						id, delta, field := kvstore.RequestID(fmt.Sprint(client, "/", i)), draw.Int64N(200)-50, draw.IntN(2)
 						sum[field].Add(delta)
@@ -468,7 +468,7 @@ func TestSimCountsTakenOverLate(t *testing.T) {
 		before := probe.HorizonOf(c.Node(away).DB(), "counter").Recorded
 		require.Eventually(c.T, func() bool {
 			for _, i := range owners {
-				_ = probe.DriveRounds(c.Node(i).DB()) // some keys have the other node as an owner
+				_ = probe.RunHorizonRounds(c.Node(i).DB()) // some keys have the other node as an owner
 			}
 			return probe.HorizonOf(c.Node(away).DB(), "counter").Recorded > before
 		}, 20*time.Second, time.Second)

@@ -23,7 +23,7 @@ import (
 // coordinating fail.
 func TestSimOneOfThreeDown(t *testing.T) {
 	effort.Long(t)
-	sim.Fewer(t, 5, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 5, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
 			var calls, crashed atomic.Int64
@@ -84,15 +84,15 @@ func serves(n *kvtest.Node) bool {
 // TestSimLossAndReordering: with 5 % loss, duplicates and messages that overtake
 // each other, every call that succeeds keeps its promise, and most succeed.
 func TestSimLossAndReordering(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Loss: 0.05, Duplicate: 0.05, MaxDelay: 20 * time.Millisecond}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
-			w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1, 2, 3, 4}, Think: 20 * time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: 10, Nodes: []int{0, 1, 2, 3, 4}, ThinkTime: 20 * time.Millisecond}
 			w.Start(8)
-			defer w.Leave()
+			defer w.Stop()
 			time.Sleep(20 * time.Second)
-			w.Leave()
+			w.Stop()
 			c.Check()
 			require.Greater(c.T, w.OK[check.Put].Load(), 4*w.Failed[check.Put].Load())
 			require.Greater(c.T, w.OK[check.Get].Load(), 4*w.Failed[check.Get].Load())
@@ -140,12 +140,12 @@ func TestSimReadNeverGoesBack(t *testing.T) {
 // TestSimCloseDuringTraffic: nodes are closed while clients call them. Calls end,
 // and no goroutine is left: else the bubble would not end.
 func TestSimCloseDuringTraffic(t *testing.T) {
-	sim.Few(t, 10, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 10, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			c.Ready()
-			w := &sim.Crowd{C: c, Keys: 5, Nodes: []int{0, 1, 2}, Think: time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: 5, Nodes: []int{0, 1, 2}, ThinkTime: time.Millisecond}
 			w.Start(10)
-			defer w.Leave()
+			defer w.Stop()
 			draw := rand.New(rand.NewPCG(seed, 99))
 			for range 10 {
 				time.Sleep(time.Duration(draw.Int64N(int64(200 * time.Millisecond))))
@@ -157,7 +157,7 @@ func TestSimCloseDuringTraffic(t *testing.T) {
 				require.NoError(c.T, db.Close(), "Close may be called twice")
 				c.Restart(i)
 			}
-			w.Leave()
+			w.Stop()
 			c.Check()
 		})
 	})
@@ -259,7 +259,7 @@ func TestSimOneWayCut(t *testing.T) {
 // staleOwner has an owner with a slow disk miss writes, small and large ones, and then
 // reads at Quorum through it. They do not wait for that disk.
 func staleOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		const keys = 20
 		missKeys(c, keys, 2)
 		c.SlowDisk(2, 300*time.Millisecond)
@@ -269,10 +269,10 @@ func staleOwner(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 			require.NoError(c.T, err)
 			require.True(c.T, it.Found())
 		}
-		reads := check.LivenessGoals{Phases: []check.Phase{{Name: "reads", From: start, To: c.Now(), Calls: keys, Success: 1, Within: 50 * time.Millisecond, Quantile: 1}}}
+		reads := check.LivenessRequirements{Phases: []check.Phase{{Name: "reads", From: start, To: c.Now(), MinCalls: keys, MinSuccessRate: 1, MaxLatency: 50 * time.Millisecond, Quantile: 1}}}
 		c.SlowDisk(2, 0)
 		time.Sleep(5 * time.Second)
-		return append(check.Liveness(c.History(), reads), sim.Differences(c, check.Exchanged)...)
+		return append(check.Liveness(c.History(), reads), sim.ConvergenceViolations(c, check.Exchanged)...)
 	})
 }
 
@@ -287,16 +287,16 @@ func missKeys(c *kvtest.Cluster, keys, node int) {
 		require.NoError(c.T, err)
 	}
 	c.Heal()
-	time.Sleep(sim.Redialed)
+	time.Sleep(sim.MaxRedialTime)
 	c.Settle()
 }
 
 // TestSimReadRepair: without hints, exchanges and rounds, one read of a key repairs the
 // owners that it finds to be stale, whether or not it waits for them.
 func TestSimReadRepair(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	for _, nodes := range []int{3, 5} {
 		for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.All} {
 			t.Run(fmt.Sprint(nodes, " owners, ", level), func(t *testing.T) {
@@ -304,7 +304,7 @@ func TestSimReadRepair(t *testing.T) {
 				sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 					const keys, stale = 20, 2
 					missKeys(c, keys, stale)
-					require.Equal(c.T, keys, sim.Diverged(c))
+					require.Equal(c.T, keys, sim.CountDivergedKeys(c))
 					reader := stale // at Quorum it asks itself
 					if level == kvstore.All {
 						reader = 0
@@ -318,7 +318,7 @@ func TestSimReadRepair(t *testing.T) {
 					}
 					require.Equal(c.T, uint64(keys), c.Node(reader).DB().Metrics().WriteBacks-before)
 					time.Sleep(time.Second)
-					require.Empty(c.T, sim.Differences(c, check.Exchanged))
+					require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
 					for i := range keys { // there is nothing left to repair
 						_, err := c.Node(reader).Get(ctx, fmt.Sprint("key", i), level)
 						require.NoError(c.T, err)
@@ -333,9 +333,9 @@ func TestSimReadRepair(t *testing.T) {
 // TestSimReadRepairUnderWay: a read that finds an owner without a record which waits in its
 // log has it written there no second time, whether that owner is asked or reads itself.
 func TestSimReadRepairUnderWay(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	const keys, size, behind = 20, 2000, 2
 	for reader, level := range map[int]kvstore.Consistency{0: kvstore.All, behind: kvstore.Quorum} {
 		t.Run(fmt.Sprint("read by node ", reader), func(t *testing.T) {
@@ -358,7 +358,7 @@ func TestSimReadRepairUnderWay(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				require.Greater(c.T, node.Metrics().WriteBacks-repaired, uint64(keys/2))
 				require.Less(c.T, c.Node(behind).DB().Metrics().Engine.LogBytes-logged, uint64(keys*size*5/4))
-				require.Empty(c.T, sim.Differences(c, check.Exchanged))
+				require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
 			})
 		})
 	}

@@ -30,7 +30,7 @@ func TestSimOwnerReturnsDuringACall(t *testing.T) {
 		"a strong put": putWith(kvstore.Strong),
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				put(t, db(c, 0), "key", "old", kvstore.All)
 				c.Stop(1)
 				c.Freeze(2, 20*time.Second)

@@ -67,7 +67,7 @@ func TestSimExpiredRivals(t *testing.T) {
 					require.NoError(c.T, db.Counter(key).Add(ctx, 2))
 				}
 				c.Settle()
-				sim.Converge(c, 5*time.Minute)
+				sim.AwaitConvergence(c, 5*time.Minute)
 			})
 		})
 	}
@@ -118,7 +118,7 @@ func TestSimSiblingsOfLeaptClock(t *testing.T) {
 	sim.Run(t, 1, keepSiblings(), func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		time.Sleep(sim.NoticeClock)
+		time.Sleep(sim.ClockJumpDetectionTime)
 		for i := range 30 { // at all times between two looks at the clocks
 			key := fmt.Sprint("key", i)
 			_, err := c.Node(1).DB().Put(ctx, key, []byte("lives"), kvstore.TTL(30*time.Minute))
@@ -128,7 +128,7 @@ func TestSimSiblingsOfLeaptClock(t *testing.T) {
 			_, err = c.Node(node).DB().Put(ctx, key, []byte("beside"))
 			require.NoError(c.T, err)
 			c.Skew(node, 0)
-			time.Sleep(sim.NoticeClock + 70*time.Millisecond)
+			time.Sleep(sim.ClockJumpDetectionTime + 70*time.Millisecond)
 			it, err := c.Node(1).DB().Get(ctx, key)
 			require.NoError(c.T, err)
 			require.Len(c.T, it.Siblings(), 2, "key %d", i)
@@ -141,7 +141,7 @@ func TestSimCounterOfLeaptClock(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		time.Sleep(sim.NoticeClock)
+		time.Sleep(sim.ClockJumpDetectionTime)
 		node := sim.OwnersOf(c, "k")[0]
 		db := c.Node(node).DB()
 		require.NoError(c.T, db.Counter("k").Add(ctx, 100))

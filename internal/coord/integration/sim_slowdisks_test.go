@@ -39,7 +39,7 @@ func TestSimSlowOthersAreAwaited(t *testing.T) {
 	const keys = 20
 	var readTime atomic.Int64
 	slowReads := func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }
-	sim.Settled(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
 		crashWithKeysOnDisk(t, c, keys, 0)
 		readTime.Store(int64(300 * time.Millisecond))
 		defer readTime.Store(0)
@@ -56,7 +56,7 @@ func TestSimFrozenOtherIsNotAwaited(t *testing.T) {
 	const keys = 8
 	var readTime atomic.Int64
 	slowReads := func(_ int, o *kvstore.Options) { sim.SlowReads(o, &readTime) }
-	sim.Settled(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: slowReads}, func(t *testing.T, c *kvtest.Cluster) {
 		crashWithKeysOnDisk(t, c, keys, 0)
 		readTime.Store(int64(300 * time.Millisecond))
 		for i := range keys - 1 {
@@ -83,7 +83,7 @@ func TestSimSealsLeaveTheDiskToTheLog(t *testing.T) {
 			o.MemoryBytes = 4 << 20
 		}
 	}
-	sim.Settled(t, &kvtest.Options{Configure: throttled}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: throttled}, func(t *testing.T, c *kvtest.Cluster) {
 		crashWithKeysOnDisk(t, c, keys, 0, 1)
 		disk.SetIOPS(iops)
 		defer disk.SetIOPS(0)
@@ -97,6 +97,6 @@ func TestSimSealsLeaveTheDiskToTheLog(t *testing.T) {
 		}
 		readers.Wait()
 		require.Greater(t, db(c, 0).Metrics().Seals, uint64(keys/2))
-		require.Less(t, disk.Queue(), time.Second)
+		require.Less(t, disk.QueueDelay(), time.Second)
 	})
 }

@@ -35,7 +35,7 @@ func TestSimHungDisk(t *testing.T) {
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, nodes)
 				c.Settle()
-				sim.SameTables(c, 1000)
+				sim.FillIdenticalTables(c, 1000)
 				delay.Store(int64(time.Minute))
 				defer delay.Store(0)
 				ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -102,7 +102,7 @@ func TestSimSlowOwner(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
-			sim.SameTables(c, keys)
+			sim.FillIdenticalTables(c, keys)
 			draw := rand.New(rand.NewPCG(1, 1))
 			// load makes calls for d and gives their quantile 0.99.
 			load := func(d time.Duration) time.Duration {
@@ -163,7 +163,7 @@ func TestSimSlowOwner(t *testing.T) {
 	before, slow := run(t)
 	require.LessOrEqual(t, slow, 2*before)
 	t.Run("without the rule", func(t *testing.T) {
-		sim.Off(t, "SlowLast")
+		sim.DisableRule(t, "SlowLast")
 		before, slow := run(t)
 		require.Greater(t, slow, 2*before)
 	})
@@ -191,7 +191,7 @@ func TestSimScanHungOwner(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		sim.SameTables(c, keys)
+		sim.FillIdenticalTables(c, keys)
 		scan := func() (spares uint64, took time.Duration) {
 			before, start, n := c.Node(0).DB().Metrics(), c.Now(), 0
 			for _, err := range c.Node(0).Scan(ctx) {
@@ -323,7 +323,7 @@ func TestSimScanRepairsTogether(t *testing.T) {
 		c.Settle()
 		c.Stop(2)
 		c.SlowDisk(1, sync)
-		require.NoError(c.T, probe.Fill(c.Node(0).DB(), time.Now(), keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.NoError(c.T, probe.FillEngine(c.Node(0).DB(), time.Now(), keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
 		start, n := c.Now(), 0
 		for _, err := range c.Node(0).DB().Scan(ctx) {
 			require.NoError(c.T, err)
@@ -349,7 +349,7 @@ func TestSimMergedCounterStays(t *testing.T) {
 		_, err := b.Update(ctx, "n", func(it kvstore.Item) ([]byte, error) { return it.Value, nil }, kvstore.TTL(time.Hour))
 		require.NoError(c.T, err)
 		c.Heal()
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		require.NoError(c.T, a.Counter("n").Add(ctx, 1))
 		it, err := a.Get(ctx, "n", kvstore.All)
 		require.NoError(c.T, err)

@@ -20,7 +20,7 @@ import (
 func TestSimRefillsAfterStrongReadsSucceed(t *testing.T) {
 	effort.Long(t)
 	o := &kvtest.Options{MinSync: 2 * time.Millisecond, MaxSync: 8 * time.Millisecond}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range uint64(200) {
 			key := fmt.Sprint("page", round)
 			put(t, db(c, 0), key, "old", kvstore.TTL(100*time.Millisecond))

@@ -18,7 +18,7 @@ import (
 
 // Many callers want to compute one missing value. The first result is written, and serves them all.
 func TestSimSlowResultIsWritten(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		callers := []kvstore.KV{db(c, 0), db(c, 1), db(c, 2), c.Client(nil)}
 		for _, work := range []time.Duration{150 * time.Millisecond, 2 * time.Second} {
 			fill := func(it kvstore.Item) ([]byte, error) {
@@ -43,7 +43,7 @@ func TestSimSlowResultIsWritten(t *testing.T) {
 // Slow Updates keep arriving far faster than their key can serve them. It still spends its time on calls that succeed.
 func TestSimOverloadedKeyKeepsItsThroughput(t *testing.T) {
 	const work, timeout, span = 150 * time.Millisecond, 2 * time.Second, 6 * time.Second
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		for key, callers := range [][]kvstore.KV{{db(c, 0)}, {db(c, 0), db(c, 1), db(c, 2)}, {c.Client(nil)}} {
 			const calls = 600
 			var served atomic.Int64

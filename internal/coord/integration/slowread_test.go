@@ -29,7 +29,7 @@ func slowReadAcrossAHeal(t *testing.T) (err error) {
 		}
 		return 0
 	}}
-	sim.Settled(t, o, func(t *testing.T, cl *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, cl *kvtest.Cluster) {
 		awaitWhole(cl)
 		sever := func(i int, others ...int) {
 			for _, j := range others {
@@ -50,8 +50,8 @@ func slowReadAcrossAHeal(t *testing.T) (err error) {
 		time.Sleep(late / 8) // it has asked all owners
 
 		cl.Stop(b)
-		require.NoError(t, probe.Erase(db(cl, a), "key"))
-		_, lost := probe.Lose(db(cl, a), "key")
+		require.NoError(t, probe.EraseKeyAndMarkLost(db(cl, a), "key"))
+		_, lost := probe.MarkPartitionLost(db(cl, a), "key")
 		require.NoError(t, lost)
 		for time.Sleep(late / 8); db(cl, a).Metrics().Incomplete > 0; time.Sleep(10 * time.Millisecond) {
 			require.Less(t, cl.Now()-began, late, "the heal")

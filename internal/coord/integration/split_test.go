@@ -57,7 +57,7 @@ func (s splitCase) run(t *testing.T, resolver kvstore.Resolver, test func(t *tes
 	o := &kvtest.Options{Nodes: 3 * s.centres, Configure: func(i int, o *kvstore.Options) {
 		o.Partitions, o.DataCenter, o.Read, o.Conflicts = 4, fmt.Sprint("centre", i/3), s.read, resolver
 	}}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		c.Partition(s.cutOff)
 		test(t, db(c, o.Nodes-1), "unnoticed ")
@@ -104,7 +104,7 @@ func updateAndDelete(t *testing.T, db *kvstore.DB, prefix string, level kvstore.
 
 func TestSloppyUpdateNeedsOneOwner(t *testing.T) {
 	o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.Partitions, o.SloppyQuorum = 4, true }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		owners := sim.OwnersOf(c, "key")
 		c.Partition(owners[1:])
@@ -116,7 +116,7 @@ func TestSloppyUpdateNeedsOneOwner(t *testing.T) {
 
 // A change at One still builds on what Options.Read shows while that can be had.
 func TestChangeAtOneSeesWhatItsOwnerHasMissed(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		first := sim.OwnersOf(c, "counter")[0]
 		c.Partition([]int{first})

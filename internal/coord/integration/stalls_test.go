@@ -52,7 +52,7 @@ func TestManyKeysAvoidAnOwnerThatStalls(t *testing.T) {
 				}
 				return 0
 			}}
-			sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 				awaitWhole(c)
 				var keys []string
 				for i := range 20 {
@@ -87,7 +87,7 @@ func TestGetManyReturnsToAnOwnerThatHasRecovered(t *testing.T) {
 		}
 		return 0
 	}}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		read := func() time.Duration {
 			time.Sleep(200 * time.Millisecond)

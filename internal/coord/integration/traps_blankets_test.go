@@ -126,7 +126,7 @@ func readStays(t *testing.T, c *kvtest.Cluster, many bool) error {
 	first := read()
 	c.Heal()
 	c.Settle()
-	sim.Converge(c, 5*time.Minute)
+	sim.AwaitConvergence(c, 5*time.Minute)
 	if second := read(); second != first {
 		return fmt.Errorf("a read has shown %q, and a later one %q", first, second)
 	}
@@ -156,9 +156,9 @@ func missedBehindHorizon(crashFirst bool) func(*testing.T, *kvtest.Cluster) erro
 		for node := range 3 {
 			copyTo(t, c, node, "key", failed)
 			s := probe.Store(db(c, node))
-			_, err := s.Horizons.CloseUpTo(s.Place().Owned, failed.Dot.Stamp)
+			_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, failed.Dot.Stamp)
 			require.NoError(t, err)
-			_ = s.Horizons.Record(s.Place().Owned, failed.Dot.Stamp, s.Generation(s.Place().Number), nil) // Node 2 may refuse.
+			_ = s.Horizons.AdvanceHorizon(s.Place().Owned, failed.Dot.Stamp, s.Generation(s.Place().Number), nil) // Node 2 may refuse.
 		}
 		crashBesideFirst(c)
 		return readStays(t, c, false)
@@ -213,7 +213,7 @@ func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 				put(t, db(c, 0), "first", "so that there is data", kvstore.All)
 				before(t, c)
 				c.Partition([]int{2})
@@ -233,7 +233,7 @@ func TestSimReadsAfterCrashWithoutBallots(t *testing.T) {
 
 // TestSimReadAwaitsAnOwnerThatHasJustCrashed: as soon as two owners answer reads, one that needs a ballot succeeds too.
 func TestSimReadAwaitsAnOwnerThatHasJustCrashed(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "first", "so that there is data", kvstore.All)
 		c.Partition([]int{2})
 		time.Sleep(15 * time.Second)
@@ -249,10 +249,10 @@ func TestSimReadAwaitsAnOwnerThatHasJustCrashed(t *testing.T) {
 // and another has crashed. A ballot would need the other centre.
 func TestSimLocalReadsOverlookBlankets(t *testing.T) {
 	centres := func(i int, o *kvstore.Options) { o.DataCenter, o.Partitions = fmt.Sprint("centre", i/3), 16 }
-	sim.Settled(t, &kvtest.Options{Nodes: 6, Configure: centres}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: centres}, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		s := probe.Store(db(c, 1))
-		require.NoError(t, s.Ballots.Reserve(ctx, s.Clock.SendStamp(), time.Now().Add(time.Second)))
+		require.NoError(t, s.Ballots.Reserve(ctx, s.Clock.StampForMessage(), time.Now().Add(time.Second)))
 		put(t, db(c, 0), "strong", "value", kvstore.IfAbsent, kvstore.All)
 		put(t, db(c, 0), "plain", "value", kvstore.All)
 		c.Partition([]int{0, 1})

@@ -20,7 +20,7 @@ import (
 // refusalBesideAWrite: a condition is refused for an expired value, and an Update follows in the same batch. The version
 // in the refusal must not be that of the Update's value, which its caller has never seen.
 func refusalBesideAWrite(t *testing.T, c *kvtest.Cluster) error {
-	kv, key := db(c, 0), sim.KeyOf(db(c, 0), "n1", "n2", "n3") // Without a copy the node refuses nothing by a read.
+	kv, key := db(c, 0), sim.KeyOwnedBy(db(c, 0), "n1", "n2", "n3") // Without a copy the node refuses nothing by a read.
 	old := put(t, kv, key, "old", kvstore.TTL(time.Second))
 	time.Sleep(2 * time.Second)
 	var shown kvstore.Item
@@ -87,7 +87,7 @@ func expiredBySomeClocks(t *testing.T, c *kvtest.Cluster) (err error) {
 // miss the value meanwhile, since later ones find it.
 func TestSimReadBesideASlowTouch(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
-		sim.Settled(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
 			kv, remote := db(c, 0), c.Client(nil, 0)
 			put(t, remote, "first", "value")
 			put(t, kv, "key", "value", kvstore.TTL(50*time.Millisecond), kvstore.IfAbsent)
@@ -112,7 +112,7 @@ func TestSimReadBesideASlowTouch(t *testing.T) {
 
 // TestSimHerdAtAnExpiry: more readers than may wait for a ballot meet at a value that has just expired, and none is refused.
 func TestSimHerdAtAnExpiry(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", kvstore.TTL(time.Second))
 		time.Sleep(1100 * time.Millisecond)
 		together(keylock.MaxWaiters+500, func(int) { absent(t, db(c, 0), "key") })
@@ -122,7 +122,7 @@ func TestSimHerdAtAnExpiry(t *testing.T) {
 // TestSimExpiryOnFullVolumes: the delete of an expired causal value has the old siblings beside it if an owner has missed them.
 // Full volumes take it all the same.
 func TestSimExpiryOnFullVolumes(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		kv, ttl := db(c, 0), kvstore.TTL(30*time.Second)
 		fill := func(i int) { c.Node(i).Disk().SetCapacity(c.Node(i).Disk().Used() + 32<<10) }
 		put(t, kv, "first", "value", kvstore.All, kvstore.IfAbsent)
@@ -151,7 +151,7 @@ func TestSimExpiryOnFullVolumes(t *testing.T) {
 func TestSimExpiryWithinMaxRequest(t *testing.T) {
 	const maxRequest = 2 * time.Second
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = maxRequest }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		kv, keys := db(c, 0), make([]string, 100)
 		for i := range keys {
 			keys[i] = fmt.Sprint("key", i)
@@ -183,7 +183,7 @@ func TestSimExpiryWithinMaxRequest(t *testing.T) {
 // read or the put has a low level.
 func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 	ttl := kvstore.TTL(time.Second)
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		kv := db(c, 0)
 		put(t, kv, "long ago", "value", ttl)
 		time.Sleep(11 * time.Second)
@@ -196,7 +196,7 @@ func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 		}
 		require.Zero(t, kv.Metrics().Ballots)
 	})
-	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "key", "value", ttl)
 		time.Sleep(time.Second)
 		absent(t, db(c, 0), "key")
@@ -208,7 +208,7 @@ func TestSimReadsOfExpiredValuesWriteNothing(t *testing.T) {
 // far side of a split.
 func TestSimReadOfExpiredValueKeepsUnseenOnes(t *testing.T) {
 	blind, ttl := kvstore.Replaces(kvstore.Version{}), kvstore.TTL(time.Second)
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "first", "so that there is data", kvstore.All)
 		c.Partition([]int{2})
 		time.Sleep(15 * time.Second) // until node 2 coordinates its changes itself
@@ -225,7 +225,7 @@ func TestSimReadOfExpiredValueKeepsUnseenOnes(t *testing.T) {
 		c.Heal()
 		time.Sleep(time.Minute)
 		get(t, db(c, 0), "key", "far")
-		require.EqualValues(t, 5, sim.Count(t, db(c, 0).Counter("count")))
+		require.EqualValues(t, 5, sim.ReadCounter(t, db(c, 0).Counter("count")))
 	})
 }
 
@@ -271,7 +271,7 @@ func TestSimSiblingExpiresDuringACall(t *testing.T) {
 	}
 	for name, call := range calls {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 				expiry := beginWithSiblings(t, c)
 				time.Sleep(time.Until(expiry) - 18*time.Millisecond)
 				var seen kvstore.Item
@@ -284,7 +284,7 @@ func TestSimSiblingExpiresDuringACall(t *testing.T) {
 			})
 		})
 		t.Run(name+" without a put", func(t *testing.T) {
-			sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 				time.Sleep(time.Until(beginWithSiblings(t, c)) - 18*time.Millisecond)
 				require.Equal(t, "hidden", string(call(t, db(c, 0)).Value))
 			})
@@ -294,7 +294,7 @@ func TestSimSiblingExpiresDuringACall(t *testing.T) {
 
 // TestSimGetEndsWhileSiblingsKeepExpiring: two siblings expire in each round trip, and a Get does not wait for the last one.
 func TestSimGetEndsWhileSiblingsKeepExpiring(t *testing.T) {
-	sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 		kv, first := db(c, 0), time.Now().Add(10*time.Second)
 		for i := range 40 {
 			expiry := kvstore.ExpiresAt(first.Add(time.Duration(i) * 10 * time.Millisecond))

@@ -117,7 +117,7 @@ func overtakenAtAll(t *testing.T, c *kvtest.Cluster) error {
 	}
 	for key, write := range writes {
 		last := probe.Store(db(c, 2))
-		dot := vclock.Dot{Stamp: last.Clock.StampIn(100 * time.Millisecond), Actor: last.Self.PlainActor(paxos.Tentative)}
+		dot := vclock.Dot{Stamp: last.Clock.StampFromNow(100 * time.Millisecond), Actor: last.Self.PlainActor(paxos.Tentative)}
 		copyTo(t, c, 2, key, replica.Record{Dot: dot, Value: []byte("concurrent")})
 		require.NoError(t, write(key))
 		if it, err := db(c, 0).Get(ctx, key, kvstore.All); string(it.Value) != "concurrent" {
@@ -139,7 +139,7 @@ func TestSimAllAfterOneBesideARival(t *testing.T) {
 		return []time.Duration{3: 30 * time.Millisecond, 4: 45 * time.Millisecond}[from]
 	}
 	o := &kvtest.Options{Nodes: 5, MinDelay: time.Millisecond, MaxDelay: time.Millisecond, Distance: distance, Configure: replicas(5)}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		far.Store(true)
 		c.Skew(3, 100*time.Millisecond)
@@ -176,7 +176,7 @@ func allAfterOne(t *testing.T, c *kvtest.Cluster) error {
 // TestSimTouchOfSiblingsGetsNewVersion: two sides add to a set, and a Touch merges them. A causal delete of what one side
 // had read before leaves the other side's element.
 func TestSimTouchOfSiblingsGetsNewVersion(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		c.Partition([]int{2})
 		require.NoError(t, db(c, 0).Set("cart").Add(ctx, "milk"))
 		time.Sleep(10 * time.Second) // until node 2 coordinates its changes itself
@@ -185,7 +185,7 @@ func TestSimTouchOfSiblingsGetsNewVersion(t *testing.T) {
 		require.NoError(t, err)
 		c.Heal()
 		c.Settle()
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		require.NoError(t, db(c, 0).Touch(ctx, "cart", time.Hour))
 		require.NoError(t, db(c, 2).Delete(ctx, "cart", kvstore.Replaces(read.Version)))
 		left, err := db(c, 0).Set("cart").Elements(ctx)

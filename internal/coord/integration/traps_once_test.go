@@ -27,7 +27,7 @@ var farApart = kvtest.Options{MinDelay: 10 * time.Millisecond, MaxDelay: 10 * ti
 // plainRecord is a write at Quorum that a node stamps so far ahead of its time.
 func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string) replica.Record {
 	s := probe.Store(db(c, node))
-	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.StampIn(ahead), Actor: s.Self.PlainActor(paxos.Tentative)}, Value: []byte(value)}
+	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.StampFromNow(ahead), Actor: s.Self.PlainActor(paxos.Tentative)}, Value: []byte(value)}
 }
 
 // overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before
@@ -136,7 +136,7 @@ func TestSimPutAtAllActsOnce(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &farApart, func(t *testing.T, c *kvtest.Cluster) {
 				copyTo(t, c, 1, "key", plainRecord(c, 1, 100*time.Millisecond, "rival"))
 				c.Freeze(2, time.Second)
 				require.NoError(t, write(db(c, 0)))
@@ -161,7 +161,7 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 		t.Run(way, func(t *testing.T) {
 			o := farApart
 			o.Nodes = 1
-			sim.Settled(t, &o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &o, func(t *testing.T, c *kvtest.Cluster) {
 				var kv kvstore.KV = db(c, 0)
 				if way == "client" {
 					kv = c.Client(nil)
@@ -205,11 +205,11 @@ func TestSimDeclineRestsOnWhatIsChosen(t *testing.T) {
 // TestSimCarriedBallotIsNotOvertaken: a causal write brings the value of a ballot to an owner, where reads can see it, and a
 // delete follows. When the ballot's own record comes, the owner must not say that nobody has seen it, or it would be made again.
 func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
-		for key, want := range map[string]paxos.Use{"carried": paxos.Unused, "not carried": paxos.Overtaken} {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+		for key, want := range map[string]paxos.ParentStatus{"carried": paxos.Unused, "not carried": paxos.SupersededUnseen} {
 			time.Sleep(time.Second)
 			s := probe.Store(db(c, 0))
-			strong := proposed(paxos.BallotAbove(s.Clock.StampIn(0), 0), "value")
+			strong := proposed(paxos.BallotAbove(s.Clock.StampFromNow(0), 0), "value")
 			if key == "carried" {
 				set, err := strong.Set()
 				require.NoError(t, err)
@@ -218,7 +218,7 @@ func TestSimCarriedBallotIsNotOvertaken(t *testing.T) {
 			}
 			deleted := plainRecord(c, 0, time.Millisecond, "")
 			copyTo(t, c, 0, key, deleted)
-			require.Equal(t, want, paxos.UseOf(s.Ballots.Objection(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
+			require.Equal(t, want, paxos.ParentStatusOf(s.Ballots.VoteOrReject(ring.Token(key), strong.Dot, deleted.Dot, time.Now)), key)
 		}
 	})
 }
@@ -231,11 +231,11 @@ func timeBesideOneWrongClock(t *testing.T, c *kvtest.Cluster) error {
 	for range 100 {
 		time.Sleep(100 * time.Millisecond)
 		for _, node := range []int{0, 2} {
-			if off := time.Until(probe.Cluster(db(c, node)).Time()); probe.Cluster(db(c, node)).ClockWrong() && off.Abs() > time.Second {
+			if off := time.Until(probe.Cluster(db(c, node)).Time()); probe.Cluster(db(c, node)).IsClockWrong() && off.Abs() > time.Second {
 				return fmt.Errorf("node %d judges expiry by a time that is off by %v", node, off)
 			}
 		}
 	}
-	require.True(t, probe.Cluster(db(c, 0)).ClockWrong())
+	require.True(t, probe.Cluster(db(c, 0)).IsClockWrong())
 	return nil
 }

@@ -67,7 +67,7 @@ func replicas(n int) func(int, *kvstore.Options) {
 }
 
 func (tr trap) run(t *testing.T) (err error) {
-	sim.Settled(t, &tr.options, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &tr.options, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		err = tr.spring(t, c)
 	})
@@ -84,7 +84,7 @@ func TestSimTraps(t *testing.T) {
 // promise has nodes promise a ballot to a proposer that then stands still.
 func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot uint64) {
 	for _, i := range nodes {
-		ballot = max(ballot, paxos.BallotAbove(probe.Store(db(c, i)).Clock.SendStamp(), 0))
+		ballot = max(ballot, paxos.BallotAbove(probe.Store(db(c, i)).Clock.StampForMessage(), 0))
 	}
 	for _, i := range nodes {
 		s := probe.Store(db(c, i))
@@ -98,14 +98,14 @@ func promise(t *testing.T, c *kvtest.Cluster, key string, nodes ...int) (ballot 
 
 // proposed is the record of a write under a ballot.
 func proposed(ballot uint64, value string) replica.Record {
-	return replica.FromSet(new(paxos.Proposal).Write(&paxos.Found{Ballot: ballot}, paxos.Value{Sibling: vclock.Sibling{Value: []byte(value)}}))
+	return replica.FromSet(new(paxos.Proposal).Write(&paxos.PrepareResult{Ballot: ballot}, paxos.Value{Sibling: vclock.Sibling{Value: []byte(value)}}))
 }
 
 // copyTo brings a record to a node as repair would.
 func copyTo(t *testing.T, c *kvtest.Cluster, node int, key string, r replica.Record) {
 	s := probe.Store(db(c, node))
 	w := local.Write{Records: []replica.KeyRecord{{Key: []byte(key), Record: r}}, Epoch: s.Place().Number, Origin: local.Background, Source: replica.Exchanged}
-	require.NoError(t, s.TakeAndWait(&w))
+	require.NoError(t, s.ApplyWriteAndWait(&w))
 }
 
 // lostBallotMeetsSiblings: a write under a ballot reaches one owner, and the others seal the siblings
@@ -142,10 +142,10 @@ func lostBallotMeetsSiblings(t *testing.T, c *kvtest.Cluster) error {
 func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
 	first := put(t, db(c, 0), "key", "first", kvstore.All)
 	put(t, db(c, 0), "key", "second", kvstore.Replaces(kvstore.Version{}), kvstore.All)
-	found := paxos.Found{Ballot: promise(t, c, "key", 0, 1, 2), Set: vclock.Plain(vclock.Sibling{Dot: first.Clock().Max(), Value: []byte("first")})}
+	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 0, 1, 2), Set: vclock.Plain(vclock.Sibling{Dot: first.Clock().Max(), Value: []byte("first")})}
 	time.Sleep(time.Millisecond)
 	require.NoError(t, db(c, 0).Delete(ctx, "key", kvstore.Replaces(first)))
-	copyTo(t, c, 2, "key", replica.FromSet(found.Seal()))
+	copyTo(t, c, 2, "key", replica.FromSet(found.NoOpRecord()))
 	it, err := db(c, 2).Get(ctx, "key", kvstore.All)
 	require.NoError(t, err)
 	if string(it.Value) != "second" || len(it.Siblings()) > 0 {
@@ -159,11 +159,11 @@ func causalDeleteUnderSeal(t *testing.T, c *kvtest.Cluster) error {
 func causalDeleteWhereSealIsGone(t *testing.T, c *kvtest.Cluster) error {
 	old := put(t, db(c, 0), "key", "old", kvstore.Replaces(kvstore.Version{}), kvstore.All)
 	c.Partition([]int{2})
-	found := paxos.Found{
+	found := paxos.PrepareResult{
 		Ballot: paxos.BallotAbove(probe.Store(db(c, 0)).Clock.StampAhead(100*time.Millisecond), 0),
 		Set:    vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: old.Clock().Max(), Value: []byte("old")}),
 	}
-	seal := found.Seal()
+	seal := found.NoOpRecord()
 	unfinished := seal.Write(seal.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true})
 	copyTo(t, c, 2, "key", replica.FromSet(seal))
 	copyTo(t, c, 1, "key", replica.FromSet(unfinished))
@@ -191,9 +191,9 @@ func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
 	require.NoError(t, err)
 	sealed, err := held.Set()
 	require.NoError(t, err)
-	found := paxos.Found{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
-	s.Ballots.NoteShown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
-	copyTo(t, c, 2, "key", replica.FromSet(found.Seal()))
+	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
+	s.Ballots.NoteRecordShown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
+	copyTo(t, c, 2, "key", replica.FromSet(found.NoOpRecord()))
 	deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
 	copyTo(t, c, 0, "key", deleted)
 	_, err = db(c, 0).Get(ctx, "key")
@@ -356,7 +356,7 @@ func fullDisk(t *testing.T, c *kvtest.Cluster) error {
 // TestSimExplainShowsNoHeaders: a strong delete is stored as a value that has expired, and so is the
 // seal of a key that was never written.
 func TestSimExplainShowsNoHeaders(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		kv := db(c, 0)
 		v := put(t, kv, "value", "v", kvstore.Strong)
 		put(t, kv, "expired", "v", kvstore.Strong, kvstore.TTL(time.Second))
@@ -379,7 +379,7 @@ func TestSimExplainShowsNoHeaders(t *testing.T) {
 func TestSimGetAtAllKeepsWhatOneOwnerTold(t *testing.T) {
 	configure := func(_ int, o *kvstore.Options) { o.Read = kvstore.One }
 	far := func(from, to int) time.Duration { return time.Duration(max(from, to)/2) * 20 * time.Millisecond }
-	sim.Settled(t, &kvtest.Options{Configure: configure, Distance: far}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: configure, Distance: far}, func(t *testing.T, c *kvtest.Cluster) {
 		for round := range 4 {
 			key := fmt.Sprint("hits", round)
 			require.NoError(t, db(c, 0).Counter(key).Add(ctx, 1, kvstore.All))

@@ -22,7 +22,7 @@ func TestSimIncrementsAddUp(t *testing.T) {
 	const callers, each = 64, 5
 	for _, nodes := range []int{1, 3, 7} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			sim.Settled(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &kvtest.Options{Nodes: nodes}, func(t *testing.T, c *kvtest.Cluster) {
 				var runs atomic.Int64
 				together(callers, func(i int) {
 					for range each {
@@ -41,7 +41,7 @@ func TestSimIncrementsAddUp(t *testing.T) {
 }
 
 func TestSimSlowFunctionsTakeTurns(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		together(3, func(i int) {
 			for range 3 {
 				_, err := db(c, i).Update(ctx, "n", func(it kvstore.Item) ([]byte, error) {
@@ -57,7 +57,7 @@ func TestSimSlowFunctionsTakeTurns(t *testing.T) {
 
 // TestSimFunctionReadsItsKey: the function's own reads neither wait for its ballot nor cost it a rerun.
 func TestSimFunctionReadsItsKey(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		put(t, db(c, 0), "n", "1", kvstore.Strong, kvstore.All)
 		runs, began := 0, c.Now()
 		_, err := db(c, 0).Update(ctx, "n", func(it kvstore.Item) ([]byte, error) {
@@ -88,7 +88,7 @@ func TestSimRenewalsNeverUndoADelete(t *testing.T) {
 		"touch": func(kv store, key string) error { return kv.Touch(ctx, key, time.Hour) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				c.Skew(1, 200*time.Millisecond)
 				for round := range 150 {
 					key := fmt.Sprint("session", round)
@@ -112,7 +112,7 @@ func TestSimRenewalsNeverUndoADelete(t *testing.T) {
 }
 
 func TestSimUpdateAwaitsItsLevel(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		c.SlowDisk(2, 300*time.Millisecond)
 		_, err := db(c, 0).Update(ctx, "n", increment, kvstore.All)
 		require.NoError(t, err)

@@ -14,7 +14,7 @@ import (
 // TestSimSealKeepsACausalVersion: so an ETag is the same for as long as its value is, and the version
 // still replaces what it stands for.
 func TestSimSealKeepsACausalVersion(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		awaitWhole(c)
 		kv := db(c, 0)
 		sealed := func(key string) kvstore.Item {

@@ -40,7 +40,7 @@ type queuedNode struct {
 }
 
 // AwaitTurn waits until node is first in the queue for key. It returns immediately if the key has no queue.
-func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.Time) error {
+func (p *Precedence) AwaitTurn(ctx context.Context, key, node string, deadline time.Time) error {
 	p.mu.Lock()
 	l := p.mu.queues[key]
 	if l == nil {
@@ -58,7 +58,7 @@ func (p *Precedence) Await(ctx context.Context, key, node string, deadline time.
 
 // ReserveTurn queues a node whose Update of key was refused, unless it is already queued. If the node is first in
 // the queue, its turn starts now.
-func (p *Precedence) Stay(key, node string) {
+func (p *Precedence) ReserveTurn(key, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := p.mu.queues[key]

@@ -15,8 +15,8 @@ import (
 func TestPrecedenceSharedPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p Precedence
-		p.Stay("k", "a")
-		go p.Await(t.Context(), "k", "b", run.Now().Add(precedenceTime/2))
-		require.NoError(t, p.Await(t.Context(), "k", "b", run.Now().Add(time.Minute)))
+		p.ReserveTurn("k", "a")
+		go p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(precedenceTime/2))
+		require.NoError(t, p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(time.Minute)))
 	})
 }

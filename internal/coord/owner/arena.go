@@ -25,7 +25,7 @@ const (
 // An Arena holds the buffers for a request or reply with many records, at the owner or at the coordinator. Arenas
 // are pooled, because garbage-collecting such messages would cost as much as reading them. The zero Arena is ready
 // to use, and suits results that the caller keeps.
-type Memory struct {
+type Arena struct {
 	// Message is a buffer for an encoded message. Like Records and Answers, it is initially empty.
 	Message []byte
 	// Records holds the records of a scan page or a request.
@@ -39,20 +39,20 @@ type Memory struct {
 }
 
 var (
-	arenaPool      = sync.Pool{New: func() any { return new(Memory) }}
-	smallArenaPool = sync.Pool{New: func() any { return &Memory{small: true} }}
+	arenaPool      = sync.Pool{New: func() any { return new(Arena) }}
+	smallArenaPool = sync.Pool{New: func() any { return &Arena{small: true} }}
 )
 
 // NewArena returns an empty Arena from the pool. Calling Free is optional: an Arena that is not freed is garbage
 // collected.
-func NewMemory() *Memory { return arenaPool.Get().(*Memory) }
+func NewArena() *Arena { return arenaPool.Get().(*Arena) }
 
 // NewSmallArena is like NewArena, for callers that may hold the Arena for a long time, for example while an owner
 // hangs. It uses a separate pool, so it never returns the megabytes of buffers that a scan page leaves behind.
-func NewSmallMemory() *Memory { return smallArenaPool.Get().(*Memory) }
+func NewSmallArena() *Arena { return smallArenaPool.Get().(*Arena) }
 
 // Free returns m to its pool. Neither m nor the keys and values stored in m may be used afterwards.
-func (m *Memory) Free() {
+func (m *Arena) Free() {
 	if invariants.Enabled {
 		// Zero the buffers so that tests notice a use after Free.
 		clear(m.Message)
@@ -74,11 +74,11 @@ func (m *Memory) Free() {
 }
 
 // FitsInArena reports whether Arena.Clone would copy b into the Arena instead of allocating separately.
-func Shares(b []byte) bool { return len(b) > 0 && len(b) <= maxChunkedBytes }
+func FitsInArena(b []byte) bool { return len(b) > 0 && len(b) <= maxChunkedBytes }
 
 // Clone returns a copy of b. Small slices are copied into m, and others are allocated by store.CloneValue.
-func (m *Memory) Clone(b []byte) []byte {
-	if !Shares(b) {
+func (m *Arena) Clone(b []byte) []byte {
+	if !FitsInArena(b) {
 		return store.CloneValue(b)
 	}
 	if cap(m.chunk)-len(m.chunk) < len(b) {

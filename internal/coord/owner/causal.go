@@ -19,7 +19,7 @@ import (
 func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 	started := o.withLocalRecord(sent.Key, func(c store.LocalRecord, err error) {
 		if err != nil || !c.Found() {
-			r.Answer(replica.Uncertain)
+			r.ReplyWithStatus(replica.Uncertain)
 			return
 		}
 		if c.Same(sent.Record) {
@@ -30,7 +30,7 @@ func (o *Owner) replyToCausalWrite(r cluster.Request, sent replica.KeyRecord) {
 		r.Reply(p.AppendReadHead(head[:0]), p.Record.Value)
 	})
 	if !started {
-		r.Answer(replica.Uncertain)
+		r.ReplyWithStatus(replica.Uncertain)
 	}
 }
 
@@ -42,14 +42,14 @@ func (o *Owner) isCausalReadRepair(w *store.Write) bool {
 		return false
 	}
 	r := &w.Records[0].Record
-	return r.Causal && !paxos.Proposed(r) && defences.MissedBallots
+	return r.Causal && !paxos.HasProposedValue(r) && defences.MissedBallots
 }
 
 // rejectIfBallotMissed wraps w.Done for one call, so that a causal read repair is rejected if it does not reflect a
 // Paxos ballot that this node knows of. The reader then resolves the key with a ballot of its own.
 func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 	// The record is still needed after the WAL write has completed.
-	w.Detach()
+	w.CloneRecords()
 	done := w.Done
 	w.Done = func(err error) {
 		w.Done = done
@@ -85,7 +85,7 @@ func (o *Owner) rejectIfBallotMissed(w *store.Write) {
 // withLocalRecord calls visit with the local record of key: immediately if the record is in memory, and otherwise
 // on a worker. It never blocks, and returns false if no worker is free.
 func (o *Owner) withLocalRecord(key []byte, visit func(store.LocalRecord, error)) bool {
-	inMemory := o.store.Peek(key, func(c store.LocalRecord) { visit(c, nil) })
+	inMemory := o.store.VisitInMemory(key, func(c store.LocalRecord) { visit(c, nil) })
 	if inMemory {
 		return true
 	}

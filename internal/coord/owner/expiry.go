@@ -40,7 +40,7 @@ func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replic
 	for i := range q.Records {
 		answers[i].Status = o.confirmExpiryOf(&q.Records[i], q.Epoch, deadline)
 	}
-	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: answers}
+	return replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: answers}
 }
 
 func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
@@ -56,7 +56,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	if status != replica.OK {
 		return status
 	}
-	forgetCount := o.store.Ballots.Drops()
+	forgetCount := o.store.Ballots.ForgetCount()
 	check := func(c store.LocalRecord) {
 		switch {
 		case paxos.Fingerprint(&c.Record) != expired.Dot:
@@ -65,14 +65,14 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 			status = replica.Superseded
 		}
 	}
-	inMemory := o.store.Peek(expired.Key, check)
+	inMemory := o.store.VisitInMemory(expired.Key, check)
 	if inMemory {
 		return status
 	}
 	if run.Now().After(deadline) {
 		return replica.Overloaded
 	}
-	if err := o.store.VisitForCall(expired.Key, deadline, check); err != nil {
+	if err := o.store.VisitWithDeadline(expired.Key, deadline, check); err != nil {
 		return errs.Status(err)
 	}
 	return status
@@ -83,7 +83,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 // for that proposer.
 func (o *Owner) raiseWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.FinalDeadline(r)
-	if deadline == 0 || o.cluster.ClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
+	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
 		return false
 	}
 	return o.cluster.RaiseWatermark(deadline)

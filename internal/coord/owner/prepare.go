@@ -29,17 +29,17 @@ const (
 // A PrepareCallback receives the result of a Paxos prepare. If status is OK, c is the local record, whose value is
 // valid only until the callback returns. If status is Superseded, higher is the ballot or timestamp that preempted
 // the prepare. The callback must not block.
-type Answer func(status replica.Status, c store.LocalRecord, higher uint64)
+type PrepareCallback func(status replica.Status, c store.LocalRecord, higher uint64)
 
 // Start starts the background loops that end leases and drop obsolete Paxos promises. The loops sleep while there
 // are no promises.
 func (o *Owner) Start() {
 	ballots := &o.store.Ballots
 	o.life.Go(func() {
-		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.Waiting, func() { ballots.EndLeases(run.Now()) })
+		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.HasWaiters, func() { ballots.EndLeases(run.Now()) })
 	})
 	o.life.Go(func() {
-		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.Size() > 0 }, ballots.Sweep)
+		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.Size() > 0 }, ballots.SweepPromises)
 	})
 }
 
@@ -70,14 +70,14 @@ func (o *Owner) servePrepare(r cluster.Request) {
 func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.LocalRecord, higher uint64) {
 	var head [128]byte
 	if status != replica.OK {
-		refusal := o.store.Head(status)
+		refusal := o.store.ReplyHeader(status)
 		refusal.Dot = paxos.Dot(higher)
 		r.Reply(refusal.AppendHead(head[:0]), nil)
 		return
 	}
 	reply := o.newReadReply(r, c, &replica.Request{Firm: true})
 	if !r.TryReply(reply.AppendReadHead(head[:0]), c.Value) {
-		r.Answer(replica.Overloaded)
+		r.ReplyWithStatus(replica.Overloaded)
 	}
 }
 
@@ -90,7 +90,7 @@ type pendingPrepare struct {
 	deadline time.Time
 	// local receives the result if this node is the proposer. If local is nil, the result is sent as the reply to
 	// request.
-	local   Answer
+	local   PrepareCallback
 	request cluster.Request
 }
 
@@ -122,7 +122,7 @@ func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, high
 
 // Prepare handles a Paxos prepare from the local coordinator, without blocking. The ballot may have to wait for
 // another ballot's lease on the key. The node then promises the ballot, reads the key and calls answer.
-func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer Answer) {
+func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time, answer PrepareCallback) {
 	p := o.newPendingPrepare(epoch, prepare, deadline)
 	p.local = answer
 	p.begin()
@@ -133,13 +133,13 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 func (p *pendingPrepare) begin() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
-	status, higher := ballots.Admit(p.epoch, p.Token, p.Ballot)
+	status, higher := ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
 	switch {
 	case status != replica.OK:
 		p.answer(status, store.LocalRecord{}, higher)
 	case o.store.Clock.Observe(p.Ballot) != nil:
 		p.answer(replica.ClockSkew, store.LocalRecord{}, 0)
-	case ballots.Reserved(p.Ballot):
+	case ballots.IsReserved(p.Ballot):
 		p.submitToAcceptor()
 	default:
 		started := o.life.Workers.RunWaiting(len(p.Key), func() {
@@ -165,7 +165,7 @@ func (p *pendingPrepare) submitToAcceptor() {
 		o.store.Ballots.Release(run.Now(), &asked)
 	}
 	o.promiseMade.Set()
-	if o.store.Ballots.Waiting() {
+	if o.store.Ballots.HasWaiters() {
 		o.leaseAwaited.Set()
 	}
 }
@@ -176,18 +176,18 @@ func (p *pendingPrepare) handleDecision(status replica.Status, higher uint64) {
 	s := p.owner.store
 	if status == replica.OK {
 		// Check again in case a partition move has begun. A move that begins after this check will see the promise.
-		status, higher = s.Ballots.Admit(p.epoch, p.Token, p.Ballot)
+		status, higher = s.Ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
 	}
 	if status != replica.OK {
 		p.refuse(status, higher)
 		return
 	}
 	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // Reads do not modify the key.
-	if s.Peek(key, p.answerWithRecord) {
+	if s.VisitInMemory(key, p.answerWithRecord) {
 		return
 	}
-	started := s.Go(func() {
-		c, err := s.ReadForCall(key, p.deadline)
+	started := s.StartRead(func() {
+		c, err := s.ReadWithDeadline(key, p.deadline)
 		if err != nil {
 			p.refuse(errs.Status(err), 0)
 			return
@@ -217,7 +217,7 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		return
 	}
 	c.MayHaveExpired = false
-	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteShown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
+	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteRecordShown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
 	p.answer(replica.OK, c, 0)
 }
 
@@ -228,13 +228,13 @@ func (p *pendingPrepare) refuse(status replica.Status, higher uint64) {
 
 // AwaitLeaseBriefly waits up to maxLeaseWait while a Paxos ballot holds the lease on key. A write that did not wait
 // would preempt the ballot.
-func (o *Owner) AwaitFree(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitLeaseEnd(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
+func (o *Owner) AwaitLeaseBriefly(ctx context.Context, key []byte, deadline time.Time) {
+	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEnd(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
 }
 
 // AwaitLease is like AwaitLeaseBriefly, but waits for the full length of the lease.
 func (o *Owner) AwaitLease(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitLeaseEnd(ctx, o.store.Ballots.Leased(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
+	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEnd(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
 }
 
 // awaitLeaseEnd waits until leaseEnded is closed, or returns immediately if leaseEnded is nil. It reports no

@@ -24,13 +24,13 @@ const replyRetryInterval = time.Millisecond
 func (o *Owner) admitRead(r cluster.Request) bool {
 	acceptsStranded := r.Op == replica.OpReadStranded || r.Op == replica.OpScanStranded
 	switch {
-	case r.Op == paxos.OpPrepare && !o.cluster.Trusted():
+	case r.Op == paxos.OpPrepare && !o.cluster.IsDirectoryTrusted():
 		// The data directory may be stale, in which case this node has forgotten some of its Paxos promises.
-		r.Answer(replica.NotReady)
+		r.ReplyWithStatus(replica.NotReady)
 	case !r.SenderMayRead() && !(acceptsStranded && o.cluster.IsStrandedWithoutMajority()):
-		r.Answer(replica.NotReady)
-	case o.store.JoinFence.Raised():
-		r.RetryAfter(o.store.JoinFence.Await)
+		r.ReplyWithStatus(replica.NotReady)
+	case o.store.JoinFence.IsRaised():
+		r.RetryAfter(o.store.JoinFence.AwaitLowered)
 	default:
 		return true
 	}
@@ -46,20 +46,20 @@ func (o *Owner) serveRead(r cluster.Request) {
 	}
 	o.Counts.Reads.Add(1)
 	answered := false
-	o.store.Peek(q.Key, func(c store.LocalRecord) {
+	o.store.VisitInMemory(q.Key, func(c store.LocalRecord) {
 		var head [128]byte
 		p := o.newReadReply(r, c, &q)
 		answered = r.TryReply(p.AppendReadHead(head[:0]), p.Record.Value)
 	})
 	if !answered {
-		r.ReadLater(o.serveReadFromDisk)
+		r.ServeOnReadWorker(o.serveReadFromDisk)
 	}
 }
 
 func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	q, _ := replica.DecodeRead(r.Body) // serveRead has validated the body.
-	if o.cluster.Expired(r.Deadline) {
-		r.Answer(replica.Overloaded)
+	if o.cluster.CountIfExpired(r.Deadline) {
+		r.ReplyWithStatus(replica.Overloaded)
 		return
 	}
 	var claim room.Claim
@@ -67,13 +67,13 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 	defer claim.Release()
 	for {
 		var p replica.Reply
-		err := o.store.VisitForCall(q.Key, r.Deadline, func(c store.LocalRecord) {
+		err := o.store.VisitWithDeadline(q.Key, r.Deadline, func(c store.LocalRecord) {
 			p = o.newReadReply(r, c, &q)
 			// Clone after building the reply, so that a digest read copies only the digest.
 			p.Record.Value = store.CloneValue(p.Record.Value)
 		})
 		if err != nil {
-			r.Answer(errs.Status(err))
+			r.ReplyWithStatus(errs.Status(err))
 			return
 		}
 		size := len(p.Record.Value)
@@ -83,7 +83,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 			return
 		}
 		if claim.Wait(o.life.Context(), r.Deadline, size) != nil {
-			r.Answer(replica.Overloaded)
+			r.ReplyWithStatus(replica.Overloaded)
 			return
 		}
 	}
@@ -94,7 +94,7 @@ func (o *Owner) serveReadFromDisk(r cluster.Request) {
 func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 	for !r.TryReply(head, body) {
 		if run.Now().After(r.Deadline) || !o.life.Pause(replyRetryInterval) {
-			r.Answer(replica.Overloaded)
+			r.ReplyWithStatus(replica.Overloaded)
 			return
 		}
 	}
@@ -106,7 +106,7 @@ func (o *Owner) replyWithRetry(r cluster.Request, head, body []byte) {
 //   - The record is causal, in which case sessions need the horizon.
 //   - A partition move is in progress. New owners need no read repair for records older than the horizon.
 func (o *Owner) newReadReply(r cluster.Request, c store.LocalRecord, q *replica.Request) replica.Reply {
-	p := o.store.HeadAt(r.Arrived, replica.OK)
+	p := o.store.ReplyHeaderAt(r.Arrived, replica.OK)
 	p.Record = c.Record
 	if !c.Found() || c.Causal || o.store.Place().Move != nil {
 		p.Dot = c.Horizon

@@ -19,7 +19,7 @@ const maxLargeValueBytes = 1 << 20
 
 func (o *Owner) serveReadMany(r cluster.Request) {
 	run.GrowStack()
-	m := NewMemory()
+	m := NewArena()
 	defer m.Free()
 	q, err := replica.DecodeReadManyInto(m.Records, r.Body)
 	m.Records = q.Records
@@ -32,13 +32,13 @@ func (o *Owner) serveReadMany(r cluster.Request) {
 	o.Counts.Batches.Add(1)
 	o.Counts.Reads.Add(uint64(len(q.Records)))
 	var head [64]byte
-	p := o.store.Head(replica.OK)
+	p := o.store.ReplyHeader(replica.OK)
 	o.replyWithRetry(r, p.AppendHead(head[:0]), m.Message)
 }
 
 // ReadMany reads as many keys of q as fit into one message and into the memory budget. It may block on the disk.
 // The answers and small values (see FitsInArena) are stored in m.
-func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
+func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) replica.ManyReply {
 	claim := o.replyBudget.Claim(o.life.Context())
 	defer claim.Release()
 	m.Answers = slices.Grow(m.Answers, len(q.Records))
@@ -46,7 +46,7 @@ func (o *Owner) ReadMany(m *Memory, q *replica.ManyRequest, deadline time.Time) 
 		a.Record.Value = m.Clone(a.Record.Value)
 		m.Answers = append(m.Answers, a)
 	})
-	return replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: m.Answers}
+	return replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: m.Answers}
 }
 
 // readMany calls answer for each key of q, in order. The callback must not block or retain the value. See
@@ -71,11 +71,11 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 				answer(replica.ManyAnswer{Status: status})
 				continue
 			}
-			inMemory := o.store.Peek(chunk[i].Key, use)
+			inMemory := o.store.VisitInMemory(chunk[i].Key, use)
 			if inMemory {
 				continue
 			}
-			err := o.store.VisitForCall(chunk[i].Key, deadline, use)
+			err := o.store.VisitWithDeadline(chunk[i].Key, deadline, use)
 			if err != nil {
 				answer(replica.ManyAnswer{Status: errs.Status(err)})
 			}

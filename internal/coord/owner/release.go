@@ -36,6 +36,6 @@ func (o *Owner) serveRelease(r cluster.Request) {
 	q, p, err := paxos.DecodePrepare(r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
 		o.Release(&p)
-		r.Answer(replica.OK)
+		r.ReplyWithStatus(replica.OK)
 	}
 }

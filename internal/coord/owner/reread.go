@@ -21,7 +21,7 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	o.Counts.Rereads.Add(1)
 	v := o.cluster.View()
 	late := w.Records[0]
-	before := o.store.Horizons.At(v.Partition(late.Key))
+	before := o.store.Horizons.ForPartition(v.Partition(late.Key))
 	own, err := o.store.Read(late.Key)
 	if err != nil {
 		return err
@@ -51,9 +51,9 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	} else if !remote.Found() || remote.Dot.Stamp <= before.Recorded {
 		return nil
 	}
-	return o.store.TakeAndWait(&store.Write{
+	return o.store.ApplyWriteAndWait(&store.Write{
 		Records: []replica.KeyRecord{{Key: late.Key, Record: toStore}}, Epoch: w.Epoch, Source: replica.Exchanged,
-		Valid: func(p int) bool { return o.store.Horizons.At(p).Recorded == before.Recorded },
+		Valid: func(p int) bool { return o.store.Horizons.ForPartition(p).Recorded == before.Recorded },
 	})
 }
 

@@ -49,14 +49,14 @@ func (o *Owner) serveScan(r cluster.Request) {
 	claim := o.replyBudget.Claim(o.life.Context())
 	defer claim.Release()
 	if claim.Reserve(claim, r.Deadline, 2*PageBytes) != nil {
-		r.Answer(replica.Overloaded)
+		r.ReplyWithStatus(replica.Overloaded)
 		return
 	}
-	m := NewMemory()
+	m := NewArena()
 	defer m.Free()
 	err = o.encodeScanReply(m, r.Op, &q, opts, r.Deadline)
 	if err != nil {
-		r.Answer(errs.Status(err))
+		r.ReplyWithStatus(errs.Status(err))
 		return
 	}
 	claim.Keep(2 * len(m.Message)) // The records and their encoding are both in memory.
@@ -70,22 +70,22 @@ func (o *Owner) serveScan(r cluster.Request) {
 // tombstone GC horizon. The reply carries the lowest horizon in the range, so that the coordinator can interpret a
 // missing key. Another owner's tombstone below that horizon agrees with this page, but a live value does not (rule:
 // covered).
-func (o *Owner) Page(m *Memory, q *replica.ScanRequest, opts Form, deadline time.Time) (replica.ScanReply, error) {
+func (o *Owner) ScanPage(m *Arena, q *replica.ScanRequest, opts PageOptions, deadline time.Time) (replica.ScanReply, error) {
 	end := o.store.BeginScan(q.Lo, q.Hi)
 	place := o.store.Place()
-	p := replica.ScanReply{Reply: o.store.Head(replica.OK)}
+	p := replica.ScanReply{Reply: o.store.ReplyHeader(replica.OK)}
 	for i := place.Ring.Partition(q.Lo); i <= place.Ring.Partition(q.Hi); i++ {
 		if s := place.Admit(q.Epoch, i); s != replica.OK {
 			return p, errs.FromStatus(s)
 		}
-		if horizon := o.store.Horizons.Dot(i); i == place.Ring.Partition(q.Lo) || horizon.Less(p.Dot) {
+		if horizon := o.store.Horizons.HorizonAsDot(i); i == place.Ring.Partition(q.Lo) || horizon.Less(p.Dot) {
 			p.Dot = horizon
 		}
 	}
 	var examined, live, size, wholeSize, sinceClockCheck int
 	// skippedKey is a buffer for the last key that was filtered out.
 	var skippedKey []byte
-	maxSize := opts.Bytes()
+	maxSize := opts.MaxBytes()
 	maxWholeSize := opts.scaleLimit(maxUntruncatedBytes)
 	pastStartKey := len(q.After) == 0
 	began := run.Now()
@@ -141,17 +141,17 @@ func (o *Owner) isPurgeable(place *store.Place, rec *lsm.Record, now uint64) boo
 	if rec.Kind == lsm.Value && rec.Deadline == 0 {
 		return false
 	}
-	horizon := o.store.Horizons.Dot(place.Ring.Partition(rec.Token))
-	return store.Record(*rec).Gone(min(horizon.Stamp, now))
+	horizon := o.store.Horizons.HorizonAsDot(place.Ring.Partition(rec.Token))
+	return store.ToReplicaRecord(*rec).Gone(min(horizon.Stamp, now))
 }
 
 // appendRecord appends a copy of an engine record to m.Records, and returns the copy.
-func (m *Memory) appendRecord(rec *lsm.Record, detail Detail) *replica.KeyRecord {
+func (m *Arena) appendRecord(rec *lsm.Record, detail ValueDetail) *replica.KeyRecord {
 	m.Records = append(m.Records, replica.KeyRecord{})
 	kept := &m.Records[len(m.Records)-1]
-	kept.Record = store.Record(*rec)
+	kept.Record = store.ToReplicaRecord(*rec)
 	if detail != Values {
-		kept.Record = detail.Abridge(kept.Record)
+		kept.Record = detail.TruncateValues(kept.Record)
 	}
 	kept.Key = m.Clone(rec.Key)
 	kept.Value = m.Clone(kept.Value)

@@ -15,8 +15,8 @@ import (
 const OpScanKeys replica.Op = 37
 
 // PageOptions control the size and contents of a scan page. The zero value requests a full page of complete values.
-type Form struct {
-	Detail Detail
+type PageOptions struct {
+	Detail ValueDetail
 	// Step is the backoff level after earlier pages have timed out. Each level halves the page size.
 	Step pace.Step
 	// Short ends the page after shortPageValues live values. Versions up to 0.6.0 refuse it.
@@ -27,16 +27,16 @@ type Form struct {
 const shortFlag = 1 << 7
 
 // MaxBytes returns the limit on the total size of the page's keys and values. The last record may exceed it.
-func (f Form) Bytes() int { return f.scaleLimit(PageBytes) }
+func (f PageOptions) MaxBytes() int { return f.scaleLimit(PageBytes) }
 
 // scaleLimit reduces a byte limit for a full page according to f.Step.
-func (f Form) scaleLimit(fullPageLimit int) int {
+func (f PageOptions) scaleLimit(fullPageLimit int) int {
 	_, size := f.Step.Shape(1, fullPageLimit, 1)
 	return size
 }
 
 // Append appends the two option bytes with which an OpScanKeys request begins.
-func (f Form) Append(dst []byte) []byte {
+func (f PageOptions) Append(dst []byte) []byte {
 	detail := byte(f.Detail)
 	if f.Short {
 		detail |= shortFlag
@@ -45,11 +45,11 @@ func (f Form) Append(dst []byte) []byte {
 }
 
 // A ValueDetail specifies how much of each value a scan needs. Its numeric values are sent in OpScanKeys requests.
-type Detail uint8
+type ValueDetail uint8
 
 const (
 	// Values requests complete values.
-	Values Detail = iota
+	Values ValueDetail = iota
 	// States requests complete values only for counters, sets and maps.
 	States
 	// Keys requests only the keys, with their versions and expiry times.
@@ -62,7 +62,7 @@ const (
 //
 // TruncateValues is deterministic and idempotent, so owners with the same record return the same result. The result must
 // never be stored, because it has the same dot as the complete record. It may share memory with r.
-func (d Detail) Abridge(r replica.Record) replica.Record {
+func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 	if d == Values {
 		return r
 	}
@@ -87,7 +87,7 @@ func (d Detail) Abridge(r replica.Record) replica.Record {
 // truncatedValue truncates the value of s to one byte. It keeps the header of a strong write, which contains the
 // version.
 func truncatedValue(s vclock.Sibling, keepStates bool) []byte {
-	shown := paxos.Shown(s).Value
+	shown := paxos.VisibleSibling(s).Value
 	if len(shown) == 0 || (keepStates && crdt.Encoded(shown)) {
 		return s.Value
 	}
@@ -96,13 +96,13 @@ func truncatedValue(s vclock.Sibling, keepStates bool) []byte {
 }
 
 // decodeScan decodes the request of any operation that reads a page.
-func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, Form, error) {
-	var opts Form
+func decodeScan(op replica.Op, b []byte) (replica.ScanRequest, PageOptions, error) {
+	var opts PageOptions
 	if op == OpScanKeys {
-		if len(b) < 2 || Detail(b[0]&^shortFlag) > Keys {
+		if len(b) < 2 || ValueDetail(b[0]&^shortFlag) > Keys {
 			return replica.ScanRequest{}, opts, replica.ErrMalformed
 		}
-		opts = Form{Detail: Detail(b[0] &^ shortFlag), Step: pace.Step(b[1]), Short: b[0]&shortFlag != 0}
+		opts = PageOptions{Detail: ValueDetail(b[0] &^ shortFlag), Step: pace.Step(b[1]), Short: b[0]&shortFlag != 0}
 		b = b[2:]
 	}
 	q, err := replica.DecodeScan(b)

@@ -29,7 +29,7 @@ func TestSimServiceReturnsAfterDipInIOPS(t *testing.T) {
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.PutNoise(c, keys, 1000, kvstore.All)
+		sim.PutIncompressible(c, keys, 1000, kvstore.All)
 		time.Sleep(sim.TwoRounds)
 		var names []string
 		for it, err := range c.Node(0).DB().Scan(c.T.Context()) {

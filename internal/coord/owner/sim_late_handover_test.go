@@ -24,7 +24,7 @@ func TestSimLateHandOver(t *testing.T) {
 		sim.Put(c, 0, "k", 1)
 		db := c.Node(wrong).DB()
 		s := probe.Store(db)
-		_, err := s.Horizons.CloseUpTo(s.Place().Ring.NewSet(), vclock.NewStamp(time.Now().Add(time.Hour)))
+		_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Ring.NewSet(), vclock.NewStamp(time.Now().Add(time.Hour)))
 		require.NoError(c.T, err)
 		require.Zero(c.T, s.Clock.Now(), "its messages have no stamp of its own")
 		_, err = db.Put(ctx, "other", []byte("handed over"))

@@ -38,9 +38,9 @@ func TestSimListingSkipsOldDeletes(t *testing.T) {
 		horizon := probe.Store(dbs[0]).Clock.Now()
 		record := func(db *kvstore.DB) {
 			s := probe.Store(db)
-			_, err := s.Horizons.CloseUpTo(s.Place().Owned, horizon)
+			_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, horizon)
 			require.NoError(c.T, err)
-			require.NoError(c.T, s.Horizons.Record(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
+			require.NoError(c.T, s.Horizons.AdvanceHorizon(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
 		}
 		scan := func() (names []string, reads uint64) {
 			for _, db := range dbs {
@@ -64,10 +64,10 @@ func TestSimListingSkipsOldDeletes(t *testing.T) {
 		_, reads = scan()
 		require.EqualValues(c.T, 2, reads, "one page of two owners")
 
-		require.NoError(c.T, probe.DeleteQuietly(jobs.Key("scanned"), dbs[0], dbs[1]))
+		require.NoError(c.T, probe.DeleteWithoutHints(jobs.Key("scanned"), dbs[0], dbs[1]))
 		names, _ := scan()
 		require.ElementsMatch(c.T, []string{"waits", "watched"}, names)
-		require.NoError(c.T, probe.DeleteQuietly(jobs.Key("watched"), dbs[0], dbs[1]))
+		require.NoError(c.T, probe.DeleteWithoutHints(jobs.Key("watched"), dbs[0], dbs[1]))
 		var told []string
 		for e, err := range dbs[2].Watch(ctx, jobs) {
 			require.NoError(c.T, err)

@@ -24,10 +24,10 @@ import (
 // that coordinates them can do a few of their writes in the time that they wait. Those
 // that had not begun by then leave nothing.
 func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, sim.Also(set, func(o *kvstore.Options) { o.N = 1 }), func(c *kvtest.Cluster) (found []check.Violation) {
+	return sim.RunScenario(t, seed, kvtest.Options{}, sim.CombineOptions(set, func(o *kvstore.Options) { o.N = 1 }), func(c *kvtest.Cluster) (found []check.Violation) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n0")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0")
 		sim.Put(c, 0, key, 0)
 		c.SlowDisk(0, 300*time.Millisecond)
 		var writers sync.WaitGroup
@@ -47,7 +47,7 @@ func queued(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		require.NoError(c.T, err)
 		done := int64(len(it.Siblings()) - 1)
 		require.Positive(c.T, done)
-		return check.Liveness(nil, check.LivenessGoals{Peaks: []check.Peak{{Name: "writes done", Value: done, Most: 4}}})
+		return check.Liveness(nil, check.LivenessRequirements{Peaks: []check.Peak{{Name: "writes done", Value: done, Limit: 4}}})
 	})
 }
 
@@ -208,7 +208,7 @@ func TestSimFullQueues(t *testing.T) {
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 2)
 				c.Settle()
-				require.NoError(c.T, probe.Fill(c.Node(0).DB(), time.Now(), where.bound+more, 100, func(_ int, stamp uint64) uint64 { return stamp }))
+				require.NoError(c.T, probe.FillEngine(c.Node(0).DB(), time.Now(), where.bound+more, 100, func(_ int, stamp uint64) uint64 { return stamp }))
 				require.NoError(c.T, probe.Compact(c.Node(0).DB()))
 				ctx, cancel := context.WithCancel(ctx)
 				defer cancel()
@@ -234,7 +234,7 @@ func TestSimFullQueues(t *testing.T) {
 
 // TestSimDefences switches off one rule of queues after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	sim.Find(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.Bug{
 		{Name: "what nobody waits for is done", Find: queued, Off: "Expiry", Rule: "K8", Seed: 1},
 	})
 }

@@ -18,7 +18,7 @@ import (
 
 // TestSimEndedBallotIsNoRival: the promise of the last ballot has yet to be swept, but the next prepare goes only to a majority.
 func TestSimEndedBallotIsNoRival(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		const calls = 20
 		count := func() {
 			require.NoError(t, c.Node(0).DB().Counter("k").Add(ctx, 1))
@@ -40,10 +40,10 @@ func TestSimEndedBallotIsNoRival(t *testing.T) {
 func TestSimSweepSparesTheDisk(t *testing.T) {
 	const keys = 2000
 	o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 2 << 20 }}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		st := probe.Store(db)
-		sim.PutNoise(c, keys, 1000, kvstore.All)
+		sim.PutIncompressible(c, keys, 1000, kvstore.All)
 		require.NoError(t, probe.Flush(db))
 		promiseAll := func(then func(*paxos.Prepare)) {
 			ballot := paxos.BallotAbove(st.Clock.Now(), 0)
@@ -57,7 +57,7 @@ func TestSimSweepSparesTheDisk(t *testing.T) {
 		readsOfSweeps := func(n int) uint64 {
 			before := st.Engine().Metrics().TableReads
 			for range n {
-				st.Ballots.Sweep()
+				st.Ballots.SweepPromises()
 			}
 			return st.Engine().Metrics().TableReads - before
 		}

@@ -18,7 +18,7 @@ import (
 
 // TestSimReleaseBeforePrepare: a prepare that comes after its release does not hold the key.
 func TestSimReleaseBeforePrepare(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 1}, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		_, err := db.Put(ctx, "other", nil, kvstore.IfAbsent)
 		require.NoError(t, err)

@@ -30,22 +30,22 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 // The reader has not asked every owner, so this node may already have the record. If so, the node acknowledges
 // without writing, which may complete the reader's quorum.
 func (o *Owner) confirmOrWrite(w *store.Write, deadline time.Time) {
-	w.Detach()
+	w.CloneRecords()
 	w.Began = time.Time{} // Do not count the wait as WAL latency.
-	started := o.store.Go(func() {
-		confirmed := o.store.ConfirmFromDisk(w)
+	started := o.store.StartRead(func() {
+		confirmed := o.store.ConfirmReadRepairFromDisk(w)
 		if !confirmed {
 			o.write(w, deadline)
 		}
 	})
 	if !started {
-		w.End(replica.Overloaded)
+		w.FinishWithStatus(replica.Overloaded)
 	}
 }
 
 func (o *Owner) write(w *store.Write, deadline time.Time) {
-	if verdict := o.store.Take(w); verdict != store.Handled {
-		size := w.Detach()
+	if verdict := o.store.ApplyWrite(w); verdict != store.Handled {
+		size := w.CloneRecords()
 		w.Began = time.Time{} // Do not count the wait as WAL latency.
 		slowly := func() { o.writeSlowPath(w, verdict, deadline) }
 		started := false
@@ -55,21 +55,21 @@ func (o *Owner) write(w *store.Write, deadline time.Time) {
 			started = o.life.Workers.Run(slowly)
 		}
 		if !started {
-			w.End(replica.Overloaded)
+			w.FinishWithStatus(replica.Overloaded)
 		}
 	}
 }
 
 // writeSlowPath finishes a write that must wait for an epoch change, a lease or other owners. It runs on a worker.
 func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadline time.Time) {
-	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.Take(w) {
+	for ; verdict == store.EpochChanging || verdict == store.KeyLeased; verdict = o.store.ApplyWrite(w) {
 		if verdict == store.KeyLeased {
 			// Wait for a lease only once. Otherwise a steady stream of Paxos ballots would starve the write.
 			w.CanWait = false
 			o.awaitLeaseEnd(o.life.Context(), w.Free, maxLeaseWait, deadline)
 		}
-		if o.store.AwaitOpen(o.life.Context(), deadline) != nil || o.cluster.Expired(deadline) {
-			w.End(replica.NotReady)
+		if o.store.AwaitEpochChange(o.life.Context(), deadline) != nil || o.cluster.CountIfExpired(deadline) {
+			w.FinishWithStatus(replica.NotReady)
 			return
 		}
 	}
@@ -78,7 +78,7 @@ func (o *Owner) writeSlowPath(w *store.Write, verdict store.WriteResult, deadlin
 		if err == nil && w.Source == replica.Fresh && w.Records[0].Dot.Strong() {
 			err = o.voteOnLateProposal(w.Records[0])
 		}
-		w.End(errs.Status(err))
+		w.FinishWithStatus(errs.Status(err))
 	}
 }
 
@@ -102,13 +102,13 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	}
 	if o.store.Clock.ObserveRecord(&q.Record) != nil {
 		// Check for clock skew first, so that a refused write does not make an empty node count as having data.
-		r.Answer(replica.ClockSkew)
+		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}
-	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.Trusted() {
+	if q.Record.Dot.Strong() && !q.Repair && !o.cluster.IsDirectoryTrusted() {
 		// The data directory may be stale, in which case this node has forgotten some of its Paxos promises and must
 		// not vote.
-		r.Answer(replica.NotReady)
+		r.ReplyWithStatus(replica.NotReady)
 		return
 	}
 	o.Counts.Writes.Add(1)
@@ -123,7 +123,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 	w.Epoch = q.Epoch
 	w.Source = replica.Fresh
 	w.Began = r.Arrived
-	if r.Waited() {
+	if r.IsOnWorker() {
 		// Do not count the time that the request has already waited as WAL latency.
 		w.Began = time.Time{}
 	}
@@ -132,7 +132,7 @@ func (o *Owner) serveWrite(r cluster.Request) {
 		w.Source = replica.WrittenBack
 	}
 	if r.Op == replica.OpCausal {
-		w.Detach() // replyToCausalWrite needs the record later.
+		w.CloneRecords() // replyToCausalWrite needs the record later.
 	}
 	o.Write(&w.Write, r.Deadline)
 }
@@ -142,7 +142,7 @@ func (w *remoteWrite) sendReply(error) {
 	case a.Status == replica.OK && w.request.Op == replica.OpCausal:
 		o.replyToCausalWrite(w.request, w.Records[0])
 	case w.Stored > 0, !a.Dot.IsZero():
-		p := o.store.HeadAt(w.request.Arrived, a.Status)
+		p := o.store.ReplyHeaderAt(w.request.Arrived, a.Status)
 		p.Dot = a.Dot
 		w.head = p.AppendHead(w.head[:0])
 		if w.InGroup {
@@ -151,7 +151,7 @@ func (w *remoteWrite) sendReply(error) {
 			w.request.Reply(w.head, nil)
 		}
 	default:
-		w.request.Answer(a.Status)
+		w.request.ReplyWithStatus(a.Status)
 	}
 	w.owner = nil
 	w.request = cluster.Request{}
@@ -160,7 +160,7 @@ func (w *remoteWrite) sendReply(error) {
 }
 
 func (o *Owner) serveWriteMany(r cluster.Request) {
-	m := NewMemory()
+	m := NewArena()
 	defer m.Free()
 	q, err := replica.DecodeWriteManyInto(m.Records, r.Body)
 	m.Records = q.Records
@@ -175,7 +175,7 @@ func (o *Owner) serveWriteMany(r cluster.Request) {
 }
 
 func replyMany(r cluster.Request, p *replica.ManyReply) {
-	m := NewMemory()
+	m := NewArena()
 	defer m.Free()
 	m.Message = p.Append(m.Message)
 	r.Reply(m.Message, nil)
@@ -185,7 +185,7 @@ var batchWritePool = sync.Pool{New: func() any { return new(store.Write) }}
 
 // WriteMany is like Write for a batch of plain records. The caller may reuse the records once WriteMany returns.
 // The done callback must not block or retain the answers.
-func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline time.Time, done func(replica.ManyReply)) {
+func (o *Owner) WriteMany(q *replica.ManyRequest, from store.WriteOrigin, deadline time.Time, done func(replica.ManyReply)) {
 	w := batchWritePool.Get().(*store.Write)
 	// Copy the slice, because a write that has to wait still uses it after the caller has freed q.Records.
 	w.Records = append(w.Records[:0], q.Records...)
@@ -193,7 +193,7 @@ func (o *Owner) WriteMany(q *replica.ManyRequest, from store.Origin, deadline ti
 	w.Origin = from
 	w.Began = time.Time{}
 	w.Done = func(error) {
-		done(replica.ManyReply{Reply: o.store.Head(replica.OK), Answers: w.Answers})
+		done(replica.ManyReply{Reply: o.store.ReplyHeader(replica.OK), Answers: w.Answers})
 		clear(w.Records)
 		w.Done = nil
 		batchWritePool.Put(w)

@@ -9,28 +9,28 @@ import (
 
 // An Excerpt is the part of a session that concerns the keys of one call. A key is omitted if the session is too
 // full to track it.
-type Excerpt struct{ Keys []Seen }
+type Excerpt struct{ Keys []KeyHistory }
 
 // A KeyHistory lists the writes of one key that a session has seen.
-type Seen struct {
+type KeyHistory struct {
 	Key  string
 	Past vclock.History
 	Own  []vclock.Dot
 }
 
 // InContext reports whether ctx carries a session.
-func In(ctx context.Context) bool { return Of(ctx) != nil }
+func InContext(ctx context.Context) bool { return FromContext(ctx) != nil }
 
 // ExcerptOf returns a copy of the session's state for keys. It first adds any new keys to the session, as far as
 // they fit. The context must carry a session.
 func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
-	s := Of(ctx)
+	s := FromContext(ctx)
 	e := &Excerpt{}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, key := range keys {
 		if k := s.findOrAddLocked(key); k != nil {
-			e.Keys = append(e.Keys, Seen{key, k.past, slices.Clone(k.own)})
+			e.Keys = append(e.Keys, KeyHistory{key, k.past, slices.Clone(k.own)})
 		}
 	}
 	return e
@@ -48,11 +48,11 @@ func (e *Excerpt) Context(ctx context.Context) context.Context {
 
 // AddTo merges e into the session that ctx carries.
 func (e *Excerpt) AddTo(ctx context.Context) {
-	s := Of(ctx)
+	s := FromContext(ctx)
 	for _, k := range e.Keys {
-		s.Note(k.Key, vclock.Version{Past: k.Past})
+		s.NoteVersion(k.Key, vclock.Version{Past: k.Past})
 		for _, dot := range k.Own {
-			s.Note(k.Key, vclock.Version{Own: dot})
+			s.NoteVersion(k.Key, vclock.Version{Own: dot})
 		}
 	}
 }

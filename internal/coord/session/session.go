@@ -34,20 +34,20 @@ type seenKey struct {
 }
 
 // NewContext returns a context that carries a new session.
-func With(ctx context.Context) context.Context {
+func NewContext(ctx context.Context) context.Context {
 	s := &Session{maxKeys: maxSessionKeys}
 	s.mu.seen = map[string]*seenKey{}
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
 // FromContext returns the session that ctx carries, or nil.
-func Of(ctx context.Context) *Session {
+func FromContext(ctx context.Context) *Session {
 	s, _ := ctx.Value(contextKey{}).(*Session)
 	return s
 }
 
 // IsCoveredBy reports whether v includes every write of key that the session has seen.
-func (s *Session) Covered(key string, v vclock.Version) bool {
+func (s *Session) IsCoveredBy(key string, v vclock.Version) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.mu.seen[key]
@@ -58,7 +58,7 @@ func (s *Session) Covered(key string, v vclock.Version) bool {
 }
 
 // MaxDot returns the highest dot that the session has seen for key.
-func (s *Session) Max(key string) vclock.Dot {
+func (s *Session) MaxDot(key string) vclock.Dot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.mu.seen[key]
@@ -76,13 +76,13 @@ func (s *Session) Max(key string) vclock.Dot {
 
 // HasSeen reports whether ctx carries a session that has seen any write of the key.
 func HasSeen(ctx context.Context, key string) bool {
-	s := Of(ctx)
-	return s != nil && !s.Max(key).IsZero()
+	s := FromContext(ctx)
+	return s != nil && !s.MaxDot(key).IsZero()
 }
 
 // NoteVersion records that the session has seen version v of key. It does nothing if s is nil or too full to track
 // the key.
-func (s *Session) Note(key string, v vclock.Version) {
+func (s *Session) NoteVersion(key string, v vclock.Version) {
 	if s == nil {
 		return
 	}
@@ -101,9 +101,9 @@ func (s *Session) Note(key string, v vclock.Version) {
 
 // NoteRecord records that the session in ctx, if any, has seen the record r of key.
 func NoteRecord(ctx context.Context, key string, r replica.Record) {
-	if s := Of(ctx); s != nil && r.Found() {
+	if s := FromContext(ctx); s != nil && r.Found() {
 		set, _ := r.Set() // The caller has already decoded r.
-		s.Note(key, vclock.Version{Past: set.History})
+		s.NoteVersion(key, vclock.Version{Past: set.History})
 	}
 }
 
@@ -119,7 +119,7 @@ func (s *Session) findOrAddLocked(key string) *seenKey {
 }
 
 // CanTrack reports whether the session already tracks key or has capacity for it. It returns true if s is nil.
-func (s *Session) HasRoom(key string) bool {
+func (s *Session) CanTrack(key string) bool {
 	if s == nil {
 		return true
 	}

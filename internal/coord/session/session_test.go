@@ -14,32 +14,32 @@ func upTo(stamp uint64) vclock.Version {
 }
 
 func TestASessionDoesNotGoBack(t *testing.T) {
-	s := Of(With(t.Context()))
-	s.Note("k", upTo(5))
-	s.Note("k", upTo(3))
-	require.False(t, s.Covered("k", upTo(4)))
-	require.True(t, s.Covered("k", upTo(5)))
-	require.True(t, s.Covered("other", upTo(1)))
+	s := FromContext(NewContext(t.Context()))
+	s.NoteVersion("k", upTo(5))
+	s.NoteVersion("k", upTo(3))
+	require.False(t, s.IsCoveredBy("k", upTo(4)))
+	require.True(t, s.IsCoveredBy("k", upTo(5)))
+	require.True(t, s.IsCoveredBy("other", upTo(1)))
 }
 
 func TestAFullSessionKeepsItsKeys(t *testing.T) {
-	s := Of(With(t.Context()))
+	s := FromContext(NewContext(t.Context()))
 	for i := range maxSessionKeys {
-		s.Note(strconv.Itoa(i), upTo(5))
+		s.NoteVersion(strconv.Itoa(i), upTo(5))
 	}
-	require.False(t, s.HasRoom("new"))
-	require.True(t, s.HasRoom("0"))
+	require.False(t, s.CanTrack("new"))
+	require.True(t, s.CanTrack("0"))
 }
 
 func TestAnExcerptGoesThereAndBack(t *testing.T) {
-	client := With(t.Context())
-	Of(client).Note("k", upTo(5))
+	client := NewContext(t.Context())
+	FromContext(client).NoteVersion("k", upTo(5))
 
 	node := ExcerptOf(client, []string{"k"}).Context(t.Context())
-	require.False(t, Of(node).Covered("k", upTo(4)))
-	require.False(t, Of(node).HasRoom("other"))
+	require.False(t, FromContext(node).IsCoveredBy("k", upTo(4)))
+	require.False(t, FromContext(node).CanTrack("other"))
 
-	Of(node).Note("k", upTo(7))
+	FromContext(node).NoteVersion("k", upTo(7))
 	ExcerptOf(node, []string{"k"}).AddTo(client)
-	require.EqualValues(t, 7, Of(client).Max("k").Stamp)
+	require.EqualValues(t, 7, FromContext(client).MaxDot("k").Stamp)
 }

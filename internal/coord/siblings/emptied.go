@@ -19,11 +19,11 @@ func IsEmptyCollection(s crdt.State) bool {
 }
 
 // IsEmptyCollectionDelete reports whether s is a tombstone that was written because a set or map became empty.
-func IsEmptied(s vclock.Sibling) bool { return emptiedKind(s) != 0 }
+func IsEmptyCollectionDelete(s vclock.Sibling) bool { return emptiedKind(s) != 0 }
 
 // emptiedKind returns the CRDT kind if s is the tombstone of a set or map that became empty, and 0 otherwise.
 func emptiedKind(s vclock.Sibling) crdt.Kind {
-	shown := paxos.Shown(s)
+	shown := paxos.VisibleSibling(s)
 	if !shown.Tombstone || len(shown.Value) == 0 {
 		return 0
 	}
@@ -38,7 +38,7 @@ func emptiedKind(s vclock.Sibling) crdt.Kind {
 // removes the deleted elements. It appends only states of the same kind as the live values, and makes them expire
 // with the last live value.
 func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedState) []vclock.Sibling {
-	if !slices.ContainsFunc(set.Siblings, IsEmptied) {
+	if !slices.ContainsFunc(set.Siblings, IsEmptyCollectionDelete) {
 		return alive
 	}
 	state, err := MergeStates(alive)
@@ -48,7 +48,7 @@ func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedSt
 	deadline := LastDeadline(alive)
 	for _, s := range set.Siblings {
 		if emptiedKind(s) == state.Kind() && !merged.includes(s) {
-			shown := paxos.Shown(s)
+			shown := paxos.VisibleSibling(s)
 			alive = append(alive, vclock.Sibling{Dot: shown.Dot, Deadline: deadline, Value: shown.Value})
 		}
 	}

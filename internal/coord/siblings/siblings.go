@@ -48,7 +48,7 @@ func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
 	merged := mergedStateOf(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
-		stays := (hidesSome && s.Dot == merged.dot) || IsEmptied(s)
+		stays := (hidesSome && s.Dot == merged.dot) || IsEmptyCollectionDelete(s)
 		return Expired(s, now) && !stays
 	})
 	return set
@@ -73,11 +73,11 @@ func checkSiblingLimits(set vclock.Set) error {
 
 // Alive returns the siblings that are neither deleted nor expired, in the form in which callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
-	set = paxos.WithoutLate(set)
+	set = paxos.WithoutLateWrite(set)
 	merged := mergedStateOf(set)
 	for _, s := range set.Siblings {
 		if !s.Tombstone && !Expired(s, now) && !merged.includes(s) {
-			alive = append(alive, paxos.Shown(s))
+			alive = append(alive, paxos.VisibleSibling(s))
 		}
 	}
 	if len(alive) > 0 && len(alive) < len(set.Siblings) {
@@ -94,8 +94,8 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 
 // HasMergedSiblings reports whether set still stores siblings that a strong write has already merged into its
 // counter, set or map.
-func HidesSome(set vclock.Set) bool {
-	set = paxos.WithoutLate(set)
+func HasMergedSiblings(set vclock.Set) bool {
+	set = paxos.WithoutLateWrite(set)
 	return slices.ContainsFunc(set.Siblings, mergedStateOf(set).includes)
 }
 
@@ -116,14 +116,14 @@ func mergedStateOf(set vclock.Set) mergedState {
 	}
 	// Prefer a value that a strong write produced. It is not always the first sibling with a strong dot, because a
 	// Paxos no-op also assigns strong dots to newer causal writes.
-	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.Shown(s).Dot.Strong() })
+	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.VisibleSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 	}
 	if strong < 0 {
 		return mergedState{}
 	}
-	shown := paxos.Shown(set.Siblings[strong])
+	shown := paxos.VisibleSibling(set.Siblings[strong])
 	// Ignore the error: a value that is not a counter, set or map includes no other siblings.
 	state, _ := crdt.Decode(shown.Value)
 	return mergedState{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
@@ -134,7 +134,7 @@ func (m mergedState) includes(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
-	shown := paxos.Shown(s)
+	shown := paxos.VisibleSibling(s)
 	// A Paxos no-op re-proposes concurrent CRDT states without merging them, so one such state does not include
 	// another.
 	reproposedChanges := m.isNoOp && crdt.Encoded(shown.Value)
@@ -148,7 +148,7 @@ func Expired(s vclock.Sibling, now time.Time) bool {
 
 // LosesSiblingBetween reports whether set has several live values at start, and fewer at end because some have
 // expired.
-func ThinsOut(set vclock.Set, start, end time.Time) bool {
+func LosesSiblingBetween(set vclock.Set, start, end time.Time) bool {
 	expiresMeanwhile := func(s vclock.Sibling) bool { return !Expired(s, start) && Expired(s, end) }
 	if len(set.Siblings) < 2 || !slices.ContainsFunc(set.Siblings, expiresMeanwhile) {
 		return false
@@ -173,7 +173,7 @@ func LastDeadline(values []vclock.Sibling) (last int64) {
 // expires, or if the record has only deletes.
 func FinalDeadline(r *replica.Record) int64 {
 	if !r.Causal {
-		return max(paxos.ShownRecord(*r).Deadline, 0)
+		return max(paxos.VisibleRecord(*r).Deadline, 0)
 	}
 	// Fast path for a single sibling, since this runs for every Paxos prepare of a counter, set or map. Calling
 	// DecodeSet directly keeps the sibling on the stack.
@@ -181,7 +181,7 @@ func FinalDeadline(r *replica.Record) int64 {
 		if set.Siblings[0].Deadline == 0 {
 			return 0
 		}
-		return paxos.Shown(set.Siblings[0]).Deadline
+		return paxos.VisibleSibling(set.Siblings[0]).Deadline
 	}
 	set, _ := r.Set() // A corrupt record has no values.
 	return LastDeadline(Alive(set, time.UnixMilli(1)))
@@ -208,13 +208,13 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 
 // AllExpired reports whether set has no live value and at least one expired value.
 func AllExpired(set vclock.Set, now time.Time) (expired bool) {
-	set = paxos.WithoutLate(set)
+	set = paxos.WithoutLateWrite(set)
 	merged := mergedStateOf(set)
 	for _, s := range set.Siblings {
 		if merged.includes(s) {
 			continue
 		}
-		s = paxos.Shown(s)
+		s = paxos.VisibleSibling(s)
 		if !s.Tombstone && !Expired(s, now) {
 			return false
 		}

@@ -51,14 +51,14 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 	}
 	low, other := vclock.Dot{Stamp: 5, Actor: 1}, vclock.Dot{Stamp: 6, Actor: 3}
 	state := change(crdt.State{}, low)
-	found := paxos.Found{Ballot: 128}
+	found := paxos.PrepareResult{Ballot: 128}
 	found.Set, _ = found.Set.Replace(vclock.Version{}, vclock.Sibling{Dot: low, Value: state.Append(nil)})
 	next := vclock.Sibling{Value: change(state, paxos.Dot(found.Ballot)).Append(nil), Deadline: 1000}
-	sent := found.Beside(new(paxos.Proposal).Write(&found, paxos.Value{Sibling: next, Causal: true}))
+	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, paxos.Value{Sibling: next, Causal: true}))
 	require.Len(t, sent.Siblings, 2)
 	require.EqualValues(t, 1000, LastDeadline(Alive(sent, time.UnixMilli(1))))
 	require.Empty(t, Alive(sent, time.UnixMilli(1000)))
-	sealed := (&paxos.Found{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).Seal()
+	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
 	require.Empty(t, Alive(sealed, time.UnixMilli(1000)), "a seal does not bring the change back")
 
 	unseen, _ := vclock.Set{}.Replace(vclock.Version{}, vclock.Sibling{Dot: other, Value: change(crdt.State{}, other).Append(nil)})
@@ -68,12 +68,12 @@ func TestAChangeThatABallotHasMergedLendsItNoExpiry(t *testing.T) {
 // TestNumberStaysTakenIn: a ballot makes a counter of a number that a causal put has written, and leaves that beside it.
 func TestNumberStaysTakenIn(t *testing.T) {
 	number := vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: vclock.Dot{Stamp: 1, Actor: 1}, Value: []byte("7")})
-	found := paxos.Found{Ballot: paxos.BallotAbove(1, 0), Set: number}
+	found := paxos.PrepareResult{Ballot: paxos.BallotAbove(1, 0), Set: number}
 	counter, err := crdt.State{}.See(number.History).Apply(crdt.Mutation{Kind: crdt.CounterKind, Delta: 8}, paxos.Dot(found.Ballot))
 	require.NoError(t, err)
 	value := paxos.Value{Sibling: vclock.Sibling{Value: counter.Append(nil), Deadline: 1000}, Causal: true}
-	sent := found.Beside(new(paxos.Proposal).Write(&found, value))
-	sealed := (&paxos.Found{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).Seal()
+	sent := found.WithCausalSiblings(new(paxos.Proposal).Write(&found, value))
+	sealed := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(found.Ballot, 1), Set: sent}).NoOpRecord()
 	for _, set := range []vclock.Set{sent, sealed} {
 		require.Len(t, set.Siblings, 2)
 		alive := Alive(set, time.Time{})
@@ -88,7 +88,7 @@ func TestNumberStaysTakenIn(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, Alive(next, later), 1, "the number stays hidden")
 		require.Len(t, next.Siblings, 3, "but is kept, since the counter may not be chosen")
-		sealedAgain := (&paxos.Found{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).Seal()
+		sealedAgain := (&paxos.PrepareResult{Ballot: paxos.BallotAbove(next.Max().Stamp, 1), Set: next}).NoOpRecord()
 		require.Len(t, Alive(sealedAgain, later), 1, "the seal of a newer value does not take the counter's place")
 	}
 }

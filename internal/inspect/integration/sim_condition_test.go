@@ -108,7 +108,7 @@ func TestSimSafeToStopMissed(t *testing.T) {
 		for held := 0; held < keys; {
 			time.Sleep(10 * time.Millisecond)
 			s := sim.Status(c, 0)
-			has, err := probe.Holds(c.Node(1).DB())
+			has, err := probe.LocalRecords(c.Node(1).DB())
 			require.NoError(c.T, err)
 			if held = len(has); held < keys {
 				require.Contains(c.T, sim.UnsafeToStop(s), "n0", "n1 has %d keys", held)

@@ -66,7 +66,7 @@ func TestSimExplain(t *testing.T) {
 		require.NoError(c.T, c.Node(1).Delete(ctx, "key", kvstore.All))
 		require.Equal(c.T, map[string]string{"n0": "tombstone", "n1": "tombstone", "n2": "tombstone"}, replicaStates(explain()))
 		time.Sleep(sim.TwoRounds)
-		sim.Tombstones(c) // purges
+		sim.CountTombstones(c) // purges
 		e = explain()
 		require.Equal(c.T, map[string]string{"n0": "absent", "n1": "absent", "n2": "absent"}, replicaStates(e))
 		require.False(c.T, e.Horizon.IsZero())
@@ -96,7 +96,7 @@ func TestSimExplainElsewhere(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 5)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 		explain := func() kvstore.Explanation {
 			c.T.Helper()
 			e, err := c.Node(4).DB().Explain(ctx, key)
@@ -147,12 +147,12 @@ func TestSimExplainElsewhere(t *testing.T) {
 // TestSimExplainMark: there was no room for a hint, so the partition is marked, first by
 // who had none, then by the owner itself until it has exchanged the partition.
 func TestSimExplainMark(t *testing.T) {
-	sim.NeedSwitches(t)
+	sim.SkipWithoutRuleSwitches(t)
 	o := &kvtest.Options{Nodes: 4, Configure: func(_ int, o *kvstore.Options) { o.HintBytes = 10 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 		c.Crash(2)
 		time.Sleep(20 * time.Second)
 		sim.Put(c, 0, key, 1)
@@ -163,7 +163,7 @@ func TestSimExplainMark(t *testing.T) {
 			return replicaStates(e)
 		}
 		require.Equal(c.T, map[string]string{"n0": "value", "n1": "value", "n2": "no answer mark at n3"}, explain())
-		sim.Off(c.T, "Exchange")
+		sim.DisableRule(c.T, "Exchange")
 		c.Restart(2)
 		c.Settle()
 		sim.AwaitHints(c, time.Minute)

@@ -92,7 +92,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 		return true
 	}
 	began := run.Now()
-	head := h.store.Head(replica.OK)
+	head := h.store.ReplyHeader(replica.OK)
 	d := &hintDelivery{owner: owner, marks: map[replica.Mark]uint64{}}
 	d.allowance = &to.Health.Allowances.Hints
 	d.step = d.allowance.Next()
@@ -228,7 +228,7 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	f := h.inFlightTo(d.owner)
 	f.remove(d)
 	if len(d.hints) > 0 {
-		h.cluster.NoteStep(d.allowance, d.step, d.answer)
+		h.cluster.UpdateAdaptiveTimeout(d.allowance, d.step, d.answer)
 	}
 	reply := replica.BatchReply{}
 	err := d.answer.Err

@@ -111,7 +111,7 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64
 		handoff: replica.NewHandoff(limit), marks: map[replica.Mark]uint64{}, cursors: map[uint64]*hintCursor{},
 		inFlight: map[uint64]*inFlightState{}, minSloppyStamp: math.MaxUint64}
 	h.mu.marks = map[replica.Mark]bool{}
-	h.closedStamp, err = st.Keys.Number(store.KeyHintsClosed)
+	h.closedStamp, err = st.Keys.GetUint64(store.KeyHintsClosed)
 	if err != nil {
 		return nil, err
 	}
@@ -144,20 +144,20 @@ func (h *Hints) Start() { h.life.Go(h.loop) }
 
 // StoreHint stores an acknowledged write as a hint for the owners that did not confirm it. The hint goes to the
 // first live fallback node, or stays on this node. StoreHint copies the record and never blocks.
-func (h *Hints) Keep(rec replica.KeyRecord, owners []uint64) {
+func (h *Hints) StoreHint(rec replica.KeyRecord, owners []uint64) {
 	if len(owners) > 0 && defences.Hints {
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, forward: true})
 	}
 }
 
 // StoreHintLocally is like StoreHint, but always stores the hint on this node.
-func (h *Hints) KeepHere(rec replica.KeyRecord, owners []uint64) {
+func (h *Hints) StoreHintLocally(rec replica.KeyRecord, owners []uint64) {
 	h.enqueue(missedWrite{KeyRecord: rec, owners: owners})
 }
 
 // StoreSloppyHint stores a sloppy-quorum hint on this node, for a write made in the given epoch. It calls done,
 // which must not block, with OK once the hint is durable.
-func (h *Hints) KeepSloppy(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
+func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
 	status := h.store.WriteAdmission()
 	switch {
 	case status != replica.OK:
@@ -166,7 +166,7 @@ func (h *Hints) KeepSloppy(epoch uint64, rec replica.KeyRecord, owners []uint64,
 		// The key's owners may have changed since the write, and hints are redirected to new owners only once the
 		// cluster's epochs carry rebalancing state.
 		done(replica.NotReady)
-	case h.store.Damage.Replacing():
+	case h.store.Damage.IsReplacingLostNode():
 		// This node replaces a lost data directory, and does not know which hints its predecessor promised to
 		// reject.
 		done(replica.NotReady)
@@ -177,14 +177,14 @@ func (h *Hints) KeepSloppy(epoch uint64, rec replica.KeyRecord, owners []uint64,
 
 // Backlogs returns the undelivered hints and dirty marks for each member, by UID. The caller must not modify the
 // map.
-func (h *Hints) Pending() map[uint64]Backlog { return *h.pending.Load() }
+func (h *Hints) Backlogs() map[uint64]Backlog { return *h.pending.Load() }
 
 // BacklogAge returns how long this node has continuously held undelivered hints or dirty marks.
 func (h *Hints) BacklogAge() time.Duration { return h.backlogTimer.Age(run.Now()) }
 
 // HasHintOrDirtyMark reports whether this node holds, for the given owner, a hint for the key or a dirty mark for
 // its partition.
-func (h *Hints) Has(key []byte, owner uint64) (hint, mark bool) {
+func (h *Hints) HasHintOrDirtyMark(key []byte, owner uint64) (hint, mark bool) {
 	for _, uid := range append(h.store.Place().Predecessors(owner), owner) {
 		a, _ := h.store.ReadOutbox((&replica.Hint{Target: uid, KeyRecord: replica.KeyRecord{Key: key}}).StoreKey())
 		b, _ := h.store.ReadOutbox(h.dirtyMarkFor(uid, key).StoreKey())
@@ -207,17 +207,17 @@ func (h *Hints) serveHint(r cluster.Request) {
 	badRecord := err != nil || len(rec.Value) > store.MaxRecordBytes
 	sloppyNotAllowed := q.Counted && !v.Sloppy
 	if badRecord || unknownTarget || sloppyNotAllowed {
-		r.Answer(replica.Invalid)
+		r.ReplyWithStatus(replica.Invalid)
 		return
 	}
 	if err := h.store.Clock.ObserveRecord(&q.Record); err != nil {
-		r.Answer(replica.ClockSkew)
+		r.ReplyWithStatus(replica.ClockSkew)
 		return
 	}
 	if q.Counted {
-		h.KeepSloppy(q.Epoch, rec, q.Targets, r.Answer)
+		h.StoreSloppyHint(q.Epoch, rec, q.Targets, r.ReplyWithStatus)
 	} else {
-		h.enqueue(missedWrite{KeyRecord: rec, owners: q.Targets, done: r.Answer})
+		h.enqueue(missedWrite{KeyRecord: rec, owners: q.Targets, done: r.ReplyWithStatus})
 	}
 }
 
@@ -379,7 +379,7 @@ func (h *Hints) forwardToFallback(w *missedWrite) bool {
 		}
 		err := h.cluster.Send(n, replica.OpHint, q.AppendHead(nil), w.Value, run.Now().Add(h.life.MaxRequest), func(a cluster.Answer) {
 			if a.Err != nil {
-				h.KeepHere(w.KeyRecord, w.owners)
+				h.StoreHintLocally(w.KeyRecord, w.owners)
 			}
 		})
 		if err == nil {

@@ -16,7 +16,7 @@ import (
 // TestSimDefences switches off one rule of hints after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	hintsAlone := []string{"Exchange", "Rounds", "WriteBack"}
-	sim.Find(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.Bug{
 		{Name: "no hints", Find: missed, Off: "Hints", Backups: hintsAlone, Rule: "K5", Seed: 5},
 		{Name: "hints replace each other", Find: hintOrder, Off: "HintJoin", Backups: hintsAlone, Rule: "K5", Seed: 1},
 		{Name: "hints are forgotten over a restart", Find: missed, Off: "HintLoad", Backups: hintsAlone, Rule: "K5", Seed: 5},
@@ -30,7 +30,7 @@ func TestSimDefences(t *testing.T) {
 // missed has the last of four nodes miss writes, some of which are acknowledged while
 // it is back and hints are on their way; those who keep hints restart.
 func missed(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		draw := rand.New(rand.NewPCG(seed, 8))
@@ -72,14 +72,14 @@ func missed(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viola
 		}
 		c.Settle()
 		time.Sleep(time.Minute)
-		return sim.Differences(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, check.Exchanged)
 	})
 }
 
 // hintOrder has two coordinators write the same keys at the same time, while messages
 // overtake each other, for an owner that is away.
 func hintOrder(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Nodes: 4, MaxDelay: 50 * time.Millisecond}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 4, MaxDelay: 50 * time.Millisecond}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		c.Stop(3)
@@ -96,13 +96,13 @@ func hintOrder(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		c.Restart(3)
 		c.Settle()
 		time.Sleep(time.Minute)
-		return sim.Differences(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, check.Exchanged)
 	})
 }
 
 // hintLoss has hints lost on their way.
 func hintLoss(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Loss: 0.2}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Loss: 0.2}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		c.Stop(2)
@@ -117,14 +117,14 @@ func hintLoss(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Restart(2)
 		c.Settle()
 		time.Sleep(5 * time.Minute)
-		return sim.Differences(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, check.Exchanged)
 	})
 }
 
 // hintRace has one coordinator write what does not reach one owner, and a fallback that
 // delivers hints of it meanwhile.
 func hintRace(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		for i := range 8 {
@@ -147,6 +147,6 @@ func hintRace(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Heal()
 		c.Settle()
 		time.Sleep(time.Minute)
-		return sim.Differences(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, check.Exchanged)
 	})
 }

@@ -50,7 +50,7 @@ func TestSimHints(t *testing.T) {
 		took := c.Now() - back
 		c.T.Logf("away %v, %d hints, caught up %v after its start", away, hints, took)
 		require.Less(c.T, took, away)
-		require.Zero(c.T, sim.Stale(c, 2, ids))
+		require.Zero(c.T, sim.CountStaleKeys(c, 2, ids))
 	})
 }
 
@@ -60,7 +60,7 @@ func TestSimHints(t *testing.T) {
 func TestSimHintsSurvive(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			sim.Few(t, 3, func(t *testing.T, seed uint64) {
+			sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 				sim.Run(t, seed, &kvtest.Options{Nodes: nodes}, func(c *kvtest.Cluster) {
 					sim.AwaitMembers(c, nodes)
 					c.Settle()
@@ -93,7 +93,7 @@ func TestSimHintsSurvive(t *testing.T) {
 					c.Settle()
 					sim.AwaitHints(c, time.Minute)
 					if nodes == 3 {
-						require.Zero(c.T, sim.Stale(c, target, ids))
+						require.Zero(c.T, sim.CountStaleKeys(c, target, ids))
 					}
 					c.Check()
 				})
@@ -168,7 +168,7 @@ func TestSimMarkHitAgain(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
-		miss := func() { probe.Miss(c.Node(0).DB(), "key", probe.UID(c.Node(2).DB())) }
+		miss := func() { probe.SimulateMissedWrite(c.Node(0).DB(), "key", probe.UID(c.Node(2).DB())) }
 		marked := func() int { _, marks := sim.PendingHints(c); return marks }
 		c.SlowDisk(2, 500*time.Millisecond) // it answers after so long
 		miss()
@@ -193,7 +193,7 @@ func TestSimHintsYield(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: configure}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 		hinted, counted := map[string]int{}, map[string]int{} // n3 keeps hints of these
 		for i := 0; len(counted) < 20; i++ {
 			key := fmt.Sprint(key, "-", i)
@@ -243,7 +243,7 @@ func TestSimHintsYield(t *testing.T) {
 		c.Restart(3)
 		c.Restart(1)
 		lacks := func() (n int) { // two of four nodes do not serve
-			held := sim.Holds(c, 1)
+			held := sim.LocalRecords(c, 1)
 			for key := range counted {
 				if _, ok := held[key]; !ok {
 					n++
@@ -258,7 +258,7 @@ func TestSimHintsYield(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		sim.AwaitHints(c, time.Minute)
-		for start := c.Now(); sim.Stale(c, 1, hinted) > 0; time.Sleep(time.Second) {
+		for start := c.Now(); sim.CountStaleKeys(c, 1, hinted) > 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Minute)
 		}
 		c.Check()
@@ -274,10 +274,10 @@ func TestSimHintsYieldStanding(t *testing.T) {
 		c.Crash(1)
 		time.Sleep(20 * time.Second)
 		c.SlowDisk(3, 30*time.Second)
-		_, err := c.Node(0).Put(ctx, sim.KeyOf(c.Node(0).DB(), "n0", "n2", "n3"), []byte("v"), kvstore.All)
+		_, err := c.Node(0).Put(ctx, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n2", "n3"), []byte("v"), kvstore.All)
 		require.ErrorIs(c.T, err, kvstore.ErrPartial)
 		time.Sleep(5 * time.Second)
-		sim.Put(c, 0, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"), 1)
+		sim.Put(c, 0, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2"), 1)
 		time.Sleep(100 * time.Millisecond)
 		require.EqualValues(c.T, 1, c.Node(3).DB().Metrics().HintsYielded)
 		c.SlowDisk(3, 0)
@@ -286,7 +286,7 @@ func TestSimHintsYieldStanding(t *testing.T) {
 
 // TestSimHintsOff: without hints the node stays behind, so the tests above can fail.
 func TestSimHintsOff(t *testing.T) {
-	sim.Off(t, "Hints")
+	sim.DisableRule(t, "Hints")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -299,6 +299,6 @@ func TestSimHintsOff(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		time.Sleep(time.Second)
-		require.Equal(c.T, 50, sim.Stale(c, 2, ids))
+		require.Equal(c.T, 50, sim.CountStaleKeys(c, 2, ids))
 	})
 }

@@ -29,7 +29,7 @@ func asStrict(history []check.Op) []check.Violation {
 	for i := range history {
 		history[i].Strict = true
 	}
-	return check.Dominance(history)
+	return check.QuorumMonotonicity(history)
 }
 
 // TestSimSloppy: both sides of a partition write every key, sloppily, and read at
@@ -39,15 +39,15 @@ func asStrict(history []check.Op) []check.Violation {
 func TestSimSloppy(t *testing.T) {
 	effort.Long(t)
 	seeds, stale := 0, 0
-	sim.Fewer(t, 20, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 20, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: allowSloppy, Loss: []float64{0, 0.01}[seed%2]}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 5)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 12))
-			w := &sim.Crowd{C: c, Keys: 8, Nodes: []int{0, 1, 2, 3, 4}, Think: 20 * time.Millisecond, Sloppy: true}
+			w := &sim.RandomClients{C: c, Keys: 8, Nodes: []int{0, 1, 2, 3, 4}, ThinkTime: 20 * time.Millisecond, Sloppy: true}
 			w.Start(6)
-			defer w.Leave()
+			defer w.Stop()
 			for range 2 {
 				side := draw.Perm(5)[:2]
 				c.Partition(side)
@@ -58,12 +58,12 @@ func TestSimSloppy(t *testing.T) {
 					c.Restart(side[0])
 				}
 				c.Heal()
-				time.Sleep(sim.Redialed)
+				time.Sleep(sim.MaxRedialTime)
 			}
-			w.Leave()
+			w.Stop()
 			c.Settle()
 			sim.AwaitHints(c, 2*time.Minute)
-			sim.Converge(c, 2*time.Minute)
+			sim.AwaitConvergence(c, 2*time.Minute)
 			counted := uint64(0)
 			for _, n := range c.Nodes() {
 				counted += n.DB().Metrics().HintsCounted
@@ -85,12 +85,12 @@ func TestSimSloppy(t *testing.T) {
 // TestSimSloppyHolder: the only other copy of an acknowledged write is a counted hint,
 // and the node that keeps it loses power at any time after that.
 func TestSimSloppyHolder(t *testing.T) {
-	sim.Few(t, 20, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 20, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, &kvtest.Options{Nodes: 5, Configure: allowSloppy}, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 5)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 12))
-			key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+			key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 			sim.Put(c, 0, key, 1)
 			c.Crash(1)
 			c.Crash(2)
@@ -113,7 +113,7 @@ func TestSimSloppyHolder(t *testing.T) {
 			c.Restart(0)
 			c.Settle()
 			sim.AwaitHints(c, time.Minute)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -138,7 +138,7 @@ func TestSimSloppyRefused(t *testing.T) {
 		var refused error
 		acknowledged := 0
 		for i := range 200 {
-			key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+			key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 			key = fmt.Sprint(key, "-", i)
 			owners := sim.OwnersOf(c, key)
 			_, err := c.Node(0).Put(ctx, key, check.Value(key, i, 80), kvstore.Sloppy)
@@ -158,7 +158,7 @@ func TestSimSloppyRefused(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		sim.AwaitHints(c, time.Minute)
-		sim.Converge(c, 2*time.Minute)
+		sim.AwaitConvergence(c, 2*time.Minute)
 		c.Check()
 	})
 }
@@ -170,17 +170,17 @@ func TestSimSloppyRounds(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Configure: allowSloppy}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 		sim.Put(c, 0, key, 1)
 		require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 		time.Sleep(sim.TwoRounds + 30*time.Second)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 
 		sim.Put(c, 0, key, 2)
 		require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 		c.Crash(3) // no owner
 		time.Sleep(2 * sim.TwoRounds)
-		require.Equal(c.T, 3, sim.Tombstones(c))
+		require.Equal(c.T, 3, sim.CountTombstones(c))
 
 		c.Restart(3)
 		c.Settle()
@@ -203,12 +203,12 @@ func TestSimSloppyRounds(t *testing.T) {
 // sloppyApart has two nodes, cut off, take sloppy writes of keys that the others own,
 // for so long that these could have had rounds.
 func sloppyApart(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Nodes: 5}, sim.Also(set, func(o *kvstore.Options) { o.SloppyQuorum = true }), func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 5}, sim.CombineOptions(set, func(o *kvstore.Options) { o.SloppyQuorum = true }), func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 5)
 		c.Settle()
 		c.Partition([]int{0, 1})
 		time.Sleep(20 * time.Second)
-		key := sim.KeyOf(c.Node(0).DB(), "n2", "n3", "n4")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n2", "n3", "n4")
 		for i := range 40 {
 			key := fmt.Sprint(key, "-", i)
 			_, _ = c.Node(int(seed)%2).Put(ctx, key, check.Value(key, i, 80), kvstore.Sloppy)
@@ -216,7 +216,7 @@ func sloppyApart(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.
 		_, err := c.Node(0).Put(ctx, key, check.Value(key, 100, 80), kvstore.Sloppy)
 		require.NoError(c.T, err)
 		for _, n := range c.Nodes()[2:] {
-			probe.Stamp(n.DB()) // idle owners would not raise their horizon
+			probe.IssueTimestamp(n.DB()) // idle owners would not raise their horizon
 		}
 		time.Sleep(sim.TwoRounds)
 		c.Heal()
@@ -233,8 +233,8 @@ func TestSimMisdirectedCountedHint(t *testing.T) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		holder := c.Node(0).DB()
-		key := sim.KeyOf(holder, "n0", "n1", "n2")
-		require.Equal(c.T, replica.OK, probe.KeepCounted(holder, key, probe.UID(c.Node(3).DB()), 0))
+		key := sim.KeyOwnedBy(holder, "n0", "n1", "n2")
+		require.Equal(c.T, replica.OK, probe.StoreSloppyHint(holder, key, probe.UID(c.Node(3).DB()), 0))
 		time.Sleep(5 * time.Second)
 		require.Equal(c.T, 1, holder.Metrics().PendingHints)
 	})

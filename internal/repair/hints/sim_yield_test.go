@@ -27,12 +27,12 @@ func TestSimYield(t *testing.T) {
 	for _, how := range []string{"hints", "exchange"} {
 		t.Run(how, func(t *testing.T) {
 			if how == "exchange" {
-				sim.Off(t, "Hints")
+				sim.DisableRule(t, "Hints")
 			}
-			sim.Off(t, "Rounds")
+			sim.DisableRule(t, "Rounds")
 			run := func(yield bool) (mean, caught time.Duration) {
 				if !yield {
-					sim.Off(t, "Yield")
+					sim.DisableRule(t, "Yield")
 				}
 				o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) {
 					o.MemoryBytes = 64 << 20
@@ -76,7 +76,7 @@ func catchUp(c *kvtest.Cluster) (mean, caught time.Duration) {
 	}
 	start := c.Now()
 	writes := 0
-	for writes%50 != 0 || len(sim.Holds(c, 2)) < 6_000+writes {
+	for writes%50 != 0 || len(sim.LocalRecords(c, 2)) < 6_000+writes {
 		begun := c.Now()
 		_, err := c.Node(writes%2).DB().Put(ctx, fmt.Sprint("more", writes), []byte("v"), kvstore.All)
 		require.NoError(c.T, err)
@@ -92,8 +92,8 @@ func catchUp(c *kvtest.Cluster) (mean, caught time.Duration) {
 // waits, since records are large or others wait for the same rate, exchanges with it come
 // through nonetheless, and keep to the rate.
 func TestSimYieldLongRests(t *testing.T) {
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	const records, rate, burst = 12, 64 << 10, 1 << 20
 	for _, tt := range []struct {
 		name       string
@@ -110,7 +110,7 @@ func TestSimYieldLongRests(t *testing.T) {
 				c.Settle()
 				now := time.Now()
 				for node := range 2 { // each lacks half of them
-					require.NoError(c.T, probe.Fill(c.Node(node).DB(), now, records, tt.size, func(i int, stamp uint64) uint64 {
+					require.NoError(c.T, probe.FillEngine(c.Node(node).DB(), now, records, tt.size, func(i int, stamp uint64) uint64 {
 						if i%2 != node {
 							return 0
 						}
@@ -118,7 +118,7 @@ func TestSimYieldLongRests(t *testing.T) {
 					}))
 				}
 				defer strain(c, 1)()
-				probe.Charge(c.Node(1).DB(), tt.owed)
+				probe.ChargeThrottle(c.Node(1).DB(), tt.owed)
 				start := c.Now()
 				sum := sim.Repair(c, tt.asker)
 				require.Equal(c.T, records/2, sum.Sent)
@@ -135,12 +135,12 @@ func TestSimYieldLongRests(t *testing.T) {
 // TestSimYieldPieces: what a node under strain lacks comes to it in pieces, none of which
 // takes much longer than MaxRequest, however slow it takes them.
 func TestSimYieldPieces(t *testing.T) {
-	sim.Off(t, "Rounds")
-	sim.Off(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
+	sim.DisableRule(t, "Exchange")
 	sim.Run(t, 1, &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
-		require.NoError(c.T, probe.Fill(c.Node(0).DB(), time.Now(), 200, 100<<10, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.NoError(c.T, probe.FillEngine(c.Node(0).DB(), time.Now(), 200, 100<<10, func(_ int, stamp uint64) uint64 { return stamp }))
 		defer strain(c, 1)()
 		last, sent := c.Now(), 0
 		for p, err := range c.Node(0).DB().Repair(ctx) {
@@ -158,7 +158,7 @@ func strain(c *kvtest.Cluster, node int) (stop func()) {
 	var over atomic.Bool
 	strain.Go(func() {
 		for !over.Load() {
-			probe.Strain(c.Node(node).DB(), time.Minute)
+			probe.ReportWriteLatency(c.Node(node).DB(), time.Minute)
 			time.Sleep(50 * time.Millisecond)
 		}
 	})

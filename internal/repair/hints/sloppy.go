@@ -19,14 +19,14 @@ import (
 // RaiseClosedTimestamp durably promises to reject new sloppy-quorum hints with timestamps up to target. It stops
 // below the oldest such hint that is still undelivered, and returns the timestamp that it reached. It fails with
 // errs.Overloaded if the deadline passes first.
-func (h *Hints) CloseUpTo(target uint64, deadline time.Time) (uint64, error) {
+func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64, error) {
 	return h.runInLoop(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
 // isTimestampClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the stored
 // threshold was lost, every such hint is rejected until recovery sets a new threshold.
 func (h *Hints) isTimestampClosed(stamp uint64) bool {
-	return stamp <= h.closedStamp || h.store.Damage.KeysLost()
+	return stamp <= h.closedStamp || h.store.Damage.HasLostSystemKeys()
 }
 
 // MayHoldSloppyHints reports whether this node may have undelivered sloppy-quorum hints.
@@ -60,10 +60,10 @@ func (h *Hints) raiseClosedTimestamp(target uint64) (uint64, error) {
 		return 0, err
 	}
 	limit := lowest - 1
-	saved, _ := h.store.Keys.Number(store.KeyHintsClosed)
+	saved, _ := h.store.Keys.GetUint64(store.KeyHintsClosed)
 	target = max(min(target, limit), h.closedStamp)
 	if target > saved {
-		if err := h.store.Keys.Set(store.Number(store.KeyHintsClosed, target)); err != nil {
+		if err := h.store.Keys.Set(store.Uint64Setting(store.KeyHintsClosed, target)); err != nil {
 			return 0, err
 		}
 		h.closedStamp = target
@@ -197,7 +197,7 @@ func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 // applyLocally writes hinted records to this node's replica. A record that is rejected as too old (replica.Behind)
 // is not an error, because a retry could never succeed.
 func (h *Hints) applyLocally(w *store.Write) error {
-	err := h.store.TakeAndWait(w)
+	err := h.store.ApplyWriteAndWait(w)
 	open := func(a replica.ManyAnswer) bool { return a.Status != replica.OK && a.Status != replica.Behind }
 	if err == errs.Behind && !slices.ContainsFunc(w.Answers, open) {
 		return nil

@@ -22,8 +22,8 @@ import (
 // again, and is told.
 func TestRoundRepeated(t *testing.T) {
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
-	require.Equal(t, make([]replica.Status, 4), probe.TakeRound(db))
+	launch.AwaitReady(t, db)
+	require.Equal(t, make([]replica.Status, 4), probe.RunSingleNodeHorizonRound(db))
 }
 
 // TestForgottenMeanwhile: a causal write whose coordinator has read the key, and
@@ -40,12 +40,12 @@ func forgottenMeanwhile(t *testing.T) []string {
 	var failed error
 	clock := func() time.Time { // asked for the write's stamp, after the read
 		if armed.CompareAndSwap(true, false) {
-			failed = probe.Forget(db, "k")
+			failed = probe.DeleteAndPurge(db, "k")
 		}
 		return time.Now().Add(time.Duration(ahead.Load()))
 	}
 	db = launch.Open(t, "", &kvstore.Options{Conflicts: kvstore.KeepSiblings, Clock: clock})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err := db.Put(ctx, "k", []byte("old"))
 	require.NoError(t, err)
 	ahead.Store(int64(time.Minute))
@@ -69,10 +69,10 @@ func TestForgottenBase(t *testing.T) {
 func forgottenBase(t *testing.T) []string {
 	var ahead atomic.Int64
 	db := launch.Open(t, "", &kvstore.Options{Clock: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	require.NoError(t, db.Set("k").Add(ctx, "old"))
 	ahead.Store(int64(time.Minute))
-	require.NoError(t, probe.AddLate(db, "k", "new"))
+	require.NoError(t, probe.AddToPurgedSet(db, "k", "new"))
 	elements, err := db.Set("k").Elements(ctx)
 	require.NoError(t, err)
 	return elements

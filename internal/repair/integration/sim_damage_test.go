@@ -65,28 +65,28 @@ func fillTables(c *kvtest.Cluster, keys int) {
 // others, and from then on counts again.
 func TestSimDamagedTable(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			fillTables(c, keys)
-			before := sim.Holds(c, 0)
-			require.Equal(c.T, before, sim.Holds(c, 1))
-			w := &sim.Crowd{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, Think: 20 * time.Millisecond}
+			before := sim.LocalRecords(c, 0)
+			require.Equal(c.T, before, sim.LocalRecords(c, 1))
+			w := &sim.RandomClients{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, ThinkTime: 20 * time.Millisecond}
 			w.Start(4)
-			defer w.Leave()
+			defer w.Stop()
 			for _, name := range sim.Tables(c, 1) {
-				sim.Rot(c, 1, name)
+				sim.CorruptFile(c, 1, name)
 			}
 			actor := probe.CausalActor(c.Node(1).DB())
 			meet(c, 1, keys)
 			require.NotEqual(c.T, actor, probe.CausalActor(c.Node(1).DB()), "dots of it may be lost")
 			time.Sleep(30 * time.Second)
-			w.Leave()
+			w.Stop()
 			sim.AwaitComplete(c, time.Minute)
 			m := c.Node(1).DB().Metrics()
 			require.NotZero(c.T, m.Damages)
 			require.NotZero(c.T, m.Healed)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 			c.Crash(1) // its own state was in the same tables, and is written again
 			c.Restart(1)
@@ -101,24 +101,24 @@ func TestSimDamagedTable(t *testing.T) {
 func TestSimDamagedAtRest(t *testing.T) {
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		fillTables(c, 60)
-		before := sim.Holds(c, 1)
+		before := sim.LocalRecords(c, 1)
 		for _, name := range sim.Tables(c, 1) {
-			sim.Rot(c, 1, name)
+			sim.CorruptFile(c, 1, name)
 		}
-		for start := c.Now(); sim.Incomplete(c) == 0; time.Sleep(time.Second) {
+		for start := c.Now(); sim.CountIncompletePartitions(c) == 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Hour)
 		}
 		c.Partition([]int{1}) // from which nothing comes back
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		c.Crash(1)
 		c.Restart(1)
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		c.Heal()
 		c.Settle()
 		sim.AwaitComplete(c, time.Minute)
-		require.Equal(c.T, before, sim.Holds(c, 1))
+		require.Equal(c.T, before, sim.LocalRecords(c, 1))
 		c.Check()
 	})
 }
@@ -126,7 +126,7 @@ func TestSimDamagedAtRest(t *testing.T) {
 // TestSimLostTable: table files are gone when a node starts, also those with the node's
 // own state.
 func TestSimLostTable(t *testing.T) {
-	sim.Few(t, 6, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 6, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			fillTables(c, 60)
 			c.Stop(2)
@@ -139,9 +139,9 @@ func TestSimLostTable(t *testing.T) {
 			require.NoError(c.T, c.Node(2).Disk().Remove(lost))
 			c.Restart(2)
 			c.Settle()
-			require.NotZero(c.T, sim.Incomplete(c))
+			require.NotZero(c.T, sim.CountIncompletePartitions(c))
 			sim.AwaitComplete(c, 2*time.Minute)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -154,7 +154,7 @@ func TestSimDamagedAndApart(t *testing.T) {
 		const keys = 30
 		fillTables(c, keys)
 		for _, name := range sim.Tables(c, 1) {
-			sim.Rot(c, 1, name)
+			sim.CorruptFile(c, 1, name)
 		}
 		meet(c, 1, keys)
 		c.Partition([]int{2})
@@ -183,14 +183,14 @@ func TestSimDamagedExchange(t *testing.T) {
 		const keys = 300
 		fillTables(c, keys)
 		for _, name := range sim.Tables(c, 1) {
-			sim.Rot(c, 1, name)
+			sim.CorruptFile(c, 1, name)
 		}
 		meet(c, 1, keys)
 		c.Partition([]int{2}) // without it node 1 cannot heal
 		time.Sleep(30 * time.Second)
 		before := [2]kvstore.Metrics{c.Node(0).DB().Metrics(), c.Node(1).DB().Metrics()}
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		for i, b := range before {
 			m := c.Node(i).DB().Metrics()
 			require.NotEqual(c.T, b.Exchanges, m.Exchanges)
@@ -216,20 +216,20 @@ func stateOf(e kvstore.Explanation, node string) string {
 // TestSimTwoDamaged: two of three owners lose different tables. What any owner has left
 // is on all of them in the end.
 func TestSimTwoDamaged(t *testing.T) {
-	sim.Few(t, 2, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			fillTables(c, keys)
-			before := sim.Holds(c, 0)
+			before := sim.LocalRecords(c, 0)
 			one, two := sim.Tables(c, 1), sim.Tables(c, 2)
-			sim.Rot(c, 1, one[0])
-			sim.Rot(c, 2, two[len(two)-1])
+			sim.CorruptFile(c, 1, one[0])
+			sim.CorruptFile(c, 2, two[len(two)-1])
 			meet(c, 1, keys)
 			meet(c, 2, keys)
 			sim.AwaitComplete(c, 2*time.Minute)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			for i := range c.Nodes() {
-				require.Equal(c.T, before, sim.Holds(c, i))
+				require.Equal(c.T, before, sim.LocalRecords(c, i))
 			}
 			c.Check()
 		})
@@ -244,7 +244,7 @@ func TestSimAllDamaged(t *testing.T) {
 		fillTables(c, keys)
 		for i := range c.Nodes() {
 			for _, name := range sim.Tables(c, i) {
-				sim.Rot(c, i, name)
+				sim.CorruptFile(c, i, name)
 			}
 		}
 		meet(c, 0, keys)
@@ -273,7 +273,7 @@ func TestSimDamagedBesideSilent(t *testing.T) {
 		c.Freeze(2, time.Minute)
 		for i := range 2 {
 			for _, name := range sim.Tables(c, i) {
-				sim.Rot(c, i, name)
+				sim.CorruptFile(c, i, name)
 			}
 		}
 		began := c.Now()
@@ -296,7 +296,7 @@ func TestSimDamagedBesideSlow(t *testing.T) {
 			fillTables(c, 10)
 			for i := range c.Nodes() {
 				for _, name := range sim.Tables(c, i) {
-					sim.Rot(c, i, name)
+					sim.CorruptFile(c, i, name)
 				}
 			}
 			delay.Store(int64(700 * time.Millisecond))
@@ -328,7 +328,7 @@ func TestSimLossElsewhere(t *testing.T) {
 		c.Settle()
 		sim.Put(c, 0, "key", 1)
 		for i := range 2 {
-			_, err := probe.Lose(c.Node(i).DB(), "key")
+			_, err := probe.MarkPartitionLost(c.Node(i).DB(), "key")
 			require.NoError(c.T, err)
 		}
 		_, read := c.Node(0).Get(ctx, "key", kvstore.LocalQuorum)
@@ -377,7 +377,7 @@ func TestSimScanPastLoss(t *testing.T) {
 		first := slices.IndexFunc(all, func(key string) bool { return partition(key) == partition(lost) })
 		left := slices.DeleteFunc(slices.Clone(all), func(key string) bool { return partition(key) == partition(lost) })
 		for i := range c.Nodes() {
-			_, err := probe.Lose(c.Node(i).DB(), lost)
+			_, err := probe.MarkPartitionLost(c.Node(i).DB(), lost)
 			require.NoError(c.T, err)
 			if i == 0 {
 				got, losses, _ := scan("")
@@ -419,7 +419,7 @@ func putAlone(c *kvtest.Cluster, node int, key string, id int) {
 // TestSimDamagedLog: a bit flips in the middle of the log of a node that is down. What
 // was behind it is lost, and comes back from the others.
 func TestSimDamagedLog(t *testing.T) {
-	sim.Few(t, 4, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 4, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			sim.AwaitMembers(c, 3)
@@ -443,12 +443,12 @@ func TestSimDamagedLog(t *testing.T) {
 			}
 			c.Restart(2)
 			c.Settle()
-			require.NotZero(c.T, sim.Incomplete(c))
+			require.NotZero(c.T, sim.CountIncompletePartitions(c))
 			for i := range keys {
 				sim.Get(c, i%3, fmt.Sprint("key", i), 2*keys+i)
 			}
 			sim.AwaitComplete(c, 2*time.Minute)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -461,16 +461,16 @@ func TestSimDamagedStorm(t *testing.T) {
 	const storms = 3
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			sim.Few(t, storms, func(t *testing.T, seed uint64) {
+			sim.RunFewSeeds(t, storms, func(t *testing.T, seed uint64) {
 				sim.Run(t, seed, &kvtest.Options{Nodes: nodes, Loss: 0.02}, func(c *kvtest.Cluster) {
 					sim.AwaitMembers(c, nodes)
 					c.Settle()
-					w := &sim.Crowd{C: c, Keys: 30, Think: 20 * time.Millisecond}
+					w := &sim.RandomClients{C: c, Keys: 30, ThinkTime: 20 * time.Millisecond}
 					for i := range nodes {
 						w.Nodes = append(w.Nodes, i)
 					}
 					w.Start(5)
-					defer w.Leave()
+					defer w.Stop()
 					draw := rand.New(rand.NewPCG(seed, 11))
 					victim := draw.IntN(nodes)
 					for range 4 {
@@ -479,14 +479,14 @@ func TestSimDamagedStorm(t *testing.T) {
 							continue // it is closing, or without its disk
 						}
 						names := sim.Tables(c, victim) // the last ones may still be written
-						sim.Rot(c, victim, names[draw.IntN((len(names)+1)/2)])
+						sim.CorruptFile(c, victim, names[draw.IntN((len(names)+1)/2)])
 					}
 					c.Storm(10 * time.Second)
-					w.Leave()
+					w.Stop()
 					c.Settle()
 					require.NoError(c.T, probe.Scrub(c.Node(victim).DB()))
 					sim.AwaitComplete(c, 5*time.Minute)
-					sim.Converge(c, 5*time.Minute)
+					sim.AwaitConvergence(c, 5*time.Minute)
 					c.Check()
 				})
 			})
@@ -497,11 +497,11 @@ func TestSimDamagedStorm(t *testing.T) {
 // TestSimFlippedBit: whatever bit of whatever table flips at one owner, the others never
 // hold anything but what was written, and the owner does again.
 func TestSimFlippedBit(t *testing.T) {
-	sim.Few(t, 12, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 12, func(t *testing.T, seed uint64) {
 		sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 			const keys = 10
 			fillTables(c, keys)
-			before := sim.Holds(c, 0)
+			before := sim.LocalRecords(c, 0)
 			draw := rand.New(rand.NewPCG(seed, 5))
 			names := sim.Tables(c, 1)
 			name := names[draw.IntN(len(names))]
@@ -511,10 +511,10 @@ func TestSimFlippedBit(t *testing.T) {
 				_, _ = c.Node(1).Get(ctx, fmt.Sprint("key", i))
 			}
 			require.NoError(c.T, probe.Scrub(c.Node(1).DB()))
-			require.NotZero(c.T, sim.Incomplete(c))
+			require.NotZero(c.T, sim.CountIncompletePartitions(c))
 			sim.AwaitComplete(c, time.Minute)
 			for i := range c.Nodes() {
-				require.Equal(c.T, before, sim.Holds(c, i))
+				require.Equal(c.T, before, sim.LocalRecords(c, i))
 			}
 			c.Check()
 		})
@@ -538,7 +538,7 @@ func TestSimMissing(t *testing.T) {
 		}
 		time.Sleep(sim.TwoRounds)
 		plant := func(n int, at time.Time) {
-			require.NoError(c.T, probe.Fill(c.Node(0).DB(), at, old+young, 100, func(i int, stamp uint64) uint64 {
+			require.NoError(c.T, probe.FillEngine(c.Node(0).DB(), at, old+young, 100, func(i int, stamp uint64) uint64 {
 				if i < old == (n == old) {
 					return stamp
 				}
@@ -559,7 +559,7 @@ func TestSimMissing(t *testing.T) {
 			require.Equal(c.T, missing > 0, m.Damages > 0)
 			require.Zero(c.T, m.Incomplete)
 		}
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 	})
 }
 
@@ -574,7 +574,7 @@ func TestSimScanManyOwners(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		for _, n := range c.Nodes() {
-			_, err := probe.Lose(n.DB(), "key1")
+			_, err := probe.MarkPartitionLost(n.DB(), "key1")
 			require.NoError(c.T, err)
 		}
 		losses := 0

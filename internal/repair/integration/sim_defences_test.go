@@ -21,7 +21,7 @@ import (
 // TestSimDefences switches off one rule of repair after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	roundsAlone := []string{"Exchange", "Hints"}
-	sim.Find(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.Bug{
 		{Name: "no exchange", Find: behind, Off: "Exchange", Backups: []string{"Hints", "Rounds"}, Rule: "K5", Seed: 1},
 		{Name: "needs are met by comparisons of what was before", Find: missedLately, Off: "NeedCut", Rule: "K5", Seed: 1},
 		{Name: "no rounds", Find: awhileAway, Off: "Rounds", Rule: "K5", Seed: 1},
@@ -40,10 +40,10 @@ func TestSimDefences(t *testing.T) {
 
 // behind has a node miss writes.
 func behind(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		missWrites(c, 3, 50)
 		time.Sleep(2 * time.Minute)
-		return sim.Differences(c, check.Exchanged)
+		return sim.ConvergenceViolations(c, check.Exchanged)
 	})
 }
 
@@ -72,7 +72,7 @@ func forgottenRead(t *testing.T, _ uint64, _ func(*kvstore.Options)) (found []ch
 // awhileAway has a node away while keys are deleted; the others compact. In the end
 // what was deleted is gone everywhere.
 func awhileAway(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		away := int(seed % 3)
 		deleteAll(c, 10, away)
 		for range 3 {
@@ -86,18 +86,18 @@ func awhileAway(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.V
 		c.Restart(away)
 		c.Settle()
 		time.Sleep(sim.TwoRounds)
-		sim.Tombstones(c)
-		return append(sim.Differences(c, check.Purged), c.Violations()...)
+		sim.CountTombstones(c)
+		return append(sim.ConvergenceViolations(c, check.Purged), c.Violations()...)
 	})
 }
 
 // lateHint has a hint kept, by a node that is no owner and is away, until what it is
 // about was deleted and forgotten.
 func lateHint(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 		owner := 1 + int(seed%2)
 		c.Crash(owner)
 		time.Sleep(20 * time.Second)
@@ -109,7 +109,7 @@ func lateHint(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		time.Sleep(time.Minute) // exchanges bring it
 		require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 		time.Sleep(sim.TwoRounds + 30*time.Second)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		c.Restart(3)
 		c.Settle()
 		sim.AwaitHints(c, time.Minute)
@@ -146,14 +146,14 @@ func TestSimDamageDefences(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if tt.defence == "LookAgain" {
-				sim.Off(t, "ReadOnce") // it has this read look again too, as long as the write is recent
+				sim.DisableRule(t, "ReadOnce") // it has this read look again too, as long as the write is recent
 			}
 			sim.Run(t, 1, &tt.o, func(c *kvtest.Cluster) {
 				violations, differ := tt.run(c)
 				require.Empty(c.T, violations)
 				require.Zero(c.T, differ)
 			})
-			sim.Off(t, tt.defence)
+			sim.DisableRule(t, tt.defence)
 			const seeds = 20
 			for seed := uint64(1); seed <= seeds; seed++ {
 				found := 0
@@ -182,7 +182,7 @@ func missedByTwo(c *kvtest.Cluster) ([]kvtest.Violation, int) {
 	}
 	sim.Flush(c, 1)
 	for _, name := range sim.Tables(c, 1) {
-		sim.Rot(c, 1, name)
+		sim.CorruptFile(c, 1, name)
 	}
 	c.Heal()
 	c.Crash(0)
@@ -204,7 +204,7 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 		sim.AwaitMembers(c, 4)
 		c.Settle()
 		r := c.Node(3).DB().Ring()
-		key := sim.KeyOf(c.Node(3).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
 		require.Len(c.T, r.Owners(r.Partition(ring.Token(key))), 3)
 		sim.Put(c, 3, key, 1)
 		far.Store(int64(6 * time.Second))
@@ -217,11 +217,11 @@ func acknowledgedTwice(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Viol
 		time.Sleep(100 * time.Millisecond)
 		sim.Flush(c, 0)
 		for _, name := range sim.Tables(c, 0) {
-			sim.Rot(c, 0, name)
+			sim.CorruptFile(c, 0, name)
 		}
 		_, _ = c.Node(0).Get(ctx, key, kvstore.One)
 		time.Sleep(4 * time.Second) // it has healed
-		require.Zero(c.T, sim.Incomplete(c))
+		require.Zero(c.T, sim.CountIncompletePartitions(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)
 		<-done
 		far.Store(0)
@@ -257,12 +257,12 @@ func lostMeanwhile(far *atomic.Int64) func(c *kvtest.Cluster) ([]kvtest.Violatio
 		time.Sleep(100 * time.Millisecond)
 		sim.Flush(c, 0)
 		for _, name := range sim.Tables(c, 0) {
-			sim.Rot(c, 0, name)
+			sim.CorruptFile(c, 0, name)
 		}
 		for range c.Node(0).DB().Scan(ctx, kvstore.One) { // a Get would find it in the cache
 		}
 		time.Sleep(1500 * time.Millisecond) // it has healed
-		require.Zero(c.T, sim.Incomplete(c))
+		require.Zero(c.T, sim.CountIncompletePartitions(c))
 		require.NotZero(c.T, c.Node(0).DB().Metrics().Healed)
 		putAlone(c, 1, key, 2)
 		<-done

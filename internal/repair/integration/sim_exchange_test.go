@@ -26,14 +26,14 @@ import (
 // TestSimExchange: what a node missed, without hints and without any client traffic,
 // it gets from exchanges: values, deletes and expiring values.
 func TestSimExchange(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Rounds") // which merge everything
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Rounds") // which merge everything
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			sim.Few(t, 3, func(t *testing.T, seed uint64) {
+			sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 				sim.Run(t, seed, &kvtest.Options{Nodes: nodes, Duplicate: 0.05}, func(c *kvtest.Cluster) {
 					missWrites(c, nodes, 500)
-					took := sim.Converge(c, 5*time.Minute)
+					took := sim.AwaitConvergence(c, 5*time.Minute)
 					sum := exchanged(c)
 					c.T.Logf("converged in %v: %+v", took, sum)
 					require.NotZero(c.T, sum.Received+sum.Sent)
@@ -54,7 +54,7 @@ func TestSimExchangeNotOwner(t *testing.T) {
 		other := 6 - owners[0] - owners[1] - owners[2]
 		for _, pair := range [][2]int{{owners[0], owners[1]}, {owners[0], other}, {other, owners[0]}} {
 			here, there := c.Node(pair[0]).DB(), c.Node(pair[1]).DB()
-			err, answer := probe.ExchangeWith(here, probe.UID(there), "k")
+			err, answer := probe.RunAntiEntropyWith(here, probe.UID(there), "k")
 			if pair[1] == owners[1] {
 				require.NoError(c.T, errors.Join(err, answer))
 				continue
@@ -107,13 +107,13 @@ func missWrites(c *kvtest.Cluster, nodes, keys int) {
 // TestSimExchangeOff: without hints and exchanges owners stay apart, so the test above
 // can fail.
 func TestSimExchangeOff(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		missWrites(c, 3, 100)
 		time.Sleep(10 * time.Minute)
-		require.NotZero(c.T, sim.Diverged(c))
+		require.NotZero(c.T, sim.CountDivergedKeys(c))
 	})
 }
 
@@ -129,7 +129,7 @@ func TestSimExchangeAfterMarks(t *testing.T) {
 		c.Restart(2)
 		c.Settle()
 		require.NotZero(c.T, c.Node(2).DB().Metrics().NeedExchange, "needs are durable")
-		sim.Converge(c, 2*time.Minute)
+		sim.AwaitConvergence(c, 2*time.Minute)
 		sim.AwaitHints(c, time.Minute)
 		for start := c.Now(); c.Node(2).DB().Metrics().NeedExchange > 0; time.Sleep(time.Second) {
 			require.Less(c.T, c.Now()-start, 2*time.Minute)
@@ -155,13 +155,13 @@ func TestSimExchangeIdle(t *testing.T) {
 		require.NotZero(c.T, busy.Exchanges)
 		require.Less(c.T, busy.Sent+busy.Received, uint64(writes/100))
 		time.Sleep(time.Minute)
-		before, held := exchanged(c), sim.Holds(c, 0)
+		before, held := exchanged(c), sim.LocalRecords(c, 0)
 		time.Sleep(10 * time.Minute)
 		after := exchanged(c)
 		require.Greater(c.T, after.Exchanges, before.Exchanges+100)
 		require.Equal(c.T, before.Sent+before.Received+before.Tokens, after.Sent+after.Received+after.Tokens)
-		require.Zero(c.T, sim.Diverged(c))
-		require.True(c.T, maps.Equal(held, sim.Holds(c, 1)))
+		require.Zero(c.T, sim.CountDivergedKeys(c))
+		require.True(c.T, maps.Equal(held, sim.LocalRecords(c, 1)))
 	})
 }
 
@@ -182,7 +182,7 @@ func TestSimStaleKey(t *testing.T) {
 		as := func(_ int, stamp uint64) uint64 { return stamp }
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.Fill(n.DB(), now, keys, 100, as))
+			require.NoError(c.T, probe.FillEngine(n.DB(), now, keys, 100, as))
 		}
 		const clients = 10
 		var writers sync.WaitGroup
@@ -206,10 +206,10 @@ func TestSimStaleKey(t *testing.T) {
 			time.Sleep(7 * time.Second)
 			stamp, planted := vclock.NewStamp(time.Now()), c.Now()
 			for _, n := range c.Nodes()[:2] {
-				require.NoError(c.T, probe.Take(n.DB(), "key-000000000000", make([]byte, size), stamp))
+				require.NoError(c.T, probe.StoreLocally(n.DB(), "key-000000000000", make([]byte, size), stamp))
 			}
 			for stale := true; stale; time.Sleep(100 * time.Millisecond) {
-				value, err := probe.HoldsOf(c.Node(2).DB(), "key-000000000000")
+				value, err := probe.StoredBytes(c.Node(2).DB(), "key-000000000000")
 				require.NoError(c.T, err)
 				stale = len(value) < size
 				require.Less(c.T, c.Now()-planted, twoPeriods)
@@ -236,8 +236,8 @@ func TestSimNeedsCover(t *testing.T) {
 // there is no room for hints, and looks whether it has each when it needs no comparison any
 // more.
 func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found []check.Violation) {
-	set = sim.Also(set, func(o *kvstore.Options) { o.N, o.HintBytes, o.MaxRequest = 2, 1, 200*time.Millisecond })
-	return sim.Play(t, seed, kvtest.Options{Nodes: 2}, set, func(c *kvtest.Cluster) []check.Violation {
+	set = sim.CombineOptions(set, func(o *kvstore.Options) { o.N, o.HintBytes, o.MaxRequest = 2, 1, 200*time.Millisecond })
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 2}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
 		until := func(need bool) {
@@ -254,7 +254,7 @@ func missedLately(t *testing.T, seed uint64, set func(*kvstore.Options)) (found 
 			c.Heal()
 			until(true)
 			until(false)
-			if sim.Stale(c, 1, map[string]int{key: i}) > 0 {
+			if sim.CountStaleKeys(c, 1, map[string]int{key: i}) > 0 {
 				found = append(found, check.Violation{Rule: "K5", Op: check.Op{Key: key}, Why: "a need was settled without the write that was missed"})
 			}
 			time.Sleep(time.Duration(i) * 500 * time.Millisecond)
@@ -273,8 +273,8 @@ func TestSimRepairBytes(t *testing.T) {
 	if effort.Torture() {
 		keys = 1_000_000
 	}
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	for _, tt := range []struct {
 		name   string
 		differ int
@@ -294,7 +294,7 @@ func TestSimRepairBytes(t *testing.T) {
 				}
 				kinds, now := [3]int{}, time.Now()
 				for i := range 2 {
-					require.NoError(c.T, probe.Fill(c.Node(i).DB(), now, keys, size, func(k int, stamp uint64) uint64 {
+					require.NoError(c.T, probe.FillEngine(c.Node(i).DB(), now, keys, size, func(k int, stamp uint64) uint64 {
 						if k%every != every/2 {
 							return stamp
 						}
@@ -355,14 +355,14 @@ func TestSimRepairTells(t *testing.T) {
 // TestSimRepairEndsWithClose: a node that is closed does not wait for the repair that
 // it is busy with.
 func TestSimRepairEndsWithClose(t *testing.T) {
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 64 << 20 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
 		db := c.Node(0).DB()
-		require.NoError(c.T, probe.Fill(db, time.Now(), 30_000, 1000, func(k int, stamp uint64) uint64 { return stamp })) // some 2 s
+		require.NoError(c.T, probe.FillEngine(db, time.Now(), 30_000, 1000, func(k int, stamp uint64) uint64 { return stamp })) // some 2 s
 		ended := make(chan error, 1)
 		go func() {
 			var last error
@@ -398,7 +398,7 @@ func TestSimReadyBesideVerification(t *testing.T) {
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillNoise(n.DB(), now, 2000, 4000))
+			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 2000, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		time.Sleep(2 * sim.TwoRounds)
@@ -441,7 +441,7 @@ func TestSimRepairOfSlowDisk(t *testing.T) {
 		c.Ready()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillNoise(n.DB(), now, 1500, 4000))
+			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 1500, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		time.Sleep(sim.TwoRounds)

@@ -36,7 +36,7 @@ func TestSimHorizonsRiseBesideFullNode(t *testing.T) {
 		small, err := db.Put(ctx, "small", []byte("missed"))
 		require.NoError(c.T, err)
 		sim.Until(c, 3*time.Minute, "a horizon behind the small value", func() bool { return hasPassed("small", small) })
-		require.Equal(c.T, 3, sim.Holders(c, "small", []byte("missed")))
+		require.Equal(c.T, 3, sim.CountNodesWithValue(c, "small", []byte("missed")))
 		require.True(c.T, isFull())
 
 		value := make([]byte, 1<<20)
@@ -47,7 +47,7 @@ func TestSimHorizonsRiseBesideFullNode(t *testing.T) {
 		c.Restart(2)
 		full = c.Node(2).DB()
 		sim.Until(c, 3*time.Minute, "a horizon in another partition", func() bool { return hasPassed("small", large) })
-		require.Equal(c.T, 2, sim.Holders(c, "large", value))
+		require.Equal(c.T, 2, sim.CountNodesWithValue(c, "large", value))
 		require.False(c.T, hasPassed("large", large))
 	})
 }

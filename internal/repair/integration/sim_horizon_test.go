@@ -76,29 +76,29 @@ func TestSimTombstonesGo(t *testing.T) {
 						sim.Put(c, 0, fmt.Sprint("key", i), i)
 						require.NoError(c.T, c.Node(0).Delete(ctx, fmt.Sprint("key", i)))
 					}
-					require.Equal(c.T, 50, sim.Tombstones(c))
+					require.Equal(c.T, 50, sim.CountTombstones(c))
 					time.Sleep(sim.TwoRounds)
-					require.Zero(c.T, sim.Tombstones(c))
+					require.Zero(c.T, sim.CountTombstones(c))
 					return
 				}
 				away := nodes - 1
 				deleted := deleteAll(c, 100, away)
 				time.Sleep(time.Second)
-				require.Equal(c.T, buried(c, deleted, -1), sim.Tombstones(c), "no round has had time")
+				require.Equal(c.T, buried(c, deleted, -1), sim.CountTombstones(c), "no round has had time")
 				for _, d := range []time.Duration{sim.TwoRounds, 10 * time.Minute} {
 					time.Sleep(d)
-					require.Equal(c.T, buried(c, deleted, away), sim.Tombstones(c))
+					require.Equal(c.T, buried(c, deleted, away), sim.CountTombstones(c))
 				}
 				c.Restart(away)
 				c.Settle()
-				require.Subset(c.T, slices.Collect(maps.Keys(sim.Holds(c, 0))), owned(c, deleted, 0, away))
+				require.Subset(c.T, slices.Collect(maps.Keys(sim.LocalRecords(c, 0))), owned(c, deleted, 0, away))
 				time.Sleep(sim.TwoRounds)
-				require.Zero(c.T, sim.Tombstones(c))
+				require.Zero(c.T, sim.CountTombstones(c))
 				require.Zero(c.T, zombies(c, deleted))
 				for i := range 100 {
 					sim.Get(c, i%nodes, fmt.Sprint("kept", i), i, kvstore.All)
 				}
-				require.Empty(c.T, sim.Differences(c, check.Purged))
+				require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
 			})
 		})
 	}
@@ -138,12 +138,12 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 		time.Sleep(time.Second)
 		lost := 0
 		for _, n := range c.Nodes() {
-			with, err := probe.Lose(n.DB(), deleted[0], deleted...)
+			with, err := probe.MarkPartitionLost(n.DB(), deleted[0], deleted...)
 			require.NoError(c.T, err)
 			lost = 1 + with
 		}
 		time.Sleep(sim.TwoRounds)
-		require.Equal(c.T, 3, sim.Incomplete(c))
+		require.Equal(c.T, 3, sim.CountIncompletePartitions(c))
 		for _, n := range c.Nodes() {
 			require.NoError(c.T, probe.Compact(n.DB()))
 			require.Equal(c.T, lost, int(n.DB().Metrics().Engine.Tombstones))
@@ -159,7 +159,7 @@ func TestSimRoundsBesideDamage(t *testing.T) {
 func TestSimAwayForAYear(t *testing.T) {
 	effort.Long(t)
 	const days, day = 365, 24 * time.Hour
-	sim.Off(t, "Hints")
+	sim.DisableRule(t, "Hints")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -180,7 +180,7 @@ func TestSimAwayForAYear(t *testing.T) {
 				require.NoError(c.T, c.Node(i%2).Delete(ctx, fmt.Sprint("written", i-1)))
 			}
 			if i%50 == 0 {
-				require.Equal(c.T, 2*len(deleted), sim.Tombstones(c))
+				require.Equal(c.T, 2*len(deleted), sim.CountTombstones(c))
 			}
 		}
 		c.Skew(2, days*day)
@@ -193,7 +193,7 @@ func TestSimAwayForAYear(t *testing.T) {
 		for i := 9; i < days; i += 10 {
 			sim.Get(c, i%3, fmt.Sprint("written", i), i, kvstore.All)
 		}
-		require.Empty(c.T, sim.Differences(c, check.Purged))
+		require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
 	})
 }
 
@@ -201,7 +201,7 @@ func TestSimAwayForAYear(t *testing.T) {
 // later, and gives how many are left.
 func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
 	for start := c.Now(); c.Now()-start < sim.TwoRounds; time.Sleep(3*time.Second + 41) {
-		sim.Tombstones(c)
+		sim.CountTombstones(c)
 		quorum := 0
 		for _, key := range deleted[:10] {
 			if _, err := c.Node(2).DB().Get(ctx, key); err == nil {
@@ -210,7 +210,7 @@ func tombstonesWhile(c *kvtest.Cluster, deleted []string) int {
 		}
 		require.Zero(c.T, quorum)
 	}
-	n := sim.Tombstones(c)
+	n := sim.CountTombstones(c)
 	require.Zero(c.T, zombies(c, deleted))
 	return n
 }
@@ -221,7 +221,7 @@ func TestSimLateHint(t *testing.T) {
 	for _, closes := range []bool{true, false} {
 		t.Run(fmt.Sprint("closes ", closes), func(t *testing.T) {
 			if !closes {
-				sim.Off(t, "ClosedStamp")
+				sim.DisableRule(t, "ClosedStamp")
 			}
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 4)
@@ -250,7 +250,7 @@ func TestSimLateHint(t *testing.T) {
 				time.Sleep(time.Minute) // exchanges bring it
 				require.NoError(c.T, c.Node(0).Delete(ctx, key, kvstore.All))
 				time.Sleep(sim.TwoRounds + 30*time.Second)
-				require.Zero(c.T, sim.Tombstones(c))
+				require.Zero(c.T, sim.CountTombstones(c))
 				c.Restart(keeper)
 				c.Settle()
 				sim.AwaitHints(c, time.Minute)
@@ -269,15 +269,15 @@ func TestSimLateHint(t *testing.T) {
 // TestSimNoMerge: rounds in which the owners do not merge bring back what was
 // deleted, so the tests above can fail.
 func TestSimNoMerge(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Merge")
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Merge")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		deleted := deleteAll(c, 20, 2)
 		c.Restart(2)
 		c.Settle()
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		require.NotZero(c.T, zombies(c, deleted))
 	})
 }
@@ -297,10 +297,10 @@ func TestSimExpiredSiblings(t *testing.T) {
 			require.NoError(c.T, err)
 		}
 		time.Sleep(sim.TwoRounds)
-		require.Len(c.T, sim.Holds(c, 0), 2)
+		require.Len(c.T, sim.LocalRecords(c, 0), 2)
 		require.NoError(c.T, probe.Compact(c.Node(0).DB()))
-		require.Empty(c.T, sim.Holds(c, 0))
-		require.Len(c.T, sim.Holds(c, 1), 2)
+		require.Empty(c.T, sim.LocalRecords(c, 0))
+		require.Len(c.T, sim.LocalRecords(c, 1), 2)
 		writeBacks := func() (n uint64) {
 			for _, node := range c.Nodes() {
 				n += node.DB().Metrics().WriteBacks
@@ -317,10 +317,10 @@ func TestSimExpiredSiblings(t *testing.T) {
 			}
 		}
 		require.Equal(c.T, before, writeBacks())
-		bytes, err := probe.Exchange(c.Node(1).DB())
+		bytes, err := probe.RunAntiEntropy(c.Node(1).DB())
 		require.NoError(c.T, err)
 		require.Less(c.T, bytes, 1<<10)
-		require.Empty(c.T, sim.Holds(c, 0))
+		require.Empty(c.T, sim.LocalRecords(c, 0))
 	})
 }
 
@@ -345,13 +345,13 @@ func TestSimRoutineBytes(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
-		sim.SameTables(c, keys)
+		sim.FillIdenticalTables(c, keys)
 		time.Sleep(sim.TwoRounds)
 		require.NotZero(c.T, tableReads.Load(), "they are counted")
 		tableReads.Store(0)
 		most := 0
 		for range 100 {
-			bytes, err := probe.Exchange(c.Node(0).DB())
+			bytes, err := probe.RunAntiEntropy(c.Node(0).DB())
 			require.NoError(c.T, err)
 			most = max(most, bytes)
 		}
@@ -365,28 +365,28 @@ func TestSimRoutineBytes(t *testing.T) {
 // away now and then: what is deleted stays so, what was acknowledged is there.
 func TestSimStormHorizon(t *testing.T) {
 	effort.Long(t)
-	sim.Fewer(t, 10, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 10, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: 0.02, Configure: func(_ int, o *kvstore.Options) {
 			o.MaxRequest, o.MemoryBytes = time.Second, 1<<20
 		}}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
-			w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1, 2}, Think: 200 * time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: 10, Nodes: []int{0, 1, 2}, ThinkTime: 200 * time.Millisecond}
 			w.Start(4)
-			defer w.Leave()
+			defer w.Stop()
 			for range 6 {
 				c.Storm(20 * time.Second)
 				time.Sleep(25 * time.Second)
-				sim.Tombstones(c)
+				sim.CountTombstones(c)
 			}
-			w.Leave()
+			w.Stop()
 			time.Sleep(2 * time.Second) // a write whose answer was lost becomes a hint only after MaxRequest
 			c.Settle()
-			for start := c.Now(); sim.Tombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
+			for start := c.Now(); sim.CountTombstones(c) > 0; time.Sleep(7 * time.Second) { // messages are lost, rounds too
 				require.Less(c.T, c.Now()-start, 10*time.Minute)
 			}
-			sim.Converge(c, 2*time.Minute)
-			require.Empty(c.T, sim.Differences(c, check.Purged))
+			sim.AwaitConvergence(c, 2*time.Minute)
+			require.Empty(c.T, sim.ConvergenceViolations(c, check.Purged))
 			c.Check()
 		})
 	})
@@ -406,7 +406,7 @@ func TestSimSessionAfterPurge(t *testing.T) {
 		_, err = db.Get(session, "key", kvstore.Quorum)
 		require.ErrorIs(c.T, err, kvstore.ErrNotFound)
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All} {
 			for _, n := range c.Nodes() {
 				_, err = n.DB().Get(session, "key", level)
@@ -419,11 +419,11 @@ func TestSimSessionAfterPurge(t *testing.T) {
 // TestSimSessionAfterPurgeAndNewCounter: the record of the counter has no floor, and so lacks the delete that the session
 // has seen. One of the nodes is no owner.
 func TestSimSessionAfterPurgeAndNewCounter(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
 		session := kvstore.WithSession(ctx)
 		require.NoError(t, c.Node(0).DB().Delete(session, "key"))
 		time.Sleep(sim.TwoRounds)
-		require.Zero(t, sim.Tombstones(c))
+		require.Zero(t, sim.CountTombstones(c))
 		require.NoError(t, c.Node(0).DB().Counter("key").Add(ctx, 1))
 		for i, n := range c.Nodes() {
 			require.NoError(t, n.DB().Counter("key").Add(session, 1))
@@ -439,11 +439,11 @@ func TestSimSessionAfterPurgeAndNewCounter(t *testing.T) {
 // TestSimLateSibling: a causal write that was made of what its coordinator had read before a
 // round, and comes after it, brings back no sibling that was deleted and forgotten.
 func TestSimLateSibling(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")       // the test drives them
-	var stall [3]atomic.Bool   // the next read of a table
-	slowFrom, slowTo := -1, -1 // a link on which messages take 8 s
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds") // the test drives them
+	var stall [3]atomic.Bool     // the next read of a table
+	slowFrom, slowTo := -1, -1   // a link on which messages take 8 s
 	o := &kvtest.Options{
 		Configure: func(i int, o *kvstore.Options) {
 			o.FS = vfs.Faulty(o.FS, func(op vfs.Op) error {
@@ -491,7 +491,7 @@ func TestSimLateSibling(t *testing.T) {
 		}()
 		time.Sleep(time.Millisecond)
 		require.False(c.T, stall[late].Load(), "the write reads a table")
-		go func() { drove <- probe.DriveRounds(c.Node(late).DB()) }()
+		go func() { drove <- probe.RunHorizonRounds(c.Node(late).DB()) }()
 		for probe.HorizonOf(c.Node(first).DB(), key).Recorded == 0 {
 			time.Sleep(20 * time.Microsecond)
 		}
@@ -544,17 +544,17 @@ func TestSimEpochWaits(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(writes)) {
 			for from := range 2 {
 				key := fmt.Sprint(name, " from ", from)
-				end := probe.EnterEpoch(db)
+				end := probe.StallEpochInstall(db)
 				done := make(chan error, 1)
 				go func() { done <- writes[name](c.Node(from).DB(), key) }()
 				time.Sleep(100 * time.Millisecond)
 				require.Empty(c.T, done, key)
-				value, err := probe.HoldsOf(db, key)
+				value, err := probe.StoredBytes(db, key)
 				require.NoError(c.T, err)
 				require.Empty(c.T, value, key)
 				end()
 				require.NoError(c.T, <-done, key)
-				value, err = probe.HoldsOf(db, key)
+				value, err = probe.StoredBytes(db, key)
 				require.NoError(c.T, err)
 				require.NotEmpty(c.T, value, key)
 			}

@@ -59,7 +59,7 @@ func TestSimIdleWritesNothing(t *testing.T) {
 				require.NoError(c.T, db.Delete(ctx, "kept0"))
 				time.Sleep(sim.TwoRounds)
 				requireNoWrites(c)
-				require.Zero(c.T, sim.Tombstones(c))
+				require.Zero(c.T, sim.CountTombstones(c))
 				require.Greater(c.T, sumOf(c, tableBytes), uint64(3*data*9/10))
 
 				time.Sleep(20*time.Second + sim.TwoRounds)
@@ -79,13 +79,13 @@ func TestSimIdleOutdatesCopies(t *testing.T) {
 		for i := range 3 {
 			require.NoError(c.T, c.Node(i).Delete(ctx, fmt.Sprint("key", i)))
 			s := probe.Store(c.Node(i).DB())
-			for written := s.Clock.Last(); s.Horizons.At(0).Promised < written; {
+			for written := s.Clock.Last(); s.Horizons.ForPartition(0).Promised < written; {
 				require.Less(c.T, c.Now(), 10*time.Minute)
 				time.Sleep(10 * time.Millisecond)
 			}
-			first := s.Horizons.At(0).Promised
+			first := s.Horizons.ForPartition(0).Promised
 			time.Sleep(40 * time.Second)
-			require.Greater(c.T, s.Horizons.At(0).Recorded, first)
+			require.Greater(c.T, s.Horizons.ForPartition(0).Recorded, first)
 		}
 	})
 }
@@ -109,7 +109,7 @@ func TestSimIdleRoundsTakeTurns(t *testing.T) {
 			require.NoError(c.T, driver.Delete(ctx, fmt.Sprint("key", i)))
 		}
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 	})
 }
 

@@ -25,7 +25,7 @@ func lazily(o *kvstore.Options) { o.Sync = kvstore.SyncEvery(time.Minute) }
 // lapse has two of three owners acknowledge writes, one of which loses them with its
 // power, and then answers together with the third.
 func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, sim.Also(set, lazily), func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, sim.CombineOptions(set, lazily), func(c *kvtest.Cluster) []check.Violation {
 		const keys = 10
 		sim.AwaitMembers(c, 3)
 		c.Settle()
@@ -37,7 +37,7 @@ func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violat
 		c.Heal()
 		c.Partition([]int{0})
 		c.Restart(1)
-		time.Sleep(sim.Redialed)
+		time.Sleep(sim.MaxRedialTime)
 		for i := range keys {
 			_, _ = c.Node(1+i%2).Get(ctx, fmt.Sprint("key", i))
 		}
@@ -50,7 +50,7 @@ func lapse(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violat
 // TestSimLazyPowerCut: under a lazy policy an owner that lost power does not count until
 // the others have brought it what it may have acknowledged.
 func TestSimLazyPowerCut(t *testing.T) {
-	sim.Few(t, 4, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 4, func(t *testing.T, seed uint64) {
 		require.Empty(t, lapse(t, seed, nil))
 	})
 }
@@ -59,15 +59,15 @@ func TestSimLazyPowerCut(t *testing.T) {
 // power, and the next when the one before is whole again. Nothing acknowledged is lost.
 func TestSimLazyStorm(t *testing.T) {
 	effort.Long(t)
-	sim.Fewer(t, 6, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 6, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Loss: []float64{0, 0.02}[seed%2], Configure: func(_ int, o *kvstore.Options) { lazily(o) }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 13))
-			w := &sim.Crowd{C: c, Keys: 12, Nodes: []int{0, 1, 2}, Think: 10 * time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: 12, Nodes: []int{0, 1, 2}, ThinkTime: 10 * time.Millisecond}
 			w.Start(5)
-			defer w.Leave()
+			defer w.Stop()
 			for range 6 {
 				victim := draw.IntN(3)
 				time.Sleep(time.Duration(draw.IntN(5000)) * time.Millisecond)
@@ -76,9 +76,9 @@ func TestSimLazyStorm(t *testing.T) {
 				c.Restart(victim)
 				sim.AwaitComplete(c, 2*time.Minute)
 			}
-			w.Leave()
+			w.Stop()
 			c.Settle()
-			sim.Converge(c, 2*time.Minute)
+			sim.AwaitConvergence(c, 2*time.Minute)
 			c.Check()
 		})
 	})
@@ -119,7 +119,7 @@ func TestSimLazyBlackout(t *testing.T) {
 		c.Restart(0)
 		c.Restart(1)
 		time.Sleep(time.Minute)
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		_, err := c.Node(0).DB().Get(ctx, "key0")
 		require.Error(c.T, err)
 		require.NotErrorIs(c.T, err, kvstore.ErrNotFound)
@@ -145,7 +145,7 @@ func TestSimLazyBlackout(t *testing.T) {
 		before := rounds()
 		time.Sleep(sim.TwoRounds)
 		require.Greater(c.T, rounds(), before)
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 	})
 }
 
@@ -160,7 +160,7 @@ func TestSimLazyAlone(t *testing.T) {
 		c.Crash(0)
 		c.Restart(0)
 		c.Ready()
-		require.Zero(c.T, sim.Incomplete(c))
+		require.Zero(c.T, sim.CountIncompletePartitions(c))
 		sim.Get(c, 0, "key", 1)
 	})
 }
@@ -179,17 +179,17 @@ func TestSimLazyRestart(t *testing.T) {
 			c.Stop(i)
 			c.Restart(i)
 			require.Zero(c.T, c.Node(i).DB().Metrics().Damages)
-			require.Zero(c.T, sim.Incomplete(c))
+			require.Zero(c.T, sim.CountIncompletePartitions(c))
 		}
 		c.Settle()
 		c.Check()
 		c.Crash(1)
 		c.Restart(1)
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		sim.AwaitComplete(c, time.Minute)
 		c.Stop(1)
 		c.Restart(1)
-		require.Zero(c.T, sim.Incomplete(c))
+		require.Zero(c.T, sim.CountIncompletePartitions(c))
 		c.Check()
 	})
 }
@@ -217,7 +217,7 @@ func TestSimLazyKillCost(t *testing.T) {
 				c.Settle()
 				now := time.Now()
 				for _, n := range c.Nodes() {
-					require.NoError(c.T, probe.FillNoise(n.DB(), now, stored, size))
+					require.NoError(c.T, probe.FillIncompressible(n.DB(), now, stored, size))
 					require.NoError(c.T, probe.Compact(n.DB()))
 				}
 				time.Sleep(sim.TwoRounds)
@@ -232,7 +232,7 @@ func TestSimLazyKillCost(t *testing.T) {
 				for _, i := range victims {
 					c.Restart(i)
 				}
-				require.NotZero(c.T, sim.Incomplete(c))
+				require.NotZero(c.T, sim.CountIncompletePartitions(c))
 				read.Store(0)
 				sim.AwaitComplete(c, time.Minute)
 				scrubs := len(victims) * stored * size // each start reads its tables once, in the background
@@ -259,7 +259,7 @@ func TestSimLazySnapshot(t *testing.T) {
 		}
 		c.Settle()
 		sim.AwaitComplete(c, time.Minute)
-		return sim.Alive(c, 2, keys)
+		return sim.CountLiveKeys(c, 2, keys)
 	}
 	t.Run("rounds have passed", func(t *testing.T) {
 		needed(t, "SameHorizon", o, func(c *kvtest.Cluster) int {
@@ -279,18 +279,18 @@ func TestSimLazySnapshot(t *testing.T) {
 			}
 			time.Sleep(sim.TwoRounds)
 			for i := range keys {
-				require.NoError(c.T, probe.DeleteQuietly(fmt.Sprint("key", i), c.Node(0).DB(), c.Node(1).DB()))
+				require.NoError(c.T, probe.DeleteWithoutHints(fmt.Sprint("key", i), c.Node(0).DB(), c.Node(1).DB()))
 			}
 			horizon := probe.Store(c.Node(0).DB()).Clock.Now()
 			for _, n := range c.Nodes() {
 				s := probe.Store(n.DB())
-				_, err := s.Horizons.CloseUpTo(s.Place().Owned, horizon)
+				_, err := s.Horizons.AdvanceClosedTimestamp(s.Place().Owned, horizon)
 				require.NoError(c.T, err)
 			}
 			snapshot := c.Node(2).Disk().CrashSynced()
 			for _, n := range c.Nodes()[:2] { // what the third one merges is not in its snapshot
 				s := probe.Store(n.DB())
-				require.NoError(c.T, s.Horizons.Record(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
+				require.NoError(c.T, s.Horizons.AdvanceHorizon(s.Place().Owned, horizon, s.Generation(s.Place().Number), nil))
 				require.NoError(c.T, probe.Compact(n.DB()))
 			}
 			return putBack(c, snapshot)

@@ -58,7 +58,7 @@ func TestSimCatchesUpUnderLoad(t *testing.T) {
 				c.T.Logf("whole after %v; the slowest write took %v", c.Now()-back, slowest)
 				require.Less(c.T, slowest, 50*time.Millisecond)
 				c.Settle()
-				require.Len(c.T, sim.Holds(c, 2), ticks*keysOfTick)
+				require.Len(c.T, sim.LocalRecords(c, 2), ticks*keysOfTick)
 			})
 		})
 	}

@@ -25,13 +25,13 @@ import (
 // has all of it, deletes included, and no write is lost.
 func TestSimLostDisk(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			const keys = 60
 			fillTables(c, keys)
-			w := &sim.Crowd{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, Think: 20 * time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: keys / 4, Nodes: []int{0, 1, 2}, ThinkTime: 20 * time.Millisecond}
 			w.Start(4)
-			defer w.Leave()
+			defer w.Stop()
 			time.Sleep(time.Second)
 			lost := int(seed % 3)
 			if lost == 0 { // it has no seeds, so it would form a cluster of its own
@@ -39,13 +39,13 @@ func TestSimLostDisk(t *testing.T) {
 			}
 			sim.LoseDisk(c, lost)
 			c.Settle()
-			require.NotZero(c.T, sim.Incomplete(c))
+			require.NotZero(c.T, sim.CountIncompletePartitions(c))
 			sim.AwaitComplete(c, time.Minute)
 			require.Equal(c.T, uint64(1), c.Node(lost).DB().Metrics().Damages)
 			time.Sleep(time.Second)
-			w.Leave()
+			w.Stop()
 			c.Settle()
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			for k := range keys {
 				_, err := c.Node(lost).Get(ctx, fmt.Sprint("key", k), kvstore.All)
 				if err != nil {
@@ -53,7 +53,7 @@ func TestSimLostDisk(t *testing.T) {
 				}
 			}
 			time.Sleep(sim.TwoRounds)
-			require.Zero(c.T, sim.Tombstones(c))
+			require.Zero(c.T, sim.CountTombstones(c))
 			c.Check()
 		})
 	})
@@ -64,7 +64,7 @@ func TestSimLostDisk(t *testing.T) {
 // new disk too, or power, before it is whole.
 func TestSimLostDiskAgain(t *testing.T) {
 	effort.Long(t)
-	sim.Fewer(t, 5, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 5, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(i int, o *kvstore.Options) {
 			o.MaxRequest, o.Seeds = 2*time.Second, nil
 			for j := range 5 {
@@ -76,9 +76,9 @@ func TestSimLostDiskAgain(t *testing.T) {
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 5)
 			c.Settle()
-			w := &sim.Crowd{C: c, Keys: 20, Nodes: []int{0, 1, 2, 3, 4}, Think: 20 * time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: 20, Nodes: []int{0, 1, 2, 3, 4}, ThinkTime: 20 * time.Millisecond}
 			w.Start(5)
-			defer w.Leave()
+			defer w.Stop()
 			for i := 1; i < 5; i++ {
 				time.Sleep(time.Second)
 				sim.LoseDisk(c, i)
@@ -94,8 +94,8 @@ func TestSimLostDiskAgain(t *testing.T) {
 				c.Settle()
 				sim.AwaitComplete(c, 2*time.Minute)
 			}
-			w.Leave()
-			sim.Converge(c, time.Minute)
+			w.Stop()
+			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
 	})
@@ -200,7 +200,7 @@ func TestSimLostDiskFound(t *testing.T) {
 // TestSimLostDiskHints: what was kept for the node that lost its disk, counted hints too,
 // reaches the one that took its place.
 func TestSimLostDiskHints(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.SloppyQuorum = true }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 5)
@@ -223,7 +223,7 @@ func TestSimLostDiskHints(t *testing.T) {
 			c.Settle()
 			sim.AwaitComplete(c, time.Minute)
 			sim.AwaitHints(c, time.Minute)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			for k := range 40 {
 				sim.Get(c, 1, fmt.Sprint("key", k), k, kvstore.All)
 			}
@@ -235,7 +235,7 @@ func TestSimLostDiskHints(t *testing.T) {
 // lostDisk has a write known to the first owner and to one that then loses its disk; it
 // is read through the one that missed it.
 func lostDisk(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		c.Partition([]int{1})
@@ -247,10 +247,10 @@ func lostDisk(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 		c.Crash(2)
 		c.Heal()
 		c.LoseDisk(2)
-		time.Sleep(sim.Redialed)
+		time.Sleep(sim.MaxRedialTime)
 		c.Restart(2)
 		c.Settle()
-		time.Sleep(sim.Redialed)
+		time.Sleep(sim.MaxRedialTime)
 		c.Crash(0)
 		for k := range 10 {
 			_, _ = c.Node(1).Get(ctx, fmt.Sprint("key", k))
@@ -293,13 +293,13 @@ func TestSimLostDiskTwo(t *testing.T) {
 			}
 			return denied > 0 && let == 1
 		})
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		c.Crash(denied)
 		c.PutDisk(denied, old[denied])
 		c.Restart(denied)
 		c.Settle()
 		sim.AwaitComplete(c, time.Minute)
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		for k := range 40 {
 			sim.Get(c, 3-denied, fmt.Sprint("key", k), k, kvstore.All)
 		}
@@ -323,7 +323,7 @@ func TestSimLostDiskMark(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		sim.Flush(c, 2)
 		for range 2 {
-			require.True(c.T, probe.Replacing(c.Node(2).DB()))
+			require.True(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
 			c.Stop(2)
 			for _, name := range sim.Tables(c, 2) {
 				require.NoError(c.T, c.Node(2).Disk().Remove(name))
@@ -332,12 +332,12 @@ func TestSimLostDiskMark(t *testing.T) {
 			require.NoError(c.T, sim.ReadyError(c, 2))
 			time.Sleep(20 * time.Second) // it writes its own state again
 		}
-		require.True(c.T, probe.Replacing(c.Node(2).DB()))
+		require.True(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
 		c.Restart(1)
 		c.Settle()
 		sim.AwaitComplete(c, 2*time.Minute)
-		require.False(c.T, probe.Replacing(c.Node(2).DB()))
-		sim.Converge(c, time.Minute)
+		require.False(c.T, probe.IsReplacingLostNode(c.Node(2).DB()))
+		sim.AwaitConvergence(c, time.Minute)
 		c.Check()
 	})
 }
@@ -414,7 +414,7 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 			o.NodeID = names[i-5]
 		}
 	}}
-	return sim.Play(t, seed, o, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, o, set, func(c *kvtest.Cluster) []check.Violation {
 		for i := range 5 {
 			c.Restart(i)
 		}
@@ -434,7 +434,7 @@ func followed(t *testing.T, seed uint64, set func(*kvstore.Options), names ...st
 			}
 		}
 		c.Heal()
-		time.Sleep(sim.Redialed)
+		time.Sleep(sim.MaxRedialTime)
 		for i := range names { // of two with one name one has no place any more
 			for _, node := range []int{2 - i, 5 + i} {
 				if sim.ReadyError(c, node) != nil {
@@ -490,23 +490,23 @@ func TestSimFill(t *testing.T) {
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillNoise(n.DB(), now, keys, 1000))
+			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, keys, 1000))
 		}
 		time.Sleep(sim.TwoRounds)
-		w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1}, Think: 100 * time.Millisecond}
+		w := &sim.RandomClients{C: c, Keys: 10, Nodes: []int{0, 1}, ThinkTime: 100 * time.Millisecond}
 		w.Start(2)
-		defer w.Leave()
+		defer w.Stop()
 		sim.LoseDisk(c, 2)
 		c.Settle()
 		sim.AwaitComplete(c, 5*time.Second)
-		w.Leave()
+		w.Stop()
 		m := c.Node(2).DB().Metrics()
 		require.GreaterOrEqual(c.T, m.ExchangedReceived, uint64(keys))
 		require.Less(c.T, m.ExchangeTokens, uint64(50))
 		require.Greater(c.T, m.Engine.IngestedBytes, uint64(keys*1000))
 		require.Less(c.T, m.ExchangeBytes, uint64(keys*1200), "the bulk comes once")
 		scanned := 0
-		for range probe.Store(c.Node(2).DB()).Engine().ScanAbove(0, 1<<63, probe.Store(c.Node(2).DB()).Horizons.Dot(0)) {
+		for range probe.Store(c.Node(2).DB()).Engine().ScanAbove(0, 1<<63, probe.Store(c.Node(2).DB()).Horizons.HorizonAsDot(0)) {
 			scanned++
 		}
 		require.Less(c.T, scanned, 100, "the next round reads the tables of the fill")
@@ -528,18 +528,18 @@ func deleteAndPurge(c *kvtest.Cluster, keys int) {
 		c.Restart(i)
 		c.Settle()
 	}
-	require.Zero(c.T, sim.Tombstones(c))
+	require.Zero(c.T, sim.CountTombstones(c))
 }
 
 // needed runs a scene that counts deleted keys which have come back: none, but some without the rule.
 func needed(t *testing.T, rule string, o *kvtest.Options, scene func(c *kvtest.Cluster) int) {
 	t.Run("with "+rule, func(t *testing.T) {
-		sim.Few(t, 2, func(t *testing.T, seed uint64) {
+		sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 			sim.Run(t, seed, o, func(c *kvtest.Cluster) { require.Zero(c.T, scene(c)) })
 		})
 	})
 	t.Run("without", func(t *testing.T) {
-		sim.Off(t, rule)
+		sim.DisableRule(t, rule)
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) { require.NotZero(c.T, scene(c), "the rule is not needed") })
 	})
 }
@@ -562,7 +562,7 @@ func TestSimFillOlderCopy(t *testing.T) {
 		for c.Node(2).DB().Metrics().Healed == 0 {
 			time.Sleep(10 * time.Millisecond)
 		}
-		require.NotZero(c.T, sim.Incomplete(c))
+		require.NotZero(c.T, sim.CountIncompletePartitions(c))
 		half := c.Node(2).Disk().CrashSynced()
 		delay.Store(0)
 		sim.AwaitComplete(c, time.Minute)
@@ -573,7 +573,7 @@ func TestSimFillOlderCopy(t *testing.T) {
 		c.Settle()
 		sim.AwaitComplete(c, time.Minute)
 		require.Zero(c.T, c.Node(2).DB().Metrics().ExchangeTokens, "it has not healed by pages")
-		return sim.Alive(c, 2, keys)
+		return sim.CountLiveKeys(c, 2, keys)
 	})
 }
 
@@ -581,8 +581,8 @@ func TestSimFillOlderCopy(t *testing.T) {
 // exposed yet. What the other one has purged does not reach the new directory.
 func TestSimFillFromOlderCopy(t *testing.T) {
 	const keys = 30
-	sim.Off(t, "OldCopy")
-	sim.Off(t, "Exchange")
+	sim.DisableRule(t, "OldCopy")
+	sim.DisableRule(t, "Exchange")
 	needed(t, "FillHighest", nil, func(c *kvtest.Cluster) int {
 		fillTables(c, keys)
 		time.Sleep(sim.TwoRounds)
@@ -598,6 +598,6 @@ func TestSimFillFromOlderCopy(t *testing.T) {
 		sim.LoseDisk(c, 2)
 		c.Settle()
 		sim.AwaitComplete(c, time.Minute)
-		return sim.Alive(c, 2, keys)
+		return sim.CountLiveKeys(c, 2, keys)
 	})
 }

@@ -111,7 +111,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 		}
 		sim.Put(c, reader, key, 0)
 		c.Settle()
-		require.NoError(c.T, probe.DeleteQuietly(key, c.Node(purging).DB(), c.Node(third).DB()))
+		require.NoError(c.T, probe.DeleteWithoutHints(key, c.Node(purging).DB(), c.Node(third).DB()))
 
 		var read sync.WaitGroup
 		var err error
@@ -119,7 +119,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 		read.Go(func() { _, err = c.Node(reader).DB().Get(ctx, key) })
 		time.Sleep(300 * time.Millisecond) // it has asked all three, and the stale one has answered
 		slow.Store(0)
-		require.NoError(c.T, probe.EndRound(key, c.Node(stale).DB(), c.Node(purging).DB(), c.Node(third).DB()))
+		require.NoError(c.T, probe.AdvanceHorizonPastDelete(key, c.Node(stale).DB(), c.Node(purging).DB(), c.Node(third).DB()))
 		require.NoError(c.T, probe.Compact(c.Node(purging).DB()))
 		read.Wait()
 		if err != nil {
@@ -128,7 +128,7 @@ func TestSimReadSpansPurge(t *testing.T) {
 		return err == nil
 	}
 	sim.Run(t, 1, apart, func(c *kvtest.Cluster) { require.False(c.T, run(c)) })
-	sim.Off(t, "Disputed")
+	sim.DisableRule(t, "Disputed")
 	sim.Run(t, 1, apart, func(c *kvtest.Cluster) { require.True(c.T, run(c), "the rule is not needed") })
 }
 
@@ -165,7 +165,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 					require.NoError(c.T, first.Apply(ctx, &b, kvstore.All))
 				}
 				now := time.Now()
-				return func() bool { return probe.Store(first).Horizons.Dot(0).Stamp > vclock.NewStamp(now) }
+				return func() bool { return probe.Store(first).Horizons.HorizonAsDot(0).Stamp > vclock.NewStamp(now) }
 			}
 			sim.AwaitMembers(c, 3)
 			overwrite(keys)
@@ -195,7 +195,7 @@ func TestSimBackAfterMerge(t *testing.T) {
 // the others have forgotten what was deleted since. Nothing comes back, and nothing is
 // missed.
 func TestSimOldDirectory(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			violations, differ := oldDirectory(c)
 			require.Empty(c.T, violations)
@@ -212,13 +212,13 @@ func oldDirectory(c *kvtest.Cluster) (violations []kvtest.Violation, differ int)
 	}
 	sim.AwaitComplete(c, 2*time.Minute)
 	time.Sleep(time.Minute)
-	return c.Violations(), sim.Diverged(c)
+	return c.Violations(), sim.CountDivergedKeys(c)
 }
 
 // TestSimOldDirectoryUnknown: the same when nobody remembers the node, since the others
 // were started again too: horizons tell, before anything is sent.
 func TestSimOldDirectoryUnknown(t *testing.T) {
-	sim.Few(t, 2, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 		sim.Run(t, seed, nil, func(c *kvtest.Cluster) {
 			goBack(c, func() {
 				for _, i := range []int{0, 1} {
@@ -232,7 +232,7 @@ func TestSimOldDirectoryUnknown(t *testing.T) {
 				require.Less(c.T, c.Now()-start, time.Minute)
 			}
 			sim.AwaitComplete(c, time.Minute)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			c.Check()
 		})
 	})

@@ -55,7 +55,7 @@ func TestSimFullNodeGetsDeletes(t *testing.T) {
 				time.Sleep(time.Minute)
 				c.Heal()
 				time.Sleep(2 * time.Minute)
-				sim.Converge(c, 3*time.Minute)
+				sim.AwaitConvergence(c, 3*time.Minute)
 				time.Sleep(30 * time.Second)
 				require.NoError(c.T, c.Node(2).DB().Health(ctx))
 			})

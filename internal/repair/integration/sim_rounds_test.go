@@ -25,8 +25,8 @@ import (
 // TestSimExchangePieces: what takes longer to read than a request may is compared piece
 // by piece, also within one partition, and so are the reads of what differs.
 func TestSimExchangePieces(t *testing.T) {
-	sim.Off(t, "Exchange")
-	sim.Off(t, "Rounds")
+	sim.DisableRule(t, "Exchange")
+	sim.DisableRule(t, "Rounds")
 	var delay atomic.Int64
 	o := &kvtest.Options{Nodes: 2, Configure: func(_ int, o *kvstore.Options) {
 		o.MaxRequest, o.Partitions, o.MemoryBytes = time.Second, 1, 4<<20
@@ -38,7 +38,7 @@ func TestSimExchangePieces(t *testing.T) {
 		const keys, missing = 30_000, 1000
 		now := time.Now()
 		for i := range 2 {
-			require.NoError(c.T, probe.Fill(c.Node(i).DB(), now, keys, 500, func(k int, stamp uint64) uint64 {
+			require.NoError(c.T, probe.FillEngine(c.Node(i).DB(), now, keys, 500, func(k int, stamp uint64) uint64 {
 				if i == 1 && k%(keys/missing) == 0 {
 					return 0
 				}
@@ -65,7 +65,7 @@ func TestSimExchangePieces(t *testing.T) {
 // before the other one does, gets it in rounds, and they finish.
 func TestSimLaggingRound(t *testing.T) {
 	effort.Long(t)
-	sim.Off(t, "Exchange")
+	sim.DisableRule(t, "Exchange")
 	keys := 150_000 // in two pieces
 	if effort.Torture() {
 		keys = 600_000
@@ -78,7 +78,7 @@ func TestSimLaggingRound(t *testing.T) {
 		if probe.UID(c.Node(0).DB()) < probe.UID(c.Node(1).DB()) {
 			full = 1
 		}
-		require.NoError(c.T, probe.Fill(c.Node(full).DB(), time.Now(), keys, 10, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.NoError(c.T, probe.FillEngine(c.Node(full).DB(), time.Now(), keys, 10, func(_ int, stamp uint64) uint64 { return stamp }))
 		start := c.Now()
 		for c.Node(0).DB().Metrics().Rounds == 0 || c.Node(1).DB().Metrics().Rounds == 0 {
 			require.Less(c.T, c.Now()-start, 10*time.Minute)
@@ -97,7 +97,7 @@ func TestSimManyRounds(t *testing.T) {
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		deleteAll(c, 200, -1)
 		time.Sleep(sim.TwoRounds)
-		require.Zero(c.T, sim.Tombstones(c))
+		require.Zero(c.T, sim.CountTombstones(c))
 		for _, n := range c.Nodes() {
 			m := n.DB().Metrics()
 			require.NotZero(c.T, m.Rounds)
@@ -134,7 +134,7 @@ func TestSimRoundsDespiteNews(t *testing.T) {
 // idle, or there would be none.
 func nextRound(c *kvtest.Cluster, node int, key string) {
 	for _, i := range sim.OwnersOf(c, key) {
-		probe.Stamp(c.Node(i).DB())
+		probe.IssueTimestamp(c.Node(i).DB())
 	}
 	recorded := func() uint64 { return probe.HorizonOf(c.Node(node).DB(), key).Recorded }
 	for before := recorded(); recorded() == before; time.Sleep(10 * time.Millisecond) {
@@ -145,8 +145,8 @@ func nextRound(c *kvtest.Cluster, node int, key string) {
 // others, but while that is under way a put takes its place at the first one, and a round
 // passes. What was deleted stays so.
 func TestSimRoundNewer(t *testing.T) {
-	sim.Off(t, "Exchange") // it would bring the delete to the others at once
-	var far atomic.Int64   // how long a message from node 3 takes
+	sim.DisableRule(t, "Exchange") // it would bring the delete to the others at once
+	var far atomic.Int64           // how long a message from node 3 takes
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy = i == 3 }, Distance: func(from, _ int) time.Duration {
 		if from == 3 {
 			return time.Duration(far.Load())
@@ -197,8 +197,8 @@ func TestSimRoundNewer(t *testing.T) {
 // value comes back, and the deletes are forgotten by a later round.
 func TestSimRoundCrashes(t *testing.T) {
 	effort.Long(t)
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
 	for place, name := range []string{"the driver", "who missed the deletes"} {
 		t.Run(name, func(t *testing.T) {
 			steps := 0
@@ -236,12 +236,12 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 	time.Sleep(17*time.Second - c.Now()) // the round begins within the next 40 ms
 	crashes := nodes[place]
 	off := c.CrashAt(crashes, i)
-	for !over && !sim.Closed(off) {
+	for !over && !sim.IsClosed(off) {
 		time.Sleep(100 * time.Microsecond)
 		over = !slices.ContainsFunc(c.Nodes(), func(n *kvtest.Node) bool { return n.DB().Metrics().Rounds == 0 })
 	}
 	c.Crash(crashes)
-	sim.Tombstones(c) // the others forget what they may
+	sim.CountTombstones(c) // the others forget what they may
 	c.Restart(crashes)
 	c.Settle()
 	for start := c.Now(); ; time.Sleep(time.Second) {
@@ -253,7 +253,7 @@ func crashInRound(c *kvtest.Cluster, place, i int) (over bool) {
 			}
 			require.LessOrEqual(c.T, recorded, closed)
 		}
-		if sim.Tombstones(c) == 0 {
+		if sim.CountTombstones(c) == 0 {
 			break
 		}
 		require.Less(c.T, c.Now()-start, sim.TwoRounds)
@@ -275,13 +275,13 @@ func largeStore(t *testing.T, partitions int, scene func(c *kvtest.Cluster, pass
 		c.Settle()
 		now := time.Now()
 		for _, n := range c.Nodes() {
-			require.NoError(c.T, probe.FillNoise(n.DB(), now, 2000, 4000))
+			require.NoError(c.T, probe.FillIncompressible(n.DB(), now, 2000, 4000))
 			require.NoError(c.T, probe.Compact(n.DB()))
 		}
 		delay.Store(int64(500 * time.Millisecond))
 		defer delay.Store(0)
 		scene(c, func() (n int) {
-			for _, horizon := range probe.Store(c.Node(0).DB()).Horizons.Dots() {
+			for _, horizon := range probe.Store(c.Node(0).DB()).Horizons.AllHorizonsAsDots() {
 				if horizon.Stamp >= vclock.NewStamp(now) {
 					n++
 				}
@@ -310,7 +310,7 @@ func TestSimRoundsOfLargeStore(t *testing.T) {
 	largeStore(t, partitions, restarting(partitions))
 	t.Run("the rule is needed", func(t *testing.T) {
 		effort.Long(t)
-		sim.Off(t, "ShortRounds")
+		sim.DisableRule(t, "ShortRounds")
 		largeStore(t, partitions, restarting(0))
 	})
 }
@@ -327,7 +327,7 @@ func TestSimRepairAcrossRound(t *testing.T) {
 		time.Sleep(sim.TwoRounds)
 		old := time.Now().Add(-time.Minute)
 		for i, n := range c.Nodes() {
-			require.NoError(c.T, probe.Fill(n.DB(), old, keys, 500, func(k int, stamp uint64) uint64 {
+			require.NoError(c.T, probe.FillEngine(n.DB(), old, keys, 500, func(k int, stamp uint64) uint64 {
 				if i == 1 && k%(keys/missing) == 0 {
 					return 0
 				}
@@ -339,7 +339,7 @@ func TestSimRepairAcrossRound(t *testing.T) {
 		defer delay.Store(0)
 		driven := make(chan error, 1)
 		time.AfterFunc(100*time.Millisecond, func() {
-			driven <- errors.Join(append(probe.DriveRounds(c.Node(0).DB()), probe.DriveRounds(c.Node(1).DB())...)...)
+			driven <- errors.Join(append(probe.RunHorizonRounds(c.Node(0).DB()), probe.RunHorizonRounds(c.Node(1).DB())...)...)
 		})
 		for _, err := range c.Node(1).DB().Repair(ctx) {
 			require.NoError(c.T, err)
@@ -371,7 +371,7 @@ func TestSimRoundOfLargePartition(t *testing.T) {
 
 // TestSimMergeEndsWithItsEpoch: no work goes into a round that cannot be recorded any more.
 func TestSimMergeEndsWithItsEpoch(t *testing.T) {
-	sim.Off(t, "Exchange") // so that all exchanges are of merges
+	sim.DisableRule(t, "Exchange") // so that all exchanges are of merges
 	largeStore(t, 1, func(c *kvtest.Cluster, _ func() int) {
 		exchangesIn := func(d time.Duration) uint64 {
 			count := func() uint64 { return c.Node(0).DB().Metrics().Exchanges + c.Node(1).DB().Metrics().Exchanges }
@@ -409,7 +409,7 @@ func TestSimRoundsWaitForHints(t *testing.T) {
 				write(1)
 			}
 			require.Positive(c.T, db.Metrics().PendingHints)
-			return probe.Store(db).Horizons.At(0).Promised
+			return probe.Store(db).Horizons.ForPartition(0).Promised
 		}
 		c.Crash(away)
 		for range 300 {

@@ -31,7 +31,7 @@ func byHand(t *testing.T, set func(*kvstore.Options), scene func(c *kvtest.Clust
 		c.Settle()
 		sim.Put(c, 0, "key", 1)
 		time.Sleep(2 * time.Second)
-		round := probe.RoundByHand(c.Node(0).DB())
+		round := probe.NewManualHorizonRound(c.Node(0).DB())
 		step := func(node int, step byte) error { return round(c.Node(node).DB(), step) }
 		for node := range 3 {
 			require.NoError(c.T, step(node, replica.RoundPromise))
@@ -73,7 +73,7 @@ func TestSimHealTakesLowestHorizon(t *testing.T) {
 			require.NoError(c.T, step(node, replica.RoundMerge))
 		}
 		require.NoError(c.T, step(0, replica.RoundRecord))
-		require.NoError(c.T, probe.Erase(c.Node(2).DB(), "key"))
+		require.NoError(c.T, probe.EraseKeyAndMarkLost(c.Node(2).DB(), "key"))
 		sim.AwaitComplete(c, 10*time.Second)
 		require.NotZero(c.T, probe.HorizonOf(c.Node(0).DB(), "key").Recorded)
 		require.Zero(c.T, probe.HorizonOf(c.Node(2).DB(), "key").Recorded)
@@ -112,21 +112,21 @@ func TestSimExchangeAcrossHorizon(t *testing.T) {
 	byHand(t, func(o *kvstore.Options) { sim.SlowReads(o, &slow) }, func(c *kvtest.Cluster, step func(int, byte) error) {
 		require.NoError(c.T, step(0, replica.RoundMerge))
 		asker, other := c.Node(0).DB(), c.Node(1).DB()
-		late := replica.KeyRecord{Key: []byte("key"), Record: replica.Record{Dot: sim.Holds(c, 1)["key"].Dot, Value: []byte("late")}}
+		late := replica.KeyRecord{Key: []byte("key"), Record: replica.Record{Dot: sim.LocalRecords(c, 1)["key"].Dot, Value: []byte("late")}}
 		late.Dot.Stamp++
 		w := store.Write{Records: []replica.KeyRecord{late}, Epoch: probe.Store(other).Place().Number, Source: replica.Exchanged}
-		require.NoError(c.T, probe.Store(other).TakeAndWait(&w))
+		require.NoError(c.T, probe.Store(other).ApplyWriteAndWait(&w))
 		sim.Flush(c, 1)
 		slow.Store(int64(100 * time.Millisecond))
 
 		exchanged := make(chan error, 1)
 		go func() {
-			err, _ := probe.ExchangeWith(asker, probe.UID(other), "key")
+			err, _ := probe.RunAntiEntropyWith(asker, probe.UID(other), "key")
 			exchanged <- err
 		}()
 		time.Sleep(50 * time.Millisecond)
 		require.NoError(c.T, step(0, replica.RoundRecord))
 		require.ErrorIs(c.T, <-exchanged, errs.Behind)
-		require.Equal(c.T, 1, sim.Holders(c, "key", late.Value))
+		require.Equal(c.T, 1, sim.CountNodesWithValue(c, "key", late.Value))
 	})
 }

@@ -80,7 +80,7 @@ func TestSimSumsReadNothing(t *testing.T) {
 	}
 	require.Zero(t, reread(t))
 	t.Run("the rule is needed", func(t *testing.T) {
-		sim.Off(t, "Sums")
+		sim.DisableRule(t, "Sums")
 		require.Greater(t, reread(t), 4.0)
 	})
 }
@@ -110,9 +110,9 @@ func TestSimSumsOfTwo(t *testing.T) {
 		require.Positive(c.T, write())
 		require.Zero(c.T, write())
 
-		require.NoError(c.T, probe.Take(db, "missed", []byte("value"), vclock.NewStamp(time.Now())))
+		require.NoError(c.T, probe.StoreLocally(db, "missed", []byte("value"), vclock.NewStamp(time.Now())))
 		write()
-		require.Contains(c.T, sim.Holds(c, 1), "missed")
+		require.Contains(c.T, sim.LocalRecords(c, 1), "missed")
 		require.Zero(c.T, write())
 	})
 }
@@ -120,7 +120,7 @@ func TestSimSumsOfTwo(t *testing.T) {
 // TestSimSumsOfAllWrites: owners sum causal and strong writes, deletes and overwrites alike, so that their
 // rounds merge nothing.
 func TestSimSumsOfAllWrites(t *testing.T) {
-	sim.Off(t, "Exchange") // so that all exchanges are of merges
+	sim.DisableRule(t, "Exchange") // so that all exchanges are of merges
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i%2 == 1 {
 			o.Conflicts = kvstore.KeepSiblings
@@ -149,8 +149,8 @@ func TestSimSumsOfAllWrites(t *testing.T) {
 // TestSimSumsUnknown: an owner misses deletes, and then all sums are emptied. The next round must not
 // take them for equal, or the others would purge the deletes.
 func TestSimSumsUnknown(t *testing.T) {
-	sim.Off(t, "Hints")
-	sim.Off(t, "Exchange")
+	sim.DisableRule(t, "Hints")
+	sim.DisableRule(t, "Exchange")
 	for name, upset := range map[string]func(c *kvtest.Cluster){
 		"restarts": func(c *kvtest.Cluster) {
 			for i := range 2 {
@@ -178,14 +178,14 @@ func TestSimSumsUnknown(t *testing.T) {
 				c.Heal()
 				upset(c)
 				time.Sleep(2 * sim.TwoRounds)
-				require.Zero(c.T, sim.Tombstones(c))
-				n = len(sim.Holds(c, 2))
+				require.Zero(c.T, sim.CountTombstones(c))
+				n = len(sim.LocalRecords(c, 2))
 			})
 			return n
 		}
 		t.Run(name, func(t *testing.T) {
 			require.Zero(t, stale(t))
-			sim.Off(t, "UnknownSums")
+			sim.DisableRule(t, "UnknownSums")
 			require.Positive(t, stale(t), "the rule is not needed")
 		})
 	}
@@ -214,7 +214,7 @@ func TestSimHorizonKeepsUp(t *testing.T) {
 	effort.Long(t)
 	keepsUp(t)
 	t.Run("without sums", func(t *testing.T) {
-		sim.Off(t, "Sums")
+		sim.DisableRule(t, "Sums")
 		keepsUp(t)
 	})
 }
@@ -245,8 +245,8 @@ func TestSimBackgroundBytes(t *testing.T) {
 	}
 	require.Less(t, rate(t), uint64(3000))
 	t.Run("merges without sums", func(t *testing.T) {
-		sim.Off(t, "Sums")
-		sim.Off(t, "Exchange")
+		sim.DisableRule(t, "Sums")
+		sim.DisableRule(t, "Exchange")
 		require.Less(t, rate(t), uint64(5000))
 	})
 }

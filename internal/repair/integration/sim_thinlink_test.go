@@ -29,7 +29,7 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			c.Settle()
 			c.Stop(2)
-			sim.PutNoise(c, 1, size, kvstore.Quorum)
+			sim.PutIncompressible(c, 1, size, kvstore.Quorum)
 			c.Restart(2)
 			sim.AwaitHints(c, 30*time.Second)
 		})
@@ -39,14 +39,14 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 			c.Settle()
 			now := time.Now()
 			for i := range 2 {
-				require.NoError(c.T, probe.Fill(c.Node(i).DB(), now, 1, size, func(_ int, stamp uint64) uint64 { return stamp }))
+				require.NoError(c.T, probe.FillEngine(c.Node(i).DB(), now, 1, size, func(_ int, stamp uint64) uint64 { return stamp }))
 			}
 			// Both tries end before the others begin exchanges of their own, which would bring the record.
 			db := c.Node(2).DB()
-			_, err := probe.Exchange(db)
+			_, err := probe.RunAntiEntropy(db)
 			require.ErrorIs(c.T, err, kvstore.ErrTimeout)
 			time.Sleep(time.Second)
-			_, err = probe.Exchange(db)
+			_, err = probe.RunAntiEntropy(db)
 			require.NoError(c.T, err)
 			require.EqualValues(c.T, 1, db.Metrics().ExchangedReceived)
 		})
@@ -54,21 +54,21 @@ func TestSimRecordThatOutlastsARequest(t *testing.T) {
 	t.Run("a page", func(t *testing.T) {
 		sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 			c.Settle()
-			sim.PutNoise(c, 1, size, kvstore.Quorum)
+			sim.PutIncompressible(c, 1, size, kvstore.Quorum)
 			sim.LoseDisk(c, 2)
-			sim.Until(c, time.Minute, "the replacement", func() bool { return probe.Replacing(c.Node(2).DB()) })
+			sim.Until(c, time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
 			sim.AwaitComplete(c, 3*time.Minute)
-			require.Len(c.T, sim.Holds(c, 2), 1)
+			require.Len(c.T, sim.LocalRecords(c, 2), 1)
 		})
 	})
 }
 
 // TestSimLongStepEndsWithItsMember asks a frozen member for a step that may take ten minutes.
 func TestSimLongStepEndsWithItsMember(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{}, func(t *testing.T, c *kvtest.Cluster) {
 		asker, frozen := probe.Cluster(c.Node(0).DB()), probe.UID(c.Node(2).DB())
 		c.Freeze(2, time.Minute)
-		a := asker.AskStep(t.Context(), 6, frozen, asker.View().Number, replica.OpRead, nil)
+		a := asker.AskWithAdaptiveTimeout(t.Context(), 6, frozen, asker.View().Number, replica.OpRead, nil)
 		require.Error(t, a.Err)
 		require.Less(t, a.Took, 15*time.Second)
 		time.Sleep(time.Minute)
@@ -86,18 +86,18 @@ func TestSimHealGoesOnWhereItWas(t *testing.T) {
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.PutNoise(c, 1000, 1000, kvstore.All)
+		sim.PutIncompressible(c, 1000, 1000, kvstore.All)
 		time.Sleep(sim.TwoRounds)
 		sim.Flush(c, 0, 1, 2)
 		c.Stop(2)
 		for _, name := range sim.Tables(c, 2) {
-			sim.Rot(c, 2, name)
+			sim.CorruptFile(c, 2, name)
 		}
 		slow.Store(true)
 		c.Restart(2)
-		sim.Until(c, time.Minute, "the damage", func() bool { return sim.Incomplete(c) > 0 })
+		sim.Until(c, time.Minute, "the damage", func() bool { return sim.CountIncompletePartitions(c) > 0 })
 		outages := 0
-		for ; sim.Incomplete(c) > 0; outages++ {
+		for ; sim.CountIncompletePartitions(c) > 0; outages++ {
 			require.Less(c.T, outages, 30)
 			time.Sleep(25 * time.Second)
 			c.Partition([]int{0, 1}, []int{2})
@@ -115,7 +115,7 @@ func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
 	o := &kvtest.Options{Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.MaxRequest, o.Partitions = time.Second, 4 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.PutNoise(c, 10, 100, kvstore.All)
+		sim.PutIncompressible(c, 10, 100, kvstore.All)
 		var healed atomic.Bool
 		var writers sync.WaitGroup
 		defer writers.Wait()
@@ -127,7 +127,7 @@ func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
 			for range 2 { // One of them always waits for the next sync.
 				writers.Go(func() {
 					for !healed.Load() {
-						_ = probe.Take(db, "busy", nil, probe.Store(db).Clock.Now())
+						_ = probe.StoreLocally(db, "busy", nil, probe.Store(db).Clock.Now())
 						time.Sleep(time.Millisecond)
 					}
 				})
@@ -135,8 +135,8 @@ func TestSimHealWithSourcesThatOutlastARequest(t *testing.T) {
 			}
 		}
 		sim.LoseDisk(c, 2)
-		sim.Until(c, 3*time.Minute, "the replacement", func() bool { return probe.Replacing(c.Node(2).DB()) })
+		sim.Until(c, 3*time.Minute, "the replacement", func() bool { return probe.IsReplacingLostNode(c.Node(2).DB()) })
 		sim.AwaitComplete(c, 3*time.Minute)
-		require.GreaterOrEqual(c.T, len(sim.Holds(c, 2)), 10)
+		require.GreaterOrEqual(c.T, len(sim.LocalRecords(c, 2)), 10)
 	})
 }

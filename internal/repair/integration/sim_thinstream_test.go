@@ -108,14 +108,14 @@ func TestSimLargeRecordOverThinStreams(t *testing.T) {
 				}
 				c.Settle()
 				c.Stop(2)
-				sim.PutNoise(c, 1, size, kvstore.Quorum)
+				sim.PutIncompressible(c, 1, size, kvstore.Quorum)
 				if loss == "a lost disk" {
 					sim.LoseDisk(c, 2)
 				} else {
 					c.Restart(2)
 				}
 				hasArrived := func() bool {
-					held, err := probe.Holds(c.Node(2).DB()) // It fails while the node is incomplete.
+					held, err := probe.LocalRecords(c.Node(2).DB()) // It fails while the node is incomplete.
 					return err == nil && len(held) == 1
 				}
 				began := time.Now()

@@ -29,9 +29,9 @@ type MemberHealth struct {
 
 // OperatorAdvice returns an error that tells the operator what to do, or nil if nothing is needed. health has one
 // entry per member. archiveMayLag is true if the archive may lack much of the members' data.
-func (m *Mover) Advice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
+func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []MemberHealth, archiveMayLag bool) error {
 	s := &memberPoll{View: v, replies: make([]replica.Report, len(health)), epochs: make([]uint64, len(health)),
-		archives: m.cluster.Archives(), archiveMayLag: archiveMayLag}
+		archives: m.cluster.HasArchive(), archiveMayLag: archiveMayLag}
 	for i, member := range health {
 		s.replies[i].Incomplete = member.Incomplete
 		if member.Answers {

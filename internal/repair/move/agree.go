@@ -30,10 +30,10 @@ const (
 // viewIfMember returns the current view. It fails unless this node is a member whose data directory is known to be
 // current.
 func (m *Mover) viewIfMember() (*cluster.View, error) {
-	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.Trusted() {
+	if v := m.cluster.View(); v != nil && v.Self >= 0 && m.cluster.IsDirectoryTrusted() {
 		return v, nil
 	}
-	return nil, m.cluster.NotReady()
+	return nil, m.cluster.NotReadyError()
 }
 
 // pollForMajority polls the members, and retries a few times if a majority of voters or any member in ids does not
@@ -62,7 +62,7 @@ func (m *Mover) pollForMajority(ctx context.Context, ids []string) (s *memberPol
 // AgreeOnEpoch repeatedly calls nextEpoch with the newest view and proposes the resulting epoch. It stops when
 // nextEpoch returns an error, or a nil epoch to show that nothing is left to change. The last arguments are passed
 // on to topology.Agent.Propose.
-func (m *Mover) Agree(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
+func (m *Mover) AgreeOnEpoch(ctx context.Context, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string) error {
 	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, despite...)
 }
 
@@ -79,7 +79,7 @@ func (m *Mover) proposeUntilAgreed(
 		if next == nil || err != nil {
 			return err
 		}
-		err = m.cluster.Propose(ctx, v, next, despite...)
+		err = m.cluster.ProposeEpoch(ctx, v, next, despite...)
 		switch {
 		case errors.Is(err, topology.ErrOlderMembers):
 			if run.Since(began) > versionTimeout {
@@ -146,11 +146,11 @@ func (m *Mover) propagateEpoch(ctx context.Context) error {
 }
 
 // AbortChanges cancels all unfinished membership changes, and waits briefly for their joining nodes to be removed.
-func (m *Mover) Abort(ctx context.Context) error {
+func (m *Mover) AbortChanges(ctx context.Context) error {
 	if _, _, err := m.pollForMajority(ctx, nil); err != nil {
 		return err
 	}
-	err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	err := m.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		open := v.Movable() && (v.Move != nil || v.Holds != nil || v.GoalN != v.Ring.N())
 		for i := range v.Standings {
 			onItsWay := !v.AtGoal(i) && !v.Departing(i)
@@ -188,7 +188,7 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 		return false, err
 	}
 	proposed := false
-	err = m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	err = m.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		if v.Number != epoch {
 			swapped = proposed && bytes.Equal(v.Intent, intent)
 			return nil, nil
@@ -205,7 +205,7 @@ const callVersionWaitTimeout = time.Second
 
 // UpgradeClusterFormat enables the newest cluster format that all members support. It fails unless they support at
 // least format 3, which adds Paxos writes. It then waits briefly for the live members to learn of the upgrade.
-func (m *Mover) Upgrade(ctx context.Context) error {
+func (m *Mover) UpgradeClusterFormat(ctx context.Context) error {
 	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, enableBallotsFormat); err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	err = m.life.Background(ctx, m.awaitBallotsFormat)
+	err = m.life.RunUntilStop(ctx, m.awaitBallotsFormat)
 	if err == nil || errs.NotApplied(err) {
 		return err
 	}

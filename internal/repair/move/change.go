@@ -164,7 +164,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 	if len(c.request.Add) == 0 {
 		return nil
 	}
-	if !c.mover.cluster.Listens() {
+	if !c.mover.cluster.IsListening() {
 		return errs.Invalidf("no node can join this one, which has no {Options.Listen; open|--listen; start} it with an address")
 	}
 	_, away, err := c.mover.pollForMajority(ctx, c.request.Remove)
@@ -175,7 +175,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 	c.holding = c.request.addedIDs()
 	c.mover.mu.holds = append(c.mover.mu.holds, c.holding...)
 	c.mover.mu.Unlock()
-	return c.mover.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	return c.mover.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
@@ -215,7 +215,7 @@ func (c *Change) proposeGoals(ctx context.Context, laggingIDs ...string) error {
 	if err != nil {
 		return err
 	}
-	err = c.mover.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+	err = c.mover.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 		goals := c.goals(v)
 		goals.Lose = slices.DeleteFunc(slices.Clone(away), func(id string) bool { return !slices.Contains(goals.Leave, id) })
 		if v.Pursues(goals) {
@@ -278,7 +278,7 @@ func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
 		done = v.Settled()
 	}
 	if !done && v.Self < 0 {
-		return false, c.mover.cluster.NotReady()
+		return false, c.mover.cluster.NotReadyError()
 	}
 	return done, nil
 }
@@ -298,9 +298,9 @@ func (m *Mover) Leave(ctx context.Context) error {
 	switch v := m.cluster.View(); {
 	case v != nil && v.Alone():
 		return errOnlyMember()
-	case v != nil && v.Self < 0 && m.store.Moves.Leftover().Len() > 0:
+	case v != nil && v.Self < 0 && m.store.Moves.PartitionsToDrop().Len() > 0:
 		return fmt.Errorf("%w; it has not handed its data over, so its directory may have writes that the cluster lacks",
-			m.cluster.NotReady())
+			m.cluster.NotReadyError())
 	case v != nil && v.Self < 0:
 		return m.propagateEpoch(ctx)
 	}

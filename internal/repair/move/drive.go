@@ -47,7 +47,7 @@ func (m *Mover) driveLoop() {
 				m.queue.ObserveEpoch(learned, v.Epoch)
 			} else if next := m.nextEpochToPropose(v, run.Since(learned)); next != nil {
 				// If the proposal fails, the next iteration computes it again.
-				_ = m.cluster.Propose(m.life.Context(), v, next)
+				_ = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 			}
 			until = run.Now().Add(pollInterval(run.Since(learned)) + m.store.Self.Jitter())
 		}
@@ -65,7 +65,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	}
 	rank := driverRank(v)
 	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(driverStagger)
-	if !hasTurn || !m.cluster.Trusted() || m.cluster.ClockWrong() {
+	if !hasTurn || !m.cluster.IsDirectoryTrusted() || m.cluster.IsClockWrong() {
 		return nil
 	}
 	if v.Settled() && !m.rolesMayChange(v) {
@@ -76,7 +76,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	case next != nil && !v.Roles:
 		// Automatic roles need a newer cluster format. If a member's version is too old for that format, continue
 		// below, so that rebalancing is not blocked.
-		err = m.cluster.Propose(m.life.Context(), v, next)
+		err = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
 		}
@@ -95,7 +95,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 		}
 	}
 	// A timestamp MaxRequest ago is at or above every tombstone GC horizon, and at or below every write in flight.
-	next, _ := v.Advance(s.reports, m.store.Clock.StampIn(-m.life.MaxRequest))
+	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
 	if next != nil && s.shouldAwaitClusterShutdown(next) {
 		next = nil
 	}

@@ -92,10 +92,10 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 		started: run.Now(),
 		reading: run.NewSemaphore(maxConcurrentPageReads),
 	}
-	if cl.ReadsFormat(2) {
+	if cl.SupportsEpochFormat(2) {
 		cl.HandleQueued(replica.OpPull, m.servePull)
-		cl.HandleAll(replica.OpReport, m.encodeLocalReport)
-		cl.HandleAll(replica.OpSizes, m.buildSizesReply)
+		cl.HandleBroadcast(replica.OpReport, m.encodeLocalReport)
+		cl.HandleBroadcast(replica.OpSizes, m.buildSizesReply)
 	}
 	return m
 }

@@ -83,7 +83,7 @@ func (m *Mover) haveOptionsChanged(v *cluster.View) bool {
 }
 
 // AwaitOptionsAgreed waits briefly for the cluster to agree on this node's changed options.
-func (m *Mover) AwaitOptions(ctx context.Context) {
+func (m *Mover) AwaitOptionsAgreed(ctx context.Context) {
 	if m.optionsAgreed != nil {
 		_, _ = run.Wait(ctx, run.Now().Add(optionsRetryDelay), m.optionsAgreed)
 	}
@@ -101,7 +101,7 @@ func (m *Mover) applyOptions(last Options) {
 	}
 	b, _ := json.Marshal(m.cfg.Options)
 	for !bytes.Equal(b, m.store.Keys.Get(store.KeyOptions)) {
-		err := m.store.Keys.Set(store.Bytes(store.KeyOptions, b))
+		err := m.store.Keys.Set(store.BytesSetting(store.KeyOptions, b))
 		if err != nil && !m.life.Pause(optionsRetryDelay) {
 			return
 		}
@@ -125,7 +125,7 @@ func (m *Mover) agreeOnOptions(last Options) bool {
 	defer m.optionsErr.Store(nil)
 
 	for ctx, logged := m.life.Context(), false; m.cluster.AwaitReady(ctx) == nil; logged = true {
-		err := m.Agree(ctx, func(v *cluster.View) (*topology.Epoch, error) {
+		err := m.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
 			wanted := m.changeForOptions(v, last)
 			if wanted.Goals == nil {
 				return nil, nil

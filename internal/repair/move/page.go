@@ -239,7 +239,7 @@ func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, i
 	q.To = a.source.UID
 	q.Stamp = x.mover.store.Clock.Now()
 	if a.source.Local() {
-		q.Above = x.mover.store.Horizons.At(p).Recorded
+		q.Above = x.mover.store.Horizons.ForPartition(p).Recorded
 		head, body, err := x.mover.readPage(x.view, &q, new(pageBuffers), deadline)
 		got = cluster.Answer{Body: append(head, body...), Err: err}
 	} else {
@@ -300,7 +300,7 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 
 // store writes the page's blocks and records into new tables. If forWAL is not nil, recent records are diverted to
 // it instead. The returned count includes the diverted records.
-func (pg *page) store(in *store.Intake, forWAL *recordsAboveHorizon) (records int, err error) {
+func (pg *page) store(in *store.StreamIngester, forWAL *recordsAboveHorizon) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {
 		r := &pg.records[i]

@@ -128,7 +128,7 @@ func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 		first := slices.IndexFunc(owners, func(i int32) bool { return v.Nodes[i].Up() })
 		return ring.Set(asked).Has(p) && first >= 0 && owners[first] == v.Self
 	})
-	reply := replica.SizesReply{Reply: m.store.Head(replica.OK), Sizes: m.samplePartitionSizes(v, mine)}
+	reply := replica.SizesReply{Reply: m.store.ReplyHeader(replica.OK), Sizes: m.samplePartitionSizes(v, mine)}
 	return reply.Append(nil)
 }
 
@@ -144,7 +144,7 @@ func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (size
 	defer m.reading.Unlock()
 	s := sizeSampler{engine: m.store.Engine(), budget: sampleBytes}
 	limit := int64(max(sampleBytes/max(partitions.Len(), 1), minPartitionSample))
-	for p := range partitions.Without(m.store.Damage.Incomplete()).All() {
+	for p := range partitions.Without(m.store.Damage.IncompletePartitions()).All() {
 		lo, hi := v.Tokens(p)
 		size, err := s.estimateBytes(ctx, lo, hi, limit)
 		if err == nil {
@@ -181,7 +181,7 @@ func (s *sizeSampler) estimateBytes(ctx context.Context, lo, hi uint64, limit in
 		if err != nil {
 			return 0, err
 		}
-		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
+		r := replica.KeyRecord{Key: rec.Key, Record: store.ToReplicaRecord(rec)}
 		read += int64(r.Size())
 		if read >= limit || ctx.Err() != nil {
 			reached = rec.Token

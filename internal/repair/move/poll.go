@@ -48,16 +48,16 @@ type memberPoll struct {
 
 // encodeLocalReport returns this node's reply to a poll.
 func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
-	r := replica.Report{Reply: m.store.Head(replica.OK), Incomplete: m.store.Damage.Incomplete()}
+	r := replica.Report{Reply: m.store.ReplyHeader(replica.OK), Incomplete: m.store.Damage.IncompletePartitions()}
 	r.Epoch = v.Number
 	if string(key) == syncedLossesKey {
-		r.Incomplete = m.store.Damage.LostSynced()
+		r.Incomplete = m.store.Damage.PartitionsMissingSyncedData()
 	}
-	pending := m.store.Moves.Pending(v.Place)
+	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
-	if m.cluster.Trusted() {
+	if m.cluster.IsDirectoryTrusted() {
 		// Only a data directory that is known not to be stale may report moving partitions as complete.
-		lacking = lacking.Intersect(m.store.Damage.Incomplete()).Union(pending)
+		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {
 		r.Lacking = uint64(lacking.Len())
@@ -76,7 +76,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	r.Serving = true
 	if v.Self >= 0 && v.Departing(int(v.Self)) && !m.cluster.Ready() {
 		m.mu.departingSince = cmp.Or(m.mu.departingSince, run.Now())
-		busy := m.life.Calls.Inside() > 0 || m.store.Moves.Leftover().Len() > 0
+		busy := m.life.Calls.ActiveCalls() > 0 || m.store.Moves.PartitionsToDrop().Len() > 0
 		r.Serving = busy && run.Since(m.mu.departingSince) < m.life.MaxRequest
 	}
 	return r.Append(nil)
@@ -85,7 +85,7 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 // notReadyReason returns why a joining or standby node must not join a quorum yet, or "" if it may.
 func (m *Mover) notReadyReason() string {
 	switch {
-	case m.cluster.ClockWrong():
+	case m.cluster.IsClockWrong():
 		return "its clock is far from the others'"
 	case !m.cluster.Ready():
 		return "it is not ready"
@@ -102,7 +102,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 		reports:  make([]topology.Report, n),
 		replies:  make([]replica.Report, n),
 		epochs:   make([]uint64, n),
-		archives: m.cluster.Archives(),
+		archives: m.cluster.HasArchive(),
 	}
 	step := m.pollAllowance.Next()
 	began := run.Now()
@@ -110,7 +110,7 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 	wait := m.cluster.AskAll(v, replica.OpReport, []byte{'*'}, own, began.Add(within))
 	own <- cluster.Answer{Body: m.encodeLocalReport(v, nil), Epoch: v.Number}
 	answers := wait(ctx)
-	heardOf := m.cluster.Gossip()
+	heardOf := m.cluster.GossipStates()
 	took := run.Since(began)
 	hadItsTime := ctx.Err() == nil
 	if hadItsTime {

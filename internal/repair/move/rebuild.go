@@ -28,7 +28,7 @@ type RebuildJob struct {
 	// Sources lists, for each partition, the UIDs of enough owners with intact data. Each must have promised, after
 	// Began was taken, to reject new writes with timestamps up to Loss.UpTo.
 	Sources map[int][]uint64
-	Loss    store.Loss
+	Loss    store.DataLoss
 	Began   store.Generation
 	// Stored is called for each stored page, and Healed when partitions are complete again.
 	Stored func(records, bytes int)
@@ -88,7 +88,7 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
 	aside := recordsAboveHorizon{above: math.MaxUint64}
-	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) error {
+	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.StreamIngester) error {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore() && !IsRebuildUnsupported(f.failed); {
 			pg := f.next()
 			if pg == nil {
@@ -205,7 +205,7 @@ func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot
 			break
 		}
 		last = rec.Token
-		if d, ok, err := replica.Forgotten(store.Record(rec), pg.find(rec), horizon); err != nil {
+		if d, ok, err := replica.Forgotten(store.ToReplicaRecord(rec), pg.find(rec), horizon); err != nil {
 			return err
 		} else if ok {
 			deletes = append(deletes, replica.KeyRecord{Key: bytes.Clone(rec.Key), Record: d})

@@ -16,7 +16,7 @@ import (
 )
 
 // A ForcedRecoveryLoss describes the data that a forced recovery may have lost.
-type Loss struct {
+type ForcedRecoveryLoss struct {
 	Ring *ring.Ring
 	// Unsure holds the partitions that may have lost writes. Gone is the subset that had no owner left.
 	Unsure, Gone ring.Set
@@ -24,11 +24,11 @@ type Loss struct {
 
 // ForceRecover expels permanently lost members, even though that may lose writes, and waits until the remaining
 // data is replicated again. See kvstore.DB.ForceRecoverWithDataLoss.
-func (m *Mover) Recover(ctx context.Context, goneIDs []string) (loss Loss, err error) {
+func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss ForcedRecoveryLoss, err error) {
 	for began := run.Now(); ; {
 		v := m.cluster.View()
 		if v == nil || v.Self < 0 {
-			return loss, m.cluster.NotReady()
+			return loss, m.cluster.NotReadyError()
 		}
 		if done, err := checkMembersToExpel(v, goneIDs, loss.Ring != nil); err != nil {
 			return loss, err
@@ -56,14 +56,14 @@ func (m *Mover) Recover(ctx context.Context, goneIDs []string) (loss Loss, err e
 			}
 		}
 		if err != nil {
-			return Loss{}, err
+			return ForcedRecoveryLoss{}, err
 		}
 		if waiting == nil {
 			continue
 		}
 		interrupted := run.Pause(ctx, repollDelay) != nil
 		if interrupted || run.Since(began) > 4*m.cluster.DeadAfter() {
-			return Loss{}, errors.Join(waiting, run.ContextErr(ctx))
+			return ForcedRecoveryLoss{}, errors.Join(waiting, run.ContextErr(ctx))
 		}
 	}
 	m.life.Logger.Error("kvstore: members were expelled by force; acknowledged writes may be lost",
@@ -159,9 +159,9 @@ func (s *memberPoll) memberIDs() (ids []string) {
 
 // lossWithout returns the data that may be lost without the given members. It also considers the new owners of a
 // move, because the lost members may have completed that move.
-func (s *memberPoll) lossWithout(goneIDs []string) Loss {
+func (s *memberPoll) lossWithout(goneIDs []string) ForcedRecoveryLoss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(goneIDs, s.Nodes[i].ID) }
-	return Loss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),
+	return ForcedRecoveryLoss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}
 }
 
@@ -180,7 +180,7 @@ func (m *Mover) expel(ctx context.Context, s *memberPoll, goneIDs []string) erro
 		return errs.Invalidf("%w", err)
 	}
 	if forced {
-		return m.cluster.Force(ctx, v, next)
+		return m.cluster.ForceEpoch(ctx, v, next)
 	}
-	return m.cluster.Propose(ctx, v, next)
+	return m.cluster.ProposeEpoch(ctx, v, next)
 }

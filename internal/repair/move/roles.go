@@ -27,7 +27,7 @@ func (m *Mover) absenceLoop() {
 	for running := true; running; {
 		v := m.cluster.View()
 		if v != nil && v.Self >= 0 && v.Policy.Owners > 0 && v.Standing(int(v.Self)).Votes() {
-			heardOf := m.cluster.Gossip()
+			heardOf := m.cluster.GossipStates()
 			missed = missed.Advance(absenceTick, v.Epoch, func(i int) bool { return mayBeDown(&v.Nodes[i], heardOf) })
 		} else {
 			missed = nil
@@ -55,7 +55,7 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 	if v.Policy.Owners == 0 || v.Policy.Persistent {
 		return ""
 	}
-	heardOf := m.cluster.Gossip()
+	heardOf := m.cluster.GossipStates()
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
 		if v.Members[i].Weight == 0 || !n.Near || n.Local() {
@@ -73,7 +73,7 @@ func (m *Mover) MissingOwner(v *cluster.View) string {
 // SetReadinessWithheld records whether this node fails its platform's readiness check because another owner is
 // missing (see MissingOwner). The members then replace that owner immediately, because a deployment or scaling step
 // is waiting.
-func (m *Mover) SetHeldBack(held bool) { m.readinessWithheld.Store(held) }
+func (m *Mover) SetReadinessWithheld(held bool) { m.readinessWithheld.Store(held) }
 
 func (m *Mover) currentAbsences() fleet.Absences {
 	m.mu.Lock()
@@ -84,7 +84,7 @@ func (m *Mover) currentAbsences() fleet.Absences {
 // encodeFleetInstance returns this node's fleet.Instance as JSON, for its report. It returns "" if package fleet
 // has nothing to decide.
 func (m *Mover) encodeFleetInstance(v *cluster.View) string {
-	if !m.hasAutomaticRoles(v) && !m.Stopping() {
+	if !m.hasAutomaticRoles(v) && !m.IsStopping() {
 		return ""
 	}
 	engine := m.store.Engine().Metrics()
@@ -172,7 +172,7 @@ const (
 )
 
 // IsStopping reports whether PrepareStop was called.
-func (m *Mover) Stopping() bool { return m.stopID.Load() != 0 }
+func (m *Mover) IsStopping() bool { return m.stopID.Load() != 0 }
 
 // clusterShutdownWaitTime returns how long a stopping node may delay the end of its handover, to see whether the
 // whole cluster is shutting down. It is a third of the grace period. A handover that gets to wait has copied its
@@ -218,7 +218,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		needed = needed || holdsDataOrVotes(v) || holdsDataOrVotes(latest)
 		if ctx.Err() == nil || waiting == nil {
 			// Keep the previous reason if ctx interrupted this step.
-			waiting = WithOwnersHint(latest, why)
+			waiting = WithOwnersOptionAdvice(latest, why)
 		}
 		late := ctx.Err() != nil || run.Since(began) > standbyStopTimeout
 		mayClose := why == nil && (late || !m.hasHintsToDeliver(v))
@@ -239,7 +239,7 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 // WithOwnersOptionAdvice appends the advice to set Options.Owners to err, if a cluster without that option is
 // waiting for a member that has shut down. After a deployment with new node names, that member never returns. A nil
 // err stays nil.
-func WithOwnersHint(v *cluster.View, err error) error {
+func WithOwnersOptionAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
 	}
@@ -269,11 +269,11 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 		// Without automatic roles, nothing will promote this node to an owner.
 		return nil
 	}
-	switch fleet.NextStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
+	switch fleet.NextShutdownStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {
 	case fleet.Announce:
-		if next, _, _ := m.pollMembers(ctx, v).planRoles(); next != nil && m.cluster.Trusted() {
+		if next, _, _ := m.pollMembers(ctx, v).planRoles(); next != nil && m.cluster.IsDirectoryTrusted() {
 			// The next call sees whether the proposal succeeded.
-			_ = m.cluster.Propose(ctx, v, next)
+			_ = m.cluster.ProposeEpoch(ctx, v, next)
 		}
 		return errors.New("most owners have yet to agree that it stops")
 	case fleet.HandOver:
@@ -288,11 +288,11 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 		if err := checkSafe(ctx); err != nil {
 			return err
 		}
-		next, err := fleet.WithTurn(v.Epoch, self)
+		next, err := fleet.WithTurnToStop(v.Epoch, self)
 		if err != nil {
 			return err
 		}
-		_ = m.cluster.Propose(ctx, v, next)
+		_ = m.cluster.ProposeEpoch(ctx, v, next)
 		return errors.New("most owners have yet to agree that it is its turn")
 	case fleet.Retire:
 		if !m.pollMembers(ctx, v).hasMajority(v.Number) {
@@ -304,7 +304,7 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 
 // hasHintsToDeliver reports whether this node holds hints for a member that is up.
 func (m *Mover) hasHintsToDeliver(v *cluster.View) bool {
-	for uid, kept := range m.hints.Pending() {
+	for uid, kept := range m.hints.Backlogs() {
 		if kept.Hints > 0 && v.Reach(uid) != nil {
 			return true
 		}

@@ -35,7 +35,7 @@ func (m *Mover) servePull(r cluster.Request) {
 		defer pageBufferPool.Put(buf)
 	}
 	if err != nil {
-		r.Answer(errs.Status(err))
+		r.ReplyWithStatus(errs.Status(err))
 		return
 	}
 	if v.Moving(v.Ring.Partition(q.Lo)) {
@@ -60,7 +60,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		return nil, nil, err
 	}
 	began := run.Now()
-	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.Head(replica.OK), End: q.Hi, Horizon: m.store.Horizons.At(p)}}
+	page := outgoingPage{Pulled: replica.Pulled{Reply: m.store.ReplyHeader(replica.OK), End: q.Hi, Horizon: m.store.Horizons.ForPartition(p)}}
 	job := pacingJob(!v.Moving(p))
 	size := m.pageSize(job)
 	page.limit = int(min(q.Bytes, size))
@@ -93,7 +93,7 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	if err != nil {
 		return nil, nil, err
 	}
-	if m.store.Horizons.At(p).Recorded > page.Horizon.Recorded {
+	if m.store.Horizons.ForPartition(p).Recorded > page.Horizon.Recorded {
 		// The horizon advanced during the scan, so more may have been purged than the reply's horizon shows. The
 		// requester retries.
 		return nil, nil, errs.Overloaded
@@ -130,7 +130,7 @@ func (m *Mover) readRecords(q *replica.Pull, scan iter.Seq2[lsm.Record, error], 
 		if until.IsZero() {
 			until = run.Now().Add(-run.Since(page.deadline) / 4)
 		}
-		r := replica.KeyRecord{Key: rec.Key, Record: store.Record(rec)}
+		r := replica.KeyRecord{Key: rec.Key, Record: store.ToReplicaRecord(rec)}
 		mayHaveSkippedSiblings := r.Causal && q.Above > 0 && r.Dot.Stamp > q.Above
 		if err == nil && mayHaveSkippedSiblings {
 			var whole store.LocalRecord
@@ -168,22 +168,22 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 		return errs.Stale
 	case !v.Owned.Has(p) && (!v.Held.Has(p) || q.Promise > 0):
 		return errs.NotOwner
-	case !v.Owned.Has(p) && m.store.Moves.Pending(v.Place).Has(p):
+	case !v.Owned.Has(p) && m.store.Moves.PartitionsToStream(v.Place).Has(p):
 		// This node is asked as a relay (see localRelaySource), but has not received the partition yet.
 		return errs.Overloaded
-	case !m.cluster.Trusted():
+	case !m.cluster.IsDirectoryTrusted():
 		return errs.NotReady
-	case m.store.Damage.Incomplete().Has(p):
+	case m.store.Damage.IncompletePartitions().Has(p):
 		return errs.Damaged
 	case v.Moving(p) && m.store.Watermark.MayBeLost():
 		// Without the expiry watermark, the new owner would not learn which records were already confirmed as expired.
 		return errs.Overloaded
-	case q.Promise > m.store.Clock.StampIn(0):
+	case q.Promise > m.store.Clock.StampFromNow(0):
 		return errs.ClockSkew
-	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.At(p).Promised):
+	case q.Promise > min(m.closedStamp.Load(), m.store.Horizons.ForPartition(p).Promised):
 		// The requester may have acknowledged writes up to q.Promise and then lost them, so reject such writes from
 		// now on. If one arrived here after this page was read, it could reach its quorum with one copy too few.
-		if _, err := m.store.Horizons.CloseUpTo(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
+		if _, err := m.store.Horizons.AdvanceClosedTimestamp(v.Owned.Intersect(v.InMove), q.Promise); err != nil {
 			return err
 		}
 		m.closedStamp.Store(q.Promise)

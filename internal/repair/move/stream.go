@@ -35,7 +35,7 @@ func (m *Mover) streamLoop() {
 	for {
 		v := m.cluster.View()
 		until := run.Forever
-		m.streaming.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.Pending(v.Place).Len() > 0)
+		m.streaming.Set(run.Now(), v != nil && v.Self >= 0 && m.store.Moves.PartitionsToStream(v.Place).Len() > 0)
 		if v != nil && v.Self >= 0 && v.Movable() {
 			m.life.Pause(m.store.Self.Jitter())
 			err := m.store.Moves.DropLeftover()
@@ -72,7 +72,7 @@ type streamPass struct {
 	mover *Mover
 	view  *cluster.View
 	began store.Generation
-	loss  store.Loss
+	loss  store.DataLoss
 	// damaged holds the incoming partitions that are affected by loss.
 	damaged ring.Set
 	// pauseOwed is the accumulated pause that has not been taken yet.
@@ -92,7 +92,7 @@ func (x *streamPass) run(v *cluster.View) error {
 	damage := &x.mover.store.Damage
 	x.view = v
 	x.began = x.mover.store.Generation(v.Number)
-	x.loss = damage.Assessed()
+	x.loss = damage.LossUnderRecovery()
 	if valid := x.mover.store.Generation(v.MoveID()); valid != x.cursorGeneration {
 		x.cursors = map[int]partitionCursor{}
 		x.cursorGeneration = valid
@@ -102,15 +102,15 @@ func (x *streamPass) run(v *cluster.View) error {
 			*t = streamStats{move: v.MoveID(), began: run.Now()}
 		}
 	})
-	x.damaged = v.Gains().Intersect(damage.Incomplete())
+	x.damaged = v.Gains().Intersect(damage.IncompletePartitions())
 	if x.damaged.Len() == 0 {
-		x.loss = store.Loss{}
+		x.loss = store.DataLoss{}
 	} else if damage.LostMoreSince(x.loss) || damage.RecoveryDelay(x.loss) > 0 {
 		// Wait until package repair has assessed the loss and recovery may start.
 		return nil
 	}
-	todo := x.mover.store.Moves.Pending(v.Place).Without(x.mover.store.Moves.Leftover())
-	if todo.Len() == 0 || !x.mover.cluster.Trusted() {
+	todo := x.mover.store.Moves.PartitionsToStream(v.Place).Without(x.mover.store.Moves.PartitionsToDrop())
+	if todo.Len() == 0 || !x.mover.cluster.IsDirectoryTrusted() {
 		return nil
 	}
 	f := x.newPrefetcher(todo)
@@ -129,7 +129,7 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
 	var failed error
-	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.Intake) (err error) {
+	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.StreamIngester) (err error) {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore(); {
 			pg := f.next()
 			if pg == nil {
@@ -165,7 +165,7 @@ func (x *streamPass) writeThroughWAL(records []replica.KeyRecord) error {
 	if len(records) == 0 {
 		return nil
 	}
-	return x.mover.store.TakeAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
+	return x.mover.store.ApplyWriteAndWait(&store.Write{Records: records, Epoch: x.view.Number, Source: replica.Exchanged})
 }
 
 // countStoredPage adds a stored page to the metrics and the move's statistics.
@@ -208,7 +208,7 @@ func (x *streamPass) recordProgress(reached map[int]partitionCursor) error {
 	}
 	if len(reached) > 0 {
 		var r replica.Report
-		pending := x.mover.store.Moves.Pending(x.view.Place)
+		pending := x.mover.store.Moves.PartitionsToStream(x.view.Place)
 		own := Progress{Total: x.view.Pulls.Len()}
 		x.mover.updateStats(func(t *streamStats) {
 			t.unsaved = 0

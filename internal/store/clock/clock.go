@@ -101,22 +101,22 @@ func (c *Clock) Open(life *run.Lifecycle, saved Ceiling, syncTime *pace.SyncTime
 	c.lastAtSave.Store(old)
 }
 
-// Opened reports whether Open was called.
-func (c *Clock) Opened() bool { return c.stamps != nil }
+// IsOpen reports whether Open was called.
+func (c *Clock) IsOpen() bool { return c.stamps != nil }
 
-// OldCeiling returns the upper bound loaded at startup. No earlier run of the node issued a higher timestamp.
-func (c *Clock) OldCeiling() uint64 { return c.oldCeiling }
+// PreviousRunCeiling returns the upper bound loaded at startup. No earlier run of the node issued a higher timestamp.
+func (c *Clock) PreviousRunCeiling() uint64 { return c.oldCeiling }
 
-// Resume advances the clock past a closed timestamp saved by an earlier run. It may only be called while the node
+// ResumeAbove advances the clock past a closed timestamp saved by an earlier run. It may only be called while the node
 // is opening.
-func (c *Clock) Resume(closed uint64) {
+func (c *Clock) ResumeAbove(closed uint64) {
 	c.resumed = max(c.resumed, closed)
 	c.stamps.Adopt(c.resumed)
 }
 
-// Inherit advances the clock past all timestamps of the cluster that this cluster is restored from, regardless of
+// InheritCeiling advances the clock past all timestamps of the cluster that this cluster is restored from, regardless of
 // the wall clock.
-func (c *Clock) Inherit(ceiling uint64) {
+func (c *Clock) InheritCeiling(ceiling uint64) {
 	c.inherited.Store(ceiling)
 	c.stamps.Adopt(ceiling)
 }
@@ -124,8 +124,8 @@ func (c *Clock) Inherit(ceiling uint64) {
 // ResumedFrom returns the timestamp from which the clock continued at startup.
 func (c *Clock) ResumedFrom() uint64 { return c.resumed }
 
-// Adopt is like Observe but accepts the timestamp however far ahead it is.
-func (c *Clock) Adopt(stamp uint64) { c.stamps.Adopt(stamp) }
+// ForceAdvance is like Observe but accepts the timestamp however far ahead it is.
+func (c *Clock) ForceAdvance(stamp uint64) { c.stamps.Adopt(stamp) }
 
 // Current returns this node's current timestamp, even if it is ahead of the shared time.
 func (c *Clock) Current() uint64 { return c.stamps.Now() }
@@ -140,8 +140,8 @@ func (c *Clock) TryNext(lowerBound uint64) bool {
 // Last returns the highest timestamp issued or observed so far.
 func (c *Clock) Last() uint64 { return c.stamps.Last() }
 
-// StampIn returns the timestamp for the time d from now. d may be negative.
-func (c *Clock) StampIn(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
+// StampFromNow returns the timestamp for the time d from now. d may be negative.
+func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
 // StampAhead returns a future timestamp for a caller that will issue it. Unlike StampFromNow, it counts from the
 // wall clock if that is plausible. Before clocks are synchronized, StampFromNow counts from the last issued
@@ -150,7 +150,7 @@ func (c *Clock) StampAhead(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
 	}
-	return c.StampIn(lead)
+	return c.StampFromNow(lead)
 }
 
 // SkewAfterCrash returns how far timestamps are still ahead of the time because the clock resumed from its upper
@@ -163,7 +163,7 @@ func (c *Clock) SkewAfterCrash() time.Duration {
 	return 0
 }
 
-// PreviousRunEnd returns a timestamp by which the previous process had ended: OldCeiling, or the current time if
+// PreviousRunEnd returns a timestamp by which the previous process had ended: PreviousRunCeiling, or the current time if
 // that is earlier.
 func (c *Clock) PreviousRunEnd() uint64 {
 	if lead := c.SkewAfterCrash(); lead > 0 {
@@ -173,7 +173,7 @@ func (c *Clock) PreviousRunEnd() uint64 {
 }
 
 // DurableStamp returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
-// detect a stale copy of this node's directory (see RolledBack).
+// detect a stale copy of this node's directory (see IsDirectoryRolledBack).
 func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
 
 // UsedUntil returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
@@ -185,8 +185,8 @@ func (c *Clock) UsedUntil() uint64 {
 	return stampAfter(c.lastAtSave.Load(), ceilingAhead)
 }
 
-// RolledBack reports whether the data directory is stale, given a value that DurableStamp returned in an earlier run.
-func (c *Clock) RolledBack(earlierDurableStamp uint64) bool {
+// IsDirectoryRolledBack reports whether the data directory is stale, given a value that DurableStamp returned in an earlier run.
+func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 	return earlierDurableStamp > c.oldCeiling
 }
 
@@ -205,7 +205,7 @@ func (c *Clock) StartupDelay() time.Duration {
 func (c *Clock) Now() uint64 { return c.stampAt(run.Now()) }
 
 // NowFromReading is like Now but saves a clock read by reusing a recent result of run.Now.
-func (c *Clock) At(now time.Time) uint64 {
+func (c *Clock) NowFromReading(now time.Time) uint64 {
 	if stamp := c.stampAt(now); stamp != 0 {
 		return stamp
 	}
@@ -214,7 +214,7 @@ func (c *Clock) At(now time.Time) uint64 {
 }
 
 func (c *Clock) stampAt(now time.Time) uint64 {
-	wall := c.life.WallAt(now)
+	wall := c.life.WallTimeAt(now)
 	t := c.timeKnownToPeers(now, wall)
 	last := c.Last()
 	if vclock.StampTime(c.oldCeiling).After(t) || c.excessSkewAt(last, wall, t) > 0 {
@@ -324,9 +324,9 @@ func (c *Clock) raiseCeilingAbove(stamp uint64) error {
 	return c.saveCeilingLocked(c.nextCeiling(needed))
 }
 
-// Refresh raises the Ceiling in advance if the node is in use, so that requests rarely wait for it. On a disk that
+// RefreshCeiling raises the Ceiling in advance if the node is in use, so that requests rarely wait for it. On a disk that
 // is known to be slow it does so in the background, and blocks only if the disk appears to hang.
-func (c *Clock) Refresh() error {
+func (c *Clock) RefreshCeiling() error {
 	lead := c.ceilingMargin()
 	if lead == ceilingAhead {
 		return c.raiseCeilingEarly()

@@ -49,7 +49,7 @@ func TestTheLeadOfASlowDiskIsWaitedOutAfterACrash(t *testing.T) {
 	for _, passed := range []time.Duration{time.Second, 2 * time.Second} {
 		c = open(t, noon.Add(passed), &ceiling)
 		require.InDelta(t, maxCeilingAhead-passed, c.StartupDelay(), float64(minCeilingRaise))
-		position, _ := c.Position(false)
+		position, _ := c.StampAndSyncState(false)
 		require.LessOrEqual(t, position, vclock.NewStamp(noon.Add(passed)), "the lead does not become the shared time")
 		require.NoError(t, c.RaiseCeilingAboveLast())
 	}
@@ -65,7 +65,7 @@ func TestAClockThatWasPutBackIsNotWaitedFor(t *testing.T) {
 func TestCoverLastReadsNoTime(t *testing.T) {
 	var ceiling Ceiling
 	c := open(t, noon.Add(time.Hour), &ceiling)
-	c.Inherit(vclock.NewStamp(noon))
+	c.InheritCeiling(vclock.NewStamp(noon))
 	require.NoError(t, c.RaiseCeilingAboveLast())
 	require.Greater(t, ceiling.Stamp, vclock.NewStamp(noon))
 	require.WithinDuration(t, noon, vclock.StampTime(ceiling.Stamp), time.Second)
@@ -82,10 +82,10 @@ func TestAStampFarAheadIsRefused(t *testing.T) {
 func TestLeadsDoNotAddUp(t *testing.T) {
 	const lead = 50 * time.Millisecond
 	c := open(t, noon, new(Ceiling))
-	c.Adopt(c.StampAhead(lead))
+	c.ForceAdvance(c.StampAhead(lead))
 	require.Equal(t, vclock.NewStamp(noon.Add(lead)), c.StampAhead(lead))
 
-	c.Adopt(vclock.NewStamp(noon.Add(time.Hour)))
+	c.ForceAdvance(vclock.NewStamp(noon.Add(time.Hour)))
 	require.Equal(t, vclock.NewStamp(noon.Add(time.Hour+lead)), c.StampAhead(lead), "the clock was put back")
 }
 
@@ -97,14 +97,14 @@ func TestQuickCrashesDoNotAddUpTheirLeads(t *testing.T) {
 		},
 		"takes writes": func(c *Clock) error {
 			c.MarkInUse()
-			return c.Refresh()
+			return c.RefreshCeiling()
 		},
 	} {
 		var ceiling Ceiling
 		for i := range 5 {
 			wall := noon.Add(time.Duration(i) * 300 * time.Millisecond)
 			c := open(t, wall, &ceiling)
-			position, _ := c.Position(false)
+			position, _ := c.StampAndSyncState(false)
 			require.LessOrEqual(t, position, vclock.NewStamp(wall), "a node that %s", name)
 			require.NoError(t, use(c))
 			require.Equal(t, vclock.NewStamp(wall.Add(ceilingAhead)), ceiling.Stamp, "a node that %s", name)

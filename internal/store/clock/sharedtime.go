@@ -53,14 +53,14 @@ func laterOf(a, b time.Time) time.Time {
 // SetSharedTime sets the cluster-wide time that timestamps follow.
 func (c *Clock) SetSharedTime(t time.Time) { c.shared.Store(&SharedTime{t.Round(0), run.Now()}) }
 
-// Position returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
+// StampAndSyncState returns this node's current timestamp, and whether it is synchronized with other members. Until it is,
 // stamp estimates where the previous run ended. For a new node it is 0, or the value passed to InheritCeiling.
-func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
+func (c *Clock) StampAndSyncState(ready bool) (stamp uint64, shared bool) {
 	switch {
 	case ready:
 		return c.stamps.Now(), true
 	case c.shared.Load() != nil:
-		return c.StampIn(0), true
+		return c.StampFromNow(0), true
 	case c.resumed == 0:
 		return c.inherited.Load(), false
 	}
@@ -70,7 +70,7 @@ func (c *Clock) Position(ready bool) (stamp uint64, shared bool) {
 // Time returns the physical time on which timestamps are based.
 func (c *Clock) Time() time.Time {
 	now := run.Now()
-	return c.timeAt(now, c.life.WallAt(now))
+	return c.timeAt(now, c.life.WallTimeAt(now))
 }
 
 func (c *Clock) timeAt(now, wall time.Time) time.Time {
@@ -98,9 +98,9 @@ func (c *Clock) timeKnownToPeers(now, wall time.Time) time.Time {
 	return c.timeAt(now, wall)
 }
 
-// SendStamp returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
+// StampForMessage returns a current timestamp that other nodes will accept. Unlike Now it never returns 0, so the
 // receiver of a message can always compute its Age.
-func (c *Clock) SendStamp() uint64 {
+func (c *Clock) StampForMessage() uint64 {
 	if stamp := c.Now(); stamp != 0 {
 		return stamp
 	}
@@ -118,7 +118,7 @@ func (c *Clock) Age(stamp uint64) time.Duration {
 // node does.
 func (c *Clock) ExcessSkew(stamp uint64) time.Duration {
 	now := run.Now()
-	wall := c.life.WallAt(now)
+	wall := c.life.WallTimeAt(now)
 	return c.excessSkewAt(stamp, wall, c.timeAt(now, wall))
 }
 

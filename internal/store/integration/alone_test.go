@@ -23,7 +23,7 @@ func TestAloneHorizonAtOpen(t *testing.T) {
 	for life := range 4 {
 		db, err := kvstore.Open("d", o)
 		require.NoError(t, err)
-		held, err := probe.Holds(db)
+		held, err := probe.LocalRecords(db)
 		require.NoError(t, err)
 		require.Len(t, held, life)
 		for key, h := range held {
@@ -32,7 +32,7 @@ func TestAloneHorizonAtOpen(t *testing.T) {
 		key := fmt.Sprint("key", life)
 		_, err = db.Put(t.Context(), key, []byte("v"))
 		require.NoError(t, err)
-		held, err = probe.Holds(db)
+		held, err = probe.LocalRecords(db)
 		require.NoError(t, err)
 		require.Greater(t, held[key].Dot.Stamp, probe.HorizonOf(db, key).Promised)
 		if life%2 == 0 {

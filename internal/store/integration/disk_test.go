@@ -28,7 +28,7 @@ func TestSimPowerCutKeepsDirectory(t *testing.T) {
 		for round, dir := range []string{"/deep/in/node", "/deep/in/node", "/deep/other"} {
 			db, err := kvstore.Open(dir, &kvstore.Options{FS: disk})
 			require.NoError(t, err)
-			launch.Ready(t, db)
+			launch.AwaitReady(t, db)
 			if round == 1 {
 				it, err := db.Get(ctx, "k")
 				require.NoError(t, err)
@@ -47,17 +47,17 @@ func TestSimPowerCutKeepsDirectory(t *testing.T) {
 func TestSimPowerCut(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			sim.Few(t, 8, func(t *testing.T, seed uint64) {
+			sim.RunFewSeeds(t, 8, func(t *testing.T, seed uint64) {
 				o := &kvtest.Options{Nodes: nodes, Configure: func(_ int, o *kvstore.Options) { o.MemoryBytes = 1 << 20 }}
 				sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 					sim.AwaitMembers(c, nodes)
 					c.Settle()
-					w := &sim.Crowd{C: c, Keys: 50, Think: 10 * time.Millisecond}
+					w := &sim.RandomClients{C: c, Keys: 50, ThinkTime: 10 * time.Millisecond}
 					for i := range nodes {
 						w.Nodes = append(w.Nodes, i)
 					}
 					w.Start(8)
-					defer w.Leave()
+					defer w.Stop()
 					draw := rand.New(rand.NewPCG(seed, 3))
 					for range 3 {
 						time.Sleep(time.Duration(draw.Int64N(int64(300 * time.Millisecond))))
@@ -69,7 +69,7 @@ func TestSimPowerCut(t *testing.T) {
 						}
 						c.Ready()
 					}
-					w.Leave()
+					w.Stop()
 					require.NotZero(c.T, w.OK[check.Put].Load())
 					c.Check()
 				})
@@ -176,7 +176,7 @@ func TestOpenFilesStay(t *testing.T) {
 	}
 	for start := range 3 {
 		db := launch.Open(t, "node", options)
-		launch.Ready(t, db)
+		launch.AwaitReady(t, db)
 		holds(db)
 		for range 1000 {
 			_, err := db.Put(ctx, fmt.Sprint("key", written), make([]byte, 1000))
@@ -190,7 +190,7 @@ func TestOpenFilesStay(t *testing.T) {
 	}
 	for _, dir := range []string{"copy2", "backup2"} {
 		db := launch.Open(t, dir, options)
-		launch.Ready(t, db)
+		launch.AwaitReady(t, db)
 		holds(db)
 		require.NoError(t, db.Close())
 	}

@@ -45,14 +45,14 @@ func TestSimSessionsWhileAway(t *testing.T) {
 func heldAfterCompaction(c *kvtest.Cluster, node int, key string) int {
 	db := c.Node(node).DB()
 	require.NoError(c.T, probe.Compact(db))
-	value, err := probe.HoldsOf(db, key)
+	value, err := probe.StoredBytes(db, key)
 	require.NoError(c.T, err)
 	return len(value)
 }
 
 // TestSimOneClockStripsNothing: a clock that leaps costs no value, whether or not its node can reach others.
 func TestSimOneClockStripsNothing(t *testing.T) {
-	sim.Off(t, "Rounds") // so that the horizon is old enough for stripping
+	sim.DisableRule(t, "Rounds") // so that the horizon is old enough for stripping
 	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		c.Settle()
 		_, err := c.Node(0).DB().Put(c.T.Context(), "k", make([]byte, 1000), kvstore.TTL(time.Hour), kvstore.All)
@@ -123,7 +123,7 @@ func TestSimNothingStrippedWhileAllAreUp(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			require.NoError(c.T, db.Delete(c.T.Context(), "k2")) // an idle cluster repeats its horizon
 			size := heldAfterCompaction(c, 0, "k")
-			if _, held := sim.Holds(c, 0)["k"]; !held {
+			if _, held := sim.LocalRecords(c, 0)["k"]; !held {
 				return
 			}
 			require.Equal(c.T, 1000, size)
@@ -181,7 +181,7 @@ func TestSimStrippedStaysExpired(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		for _, n := range c.Nodes() {
 			require.NoError(c.T, probe.Compact(n.DB()))
-			held, err := probe.Holds(n.DB())
+			held, err := probe.LocalRecords(n.DB())
 			require.NoError(c.T, err)
 			require.Empty(c.T, held)
 			require.Zero(c.T, n.DB().Metrics().Missing)

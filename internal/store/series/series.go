@@ -25,8 +25,8 @@ const (
 	discardedPrefix = ".discarded-"
 )
 
-// NoteName is the name of a backup's metadata file.
-const NoteName = "backup.json"
+// MetadataFileName is the name of a backup's metadata file.
+const MetadataFileName = "backup.json"
 
 // maxMetadataBytes limits how much of a backup's metadata file is read.
 const maxMetadataBytes = 16 << 20
@@ -54,13 +54,13 @@ type Note struct {
 	Lacking int  `json:"lacking"`
 }
 
-// Complete reports whether the node was known to have all its data when the backup was made.
-func (n Note) Complete() bool { return n.Ready && n.Lacking == 0 }
+// IsComplete reports whether the node was known to have all its data when the backup was made.
+func (n Note) IsComplete() bool { return n.Ready && n.Lacking == 0 }
 
 // readMetadata returns a backup's metadata, or the zero Note if it cannot be read. The error surfaces later, when
 // the backup is used.
 func readMetadata(fsys vfs.FS, dir string) (n Note) {
-	f, err := fsys.Open(path.Join(dir, NoteName))
+	f, err := fsys.Open(path.Join(dir, MetadataFileName))
 	if err != nil {
 		return Note{}
 	}
@@ -131,8 +131,8 @@ func newestFirst(byNumber []Backup) []Backup {
 	return all
 }
 
-// Discarded returns the subdirectories of dir that await deletion, and an unused path for the next such directory.
-func Discarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
+// ListDiscarded returns the subdirectories of dir that await deletion, and an unused path for the next such directory.
+func ListDiscarded(fsys vfs.FS, dir string) (all []string, next string, err error) {
 	entries, err := fsys.List(dir)
 	if err != nil {
 		return nil, "", err
@@ -154,9 +154,9 @@ func wasOpenedAsNode(fsys vfs.FS, dir string) bool {
 	return err == nil
 }
 
-// IsEngine reports whether dir directly contains a storage engine's files or a finished checkpoint. A subdirectory
+// IsEngineDir reports whether dir directly contains a storage engine's files or a finished checkpoint. A subdirectory
 // named like one of those files does not count, because it may be a backup.
-func IsEngine(fsys vfs.FS, dir string) bool {
+func IsEngineDir(fsys vfs.FS, dir string) bool {
 	return slices.ContainsFunc([]string{"manifest", "checkpoint"}, func(name string) bool {
 		info, err := fsys.Stat(path.Join(dir, name))
 		return err == nil && !info.Dir
@@ -169,12 +169,12 @@ func IsStillBackup(fsys vfs.FS, dir string) bool {
 	return !errors.Is(err, fs.ErrNotExist) && !wasOpenedAsNode(fsys, dir)
 }
 
-// Choose replaces each series directory in dirs with its newest backup (see chooseNewest). If before is not zero,
+// ChooseBackups replaces each series directory in dirs with its newest backup (see chooseNewest). If before is not zero,
 // only backups that started before it are considered.
 //
 // A series without a matching backup is skipped if another directory has one, because its node may have joined
 // later. The restore reports it if that node's data turns out to be needed.
-func Choose(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
+func ChooseBackups(fsys vfs.FS, dirs []string, before time.Time) (chosen []string, err error) {
 	var noBackupErr error
 	for _, dir := range dirs {
 		if !IsSeriesDir(fsys, dir) {
@@ -222,7 +222,7 @@ func chooseNewest(backups []Backup) (dirs []string, err error) {
 			"so a clock was set back or the numbers began again; name the one to use in the place of %s",
 			first.Dir, backups[later].Dir, path.Dir(first.Dir))
 	}
-	complete := slices.IndexFunc(backups, Backup.Complete)
+	complete := slices.IndexFunc(backups, Backup.IsComplete)
 	if complete <= 0 {
 		return []string{first.Dir}, nil
 	}

@@ -47,7 +47,7 @@ func TestChoose(t *testing.T) {
 		{dirs: []string{"a", "plain"}, before: day(4), refusal: "plain holds none"},
 		{dirs: []string{"empty"}, refusal: "no finished backup"},
 	} {
-		got, err := Choose(disk, c.dirs, c.before)
+		got, err := ChooseBackups(disk, c.dirs, c.before)
 		require.Equal(t, c.want, got)
 		if c.refusal == "" {
 			require.NoError(t, err)
@@ -86,12 +86,12 @@ func TestChooseTakesTheNewest(t *testing.T) {
 			dirOf := func(b backup) string { return path.Join("s", backupName(uint64(b.number), day(b.day))) }
 			for _, b := range c.backups {
 				require.NoError(t, disk.MkdirAll(dirOf(b)))
-				f, err := disk.Create(path.Join(dirOf(b), NoteName))
+				f, err := disk.Create(path.Join(dirOf(b), MetadataFileName))
 				require.NoError(t, err)
 				require.NoError(t, json.NewEncoder(io.NewOffsetWriter(f, 0)).Encode(b.Note))
 				require.NoError(t, f.Close())
 			}
-			got, err := Choose(disk, []string{"s"}, c.before)
+			got, err := ChooseBackups(disk, []string{"s"}, c.before)
 			if c.want == nil {
 				require.ErrorContains(t, err, "name the one to use")
 				return

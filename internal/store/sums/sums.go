@@ -22,20 +22,20 @@ const Bytes = 16
 // addition does not cancel a record that was logged twice (rule: equal-sums).
 type Sum struct{ lo, hi uint64 }
 
-// A Key is the keyed hash function for records. Anyone who knows its secret can search for different sets with the
+// A RecordHasher is the keyed hash function for records. Anyone who knows its secret can search for different sets with the
 // same Sum.
-type Key struct{ block cipher.Block }
+type RecordHasher struct{ block cipher.Block }
 
-// NewKey returns a RecordHasher that uses the given secret.
-func NewKey(secret [16]byte) Key {
+// NewRecordHasher returns a RecordHasher that uses the given secret.
+func NewRecordHasher(secret [16]byte) RecordHasher {
 	block, _ := aes.NewCipher(secret[:]) // fails only for a wrong key length
-	return Key{block}
+	return RecordHasher{block}
 }
 
 // Sum returns the checksum of one record, a CBC-MAC over length-prefixed fields. Values, including the values of
 // siblings, are omitted because a dot uniquely identifies a write. The caller provides the scratch buffer state,
 // which would otherwise escape to the heap.
-func (k Key) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
+func (k RecordHasher) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	var set []byte
 	if r.Causal {
 		var buf [128]byte
@@ -54,7 +54,7 @@ func (k Key) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	return Decode(state[:])
 }
 
-func (k Key) absorb(state *[Bytes]byte, block Sum) {
+func (k RecordHasher) absorb(state *[Bytes]byte, block Sum) {
 	s := Decode(state[:])
 	Sum{s.lo ^ block.lo, s.hi ^ block.hi}.Append(state[:0])
 	k.block.Encrypt(state[:], state[:])
@@ -75,7 +75,7 @@ func (s Sum) Minus(t Sum) Sum {
 // InitialSum returns the starting value of a partition's checksum. It depends on the GC horizon, so that checksums
 // of different time ranges never match. nonce is normally 0. A replica whose checksum is incomplete passes a unique
 // nonce to force a mismatch.
-func Initial(partition int, horizon, nonce uint64) Sum {
+func InitialSum(partition int, horizon, nonce uint64) Sum {
 	var buf [20]byte
 	b := binary.LittleEndian.AppendUint32(buf[:0], uint32(partition))
 	h := sha256.Sum256(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, horizon), nonce))
@@ -95,9 +95,9 @@ func Decode(b []byte) Sum {
 // maxBuckets limits the number of time buckets per partition.
 const maxBuckets = 8
 
-// Slots holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass the
+// TimeBuckets holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass the
 // same bucket width. If the horizon stalls, the oldest buckets are merged.
-type Slots []timeBucket
+type TimeBuckets []timeBucket
 
 // A timeBucket holds the checksum of the records with timestamps from low to high.
 type timeBucket struct {
@@ -107,7 +107,7 @@ type timeBucket struct {
 
 // add adds the checksum x, which must lie within one time bucket. Buckets are never merged across the closed
 // timestamp, because replicas are about to compare their checksums up to that point.
-func (s *Slots) add(x timeBucket, width, closed uint64) {
+func (s *TimeBuckets) add(x timeBucket, width, closed uint64) {
 	first := x.low - x.low%width
 	i := len(*s)
 	for i > 0 && (*s)[i-1].high >= first {
@@ -131,7 +131,7 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 
 // mergeOldest merges the two oldest adjacent buckets that lie on the same side of the bucket containing the closed
 // timestamp.
-func (s *Slots) mergeOldest(width, closed uint64) {
+func (s *TimeBuckets) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {
 		i++ // runs at most twice, because buckets do not overlap
@@ -139,9 +139,9 @@ func (s *Slots) mergeOldest(width, closed uint64) {
 	*s = slices.Replace(*s, i, i+2, (*s)[i].mergedWith((*s)[i+1]))
 }
 
-// Between returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
+// SumBetween returns the checksum of the records with timestamps in (horizon, upTo], plus any records that share a
 // bucket with them. Including extra records is safe, because equal checksums then prove even more.
-func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
+func (s TimeBuckets) SumBetween(horizon, upTo, width uint64) (sum Sum) {
 	for _, x := range s {
 		if x.high > horizon && x.low/width <= upTo/width {
 			sum = sum.Plus(x.sum)
@@ -150,8 +150,8 @@ func (s Slots) Between(horizon, upTo, width uint64) (sum Sum) {
 	return sum
 }
 
-// Drop removes the buckets that lie entirely at or below horizon.
-func (s *Slots) Drop(horizon uint64) {
+// DropUpTo removes the buckets that lie entirely at or below horizon.
+func (s *TimeBuckets) DropUpTo(horizon uint64) {
 	*s = slices.DeleteFunc(*s, func(x timeBucket) bool { return x.high <= horizon })
 	if len(*s) == 0 {
 		*s = nil
@@ -161,8 +161,8 @@ func (s *Slots) Drop(horizon uint64) {
 // bufferTerms is how many record checksums a Table buffers before it adds them up.
 const bufferTerms = 256
 
-// A Term is the checksum of one record, with the partition and timestamp to count it under.
-type Term struct {
+// A RecordSum is the checksum of one record, with the partition and timestamp to count it under.
+type RecordSum struct {
 	Partition int
 	Stamp     uint64
 	Sum       Sum
@@ -175,28 +175,28 @@ type Term struct {
 type Table struct {
 	width   uint64
 	horizon func(partition int) replica.Horizon
-	buffer  []Term
+	buffer  []RecordSum
 	// newest holds, per partition, the checksum that has not been moved to t.buckets yet. It covers a single time
 	// bucket.
 	newest  []timeBucket
-	buckets []Slots
+	buckets []TimeBuckets
 }
 
 // NewTable returns an empty table in which each time bucket spans width timestamp units.
 func NewTable(partitions int, width uint64, horizon func(partition int) replica.Horizon) *Table {
-	return &Table{width: width, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]Slots, partitions)}
+	return &Table{width: width, horizon: horizon, newest: make([]timeBucket, partitions), buckets: make([]TimeBuckets, partitions)}
 }
 
 // Add adds record checksums to the table. Their timestamps must not be 0.
-func (t *Table) Add(terms []Term) {
+func (t *Table) Add(terms []RecordSum) {
 	t.buffer = append(t.buffer, terms...)
 	if len(t.buffer) >= bufferTerms {
 		t.flushBuffer()
 	}
 }
 
-// Slots returns a partition's checksums, after flushing any buffered updates.
-func (t *Table) Slots(partition int) *Slots {
+// Buckets returns a partition's checksums, after flushing any buffered updates.
+func (t *Table) Buckets(partition int) *TimeBuckets {
 	t.flushBuffer()
 	t.flushNewest(partition)
 	return &t.buckets[partition]

@@ -13,7 +13,7 @@ import (
 )
 
 func sumOf(r *replica.KeyRecord, secret [16]byte) sums.Sum {
-	return sums.NewKey(secret).Sum(r, new([sums.Bytes]byte))
+	return sums.NewRecordHasher(secret).Sum(r, new([sums.Bytes]byte))
 }
 
 // An owner has a table of one partition.
@@ -30,7 +30,7 @@ func newOwner(width uint64) *owner {
 
 func (o *owner) log(stamp, closed uint64) {
 	o.closed = closed
-	o.Add([]sums.Term{{Stamp: stamp, Sum: sumOfWrite(stamp)}})
+	o.Add([]sums.RecordSum{{Stamp: stamp, Sum: sumOfWrite(stamp)}})
 }
 
 func sumOfWrite(stamp uint64) sums.Sum {
@@ -75,12 +75,12 @@ func TestSlotsMissNothing(t *testing.T) {
 				lacking.log(s, stamp.Draw(t, "other closed timestamp"))
 			}
 			if rapid.IntRange(0, 20).Draw(t, "drop") == 0 {
-				whole.Slots(0).Drop(horizon)
+				whole.Buckets(0).DropUpTo(horizon)
 			}
-			require.LessOrEqual(t, len(*whole.Slots(0)), 8)
+			require.LessOrEqual(t, len(*whole.Buckets(0)), 8)
 		}
 		if s := stamps[missed]; horizon < s && s <= upTo {
-			require.NotEqual(t, whole.Slots(0).Between(horizon, upTo, width), lacking.Slots(0).Between(horizon, upTo, width))
+			require.NotEqual(t, whole.Buckets(0).SumBetween(horizon, upTo, width), lacking.Buckets(0).SumBetween(horizon, upTo, width))
 		}
 	})
 }
@@ -105,11 +105,11 @@ func TestSlotsOfLongRound(t *testing.T) {
 					o.log(s, closed)
 				}
 			}
-			slots := o.Slots(0)
-			require.Equal(t, before, slots.Between(0, closed, width))
-			slots.Drop(closed)
-			require.Equal(t, after, slots.Between(closed, last, width))
-			slots.Drop(last)
+			slots := o.Buckets(0)
+			require.Equal(t, before, slots.SumBetween(0, closed, width))
+			slots.DropUpTo(closed)
+			require.Equal(t, after, slots.SumBetween(closed, last, width))
+			slots.DropUpTo(last)
 			require.Nil(t, *slots)
 		})
 	}
@@ -117,8 +117,8 @@ func TestSlotsOfLongRound(t *testing.T) {
 
 // TestBase: an unknown sum is not the sum of nothing, and each horizon counts for its own partition.
 func TestBase(t *testing.T) {
-	all := []sums.Sum{{}, sums.Initial(1, 0, 0), sums.Initial(2, 0, 0), sums.Initial(1, 1, 0), sums.Initial(1, 0, 1),
-		sums.Initial(1, 5, 0).Plus(sums.Initial(2, 6, 0)), sums.Initial(1, 6, 0).Plus(sums.Initial(2, 5, 0))}
+	all := []sums.Sum{{}, sums.InitialSum(1, 0, 0), sums.InitialSum(2, 0, 0), sums.InitialSum(1, 1, 0), sums.InitialSum(1, 0, 1),
+		sums.InitialSum(1, 5, 0).Plus(sums.InitialSum(2, 6, 0)), sums.InitialSum(1, 6, 0).Plus(sums.InitialSum(2, 5, 0))}
 	for i, s := range all {
 		require.NotContains(t, all[:i], s, "sum %d", i)
 	}

@@ -19,16 +19,16 @@ func (t *Throttle) NoteDebtAge(job pace.Job, age time.Duration) {
 // Grant returns how fast a job may run under the current load, and records that the job is active.
 func (t *Throttle) Grant(job pace.Job) pace.Grant {
 	var load pace.Load
-	load.Callers = t.IsBusy()
-	if load.Callers && t.cores != nil {
-		load.Cores, load.Idle = t.cores.Read()
+	load.HasActiveCallers = t.IsBusy()
+	if load.HasActiveCallers && t.cores != nil {
+		load.Cores, load.IdleCores = t.cores.Read()
 	}
 	now := run.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	load.Delay = t.mu.state.Delay(now)
-	load.Spare = t.mu.state.Rate(now)
-	load.Written = t.mu.writeRate
+	load.WriteDelay = t.mu.state.Delay(now)
+	load.SpareLogRate = t.mu.state.Rate(now)
+	load.CallerWriteRate = t.mu.writeRate
 	return pace.Decide(load, job, t.mu.debts.NoteWork(now, job))
 }
 
@@ -36,7 +36,7 @@ func (t *Throttle) Grant(job pace.Job) pace.Grant {
 func (t *Throttle) IsCPUSaturated() bool {
 	var load pace.Load
 	if t.cores != nil {
-		load.Cores, load.Idle = t.cores.Read()
+		load.Cores, load.IdleCores = t.cores.Read()
 	}
 	return load.IsCPUSaturated()
 }

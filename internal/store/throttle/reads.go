@@ -80,7 +80,7 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 	others := int(q.inFlight.Add(-1))
 	took := run.Since(t.began)
 	now := t.began.Add(took)
-	slow := pace.IsSlow(took)
+	slow := pace.IsSlowRead(took)
 	q.lastProgressAt.Store(now.UnixNano())
 	q.lastWasSlow.Store(slow)
 	hasQueued := slow && t.concurrent >= pace.MinReadLimit
@@ -100,7 +100,7 @@ func (q *ReadQueue) Leave(t ReadPermit) {
 
 // IsQuick reports whether a read that begins now can be expected to end soon.
 func (q *ReadQueue) IsQuick(now time.Time) bool {
-	isStalled := q.inFlight.Load() > 0 && pace.IsSlow(now.Sub(time.Unix(0, q.lastProgressAt.Load())))
+	isStalled := q.inFlight.Load() > 0 && pace.IsSlowRead(now.Sub(time.Unix(0, q.lastProgressAt.Load())))
 	return !q.limited.Load() && !q.lastWasSlow.Load() && !isStalled
 }
 

@@ -49,7 +49,7 @@ func loseDataDuringRemoval(w *world) {
 	go w.db().Remove(w.ctx, "n3")
 	w.await("the removal", func() bool { return w.status(w.Node(0)).Change != nil })
 	for k := range 20 {
-		w.NoError(probe.Erase(w.Node(2).DB(), fmt.Sprint("key", k)))
+		w.NoError(probe.EraseKeyAndMarkLost(w.Node(2).DB(), fmt.Sprint("key", k)))
 	}
 }
 

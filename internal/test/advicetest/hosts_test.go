@@ -205,7 +205,7 @@ var limitRows = []row{
 		cause: func(w *world) {
 			w.settings[0].MemoryBytes = 64 << 20 // That saves the compactions of many small tables.
 			w.form(0)
-			w.NoError(probe.Fill(w.db(), time.Now(), 245_000, 0, func(_ int, stamp uint64) uint64 { return stamp }))
+			w.NoError(probe.FillEngine(w.db(), time.Now(), 245_000, 0, func(_ int, stamp uint64) uint64 { return stamp }))
 			w.NoError(probe.Flush(w.db()))
 			w.restartWithMemory(1 << 20)
 		},

@@ -62,7 +62,7 @@ func (w *world) proposeFormat4() error {
 	v := members.View()
 	next, err := v.WithRoles()
 	w.NoError(err)
-	return members.Propose(w.ctx, v, next)
+	return members.ProposeEpoch(w.ctx, v, next)
 }
 
 // olderJoiner is the row of a node of an earlier version that asks to join a cluster in a later format.

@@ -67,7 +67,7 @@ func (w *world) sendRounds(l load) {
 // sendUntil sends rounds of a load until done is closed, and waits for the answers.
 func (w *world) sendUntil(l load, done <-chan struct{}) {
 	var pending sync.WaitGroup
-	for !sim.Closed(done) {
+	for !sim.IsClosed(done) {
 		w.sendRound(l, min(l.callers*w.scale, int(maxDeployRate*l.every.Seconds())), &pending)
 	}
 	pending.Wait()

@@ -30,7 +30,7 @@ type Node struct {
 }
 
 // NewNodes returns n nodes that join the first one. None is started.
-func Nodes(t testing.TB, n int) (nodes []*Node) {
+func NewNodes(t testing.TB, n int) (nodes []*Node) {
 	for i := range n {
 		nodes = append(nodes, &Node{ID: fmt.Sprint("n", i), Dir: t.TempDir(), Addr: FreeAddr(t)})
 		if i > 0 {

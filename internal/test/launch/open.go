@@ -21,7 +21,7 @@ func Open(t testing.TB, dir string, o *kvstore.Options) *kvstore.DB {
 }
 
 // AwaitReady waits until all the nodes are ready.
-func Ready(t testing.TB, dbs ...*kvstore.DB) {
+func AwaitReady(t testing.TB, dbs ...*kvstore.DB) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -47,7 +47,7 @@ func OpenThree(t testing.TB, configure func(*kvstore.Options)) []*kvstore.DB {
 		}
 		dbs = append(dbs, db)
 	}
-	Ready(t, dbs...)
+	AwaitReady(t, dbs...)
 	return dbs
 }
 

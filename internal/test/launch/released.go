@@ -22,7 +22,7 @@ const exitNoHistory = 3
 func BuildReleased(t testing.TB, source, version string, files ...string) (program string) {
 	t.Helper()
 	flags := []string{"-trimpath", "-gcflags=example.com/kvstore/...=-l -dwarf=false"}
-	return Build(t, source, Released(t, version), append(flags, files...)...)
+	return Build(t, source, UnpackRelease(t, version), append(flags, files...)...)
 }
 
 // Build compiles the program in programDir as a separate module, against the kvstore source in kvstoreDir. It
@@ -40,16 +40,16 @@ func Build(t testing.TB, programDir, kvstoreDir string, args ...string) (program
 	for file, content := range map[string][]byte{"go.sum": sums, "go.mod": []byte(module)} {
 		require.NoError(t, os.WriteFile(filepath.Join(at, file), content, 0o600))
 	}
-	Go(t, at, append([]string{"build", "-mod=mod", "-o", name}, args...)...)
+	RunGoCommand(t, at, append([]string{"build", "-mod=mod", "-o", name}, args...)...)
 	return filepath.Join(at, name)
 }
 
 // UnpackRelease unpacks the source of a released version into a temporary directory. It skips the test if the Git
 // history does not contain that version.
-func Released(t testing.TB, version string) (dir string) {
+func UnpackRelease(t testing.TB, version string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	root := Go(t, ".", "list", "-m", "-f", "{{.Dir}}", "example.com/kvstore")
+	root := RunGoCommand(t, ".", "list", "-m", "-f", "{{.Dir}}", "example.com/kvstore")
 	output, err := exec.Command("bash", filepath.Join(root, "tools", "released.sh"), dir, version).CombinedOutput()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == exitNoHistory {
 		t.Skipf("%s", output)
@@ -60,7 +60,7 @@ func Released(t testing.TB, version string) (dir string) {
 
 // RunGoCommand runs the go command in dir and returns its output. It fails the test if the command fails, and skips
 // the test under Wine, which has no go command.
-func Go(t testing.TB, dir string, args ...string) string {
+func RunGoCommand(t testing.TB, dir string, args ...string) string {
 	t.Helper()
 	if _, err := exec.LookPath("go"); err != nil && runtime.GOOS == "windows" {
 		t.Skip("Wine has no go command:", err)

@@ -87,7 +87,7 @@ func TestOptionsRefused(t *testing.T) {
 // wrong.
 func TestCallsRefused(t *testing.T) {
 	db := launch.Open(t, "", &kvstore.Options{MaxKeyBytes: 10, MaxValueBytes: 20})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	put := func(key string, n int, opts ...kvstore.PutOption) error {
 		_, err := db.Put(ctx, key, make([]byte, n), opts...)
 		return err
@@ -128,7 +128,7 @@ func TestCallsRefused(t *testing.T) {
 // TestNilRefused: a nil context, function or batch is an error that says so.
 func TestNilRefused(t *testing.T) {
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	var none context.Context
 	keep := func(it kvstore.Item) ([]byte, error) { return it.Value, nil }
 	_, get := db.Get(none, "k")
@@ -157,7 +157,7 @@ func TestNilRefused(t *testing.T) {
 // TestNothingHappened: errors after which nothing is stored say so.
 func TestNothingHappened(t *testing.T) {
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	stop := errors.New("stop")
 	_, many := db.GetMany(ctx, []string{"k", ""})
 	_, update := db.Update(ctx, "k", func(kvstore.Item) ([]byte, error) { return nil, stop })
@@ -179,7 +179,7 @@ func TestDirectoryRefused(t *testing.T) {
 	dir := t.TempDir()
 	db, err := kvstore.Open(dir, &kvstore.Options{NodeID: "a", Cluster: "one"})
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err = kvstore.Open(dir, nil)
 	require.ErrorIs(t, err, kvstore.ErrLocked)
 	require.Equal(t, 1, strings.Count(err.Error(), dir), "%v", err)
@@ -281,9 +281,9 @@ func TestStampsInside(t *testing.T) {
 	for _, d := range []time.Duration{-time.Hour, time.Hour} {
 		rec := replica.FromSet(vclock.Set{}.Write(vclock.History{}, vclock.Sibling{Dot: dot(d)}))
 		require.True(t, rec.Causal)
-		require.Equal(t, d > 0, probe.Observe(db, rec) != nil)
+		require.Equal(t, d > 0, probe.ObserveTimestamps(db, rec) != nil)
 		rec.Dot = dot(-time.Hour)
-		require.Equal(t, d > 0, probe.Observe(db, rec) != nil)
+		require.Equal(t, d > 0, probe.ObserveTimestamps(db, rec) != nil)
 	}
-	require.NoError(t, probe.Observe(db, replica.Record{Dot: dot(-time.Hour), Causal: true, Value: []byte("damaged")}), "found out elsewhere")
+	require.NoError(t, probe.ObserveTimestamps(db, replica.Record{Dot: dot(-time.Hour), Causal: true, Value: []byte("damaged")}), "found out elsewhere")
 }

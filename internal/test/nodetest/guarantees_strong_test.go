@@ -63,7 +63,7 @@ func TestSimStrongReadSettlesAFailedWrite(t *testing.T) {
 	}}
 	for _, w := range strongWrites {
 		t.Run(w.name, func(t *testing.T) {
-			sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 				writer := c.Node(0).DB()
 				unknown := 0
 				for _, step := range []string{"prepare", "accept"} {
@@ -151,7 +151,7 @@ func TestSimStrongDefaultFallsBackToQuorum(t *testing.T) {
 		o.Write = kvstore.Strong
 		o.SloppyQuorum = true
 	}}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		var byDefault kvstore.Consistency
 		putText(c, 0, "first", "", kvstore.All)
@@ -170,7 +170,7 @@ func TestSimStrongDefaultFallsBackToQuorum(t *testing.T) {
 // After a crash, a read at Quorum may act like a strong call and discard a write at One that it cannot reach.
 // That must end about a minute after all owners are back.
 func TestSimReadsSpareLowWritesAMinuteAfterACrash(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
 		putText(c, 0, "key", "old", kvstore.IfAbsent)
 		c.Crash(1)
 		c.Restart(1)

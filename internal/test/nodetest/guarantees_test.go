@@ -55,13 +55,13 @@ func readItem(c *kvtest.Cluster, node int, key string, level kvstore.Consistency
 func TestSimWriteReachesAllOwners(t *testing.T) {
 	for _, nodes := range []int{2, 4} {
 		o := &kvtest.Options{Nodes: nodes, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 0 }}
-		sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 			require.Equal(t, 4096, probe.Store(c.Node(0).DB()).Place().Ring.Partitions())
 			for node := range nodes {
 				value := fmt.Sprint("through node ", node)
 				putText(c, node, "key", value, kvstore.One)
 				time.Sleep(20 * time.Millisecond) // too short for hinted handoff or anti-entropy
-				require.Equal(t, min(nodes, 3), sim.Holders(c, "key", []byte(value)))
+				require.Equal(t, min(nodes, 3), sim.CountNodesWithValue(c, "key", []byte(value)))
 			}
 		})
 	}
@@ -75,7 +75,7 @@ func TestSimWriteSurvivesOnOneDisk(t *testing.T) {
 				fewPartitions(i, o)
 				o.N = n
 			}}
-			sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 				putText(c, 0, "key", "old", kvstore.All)
 				c.Partition(majority)
 				putText(c, n-1, "key", "new") // Its hints are lost with its disk.
@@ -94,7 +94,7 @@ func TestSimWriteSurvivesOnOneDisk(t *testing.T) {
 					require.Equal(t, "new", string(readItem(c, node, "key", kvstore.Quorum).Value))
 				}
 				sim.Until(c, 5*time.Minute, "all owners have the write", func() bool {
-					return sim.Incomplete(c) == 0 && sim.Holders(c, "key", []byte("new")) == n
+					return sim.CountIncompletePartitions(c) == 0 && sim.CountNodesWithValue(c, "key", []byte("new")) == n
 				})
 			})
 		})
@@ -103,7 +103,7 @@ func TestSimWriteSurvivesOnOneDisk(t *testing.T) {
 
 // Once a Get has found a key expired, a node whose clock is behind does not find the key either.
 func TestSimExpiredKeyStaysExpired(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, 150*time.Millisecond)
 		c.Skew(2, -150*time.Millisecond)
 		putText(c, 1, "key", "value", kvstore.TTL(time.Second))
@@ -137,7 +137,7 @@ func TestSimUnknownOutcomeListsConfirmations(t *testing.T) {
 	}
 	for name, write := range writes {
 		t.Run(name, func(t *testing.T) {
-			sim.Settled(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
 				putText(c, 0, "first", "", kvstore.All)
 				c.SlowDisk(2, 2*time.Second)
 				short, cancel := context.WithTimeout(ctx, time.Second)
@@ -178,7 +178,7 @@ func TestSimLevelsNeedTheirOwners(t *testing.T) {
 			{kvstore.Strong, total >= 4},
 		}
 		t.Run(fmt.Sprintf("%d local, %d remote", reach.local, reach.remote), func(t *testing.T) {
-			sim.Settled(t, &kvtest.Options{Nodes: 6, Configure: twoCentres}, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: twoCentres}, func(t *testing.T, c *kvtest.Cluster) {
 				sim.AwaitChanges(c)
 				putText(c, 0, "read", "value", kvstore.All)
 				isolate(c, slices.Concat([]int{0, 1, 2}[:reach.local], []int{3, 4, 5}[:reach.remote])...)
@@ -208,7 +208,7 @@ func TestSimEachQuorumIntersectsLocalQuorum(t *testing.T) {
 		{kvstore.EachQuorum, kvstore.LocalQuorum, []int{0, 1, 3, 4}},
 		{kvstore.LocalQuorum, kvstore.EachQuorum, []int{0, 1}},
 	} {
-		sim.Settled(t, &kvtest.Options{Nodes: 6, Configure: twoCentres}, func(t *testing.T, c *kvtest.Cluster) {
+		sim.RunWhenReady(t, &kvtest.Options{Nodes: 6, Configure: twoCentres}, func(t *testing.T, c *kvtest.Cluster) {
 			sim.AwaitChanges(c)
 			putText(c, 0, "key", "old", kvstore.All)
 			c.Partition(tt.reached)
@@ -224,7 +224,7 @@ func TestSimEachQuorumIntersectsLocalQuorum(t *testing.T) {
 
 // A read in a session needs only one owner if that one is up to date. A scan ignores the session.
 func TestSimSessionReadsAtOneOwner(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Configure: fewPartitions}, func(t *testing.T, c *kvtest.Cluster) {
 		current := c.Node(0).DB()
 		behind := c.Node(2).DB()
 		putText(c, 0, "key", "old", kvstore.All)

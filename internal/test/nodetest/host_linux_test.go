@@ -64,7 +64,7 @@ func serveBeside(t *testing.T, habit func(*testing.T)) {
 		return launch.Open(t, filepath.Join(root, id), &kvstore.Options{NodeID: id, Listen: addrs[i], Seeds: addrs, Expect: 2, Partitions: 16})
 	}
 	first, second := open(0), open(1)
-	launch.Ready(t, first, second)
+	launch.AwaitReady(t, first, second)
 	defer repeat(func() { habit(t) })()
 
 	for round := range restarts {
@@ -75,7 +75,7 @@ func serveBeside(t *testing.T, habit func(*testing.T)) {
 		require.NoError(t, second.Checkpoint(t.Context(), filepath.Join(root, fmt.Sprint("checkpoint", round))))
 		require.NoError(t, second.Close())
 		second = open(1) // on the same directory and port, which no child may have kept
-		launch.Ready(t, second)
+		launch.AwaitReady(t, second)
 	}
 	for k := range restarts * keys {
 		it, err := second.Get(t.Context(), fmt.Sprint(k/keys, "/", k%keys), kvstore.One)

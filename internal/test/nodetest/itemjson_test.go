@@ -19,12 +19,12 @@ func TestItemJSONForm(t *testing.T) {
 	it, err := db.Get(t.Context(), key)
 	require.NoError(t, err)
 
-	text, err := json.Marshal(itemjson.Of[itemjson.Text](it))
+	text, err := json.Marshal(itemjson.FromItem[itemjson.Text](it))
 	require.NoError(t, err)
 	require.Regexp(t, `^{"group":"carts","key":{"base64":"/w=="},"value":null,"kind":"set","version":"[^"]+","modified":"[^"]+Z"}$`, string(text))
-	state, ok := itemjson.State(it.Value)
+	state, ok := itemjson.DecodeCRDT(it.Value)
 	require.True(t, ok)
 	require.Equal(t, []itemjson.Text{"tea"}, itemjson.Content[itemjson.Text](state))
-	_, ok = itemjson.State([]byte("plain"))
+	_, ok = itemjson.DecodeCRDT([]byte("plain"))
 	require.False(t, ok)
 }

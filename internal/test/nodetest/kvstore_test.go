@@ -23,7 +23,7 @@ var ctx = context.Background()
 // TestSingleNode: a node with nil options works without any listener.
 func TestSingleNode(t *testing.T) {
 	db := launch.Open(t, "", nil)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	it, err := db.Get(ctx, "k")
 	require.ErrorIs(t, err, kvstore.ErrNotFound)
 	require.False(t, it.Found())
@@ -72,7 +72,7 @@ func TestReopen(t *testing.T) {
 	for round := range 3 {
 		db, err := kvstore.Open(dir, nil)
 		require.NoError(t, err)
-		launch.Ready(t, db)
+		launch.AwaitReady(t, db)
 		for r := range round {
 			it, err := db.Get(ctx, fmt.Sprint("key", r))
 			require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestThreeNodesTCP(t *testing.T) {
 		}
 		dbs = append(dbs, db)
 	}
-	launch.Ready(t, dbs...)
+	launch.AwaitReady(t, dbs...)
 	for i := range 100 {
 		_, err := dbs[i%3].Put(ctx, fmt.Sprint("k", i), fmt.Append(nil, "v", i))
 		require.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 )
 
 func TestNodeKeepsItsPlaceAndEndsWithItsInput(t *testing.T) {
-	n := launch.Nodes(t, 1)[0]
+	n := launch.NewNodes(t, 1)[0]
 	n.Start(t)
 	_, err := launch.Dial(t, nil, n).Put(t.Context(), "key", []byte("value"))
 	require.NoError(t, err)

@@ -260,7 +260,7 @@ func newProcessCluster(t *testing.T) *processCluster {
 	c := &processCluster{progress: make(chan struct{}, 1)}
 	c.changed = sync.NewCond(&c.mu)
 	c.mu.asking = map[*process]int{}
-	for _, n := range launch.Nodes(t, 3) {
+	for _, n := range launch.NewNodes(t, 3) {
 		p := &process{node: n, served: c.wake}
 		c.nodes = append(c.nodes, p)
 		t.Cleanup(p.readers.Wait)
@@ -379,7 +379,7 @@ func (c *processCluster) read(p *process, l *ledger) bool {
 	c.reads.Add(1)
 	id, intact := 0, true
 	if a.Found {
-		if intact = check.Intact(l.key, a.Value); intact {
+		if intact = check.IsIntact(l.key, a.Value); intact {
 			_, _ = fmt.Sscanf(string(a.Value[len(l.key):]), " #%d ", &id)
 		}
 	}

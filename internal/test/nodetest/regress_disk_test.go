@@ -25,12 +25,12 @@ import (
 // TestFailedLog: the write under way when the log fails may be there or not;
 // those after it are refused, and reads go on.
 func TestFailedLog(t *testing.T) {
-	var s sim.SickDisk
+	var s sim.FaultyDisk
 	disk := vfs.NewMem(1)
 	db, err := kvstore.Open("/node", &kvstore.Options{FS: vfs.Faulty(disk, s.Hook)})
 	require.NoError(t, err)
 	defer db.Close()
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err = db.Put(ctx, "k", []byte("before"))
 	require.NoError(t, err)
 
@@ -51,7 +51,7 @@ func TestFailedLog(t *testing.T) {
 	require.Error(t, db.Close(), "Close says that not all is well")
 
 	db = launch.Open(t, "/node", &kvstore.Options{FS: disk})
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	it, err = db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.NotEqual(t, "after", string(it.Value))
@@ -62,8 +62,8 @@ func TestFailedLog(t *testing.T) {
 // TestFailedLogIsRead: a node whose log failed takes no writes, but the others go
 // on reading from it.
 func TestFailedLogIsRead(t *testing.T) {
-	var s sim.SickDisk
-	sim.Run(t, 1, &kvtest.Options{Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
+	var s sim.FaultyDisk
+	sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
 		c.Ready()
 		sim.Put(c, 0, "k", 1)
 		s.Broken.Store(true)
@@ -84,13 +84,13 @@ func TestFailedLogIsRead(t *testing.T) {
 
 // TestFailedLogOfOwner: the same, seen by another node that coordinates.
 func TestFailedLogOfOwner(t *testing.T) {
-	var s sim.SickDisk
-	one := s.Disk(1)
+	var s sim.FaultyDisk
+	one := s.ConfigureNode(1)
 	o := &kvtest.Options{Nodes: 2, Configure: func(i int, o *kvstore.Options) { o.N = 1; one(i, o) }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 2)
 		c.Settle()
-		key := sim.KeyOf(c.Node(0).DB(), "n1")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n1")
 		sim.Put(c, 0, key, 1)
 		s.Broken.Store(true)
 		_, err := c.Node(0).Put(ctx, key, check.Value(key, 2, 80))
@@ -110,8 +110,8 @@ func TestFailedLogOfOwner(t *testing.T) {
 // TestFullVolume: a member whose volume is full takes no writes, remains a
 // member, and takes writes again when there is room.
 func TestFullVolume(t *testing.T) {
-	var s sim.SickDisk
-	sim.Run(t, 1, &kvtest.Options{Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
+	var s sim.FaultyDisk
+	sim.Run(t, 1, &kvtest.Options{Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		sim.Put(c, 1, "k", 0)
@@ -144,23 +144,23 @@ func TestFullVolume(t *testing.T) {
 // TestFullVolumes: when the volumes of all owners are full their refusal is the answer, at
 // every level, and nothing was stored. One that says nothing is not waited for for long.
 func TestFullVolumes(t *testing.T) {
-	var s sim.SickDisk
+	var s sim.FaultyDisk
 	o := &kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) {
 		if i < 3 {
-			s.Disk(i)(i, o)
+			s.ConfigureNode(i)(i, o)
 		}
 	}}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		next := sim.KeysLike(c, sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2"))
+		next := sim.KeysWithSameOwners(c, sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2"))
 		s.Full.Store(true)
 		defer s.Full.Store(false)
 		refused := func(key string, err error) {
 			c.T.Helper()
 			require.ErrorIs(c.T, err, kvstore.ErrNoSpace)
 			require.Equal(c.T, kvstore.NotApplied, kvstore.OutcomeOf(err))
-			require.Zero(c.T, sim.Holders(c, key, check.Value(key, 1, 80)))
+			require.Zero(c.T, sim.CountNodesWithValue(c, key, check.Value(key, 1, 80)))
 		}
 		for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All} {
 			for range 20 {
@@ -190,12 +190,12 @@ func TestFullVolumes(t *testing.T) {
 // TestFullVolumeLazily: under a lazy policy, too, a full volume is over when there is room,
 // and holds up no Close.
 func TestFullVolumeLazily(t *testing.T) {
-	var s sim.SickDisk
+	var s sim.FaultyDisk
 	disk := vfs.NewMem(1)
 	o := &kvstore.Options{FS: vfs.Faulty(disk, s.Hook), Sync: kvstore.SyncNever}
 	db, err := kvstore.Open("/node", o)
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	_, err = db.Put(ctx, "k", []byte("before"))
 	require.NoError(t, err)
 	refused := func() {
@@ -215,14 +215,14 @@ func TestFullVolumeLazily(t *testing.T) {
 	require.NoError(t, db.Close())
 	db, err = kvstore.Open("/node", o)
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	refused()
 	_ = db.Close()
 	s.Full.Store(false)
 	db, err = kvstore.Open("/node", o)
 	require.NoError(t, err)
 	defer db.Close()
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	it, err := db.Get(ctx, "k")
 	require.NoError(t, err)
 	require.Equal(t, "after", string(it.Value))
@@ -234,7 +234,7 @@ func TestLazyPressure(t *testing.T) {
 	db, err := kvstore.Open(t.TempDir(), &kvstore.Options{Sync: kvstore.SyncNever, MemoryBytes: 16 << 20})
 	require.NoError(t, err)
 	defer db.Close()
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	var callers sync.WaitGroup
 	for n := range 16 {
 		callers.Go(func() {
@@ -272,8 +272,8 @@ func states(c *kvtest.Cluster, of ...string) (found []string) {
 // TestFullVolumeDuringJoin: a member that cannot keep its promise says nothing; a
 // join that needs it waits until there is room.
 func TestFullVolumeDuringJoin(t *testing.T) {
-	var s sim.SickDisk
-	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Stopped: true, Configure: s.Disk(1)}, func(c *kvtest.Cluster) {
+	var s sim.FaultyDisk
+	sim.Run(t, 1, &kvtest.Options{Nodes: 4, Stopped: true, Configure: s.ConfigureNode(1)}, func(c *kvtest.Cluster) {
 		for i := range 3 {
 			c.Restart(i)
 		}
@@ -333,7 +333,7 @@ func TestCopiedDirectory(t *testing.T) {
 	seen := map[uint64]bool{}
 	for _, d := range []*vfs.Mem{disk.CrashSynced(), disk.CrashSynced(), disk} {
 		db := launch.Open(t, "/node", &kvstore.Options{FS: d})
-		launch.Ready(t, db)
+		launch.AwaitReady(t, db)
 		v, err := db.Put(ctx, "k", []byte("v"))
 		require.NoError(t, err)
 		seen[sim.ActorOf(t, v)] = true

@@ -24,7 +24,7 @@ import (
 func TestReadyAtTheEnds(t *testing.T) {
 	db, err := kvstore.Open("", nil)
 	require.NoError(t, err)
-	launch.Ready(t, db)
+	launch.AwaitReady(t, db)
 	over, cancel := context.WithCancel(ctx)
 	cancel()
 	require.NoError(t, db.Ready(over))

@@ -13,15 +13,15 @@ import (
 
 // Tests take it as proof when the helpers of package sim find nothing, so they must find a replica that is behind.
 func TestMissedWriteIsSeenUntilItArrives(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		sim.Put(c, 0, "key", 1)
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		c.Partition([]int{0, 1}, []int{2})
 		sim.Put(c, 0, "key", 2)
-		require.NotEmpty(t, sim.Differences(c, check.Exchanged))
-		require.Equal(t, 1, sim.Stale(c, 2, map[string]int{"key": 2}))
+		require.NotEmpty(t, sim.ConvergenceViolations(c, check.Exchanged))
+		require.Equal(t, 1, sim.CountStaleKeys(c, 2, map[string]int{"key": 2}))
 		c.Heal()
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		sim.RequireSame(c, 0, 2)
 	})
 }

@@ -13,7 +13,7 @@ import (
 
 // TestRequestIDsGoWithTheirCounter holds the cart of docs/recipes.md to what docs/crdt.md says of retries.
 func TestRequestIDsGoWithTheirCounter(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		for key, forget := range map[string]func(key string) error{
 			"removed": func(key string) error { return db.Map(key).RemoveCounter(ctx, "milk") },

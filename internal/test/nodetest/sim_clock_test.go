@@ -56,14 +56,14 @@ func TestSimSlowClockBecomesReady(t *testing.T) {
 		c.Ready()
 		c.Skew(0, 240*time.Millisecond)
 		c.Skew(1, -240*time.Millisecond)
-		w := &sim.Crowd{C: c, Keys: 5, Nodes: []int{0}, Think: time.Millisecond}
+		w := &sim.RandomClients{C: c, Keys: 5, Nodes: []int{0}, ThinkTime: time.Millisecond}
 		w.Start(3)
-		defer w.Leave()
+		defer w.Stop()
 		time.Sleep(time.Second)
 		c.Crash(1)
 		c.Restart(1)
 		c.Ready()
-		w.Leave()
+		w.Stop()
 		c.Check()
 	})
 }
@@ -94,7 +94,7 @@ func TestSimStampsSurviveRestart(t *testing.T) {
 					require.NoError(c.T, putError(c, 1))
 					require.NotZero(c.T, c.Node(1).DB().Metrics().Forwards)
 					c.Skew(1, 0)
-					time.Sleep(sim.NoticeClock)
+					time.Sleep(sim.ClockJumpDetectionTime)
 				}
 				for id := range 20 {
 					sim.Put(c, 1, "k", 100+id)
@@ -121,7 +121,7 @@ func TestSimClockFarAhead(t *testing.T) {
 		t.Run(fmt.Sprint(wrong), func(t *testing.T) {
 			sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 				c.Settle()
-				time.Sleep(sim.NoticeClock)
+				time.Sleep(sim.ClockJumpDetectionTime)
 				id := 0
 				turns := func(n int) {
 					c.T.Helper()
@@ -214,7 +214,7 @@ func TestSimForwardedAhead(t *testing.T) {
 	sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 4)
 		c.Settle()
-		key := sim.KeyOf(c.Node(3).DB(), "n0", "n1", "n2")
+		key := sim.KeyOwnedBy(c.Node(3).DB(), "n0", "n1", "n2")
 		base := sim.Put(c, 0, key, 0)
 		c.Skew(3, -300*time.Millisecond)
 		for i := range 3 {
@@ -228,7 +228,7 @@ func TestSimForwardedAhead(t *testing.T) {
 		for i := range 4 {
 			c.Skew(i, 0)
 		}
-		time.Sleep(sim.NoticeClock)
+		time.Sleep(sim.ClockJumpDetectionTime)
 		c.Check()
 	})
 }

@@ -18,7 +18,7 @@ import (
 
 // TestSimDefences switches off one rule after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
-	sim.Find(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.Bug{
 		{Name: "reads do not write back", Find: storm, Off: "WriteBack", Rule: "K2", Seed: 1},
 		{Name: "reads of a key with one writer do not write back", Find: oneWriter, Off: "WriteBack", Rule: "K4", Seed: 5},
 		{Name: "digests that differ do not count", Find: storm, Off: "Digests", Rule: "K2", Seed: 1},
@@ -48,20 +48,20 @@ func oneWriter(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 }
 
 func stormy(t *testing.T, seed uint64, set func(*kvstore.Options), alone bool) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Loss: 0.1}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Loss: 0.1}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
-		w := &sim.Crowd{C: c, Keys: 3, Nodes: []int{0, 1, 2}, Think: 5 * time.Millisecond, Alone: alone}
+		w := &sim.RandomClients{C: c, Keys: 3, Nodes: []int{0, 1, 2}, ThinkTime: 5 * time.Millisecond, SingleWriterKeys: alone}
 		w.Start(6)
-		defer w.Leave()
+		defer w.Stop()
 		c.Storm(5 * time.Second)
-		w.Leave()
+		w.Stop()
 		return c.Violations()
 	})
 }
 
 // blackout cuts the power of all nodes right after writes were acknowledged.
 func blackout(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		for i := range 20 {
@@ -80,7 +80,7 @@ func blackout(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 // clockJump has the clock of one node jump far ahead for a moment. The others go on
 // writing, whatever that one wrote.
 func clockJump(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		sim.Put(c, 0, "k", 0)
 		c.Skew(2, time.Duration(1+seed)*10*time.Second)
@@ -89,28 +89,28 @@ func clockJump(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 		for id := 2; id < 10; id++ {
 			_, _ = c.Node(id%2).Put(ctx, "k", check.Value("k", id, 80))
 		}
-		return check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{{Name: "one clock ahead", From: start, To: c.Now(), Success: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one clock ahead", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
 // wrongClock has a client call a node whose clock is wrong, and that knows it.
 func wrongClock(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		c.Skew(2, time.Duration(1+seed)*10*time.Second)
-		time.Sleep(sim.NoticeClock)
+		time.Sleep(sim.ClockJumpDetectionTime)
 		start := c.Now()
 		for id := range 10 {
 			_, _ = c.Node(2).Put(ctx, "k", check.Value("k", id, 80))
 			_, _ = c.Node(2).Get(ctx, "k")
 		}
-		return check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{{Name: "one clock wrong", From: start, To: c.Now(), Success: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "one clock wrong", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
 // clocksPutRight has clients call a cluster whose clocks were all ahead and are put right.
 func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Stopped: true}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Stopped: true}, set, func(c *kvtest.Cluster) []check.Violation {
 		begin(c, time.Duration(1+seed)*10*time.Second)
 		sim.Put(c, 0, "k", 0)
 		for i := range 3 {
@@ -121,14 +121,14 @@ func clocksPutRight(t *testing.T, seed uint64, set func(*kvstore.Options)) []che
 			_, _ = c.Node(id%3).Put(ctx, "k", check.Value("k", 1+id, 80))
 			_, _ = c.Node(id%3).Get(ctx, "k")
 		}
-		return check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{{Name: "clocks put right", From: start, To: c.Now(), Success: 1}}})
+		return check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{{Name: "clocks put right", From: start, To: c.Now(), MinSuccessRate: 1}}})
 	})
 }
 
 // clockBack has a node that is alone lose power, and come back with its clock set
 // back a little.
 func clockBack(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Nodes: 1}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Nodes: 1}, set, func(c *kvtest.Cluster) []check.Violation {
 		c.Ready()
 		sim.Put(c, 0, "k", 1)
 		require.NoError(c.T, probe.Compact(c.Node(0).DB())) // no longer in memory
@@ -143,7 +143,7 @@ func clockBack(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vi
 
 // expiring reads values around the end of their time.
 func expiring(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) (found []check.Violation) {
+	return sim.RunScenario(t, seed, kvtest.Options{}, set, func(c *kvtest.Cluster) (found []check.Violation) {
 		c.Ready()
 		_, err := c.Node(0).Put(ctx, "k", check.Value("k", 1, 80), kvstore.TTL(time.Second))
 		require.NoError(c.T, err)
@@ -161,7 +161,7 @@ func expiring(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Vio
 
 // joining has clients write from the first moment on, while members join.
 func joining(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
-	return sim.Play(t, seed, kvtest.Options{Stopped: true, Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
+	return sim.RunScenario(t, seed, kvtest.Options{Stopped: true, Nodes: 4}, set, func(c *kvtest.Cluster) []check.Violation {
 		draw := rand.New(rand.NewPCG(seed, 7))
 		for i := range 4 {
 			c.Restart(i)
@@ -174,6 +174,6 @@ func joining(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Viol
 		for i := range 200 {
 			_, _ = c.Node(i%4).Get(ctx, fmt.Sprint("key", i))
 		}
-		return check.Dominance(c.History())
+		return check.QuorumMonotonicity(c.History())
 	})
 }

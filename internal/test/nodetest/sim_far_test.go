@@ -43,8 +43,8 @@ func threeRegions(node int) int { return node % 3 }
 func TestSimFarScan(t *testing.T) {
 	effort.Long(t)
 	zones := func(i int, o *kvstore.Options) { o.Zone, o.Partitions = fmt.Sprint("zone", threeRegions(i)), 4096 }
-	sim.RunFar(t, kvtest.Options{Nodes: 6, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 100, 1000, kvstore.All)
+	sim.RunAcrossSites(t, kvtest.Options{Nodes: 6, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 100, 1000, kvstore.All)
 		for name, kv := range map[string]kvstore.KV{"node": c.Node(0).DB(), "client": c.Client(nil, 0)} {
 			began, keys := time.Now(), map[string]int{}
 			for it, err := range kv.Scan(c.T.Context()) {
@@ -86,10 +86,10 @@ func TestSimScanAheadIsBounded(t *testing.T) {
 func TestSimFarHints(t *testing.T) {
 	effort.Long(t)
 	zones := func(i int, o *kvstore.Options) { o.Zone, o.Partitions = fmt.Sprint("zone", threeRegions(i)), 64 }
-	sim.RunFar(t, kvtest.Options{Nodes: 3, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 10, 1000, kvstore.All)
+	sim.RunAcrossSites(t, kvtest.Options{Nodes: 3, Configure: zones}, threeRegions, func(c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 10, 1000, kvstore.All)
 		c.Stop(2)
-		sim.PutNoise(c, 2500, 4000, kvstore.Quorum)
+		sim.PutIncompressible(c, 2500, 4000, kvstore.Quorum)
 		require.Less(c.T, wholeUnderTrickle(c, 2, 3), 5*time.Second)
 		m := c.Node(0).DB().Metrics()
 		require.GreaterOrEqual(c.T, m.HintsDelivered, uint64(2500))
@@ -104,8 +104,8 @@ func TestSimFarJoin(t *testing.T) {
 	centres := func(i int, o *kvstore.Options) {
 		o.DataCenter, o.Read, o.Write, o.Partitions = fmt.Sprint("centre", centre(i)), kvstore.LocalQuorum, kvstore.LocalQuorum, 4
 	}
-	sim.RunFar(t, kvtest.Options{Nodes: 6, Spares: 1, Configure: centres}, centre, func(c *kvtest.Cluster) {
-		sim.PutNoise(c, 2800, 4000, kvstore.All)
+	sim.RunAcrossSites(t, kvtest.Options{Nodes: 6, Spares: 1, Configure: centres}, centre, func(c *kvtest.Cluster) {
+		sim.PutIncompressible(c, 2800, 4000, kvstore.All)
 		time.Sleep(90 * time.Second)
 		took := wholeUnderTrickle(c, 6, 7)
 		c.T.Logf("the join took %v", took)

@@ -31,7 +31,7 @@ func TestSimHandOver(t *testing.T) {
 					sim.Put(c, 0, fmt.Sprint("old", id), id)
 				}
 				c.Skew(2, wrong)
-				time.Sleep(sim.NoticeClock)
+				time.Sleep(sim.ClockJumpDetectionTime)
 				for id := range 10 {
 					old, fresh := fmt.Sprint("old", id), fmt.Sprint("fresh", id)
 					sim.Get(c, 2, old, id)
@@ -60,7 +60,7 @@ func TestSimHandOver(t *testing.T) {
 				handedOverSession(c)
 
 				c.Skew(2, 0)
-				time.Sleep(sim.NoticeClock)
+				time.Sleep(sim.ClockJumpDetectionTime)
 				forwards := c.Node(2).DB().Metrics().Forwards
 				sim.Put(c, 2, "old1", 500)
 				sim.Get(c, 2, "old1", 500)
@@ -147,7 +147,7 @@ func TestSimHandOverNobody(t *testing.T) {
 				v := sim.Put(c, 0, "k", 0)
 				c.Stop(1)
 				c.Skew(2, wrong)
-				time.Sleep(4 * sim.NoticeClock)
+				time.Sleep(4 * sim.ClockJumpDetectionTime)
 				for _, i := range []int{0, 2} {
 					calls := map[string]func() error{
 						"get":        func() error { _, err := c.Node(i).Get(ctx, "k"); return err },
@@ -178,7 +178,7 @@ func TestSimHandOverNobody(t *testing.T) {
 				c.Skew(2, 0)
 				c.Restart(1)
 				c.Ready()
-				time.Sleep(sim.NoticeClock)
+				time.Sleep(sim.ClockJumpDetectionTime)
 				sim.Get(c, 2, "k", 0)
 				c.Check()
 			})
@@ -193,13 +193,13 @@ func TestSimHandOverOwner(t *testing.T) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()
 		c.Skew(2, 10*time.Second)
-		time.Sleep(sim.NoticeClock)
-		key := sim.KeyOf(c.Node(2).DB(), "n2")
+		time.Sleep(sim.ClockJumpDetectionTime)
+		key := sim.KeyOwnedBy(c.Node(2).DB(), "n2")
 		sim.Put(c, 2, key, 1)
 		sim.Get(c, 2, key, 1)
 		sim.Get(c, 0, key, 1)
 		c.Skew(2, 0)
-		time.Sleep(sim.NoticeClock)
+		time.Sleep(sim.ClockJumpDetectionTime)
 		c.Check()
 	})
 }

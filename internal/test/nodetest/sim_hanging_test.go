@@ -156,7 +156,7 @@ func TestSimHangingOwner(t *testing.T) {
 // what was acknowledged counts once, and what failed at most once.
 func TestSimHangsMidway(t *testing.T) {
 	effort.Long(t)
-	sim.Fewer(t, 16, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 16, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = 1500 * time.Millisecond }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
@@ -225,7 +225,7 @@ func TestSimHangsMidway(t *testing.T) {
 // TestSimHangingOwnerKeeps: without the question the owner that hangs is given the write, and
 // keeps it.
 func TestSimHangingOwnerKeeps(t *testing.T) {
-	sim.Off(t, "Probe")
+	sim.DisableRule(t, "Probe")
 	sim.Run(t, 1, nil, func(c *kvtest.Cluster) {
 		sim.AwaitMembers(c, 3)
 		c.Settle()

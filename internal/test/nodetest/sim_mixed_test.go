@@ -39,40 +39,40 @@ func TestSimMixed(t *testing.T) {
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			c.Ready()
 			var phases []check.Phase
-			w := &sim.Crowd{C: c, Keys: 3 + int(seed%20), Alone: true}
+			w := &sim.RandomClients{C: c, Keys: 3 + int(seed%20), SingleWriterKeys: true}
 			for i := range c.Nodes() {
 				w.Nodes = append(w.Nodes, i)
 			}
 			// stay has n clients call while something happens.
 			stay := func(n int, think time.Duration, p check.Phase, happens func()) {
-				w.Think, p.From = think, c.Now()
+				w.ThinkTime, p.From = think, c.Now()
 				w.Start(n)
-				defer w.Leave()
+				defer w.Stop()
 				happens()
-				w.Leave()
+				w.Stop()
 				p.To = c.Now()
 				phases = append(phases, p)
 			}
 			// Where one message in 20 is lost some calls take most of a second, and a
 			// quarter of them have less.
-			still := check.Phase{Name: "quiet", Calls: 20, Success: 0.75, Within: time.Second, Quantile: 0.95}
+			still := check.Phase{Name: "quiet", MinCalls: 20, MinSuccessRate: 0.75, MaxLatency: time.Second, Quantile: 0.95}
 			think := []time.Duration{5 * time.Millisecond, 50 * time.Millisecond}[seed%2]
 			for range storms {
-				stay(4+int(seed%5), think, check.Phase{Name: "storm", Calls: 20, Success: 0.02}, func() { c.Storm(storm) })
+				stay(4+int(seed%5), think, check.Phase{Name: "storm", MinCalls: 20, MinSuccessRate: 0.02}, func() { c.Storm(storm) })
 				c.Settle()
-				time.Sleep(sim.Redialed)
+				time.Sleep(sim.MaxRedialTime)
 				stay(2, 2*time.Second, still, func() { time.Sleep(quiet) })
 			}
-			sim.Report(c, check.Liveness(c.History(), check.LivenessGoals{Phases: phases}))
+			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: phases}))
 			sim.AwaitComplete(c, 2*time.Minute)
-			sim.Converge(c, 2*time.Minute) // before Check reads, which repairs
-			sim.TreesAgree(c)
+			sim.AwaitConvergence(c, 2*time.Minute) // before Check reads, which repairs
+			sim.RepairUntilTreesAgree(c)
 			c.Check()
 			tally.add(c, phases)
 		})
 	})
 	if tally.seeds >= 40 {
-		for _, v := range check.Liveness(nil, check.LivenessGoals{Sometimes: tally.sometimes()}) {
+		for _, v := range check.Liveness(nil, check.LivenessRequirements{RequiredEvents: tally.sometimes()}) {
 			t.Error(v)
 		}
 		for name, least := range map[string]float64{"storm": 0.5, "quiet": 0.95} {

@@ -34,7 +34,7 @@ func TestSimDoomstone(t *testing.T) {
 			sim.Run(t, 1, &kvtest.Options{Nodes: 4}, func(c *kvtest.Cluster) {
 				sim.AwaitMembers(c, 4)
 				c.Settle()
-				key := sim.KeyOf(c.Node(0).DB(), "n0", "n1", "n2")
+				key := sim.KeyOwnedBy(c.Node(0).DB(), "n0", "n1", "n2")
 				sim.Put(c, 0, key, 1)
 				c.Crash(2)
 				time.Sleep(20 * time.Second)
@@ -49,7 +49,7 @@ func TestSimDoomstone(t *testing.T) {
 					switch event {
 					case "reap":
 						time.Sleep(sim.TwoRounds + 30*time.Second)
-						require.Zero(c.T, sim.Tombstones(c))
+						require.Zero(c.T, sim.CountTombstones(c))
 					case "create":
 						_, err := c.Node(2).Put(ctx, key, check.Value(key, 2, 80), kvstore.Replaces(kvstore.Version{}))
 						require.NoError(c.T, err)
@@ -72,7 +72,7 @@ func TestSimDoomstone(t *testing.T) {
 				if order[2] != "create" {
 					time.Sleep(sim.TwoRounds)
 				}
-				require.Empty(c.T, sim.Differences(c, check.Exchanged))
+				require.Empty(c.T, sim.ConvergenceViolations(c, check.Exchanged))
 			})
 		})
 	}
@@ -83,7 +83,7 @@ func TestSimDoomstone(t *testing.T) {
 // that is known, and nothing that any call promised is broken.
 func TestSimReachability(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 2, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Nodes: 5, Configure: func(_ int, o *kvstore.Options) { o.N, o.MaxRequest = 5, time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 5)
@@ -122,7 +122,7 @@ func TestSimReachability(t *testing.T) {
 					_, _ = c.Node((i+1)%5).Get(ctx, key)
 				}
 				c.Heal()
-				time.Sleep(sim.Redialed)
+				time.Sleep(sim.MaxRedialTime)
 			}
 			require.Greater(c.T, served, 30)
 			c.Settle()
@@ -137,15 +137,15 @@ func TestSimReachability(t *testing.T) {
 // Nothing acknowledged is lost, nothing goes back, nothing deleted comes back.
 func TestSimClocks(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 2, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 2, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
 			c.Settle()
 			draw := rand.New(rand.NewPCG(seed, 12))
-			w := &sim.Crowd{C: c, Keys: 10, Nodes: []int{0, 1, 2}, Think: 100 * time.Millisecond}
+			w := &sim.RandomClients{C: c, Keys: 10, Nodes: []int{0, 1, 2}, ThinkTime: 100 * time.Millisecond}
 			w.Start(4)
-			defer w.Leave()
+			defer w.Stop()
 			faults := []func(i int){
 				func(i int) { c.Skew(i, time.Hour) },
 				func(i int) { c.Skew(i, -time.Hour) },
@@ -158,14 +158,14 @@ func TestSimClocks(t *testing.T) {
 				faults[f](i)
 				time.Sleep(40 * time.Second)
 				c.Skew(i, 0)
-				sim.Tombstones(c)
+				sim.CountTombstones(c)
 				time.Sleep(20 * time.Second)
 			}
-			w.Leave()
+			w.Stop()
 			require.Greater(c.T, w.OK[check.Put].Load(), int64(1000))
 			time.Sleep(time.Hour) // what was stamped ahead does not spread before its time
 			c.Settle()
-			sim.Converge(c, 5*time.Minute)
+			sim.AwaitConvergence(c, 5*time.Minute)
 			c.Check()
 		})
 	})
@@ -179,7 +179,7 @@ func TestSimClocks(t *testing.T) {
 func TestSimHappensBefore(t *testing.T) {
 	effort.Long(t)
 	const writes = 8000
-	sim.Few(t, 1, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
@@ -278,7 +278,7 @@ func restamps(c *kvtest.Cluster) (n uint64) {
 func TestSimHerd(t *testing.T) {
 	effort.Long(t)
 	t.Run("15 nodes", func(t *testing.T) {
-		sim.Few(t, 1, func(t *testing.T, seed uint64) { herd(t, seed, 15, 1000) })
+		sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) { herd(t, seed, 15, 1000) })
 	})
 	t.Run("50 nodes", func(t *testing.T) {
 		if !effort.Torture() {
@@ -306,14 +306,14 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			starts.Go(func() { c.Restart(i) })
 		}
 		starts.Wait()
-		w := &sim.Crowd{C: c, Keys: 200, Think: 5 * time.Second, First: 1}
+		w := &sim.RandomClients{C: c, Keys: 200, ThinkTime: 5 * time.Second, First: 1}
 		for i := range nodes {
 			w.Nodes = append(w.Nodes, i)
 		}
 		w.Start(clients)
-		defer w.Leave()
+		defer w.Stop()
 		time.Sleep(70 * time.Second)
-		w.Leave()
+		w.Stop()
 		background := uint64(0)
 		for _, n := range c.Nodes() {
 			m := n.DB().Metrics()
@@ -336,9 +336,9 @@ func herd(t *testing.T, seed uint64, nodes, clients int) {
 			first-start, len(p99), p99[max(len(p99)*99/100-1, 0)], background, bound)
 		require.NotZero(c.T, background)
 		require.Less(c.T, background, bound)
-		sim.Report(c, check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{
-			{Name: "10 s after the start", From: start, To: start + 10*time.Second, Calls: 100, Success: 0.01},
-			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, Calls: 100, Success: 0.98, Within: 50 * time.Millisecond, Quantile: 0.99},
+		sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{
+			{Name: "10 s after the start", From: start, To: start + 10*time.Second, MinCalls: 100, MinSuccessRate: 0.01},
+			{Name: "a minute after", From: start + time.Minute, To: start + 69*time.Second, MinCalls: 100, MinSuccessRate: 0.98, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 		}}))
 		c.Check()
 	})
@@ -454,14 +454,14 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 	c.T.Logf("load %.2f, with hints %.2f; %d hints yielded; %d calls, %d attempts, and %d by the nodes; goodput %.2f before, %.2f while one log is slow, %.2f after",
 		offered, hinting, yielded, calls, attempts.Load(), own, before, during, after)
 	require.InDelta(c.T, 0.8, offered, 0.08)
-	found = check.Liveness(c.History(), check.LivenessGoals{
+	found = check.Liveness(c.History(), check.LivenessRequirements{
 		Phases: []check.Phase{
-			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, Calls: 1000, Success: 0.99, Within: 200 * time.Millisecond, Quantile: 0.99},
+			{Name: "after", From: well + 30*time.Second, To: well + 39*time.Second, MinCalls: 1000, MinSuccessRate: 0.99, MaxLatency: 200 * time.Millisecond, Quantile: 0.99},
 		},
 		Peaks: []check.Peak{
-			{Name: "attempts", Value: attempts.Load(), Most: most()},
-			{Name: "attempts of the nodes themselves", Value: int64(own), Most: int64(calls / 10)},
-			{Name: "spare reads", Value: int64(spare), Most: int64(calls / 20)},
+			{Name: "attempts", Value: attempts.Load(), Limit: most()},
+			{Name: "attempts of the nodes themselves", Value: int64(own), Limit: int64(calls / 10)},
+			{Name: "spare reads", Value: int64(spare), Limit: int64(calls / 20)},
 		},
 	})
 	if after < 0.95 {
@@ -473,10 +473,10 @@ func retryStorm(c *kvtest.Cluster, logs *slowLogs) (found []check.Violation) {
 // TestSimRetryStorm: see retryStorm.
 func TestSimRetryStorm(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 1, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		logs := slowLogs{bandwidth: 512 << 10}
 		sim.Run(t, seed, &kvtest.Options{Configure: logs.configure}, func(c *kvtest.Cluster) {
-			sim.Report(c, retryStorm(c, &logs))
+			sim.ReportViolations(c, retryStorm(c, &logs))
 			c.Check()
 		})
 	})
@@ -485,14 +485,14 @@ func TestSimRetryStorm(t *testing.T) {
 // stormOfRetries is TestSimRetryStorm as a scenario.
 func stormOfRetries(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation {
 	logs := slowLogs{bandwidth: 512 << 10}
-	return sim.Play(t, seed, kvtest.Options{Configure: logs.configure}, set, func(c *kvtest.Cluster) []check.Violation { return retryStorm(c, &logs) })
+	return sim.RunScenario(t, seed, kvtest.Options{Configure: logs.configure}, set, func(c *kvtest.Cluster) []check.Violation { return retryStorm(c, &logs) })
 }
 
 // TestSimRetryStormApart: clients that try again until they succeed meet a node that
 // is slow for 30 s, and for 5 s no quorum. When all is well again, it is so at once.
 func TestSimRetryStormApart(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 1, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		o := &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.MaxRequest = time.Second }}
 		sim.Run(t, seed, o, func(c *kvtest.Cluster) {
 			sim.AwaitMembers(c, 3)
@@ -526,9 +526,9 @@ func TestSimRetryStormApart(t *testing.T) {
 			well := c.Now()
 			time.Sleep(15 * time.Second)
 			leave()
-			sim.Report(c, check.Liveness(c.History(), check.LivenessGoals{Phases: []check.Phase{
-				{Name: "before", From: 0, To: slow, Calls: 100, Success: 0.99, Within: 50 * time.Millisecond, Quantile: 0.99},
-				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, Calls: 100, Success: 0.99, Within: 50 * time.Millisecond, Quantile: 0.99},
+			sim.ReportViolations(c, check.Liveness(c.History(), check.LivenessRequirements{Phases: []check.Phase{
+				{Name: "before", From: 0, To: slow, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
+				{Name: "after", From: well + 5*time.Second, To: well + 14*time.Second, MinCalls: 100, MinSuccessRate: 0.99, MaxLatency: 50 * time.Millisecond, Quantile: 0.99},
 			}}))
 			c.Check()
 		})

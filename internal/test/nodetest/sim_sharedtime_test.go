@@ -28,7 +28,7 @@ func begin(c *kvtest.Cluster, wrong time.Duration) {
 	}
 	sim.AwaitMembers(c, len(c.Nodes()))
 	c.Settle()
-	time.Sleep(sim.NoticeClock)
+	time.Sleep(sim.ClockJumpDetectionTime)
 }
 
 // everyCall makes each kind of call at one node, and expects what it should give.
@@ -99,7 +99,7 @@ func TestSimClocksPutRight(t *testing.T) {
 	effort.Long(t)
 	for _, nodes := range []int{1, 2, 3, 5} {
 		for _, wrong := range corrected {
-			for _, pause := range []time.Duration{0, time.Second, sim.NoticeClock} {
+			for _, pause := range []time.Duration{0, time.Second, sim.ClockJumpDetectionTime} {
 				if nodes == 1 && pause > 0 {
 					continue
 				}
@@ -163,7 +163,7 @@ func TestSimJoinAhead(t *testing.T) {
 					c.Restart(0)
 					c.Ready()
 					time.Sleep(time.Minute) // for whatever a node does by itself
-					probe.Stamp(c.Node(0).DB())
+					probe.IssueTimestamp(c.Node(0).DB())
 					if restarted {
 						c.Stop(0)
 					}
@@ -207,9 +207,9 @@ func TestSimTombstonesGoAhead(t *testing.T) {
 				for id := range 20 {
 					require.NoError(c.T, c.Node(id%nodes).Delete(ctx, fmt.Sprint("key", id)))
 				}
-				require.NotZero(c.T, sim.Tombstones(c))
+				require.NotZero(c.T, sim.CountTombstones(c))
 				time.Sleep(2 * sim.TwoRounds)
-				require.Zero(c.T, sim.Tombstones(c))
+				require.Zero(c.T, sim.CountTombstones(c))
 				c.Check()
 			})
 		})

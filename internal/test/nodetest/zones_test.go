@@ -30,7 +30,7 @@ func threeCentres() *kvtest.Options {
 
 // TestStrongCallsInThreeCentres follows the advice of docs/zones.md, and shows what happens without it.
 func TestStrongCallsInThreeCentres(t *testing.T) {
-	sim.Settled(t, threeCentres(), func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, threeCentres(), func(t *testing.T, c *kvtest.Cluster) {
 		near, far := c.Node(0).DB(), c.Node(8).DB()
 		for name, missesWrite := range map[string]func(*testing.T, *race) bool{
 			"IfUnchanged": overwritesPut,

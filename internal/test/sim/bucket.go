@@ -11,7 +11,7 @@ import (
 
 // A ThrottledBucket is a bucket behind a slow network link. Concurrent requests share the bandwidth evenly, as TCP
 // connections do.
-type ThinBucket struct {
+type ThrottledBucket struct {
 	*kvtest.Bucket
 	// BytesPerSecond is the link's bandwidth. Zero means unlimited.
 	BytesPerSecond atomic.Int64
@@ -23,7 +23,7 @@ type ThinBucket struct {
 }
 
 // Put stores an object after the simulated transfer time.
-func (b *ThinBucket) Put(ctx context.Context, name string, data []byte) error {
+func (b *ThrottledBucket) Put(ctx context.Context, name string, data []byte) error {
 	if err := b.simulateTransfer(ctx, len(data)); err != nil {
 		return err
 	}
@@ -31,7 +31,7 @@ func (b *ThinBucket) Put(ctx context.Context, name string, data []byte) error {
 }
 
 // Get reads from an object and returns after the simulated transfer time.
-func (b *ThinBucket) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
+func (b *ThrottledBucket) Get(ctx context.Context, name string, offset int64, length int) ([]byte, error) {
 	data, err := b.Bucket.Get(ctx, name, offset, length)
 	if err != nil {
 		return nil, err
@@ -44,7 +44,7 @@ func (b *ThinBucket) Get(ctx context.Context, name string, offset int64, length 
 
 // simulateTransfer waits for as long as the bytes take to cross the link. It recomputes the request's share of the
 // bandwidth every second.
-func (b *ThinBucket) simulateTransfer(ctx context.Context, bytes int) error {
+func (b *ThrottledBucket) simulateTransfer(ctx context.Context, bytes int) error {
 	b.requests.Add(1)
 	defer b.requests.Add(-1)
 	for left := int64(bytes); left > 0; {

@@ -43,14 +43,14 @@ type Bug struct {
 //
 // It tries the bug's known seed first, and then the seeds from 1 upwards. With KVSTORE_TORTURE=1 it skips the known
 // seed, so the output shows how many seeds were needed.
-func Find(t *testing.T, bugs []Bug) {
+func RequireBugsDetected(t *testing.T, bugs []Bug) {
 	effort.Long(t)
 	torture := effort.Torture()
 	var table []string
 	for _, b := range bugs {
 		t.Run(b.Name, func(t *testing.T) {
 			for _, backup := range b.Backups {
-				Off(t, backup)
+				DisableRule(t, backup)
 			}
 			for i := range maxSeeds + 1 {
 				seed := uint64(i)
@@ -82,14 +82,14 @@ func (b *Bug) runWithBug(t *testing.T, seed uint64) (found []check.Violation, ch
 	var failed atomic.Bool
 	if b.Check != "" {
 		defer invariants.StartGhostState()()
-		defer invariants.Observe(func(v invariants.Violation) {
+		defer invariants.ObserveViolations(func(v invariants.Violation) {
 			if v.Rule == b.Check {
 				failed.Store(true)
 			}
 		})()
 	}
 	if b.Off != "" {
-		NeedSwitches(t)
+		SkipWithoutRuleSwitches(t)
 		defer defences.Off(b.Off)()
 	}
 	found = b.Find(t, seed, b.Set)
@@ -106,13 +106,13 @@ func disableRuleGlobally(rule string) error {
 }
 
 // DisableRule disables a safety rule until the test ends. Without the build tag "invariants" it skips the test.
-func Off(t testing.TB, rule string) {
-	NeedSwitches(t)
+func DisableRule(t testing.TB, rule string) {
+	SkipWithoutRuleSwitches(t)
 	t.Cleanup(defences.Off(rule))
 }
 
 // SkipWithoutRuleSwitches skips the test unless this build can disable safety rules.
-func NeedSwitches(t testing.TB) {
+func SkipWithoutRuleSwitches(t testing.TB) {
 	if defences.Switch("Hints") == nil {
 		t.Skip("go test -tags=invariants runs it: a rule is switched off")
 	}

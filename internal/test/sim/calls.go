@@ -83,7 +83,7 @@ func Repair(c *kvtest.Cluster, node int, opts ...kvstore.RepairOption) (sum kvst
 }
 
 // PutIncompressible puts the keys k0, k1 and so on, with values that do not compress.
-func PutNoise(c *kvtest.Cluster, keys, size int, level kvstore.Consistency) {
+func PutIncompressible(c *kvtest.Cluster, keys, size int, level kvstore.Consistency) {
 	random := rand.NewChaCha8([32]byte{})
 	for i := 0; i < keys; time.Sleep(20 * time.Millisecond) {
 		var b kvstore.Batch
@@ -139,7 +139,7 @@ func Values(it kvstore.Item) []string {
 }
 
 // ReadCounter reads a counter.
-func Count(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int64 {
+func ReadCounter(t testing.TB, c kvstore.Counter, opts ...kvstore.GetOption) int64 {
 	t.Helper()
 	n, err := c.Value(ctx, opts...)
 	require.NoError(t, err)
@@ -159,7 +159,7 @@ func Increment(it kvstore.Item) ([]byte, error) {
 }
 
 // KeyOwnedBy returns a key whose owners include all the given nodes.
-func KeyOf(db *kvstore.DB, nodes ...string) string {
+func KeyOwnedBy(db *kvstore.DB, nodes ...string) string {
 	r := db.Ring()
 	for i := 0; ; i++ {
 		key := fmt.Sprint("key", i)
@@ -224,7 +224,7 @@ func BatchError(err error, i int) error {
 }
 
 // KeysWithSameOwners returns a generator of keys that have the same owners as key, in the same order.
-func KeysLike(c *kvtest.Cluster, key string) (next func() string) {
+func KeysWithSameOwners(c *kvtest.Cluster, key string) (next func() string) {
 	owners := OwnersOf(c, key)
 	i := 0
 	return func() string {

@@ -15,7 +15,7 @@ import (
 )
 
 // RandomClients is a group of simulated clients that make random calls until Stop is called.
-type Crowd struct {
+type RandomClients struct {
 	C        *kvtest.Cluster
 	clients  sync.WaitGroup
 	stopping atomic.Bool
@@ -29,15 +29,15 @@ type Crowd struct {
 	// starts counts the calls to Start.
 	starts int
 	// ThinkTime is the mean pause between a client's calls.
-	Think time.Duration
+	ThinkTime time.Duration
 	// Sloppy makes writes use a sloppy quorum.
 	Sloppy bool
 	// SingleWriterKeys gives each client a key that only it writes, and others read.
-	Alone bool
+	SingleWriterKeys bool
 }
 
 // Start starts n clients. It may be called again after Stop.
-func (w *Crowd) Start(n int) {
+func (w *RandomClients) Start(n int) {
 	w.stopping.Store(false)
 	turn := w.starts
 	w.starts++
@@ -48,11 +48,11 @@ func (w *Crowd) Start(n int) {
 			// While outcomeUnknown is set, the client must read its own key before it writes that key again.
 			outcomeUnknown := turn > 0
 			for i := turn << 16; !w.stopping.Load(); i++ {
-				time.Sleep(time.Duration(rng.ExpFloat64() * float64(w.Think)))
+				time.Sleep(time.Duration(rng.ExpFloat64() * float64(w.ThinkTime)))
 				node := w.C.Node(w.Nodes[rng.IntN(len(w.Nodes))])
 				key := fmt.Sprint("key", rng.IntN(w.Keys))
 				owner := -1
-				if w.Alone && rng.IntN(4) == 0 {
+				if w.SingleWriterKeys && rng.IntN(4) == 0 {
 					owner = w.First + rng.IntN(n)
 					key = fmt.Sprint("own", owner)
 				}
@@ -70,7 +70,7 @@ func (w *Crowd) Start(n int) {
 	}
 }
 
-func (w *Crowd) makeRandomCall(
+func (w *RandomClients) makeRandomCall(
 	ctx context.Context, rng *rand.Rand, n *kvtest.Node, key string, id int, writes bool,
 ) (kind check.Kind, err error) {
 	if rng.IntN(4) == 0 {
@@ -104,14 +104,14 @@ func (w *Crowd) makeRandomCall(
 }
 
 // Stop stops the clients and waits for them. It may be called more than once.
-func (w *Crowd) Leave() {
+func (w *RandomClients) Stop() {
 	w.stopping.Store(true)
 	w.clients.Wait()
 }
 
 // StartCausalClients starts n clients that read and write a few keys causally. thinkTime is the mean pause between
 // a client's calls. If withPlainPuts is set, the clients make plain writes too.
-func CausalCrowdEvery(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime time.Duration) (stop func()) {
+func StartCausalClients(c *kvtest.Cluster, n int, withPlainPuts bool, thinkTime time.Duration) (stop func()) {
 	var clients sync.WaitGroup
 	over := make(chan struct{})
 	for client := range n {

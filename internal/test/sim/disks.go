@@ -17,10 +17,10 @@ import (
 )
 
 // A FaultyDisk injects disk faults. Writes fail while Full is set, and syncs fail while Broken is set.
-type SickDisk struct{ Full, Broken atomic.Bool }
+type FaultyDisk struct{ Full, Broken atomic.Bool }
 
 // Hook returns the injected error for op, if any. Pass it to vfs.Faulty.
-func (s *SickDisk) Hook(op vfs.Op) error {
+func (s *FaultyDisk) Hook(op vfs.Op) error {
 	switch {
 	case s.Full.Load() && (op.Kind == vfs.OpWrite || op.Kind == vfs.OpAllocate || op.Kind == vfs.OpCreate):
 		return vfs.ErrNoSpace
@@ -31,7 +31,7 @@ func (s *SickDisk) Hook(op vfs.Op) error {
 }
 
 // ConfigureNode returns a Configure function that injects the faults into node i of a simulated cluster.
-func (s *SickDisk) Disk(i int) func(int, *kvstore.Options) {
+func (s *FaultyDisk) ConfigureNode(i int) func(int, *kvstore.Options) {
 	return func(j int, o *kvstore.Options) {
 		if i == j {
 			o.FS = vfs.Faulty(o.FS, s.Hook)
@@ -95,7 +95,7 @@ func ThrottleReads(fs vfs.FS, bytesPerSecond int64, slow func() bool) vfs.FS {
 }
 
 // CorruptFile flips a bit in every 32 bytes of a file.
-func Rot(c *kvtest.Cluster, node int, name string) {
+func CorruptFile(c *kvtest.Cluster, node int, name string) {
 	c.T.Helper()
 	disk := c.Node(node).Disk()
 	size := int64(len(ReadFile(c, disk, name)))
@@ -119,11 +119,11 @@ func ReadFile(c *kvtest.Cluster, disk *vfs.Mem, name string) []byte {
 }
 
 // FillIdenticalTables stores the same keys on every node and compacts them into tables.
-func SameTables(c *kvtest.Cluster, keys int) {
+func FillIdenticalTables(c *kvtest.Cluster, keys int) {
 	c.T.Helper()
 	now := time.Now()
 	for _, n := range c.Nodes() {
-		require.NoError(c.T, probe.Fill(n.DB(), now, keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.NoError(c.T, probe.FillEngine(n.DB(), now, keys, 100, func(_ int, stamp uint64) uint64 { return stamp }))
 		require.NoError(c.T, probe.Compact(n.DB()))
 	}
 }
@@ -156,7 +156,7 @@ func (d *ThrottledDisk) Wrap(o *kvstore.Options) {
 }
 
 // QueueDelay returns how long the disk needs to complete the queued operations.
-func (d *ThrottledDisk) Queue() time.Duration {
+func (d *ThrottledDisk) QueueDelay() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return max(time.Until(d.mu.busyUntil), 0)

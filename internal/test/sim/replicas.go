@@ -14,18 +14,18 @@ import (
 )
 
 // LocalRecords returns a node's local records by key.
-func Holds(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
+func LocalRecords(c *kvtest.Cluster, node int) map[string]check.StoredRecord {
 	c.T.Helper()
-	all, err := probe.Holds(c.Node(node).DB())
+	all, err := probe.LocalRecords(c.Node(node).DB())
 	require.NoError(c.T, err)
 	return all
 }
 
 // CollectNodeContents returns the local records and the number of pending hints of each running node.
-func Remains(c *kvtest.Cluster) (all []check.NodeContents) {
+func CollectNodeContents(c *kvtest.Cluster) (all []check.NodeContents) {
 	c.T.Helper()
 	for _, n := range c.Running() {
-		r := check.NodeContents{Node: n.ID(), Held: Holds(c, n.Index)}
+		r := check.NodeContents{Node: n.ID(), Held: LocalRecords(c, n.Index)}
 		s, err := n.DB().Status(ctx)
 		require.NoError(c.T, err)
 		for _, m := range s.Members {
@@ -38,23 +38,23 @@ func Remains(c *kvtest.Cluster) (all []check.NodeContents) {
 }
 
 // ConvergenceViolations runs check.Convergence on the running nodes and returns the violations.
-func Differences(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
+func ConvergenceViolations(c *kvtest.Cluster, after check.RepairStage) []check.Violation {
 	c.T.Helper()
-	return check.Convergence(Remains(c), OwnerIDs(c), after)
+	return check.Convergence(CollectNodeContents(c), OwnerIDs(c), after)
 }
 
 // RequireSame asserts that nodes a and b store identical records.
 func RequireSame(c *kvtest.Cluster, a, b int) {
 	c.T.Helper()
-	left, err := probe.HoldsSum(c.Node(a).DB())
+	left, err := probe.HashLocalRecords(c.Node(a).DB())
 	require.NoError(c.T, err)
-	right, err := probe.HoldsSum(c.Node(b).DB())
+	right, err := probe.HashLocalRecords(c.Node(b).DB())
 	require.NoError(c.T, err)
 	require.Equal(c.T, left, right)
 }
 
 // CountStaleKeys counts the keys for which a read at level One on the node does not return the value with the given ID.
-func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
+func CountStaleKeys(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 	for key, id := range ids {
 		it, err := c.Node(node).DB().Get(ctx, key, kvstore.One)
 		if err != nil || string(it.Value) != string(check.Value(key, id, 80)) {
@@ -65,7 +65,7 @@ func Stale(c *kvtest.Cluster, node int, ids map[string]int) (n int) {
 }
 
 // CountLiveKeys returns how many of the keys key0, key1, ... have a local record on the node that is not a tombstone.
-func Alive(c *kvtest.Cluster, node, keys int) (n int) {
+func CountLiveKeys(c *kvtest.Cluster, node, keys int) (n int) {
 	c.T.Helper()
 	for i := range keys {
 		own, err := probe.Store(c.Node(node).DB()).Read(fmt.Append(nil, "key", i))
@@ -78,14 +78,14 @@ func Alive(c *kvtest.Cluster, node, keys int) (n int) {
 }
 
 // CountTombstones compacts all running nodes and returns the number of tombstones that remain.
-func Tombstones(c *kvtest.Cluster) (n int) {
+func CountTombstones(c *kvtest.Cluster) (n int) {
 	c.T.Helper()
 	for i, node := range c.Nodes() {
 		if node.DB() == nil {
 			continue
 		}
 		require.NoError(c.T, probe.Compact(node.DB()))
-		for _, held := range Holds(c, i) {
+		for _, held := range LocalRecords(c, i) {
 			if held.Tombstone {
 				n++
 			}
@@ -95,7 +95,7 @@ func Tombstones(c *kvtest.Cluster) (n int) {
 }
 
 // CountIncompletePartitions returns the number of partitions that may be missing data, summed over the running nodes.
-func Incomplete(c *kvtest.Cluster) (n int) {
+func CountIncompletePartitions(c *kvtest.Cluster) (n int) {
 	for _, node := range c.Nodes() {
 		if db := node.DB(); db != nil {
 			n += db.Metrics().Incomplete
@@ -121,7 +121,7 @@ func PendingHints(c *kvtest.Cluster) (hints, partitions int) {
 }
 
 // ReportViolations fails the test for each violation.
-func Report(c *kvtest.Cluster, violations []check.Violation) {
+func ReportViolations(c *kvtest.Cluster, violations []check.Violation) {
 	c.T.Helper()
 	for _, v := range violations {
 		c.T.Error(v)
@@ -129,11 +129,11 @@ func Report(c *kvtest.Cluster, violations []check.Violation) {
 }
 
 // CountNodesWithValue counts the running nodes whose local record of key contains value.
-func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
+func CountNodesWithValue(c *kvtest.Cluster, key string, value []byte) (n int) {
 	c.T.Helper()
 	for _, node := range c.Nodes() {
 		if db := node.DB(); db != nil {
-			held, err := probe.HoldsOf(db, key)
+			held, err := probe.StoredBytes(db, key)
 			require.NoError(c.T, err)
 			if bytes.Contains(held, value) {
 				n++
@@ -144,10 +144,10 @@ func Holders(c *kvtest.Cluster, key string, value []byte) (n int) {
 }
 
 // CountDivergedKeys counts the keys that have not converged at their owners. It ignores pending hints.
-func Diverged(c *kvtest.Cluster) int {
+func CountDivergedKeys(c *kvtest.Cluster) int {
 	c.T.Helper()
 	keys := map[string]bool{}
-	for _, v := range Differences(c, check.Exchanged) {
+	for _, v := range ConvergenceViolations(c, check.Exchanged) {
 		if v.Op.Key != "" {
 			keys[v.Op.Key] = true
 		}
@@ -157,7 +157,7 @@ func Diverged(c *kvtest.Cluster) int {
 
 // RepairUntilTreesAgree runs a repair between each pair of nodes until their Merkle trees are equal. The first
 // attempt should find no difference, except for deletes that have not reached all owners.
-func TreesAgree(c *kvtest.Cluster) {
+func RepairUntilTreesAgree(c *kvtest.Cluster) {
 	c.T.Helper()
 	for _, n := range c.Nodes() {
 		for _, mate := range c.Nodes() {
@@ -169,7 +169,7 @@ func TreesAgree(c *kvtest.Cluster) {
 					agreed = agreed && err == nil && p.Differed == 0
 				}
 				if !agreed {
-					time.Sleep(SettleEvery)
+					time.Sleep(ConvergePollInterval)
 				}
 			}
 		}

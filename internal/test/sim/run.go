@@ -45,7 +45,7 @@ func Run(t *testing.T, seed uint64, o *kvtest.Options, scenario func(c *kvtest.C
 }
 
 // RunWhenReady runs a scenario with seed 1, once the nodes are ready and see each other.
-func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvtest.Cluster)) {
+func RunWhenReady(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvtest.Cluster)) {
 	t.Helper()
 	Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
@@ -58,7 +58,7 @@ func Settled(t *testing.T, o *kvtest.Options, scenario func(t *testing.T, c *kvt
 type Scenario func(t *testing.T, seed uint64, set func(*kvstore.Options)) []check.Violation
 
 // RunScenario runs scenario on a simulated cluster and returns the violations that it found.
-func Play(
+func RunScenario(
 	t *testing.T, seed uint64, o kvtest.Options, setOptions func(*kvstore.Options), scenario func(c *kvtest.Cluster) []check.Violation,
 ) (found []check.Violation) {
 	each := o.Configure
@@ -76,7 +76,7 @@ func Play(
 }
 
 // CombineOptions returns a function that applies defaults and then override, which may be nil.
-func Also(override, defaults func(*kvstore.Options)) func(*kvstore.Options) {
+func CombineOptions(override, defaults func(*kvstore.Options)) func(*kvstore.Options) {
 	return func(o *kvstore.Options) {
 		defaults(o)
 		if override != nil {
@@ -86,7 +86,7 @@ func Also(override, defaults func(*kvstore.Options)) func(*kvstore.Options) {
 }
 
 // RunAcrossSites runs test on a cluster with a round-trip time of 80 ms between nodes at different sites.
-func RunFar(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
+func RunAcrossSites(t *testing.T, o kvtest.Options, site func(node int) int, test func(c *kvtest.Cluster)) {
 	o.MinDelay = 100 * time.Microsecond
 	o.MaxDelay = 200 * time.Microsecond
 	o.Stall = time.Minute

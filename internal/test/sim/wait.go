@@ -12,7 +12,7 @@ import (
 )
 
 // ClockJumpDetectionTime is the maximum time that a node takes to notice a jump of its clock.
-const NoticeClock = 5 * time.Second
+const ClockJumpDetectionTime = 5 * time.Second
 
 // TwoRounds is enough time for two rounds of tombstone GC, after which earlier tombstones can be purged. It
 // includes the safety margin by which the GC horizon trails the clock.
@@ -20,10 +20,10 @@ const TwoRounds = 90 * time.Second
 
 // MaxRedialTime is the maximum time that a node takes to reconnect to another if no message is lost. A failed attempt
 // takes 5 s.
-const Redialed = 6 * time.Second
+const MaxRedialTime = 6 * time.Second
 
 // ConvergePollInterval is the polling interval while waiting for a cluster to converge.
-const SettleEvery = time.Second + 37
+const ConvergePollInterval = time.Second + 37
 
 // Until waits for a condition, in virtual time.
 func Until(c *kvtest.Cluster, timeout time.Duration, what string, met func() bool) {
@@ -78,12 +78,12 @@ func AwaitRunning(c *kvtest.Cluster, n int) {
 // AwaitChanges waits until all membership changes have finished. See IsMembershipStable.
 func AwaitChanges(c *kvtest.Cluster) {
 	c.T.Helper()
-	Until(c, 10*time.Minute, "the end of all changes", func() bool { return Unchanging(c) })
+	Until(c, 10*time.Minute, "the end of all changes", func() bool { return IsMembershipStable(c) })
 }
 
 // IsMembershipStable reports whether the running nodes are exactly the members, are ready, and agree on an epoch with no
 // change in progress.
-func Unchanging(c *kvtest.Cluster) bool {
+func IsMembershipStable(c *kvtest.Cluster) bool {
 	first := probe.Store(c.Running()[0].DB()).Place()
 	return !slices.ContainsFunc(c.Running(), func(n *kvtest.Node) bool {
 		place := probe.Store(n.DB()).Place()
@@ -110,31 +110,31 @@ func AwaitHints(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 // AwaitComplete waits until all running nodes have recovered from any data loss.
 func AwaitComplete(c *kvtest.Cluster, timeout time.Duration) {
 	c.T.Helper()
-	for start := c.Now(); Incomplete(c) > 0; time.Sleep(time.Second + 37) {
+	for start := c.Now(); CountIncompletePartitions(c) > 0; time.Sleep(time.Second + 37) {
 		if c.Now()-start > timeout {
-			c.T.Fatalf("after %v %d partitions are incomplete", timeout, Incomplete(c))
+			c.T.Fatalf("after %v %d partitions are incomplete", timeout, CountIncompletePartitions(c))
 		}
 	}
 }
 
 // AwaitConvergence waits until check.Convergence finds no violation, and returns how long that took.
-func Converge(c *kvtest.Cluster, timeout time.Duration) time.Duration {
+func AwaitConvergence(c *kvtest.Cluster, timeout time.Duration) time.Duration {
 	c.T.Helper()
 	start := c.Now()
 	for {
-		violations := Differences(c, check.Exchanged)
+		violations := ConvergenceViolations(c, check.Exchanged)
 		if len(violations) == 0 {
 			return c.Now() - start
 		}
 		if c.Now()-start > timeout {
 			c.T.Fatalf("after %v %d violations: %v", timeout, len(violations), violations[0])
 		}
-		time.Sleep(SettleEvery)
+		time.Sleep(ConvergePollInterval)
 	}
 }
 
 // IsClosed reports whether c is closed. Nothing may be sent on c.
-func Closed(c <-chan struct{}) bool {
+func IsClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true

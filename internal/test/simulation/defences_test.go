@@ -48,7 +48,7 @@ const firstSeeds = 40
 // firstFailedCheck plays a seed, and gives the first violation of a rule, or nil.
 func firstFailedCheck(t *testing.T, seed uint64, draw func(dice) world, rule string) *invariants.Violation {
 	var first atomic.Pointer[invariants.Violation]
-	defer invariants.Observe(func(v invariants.Violation) {
+	defer invariants.ObserveViolations(func(v invariants.Violation) {
 		if v.Rule == rule {
 			first.CompareAndSwap(nil, &v)
 		}

@@ -62,7 +62,7 @@ func (d *day) timeForJob() time.Duration {
 
 // complete reports whether the members are exactly the running nodes, and each has all of its partitions.
 func (d *day) complete() bool {
-	return simtest.Unchanging(d.Cluster) && simtest.Incomplete(d.Cluster) == 0
+	return simtest.IsMembershipStable(d.Cluster) && simtest.CountIncompletePartitions(d.Cluster) == 0
 }
 
 // caughtUp reports whether the nodes have all their partitions and no hinted handoff is pending.

@@ -111,7 +111,7 @@ type day struct {
 
 	disks     []simtest.ThrottledDisk
 	bandwidth []atomic.Int64 // of each machine's link
-	bucket    simtest.ThinBucket
+	bucket    simtest.ThrottledBucket
 	restores  bool // nodes that start load the archive
 
 	large  []string // the keys of the large values
@@ -188,7 +188,7 @@ func (d *day) relieve() {
 func (d *day) judgeConvergence() {
 	for pause := time.Second; ; pause *= 2 {
 		time.Sleep(pause)
-		differences := simtest.Differences(d.Cluster, check.Exchanged)
+		differences := simtest.ConvergenceViolations(d.Cluster, check.Exchanged)
 		if len(differences) == 0 {
 			return
 		}

@@ -105,7 +105,7 @@ func (s *sim) incompleteNodes(k *key) (nodes []int) {
 		}
 		store := probe.Store(db)
 		place := store.Place()
-		if place != nil && store.Damage.Incomplete().Has(place.Ring.Partition(ring.Token(k.name))) {
+		if place != nil && store.Damage.IncompletePartitions().Has(place.Ring.Partition(ring.Token(k.name))) {
 			nodes = append(nodes, n.Index)
 		}
 	}

@@ -275,7 +275,7 @@ func TestSimStandbysLeaveNothing(t *testing.T) {
 			epoch, _ := probe.Store(db).Place().AppendBinary(nil)
 			counter, err := db.Get(s.ctx, "count")
 			require.NoError(s.T, err)
-			return []int{len(epoch), len(probe.Cluster(db).Gossip()), len(counter.Value), len(counter.Version.String())}
+			return []int{len(epoch), len(probe.Cluster(db).GossipStates()), len(counter.Value), len(counter.Version.String())}
 		}
 		before, after := sizesAfter(10), sizesAfter(many)
 		s.T.Log("epoch, gossip, counter, its version:", before, after)

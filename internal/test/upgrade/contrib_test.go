@@ -31,14 +31,14 @@ func TestReleasedModulesBuild(t *testing.T) {
 		{"0.6.0", []string{"resp", "s3", "telemetry"}},
 	} {
 		t.Run(release.version, func(t *testing.T) {
-			source := launch.Released(t, release.version)
+			source := launch.UnpackRelease(t, release.version)
 			for _, module := range release.modules {
 				dir := filepath.Join(source, "contrib", module)
 				sums, err := os.ReadFile(filepath.Join(dir, "go.sum"))
 				require.NoError(t, err)
 				require.NoError(t, os.WriteFile(filepath.Join(dir, "go.sum"), append(sums, storeSums...), 0o600))
-				launch.Go(t, dir, "mod", "edit", "-replace", "example.com/kvstore="+store)
-				launch.Go(t, dir, "build", "-mod=mod", "./...")
+				launch.RunGoCommand(t, dir, "mod", "edit", "-replace", "example.com/kvstore="+store)
+				launch.RunGoCommand(t, dir, "build", "-mod=mod", "./...")
 			}
 		})
 	}

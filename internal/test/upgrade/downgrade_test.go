@@ -93,7 +93,7 @@ func testStrippedDowngrade(t *testing.T, before, after build) {
 		n.stop(t)
 	}
 	for i, b := range []build{before, before, after} {
-		require.NoError(t, probe.StripStopped(nodes[i].Dir))
+		require.NoError(t, probe.DiscardTTLValuesOnStoppedNode(nodes[i].Dir))
 		nodes[i].start(t, b)
 	}
 	awaitAll(t, nodes)

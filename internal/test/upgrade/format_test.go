@@ -280,7 +280,7 @@ func TestRestoredStampsGrow(t *testing.T) {
 		await(c, "the purge", func() bool {
 			require.NoError(t, probe.Flush(c.Node(0).DB()))
 			require.NoError(t, probe.Compact(c.Node(0).DB()))
-			held, err := probe.Holds(c.Node(0).DB())
+			held, err := probe.LocalRecords(c.Node(0).DB())
 			require.NoError(t, err)
 			return len(held) == 0
 		})

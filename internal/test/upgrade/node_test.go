@@ -52,7 +52,7 @@ var errDown = errors.New("the node is down")
 func cluster(t *testing.T, n int) []*node {
 	t.Helper()
 	var nodes []*node
-	for _, place := range launch.Nodes(t, n) {
+	for _, place := range launch.NewNodes(t, n) {
 		nodes = append(nodes, &node{Dir: place.Dir, ID: place.ID, Listen: place.Addr, Seeds: place.Seeds, Memory: 32 << 20})
 	}
 	return nodes

@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// An audit runs watch consumers with heartbeats, and verifies their events with check.Watched.
+// An audit runs watch consumers with heartbeats, and verifies their events with check.WatchEvents.
 type audit struct {
 	origin  time.Time // time zero of the history's clock
 	ctx     context.Context
@@ -55,7 +55,7 @@ func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 	a.running.Go(func() {
 		var cursor kvstore.WatchCursor
 		for i := 0; a.ctx.Err() == nil; i++ {
-			a.note(u, check.WatchEvent{Step: check.Began})
+			a.note(u, check.WatchEvent{Kind: check.Began})
 			for e, err := range places[i%len(places)].Watch(a.ctx, u.option, cursor, kvstore.Heartbeat) {
 				if err != nil {
 					if !errors.Is(err, context.Canceled) && !errors.Is(err, kvstore.ErrClosed) {
@@ -74,13 +74,13 @@ func (a *audit) start(u *consumer, places ...kvstore.Watcher) {
 func (a *audit) take(u *consumer, e kvstore.Event) {
 	switch e.Kind {
 	case kvstore.Stored:
-		a.note(u, check.WatchEvent{Step: check.Stored, Key: e.Key, Value: e.Value, Version: e.Version.Clock().Max()})
+		a.note(u, check.WatchEvent{Kind: check.Stored, Key: e.Key, Value: e.Value, Version: e.Version.Clock().Max()})
 	case kvstore.Deleted, kvstore.Expired:
-		a.note(u, check.WatchEvent{Step: check.Gone, Key: e.Key})
+		a.note(u, check.WatchEvent{Kind: check.Gone, Key: e.Key})
 	case kvstore.CaughtUp:
-		a.note(u, check.WatchEvent{Step: check.CaughtUp, AsOf: e.AsOf.Sub(a.origin)})
+		a.note(u, check.WatchEvent{Kind: check.CaughtUp, AsOf: e.AsOf.Sub(a.origin)})
 	case kvstore.Reset:
-		a.note(u, check.WatchEvent{Step: check.Reset})
+		a.note(u, check.WatchEvent{Kind: check.Reset})
 	case kvstore.Stale:
 		a.mu.Lock()
 		u.stales, u.cause = u.stales+1, e.Cause
@@ -123,7 +123,7 @@ func (a *audit) finish(history []check.Op, patience time.Duration) []check.Viola
 		own := slices.DeleteFunc(slices.Clone(history), func(o check.Op) bool {
 			return call.Key != "" && o.Key != call.Key || !strings.HasPrefix(o.Key, call.Prefix)
 		})
-		found = append(found, check.Watched(own, u.steps)...)
+		found = append(found, check.WatchEvents(own, u.steps)...)
 		if u.err != nil {
 			found = append(found, check.Violation{Rule: "K8", Why: fmt.Sprint("a watch has ended: ", u.err)})
 		}
@@ -141,7 +141,7 @@ func (a *audit) count(into map[string]int) {
 	for _, u := range a.consumers {
 		into["stale"] += u.stales
 		for _, s := range u.steps {
-			into[[...]string{"began", "stored", "gone", "caught up", "reset"}[s.Step]]++
+			into[[...]string{"began", "stored", "gone", "caught up", "reset"}[s.Kind]]++
 		}
 	}
 }

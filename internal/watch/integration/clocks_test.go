@@ -11,7 +11,7 @@ import (
 
 // TestSimOneFastClockExpiresNothing: the clock of the watching node leaps beyond a deadline, and is put right.
 func TestSimOneFastClockExpiresNothing(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		put(c, c.Node(1), flags.Key("a"), "1", kvstore.TTL(30*time.Minute))
 		f := follow(c, c.Node(0).DB(), flags)
 		f.tells(time.Second, "a=1", "caught_up")
@@ -28,7 +28,7 @@ func TestSimOneFastClockExpiresNothing(t *testing.T) {
 // TestSimClocksAreSetBackUnderAWatch: a key is read while all clocks are fast. Its next value
 // must be judged by the right time.
 func TestSimClocksAreSetBackUnderAWatch(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		setClocks := func(ahead time.Duration) {
 			for i := range c.Nodes() {
 				c.Skew(i, ahead)

@@ -20,7 +20,7 @@ func TestSimManyWatchesOutlastNewEpochs(t *testing.T) {
 		MaxDelay:  21 * time.Millisecond,
 		Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 },
 	}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		db := c.Node(0).DB()
 		put(c, db, "data", "for a move")
 		followers := make([]*follower, 400)
@@ -50,7 +50,7 @@ func TestSimQueuedLoadsOutlastNewEpochs(t *testing.T) {
 		MaxDelay:  21 * time.Millisecond,
 		Configure: func(_ int, o *kvstore.Options) { o.Owners = 3 },
 	}
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		sim.AwaitChanges(c)
 		began := time.Now()
 		followers := make([]*follower, 800)

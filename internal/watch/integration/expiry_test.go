@@ -14,9 +14,9 @@ import (
 
 // A read at a node with a fast clock is the first to find a value expired. The watch reports no delete.
 func TestSimExpiryByAFasterClock(t *testing.T) {
-	sim.Settled(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, &kvtest.Options{Nodes: 4}, func(t *testing.T, c *kvtest.Cluster) {
 		c.Skew(0, 300*time.Millisecond)
-		key := sim.KeyOf(c.Node(0).DB(), "n1", "n2", "n3")
+		key := sim.KeyOwnedBy(c.Node(0).DB(), "n1", "n2", "n3")
 		f := follow(c, c.Node(1).DB(), kvstore.Key(key))
 		for _, level := range []kvstore.Consistency{kvstore.Quorum, kvstore.Strong} {
 			put(c, c.Node(1).DB(), key, "value", kvstore.TTL(time.Second))
@@ -34,7 +34,7 @@ func TestSimExpiryByAFasterClock(t *testing.T) {
 func TestSimSteadyExpiriesAreNotStale(t *testing.T) {
 	o := &kvtest.Options{MinDelay: 20 * time.Millisecond, MaxDelay: 25 * time.Millisecond}
 	o.Configure = func(_ int, o *kvstore.Options) { o.MaxClockOffset = 5 * time.Second }
-	sim.Settled(t, o, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, o, func(t *testing.T, c *kvtest.Cluster) {
 		const keys = 200
 		var batch kvstore.Batch
 		for i := range keys {

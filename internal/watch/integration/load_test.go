@@ -91,7 +91,7 @@ func TestLoadReadsWhatIsNotFirm(t *testing.T) {
 				st := probe.Store(s.Node(owner).DB())
 				promised := func(status replica.Status, _ uint64) { require.Equal(s.T, replica.OK, status) }
 				if watcher == watching || owner == watcher {
-					st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.StampIn(0), Decided: promised})
+					st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.StampFromNow(0), Decided: promised})
 				}
 			}
 			require.NotZero(s.T, reads())
@@ -163,7 +163,7 @@ func TestLoadBehindSlowReads(t *testing.T) {
 			st := probe.Store(c.Node(owner).DB())
 			for i := range keys {
 				key := flags.Key(fmt.Sprint(i))
-				st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.StampIn(0), Decided: func(replica.Status, uint64) {}})
+				st.Ballots.Prepare(time.Now(), &paxos.Prepare{Key: key, Token: ring.Token(key), Ballot: st.Clock.StampFromNow(0), Decided: func(replica.Status, uint64) {}})
 			}
 		}
 		began := time.Now()

@@ -36,7 +36,7 @@ func TestProcesses(t *testing.T) {
 	} else if !effort.Thorough() {
 		t.Skip("it takes half a minute; runs with KVSTORE_THOROUGH=1")
 	}
-	nodes := launch.Nodes(t, 3)
+	nodes := launch.NewNodes(t, 3)
 	for _, n := range nodes {
 		n.Partitions = 16
 		n.Start(t)

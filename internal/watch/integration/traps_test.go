@@ -250,7 +250,7 @@ var traps = []struct {
 		})
 		s.running.Go(func() { _, _ = s.writer.Put(ctx, key, []byte("one vote"), kvstore.IfUnchanged(first.Version)) })
 		time.Sleep(soon)
-		held, err := probe.HoldsOf(s.Node(c).DB(), key)
+		held, err := probe.StoredBytes(s.Node(c).DB(), key)
 		require.NoError(s.T, err)
 		require.NotEmpty(s.T, held)
 		s.sever(c, a, b)

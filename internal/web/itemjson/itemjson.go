@@ -39,13 +39,13 @@ type Item[T ~string] struct {
 
 // FromItem converts an item to its JSON form. It leaves Value for the caller to set, because the value may be too large
 // to copy.
-func Of[T ~string](it kvstore.Item) Item[T] {
+func FromItem[T ~string](it kvstore.Item) Item[T] {
 	out := Item[T]{Version: it.Version}
 	out.Group, out.Key = Split[T](it.Key)
 	if it.Found() {
 		out.Modified, out.Expires = it.Modified.UTC(), it.Expires.UTC()
 	}
-	if s, ok := State(it.Value); ok {
+	if s, ok := DecodeCRDT(it.Value); ok {
 		out.Kind = s.Kind().String()
 	}
 	return out
@@ -61,7 +61,7 @@ func Split[T ~string](key string) (group *T, name T) {
 }
 
 // DecodeCRDT decodes a value that is a counter, set or map.
-func State(value []byte) (crdt.State, bool) {
+func DecodeCRDT(value []byte) (crdt.State, bool) {
 	if !crdt.Encoded(value) {
 		// Return early to avoid building a decoding error for every plain value.
 		return crdt.State{}, false

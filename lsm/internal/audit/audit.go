@@ -34,38 +34,38 @@ type fileHistory struct {
 	// nameSeq is the FS's nameSeq when the file got its name, or 0 if the file already existed.
 	nameSeq uint64
 	// unsynced covers the bytes written since the last sync.
-	unsynced Extent
+	unsynced ByteRange
 	// lost covers the bytes whose sync failed. No later sync makes them durable.
-	lost Extent
+	lost ByteRange
 	// synced is set once some data has been written and synced.
 	synced bool
 }
 
 // A ByteRange is the byte range [From, To) of a file. The zero value is empty.
-type Extent struct{ From, To int64 }
+type ByteRange struct{ From, To int64 }
 
 // Len returns the number of bytes in e.
-func (e Extent) Len() int64 { return e.To - e.From }
+func (e ByteRange) Len() int64 { return e.To - e.From }
 
-// Before reports whether any byte of e lies before off.
-func (e Extent) Before(off int64) bool { return e.Len() > 0 && e.From < off }
+// StartsBefore reports whether any byte of e lies before off.
+func (e ByteRange) StartsBefore(off int64) bool { return e.Len() > 0 && e.From < off }
 
 // union returns the smallest extent that contains both e and other.
-func (e Extent) union(other Extent) Extent {
+func (e ByteRange) union(other ByteRange) ByteRange {
 	switch {
 	case e.Len() == 0:
 		return other
 	case other.Len() == 0:
 		return e
 	}
-	return Extent{min(e.From, other.From), max(e.To, other.To)}
+	return ByteRange{min(e.From, other.From), max(e.To, other.To)}
 }
 
 // A State describes how much of a file is durable.
 type State struct {
-	AtRisk Extent // A power failure may lose these bytes.
-	Named  bool   // The directory entry is durable.
-	Synced bool   // Something was written and then synced.
+	AtRisk          ByteRange // A power failure may lose these bytes.
+	DirEntryDurable bool      // The directory entry is durable.
+	Synced          bool      // Something was written and then synced.
 }
 
 // New returns an FS that wraps fsys. It calls beforeDestroy before a file is removed, renamed or replaced.
@@ -82,7 +82,7 @@ func (a *FS) State(name string) State {
 	defer a.mu.Unlock()
 	h := a.mu.files[name]
 	if h == nil {
-		return State{Named: true}
+		return State{DirEntryDurable: true}
 	}
 	return a.stateLocked(h)
 }
@@ -99,7 +99,7 @@ func StateOf(f vfs.File) (s State, audited bool) {
 }
 
 func (a *FS) stateLocked(h *fileHistory) State {
-	return State{AtRisk: h.unsynced.union(h.lost), Named: h.nameSeq <= a.mu.synced[h.dir], Synced: h.synced}
+	return State{AtRisk: h.unsynced.union(h.lost), DirEntryDurable: h.nameSeq <= a.mu.synced[h.dir], Synced: h.synced}
 }
 
 // recordNameLocked records that the file with history h has a new, unsynced directory entry.
@@ -223,7 +223,7 @@ func (f *auditedFile) SyncData() error { return f.noteSync(f.File.SyncData()) }
 func (f *auditedFile) noteWrite(off int64, n int) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	f.history.unsynced = f.history.unsynced.union(Extent{off, off + int64(n)})
+	f.history.unsynced = f.history.unsynced.union(ByteRange{off, off + int64(n)})
 }
 
 // noteSync records the result of a sync and returns err.
@@ -236,6 +236,6 @@ func (f *auditedFile) noteSync(err error) error {
 	} else if h.unsynced.Len() > 0 {
 		h.synced = true
 	}
-	h.unsynced = Extent{}
+	h.unsynced = ByteRange{}
 	return err
 }

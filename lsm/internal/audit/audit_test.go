@@ -30,11 +30,11 @@ func TestFollowsAFile(t *testing.T) {
 
 	write(0)
 	write(10)
-	require.Equal(t, State{AtRisk: Extent{0, 20}}, a.State("db/a"))
+	require.Equal(t, State{AtRisk: ByteRange{0, 20}}, a.State("db/a"))
 	require.NoError(t, f.SyncData())
 	require.Equal(t, State{Synced: true}, a.State("db/a"))
 	require.NoError(t, a.SyncDir("db/"))
-	require.Equal(t, State{Synced: true, Named: true}, a.State("db/a"))
+	require.Equal(t, State{Synced: true, DirEntryDurable: true}, a.State("db/a"))
 
 	write(20)
 	syncErr = errors.New("the disk has failed")
@@ -42,7 +42,7 @@ func TestFollowsAFile(t *testing.T) {
 	require.NoError(t, f.Sync())
 	require.NoError(t, a.Rename("db/a", "db/b"))
 	state, _ := StateOf(f)
-	require.Equal(t, State{AtRisk: Extent{20, 30}, Synced: true}, state, "a second sync cures nothing, and the new name is not durable")
+	require.Equal(t, State{AtRisk: ByteRange{20, 30}, Synced: true}, state, "a second sync cures nothing, and the new name is not durable")
 	require.Equal(t, state, a.State("db/b"))
 
 	require.NoError(t, a.Remove("db/b"))

@@ -32,7 +32,7 @@ func TestChecksumIsCRC32COfPlaceAndContent(t *testing.T) {
 		plain = append(plain, content...)
 		require.Equal(t, crc32.Checksum(plain, crc32.MakeTable(crc32.Castagnoli)), Checksum(file, off, content))
 		n := rapid.IntRange(0, len(content)).Draw(t, "n")
-		require.Equal(t, Checksum(file, off, content), Extend(Checksum(file, off, content[:n]), content[n:]))
+		require.Equal(t, Checksum(file, off, content), ExtendChecksum(Checksum(file, off, content[:n]), content[n:]))
 	})
 }
 

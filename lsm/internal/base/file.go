@@ -91,7 +91,7 @@ const (
 	LockName        = "lock"
 	ReserveName     = "reserve"
 	ScrubName       = "scrub"
-	RoomName        = "room"
+	HeadroomName    = "room"
 	CheckpointName  = "checkpoint"
 	// CheckpointTmpName marks a checkpoint that is not finished.
 	CheckpointTmpName = "checkpoint.tmp"
@@ -141,7 +141,7 @@ func Checksum(file uint64, off int64, content []byte) uint32 {
 	}
 	// Hash the integers byte by byte, because a slice passed to hash/crc32 would escape to the heap.
 	sum := extendCRCWithUint64(extendCRCWithUint64(0xffffffff, file), uint64(off))
-	return Extend(^sum, content)
+	return ExtendChecksum(^sum, content)
 }
 
 // extendCRCWithUint64 updates the inverted CRC state sum with the little-endian bytes of v.
@@ -153,8 +153,8 @@ func extendCRCWithUint64(sum uint32, v uint64) uint32 {
 	return sum
 }
 
-// Extend continues a checksum over more content.
-func Extend(sum uint32, content []byte) uint32 {
+// ExtendChecksum continues a checksum over more content.
+func ExtendChecksum(sum uint32, content []byte) uint32 {
 	return crc32.Update(sum, castagnoli, content)
 }
 

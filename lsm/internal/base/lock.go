@@ -9,7 +9,7 @@ const spins = 1000
 // SpinThenLock locks mu, spinning first. Use it for mutexes that are held only while a record is copied. A
 // sync.Mutex does not spin while other goroutines are runnable, so a contending writer would queue behind all of
 // them, for a thousand times longer than the lock is held.
-func Lock(mu *sync.Mutex) {
+func SpinThenLock(mu *sync.Mutex) {
 	for range spins {
 		if mu.TryLock() {
 			return

@@ -17,7 +17,7 @@ func TestLockExcludes(t *testing.T) {
 	for range goroutines {
 		all.Go(func() {
 			for range turns {
-				Lock(&mu)
+				SpinThenLock(&mu)
 				before := count
 				runtime.Gosched()
 				count = before + 1

@@ -78,10 +78,10 @@ func Token(key []byte) uint64 {
 	return min(xxhash.Sum64(key), FirstSystemToken-1)
 }
 
-// Mix scrambles a token, so that tokens from a few narrow ranges spread evenly (the
+// MixToken scrambles a token, so that tokens from a few narrow ranges spread evenly (the
 // finalizer of MurmurHash3 with the constants of Stafford's variant 13, as in
 // SplitMix64). It is part of the format of filters.
-func Mix(token uint64) uint64 {
+func MixToken(token uint64) uint64 {
 	token ^= token >> 30
 	token *= 0xbf58476d1ce4e5b9
 	token ^= token >> 27
@@ -162,14 +162,14 @@ func DecodeRecord(b []byte) (r Record, n int, err error) {
 		return Record{}, 0, errRecord
 	}
 	r.Token = binary.LittleEndian.Uint64(b[1:])
-	r.Max = Dot(b[9:])
+	r.Max = DecodeDot(b[9:])
 	r.Min = r.Max
 	b = b[25:]
 	if flags&FlagRange != 0 {
 		if len(b) < 16 {
 			return Record{}, 0, errRecord
 		}
-		r.Min = Dot(b)
+		r.Min = DecodeDot(b)
 		b = b[16:]
 	}
 	if flags&FlagDeadline != 0 {
@@ -200,7 +200,7 @@ func AppendDot(dst []byte, d vclock.Dot) []byte {
 	return binary.LittleEndian.AppendUint64(dst, d.Actor)
 }
 
-// Dot decodes the dot in the first 16 bytes of b.
-func Dot(b []byte) vclock.Dot {
+// DecodeDot decodes the dot in the first 16 bytes of b.
+func DecodeDot(b []byte) vclock.Dot {
 	return vclock.Dot{Stamp: binary.LittleEndian.Uint64(b), Actor: binary.LittleEndian.Uint64(b[8:])}
 }

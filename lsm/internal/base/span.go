@@ -77,8 +77,8 @@ next:
 // AllTokens spans the whole token space.
 var AllTokens = Span{0, math.MaxUint64}
 
-// ShareUpTo returns the share of the span's tokens, from 0 to 1, that are at most token.
-func (x Span) ShareUpTo(token uint64) float64 {
+// FractionUpTo returns the share of the span's tokens, from 0 to 1, that are at most token.
+func (x Span) FractionUpTo(token uint64) float64 {
 	if token < x.Lo {
 		return 0
 	}

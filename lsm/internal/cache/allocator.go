@@ -87,7 +87,7 @@ func (s *segmentAllocator) growLocked(n int) {
 	c := &memoryChunk{memory: s.pool.DetachIdle(n * s.size)}
 	if c.memory == nil {
 		c.memory = offheap.Alloc(n * s.size)
-		offheap.Populate(c.memory)
+		offheap.Prefault(c.memory)
 	}
 	s.mu.Lock()
 	for b := range slices.Chunk(c.memory, s.size) {

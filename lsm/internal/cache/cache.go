@@ -88,9 +88,9 @@ func (c *Cache) Capacity() int64 {
 	return c.capacity.Load()
 }
 
-// Fits reports whether the cache could hold the given number of records, whose keys and values total the given
+// CanHold reports whether the cache could hold the given number of records, whose keys and values total the given
 // number of bytes.
-func (c *Cache) Fits(records, bytes uint64) bool {
+func (c *Cache) CanHold(records, bytes uint64) bool {
 	need := max(bytes+records*(headerBytes+recordAlign), records*segmentBytesPerWord)
 	// Add a quarter for the index and the unused ends of segments.
 	return int64(need+need/4) < c.Capacity()
@@ -110,7 +110,7 @@ func (c *Cache) GetWithKnownValue(token uint64, key, dst, knownValue []byte) (ba
 	if c == nil {
 		return base.Record{}, false
 	}
-	hash := base.Mix(token)
+	hash := base.MixToken(token)
 	s := c.shard(hash)
 	s.mu.RLock()
 	r, ok := s.get(hash, token, key, dst, knownValue)
@@ -129,7 +129,7 @@ func (c *Cache) Update(r *base.Record) {
 	if c == nil {
 		return
 	}
-	hash := base.Mix(r.Token)
+	hash := base.MixToken(r.Token)
 	s := c.shard(hash)
 	// Increment the generation before looking for the record. A concurrent Fill then either sees the new generation
 	// and gives up, or has already added its record, which is updated below.
@@ -150,7 +150,7 @@ func (c *Cache) BeginRead(token uint64) FillTicket {
 	if c == nil {
 		return FillTicket{}
 	}
-	hash := base.Mix(token)
+	hash := base.MixToken(token)
 	return FillTicket{changes: c.changes.Load(), generation: c.shard(hash).generation(hash).Load()}
 }
 
@@ -160,7 +160,7 @@ func (c *Cache) Fill(t FillTicket, r *base.Record) {
 	if c == nil || recordBytes(r) > c.segmentBytes {
 		return
 	}
-	hash := base.Mix(r.Token)
+	hash := base.MixToken(r.Token)
 	s := c.shard(hash)
 	s.mu.Lock()
 	if !s.filled.Load() {
@@ -196,29 +196,29 @@ func (c *Cache) UnblockFills() {
 	}
 }
 
-// Forget removes all cached records with the given token. The caller must have called BlockFills.
-func (c *Cache) Forget(token uint64) {
+// EvictToken removes all cached records with the given token. The caller must have called BlockFills.
+func (c *Cache) EvictToken(token uint64) {
 	if c == nil {
 		return
 	}
-	hash := base.Mix(token)
+	hash := base.MixToken(token)
 	s := c.shard(hash)
 	s.mu.Lock()
 	s.evictTokenLocked(hash, token)
 	s.mu.Unlock()
 }
 
-// ForgetRange removes all cached records with tokens in [lo, hi] by scanning the whole cache. The caller must have
+// EvictRange removes all cached records with tokens in [lo, hi] by scanning the whole cache. The caller must have
 // called BlockFills.
-func (c *Cache) ForgetRange(lo, hi uint64) { c.ForgetSpans(base.Spans{{Lo: lo, Hi: hi}}) }
+func (c *Cache) EvictRange(lo, hi uint64) { c.EvictSpans(base.Spans{{Lo: lo, Hi: hi}}) }
 
-// tagsPerLockHold is the number of hash tags that ForgetSpans scans each time it holds a shard's lock.
+// tagsPerLockHold is the number of hash tags that EvictSpans scans each time it holds a shard's lock.
 const tagsPerLockHold = 1 << tagBits / 64
 
-// ForgetSpans is like ForgetRange, but handles many ranges in one pass. It cycles through the shards in small
+// EvictSpans is like EvictRange, but handles many ranges in one pass. It cycles through the shards in small
 // steps, so that writers are not blocked for long. Each step covers a range of hash tags, because index entries may
 // move between steps but keep their tags.
-func (c *Cache) ForgetSpans(spans base.Spans) {
+func (c *Cache) EvictSpans(spans base.Spans) {
 	if c == nil {
 		return
 	}
@@ -264,7 +264,7 @@ func (c *Cache) PrefetchSlot(token uint64) {
 	if c == nil {
 		return
 	}
-	hash := base.Mix(token)
+	hash := base.MixToken(token)
 	s := c.shard(hash)
 	prefetch.Word(s.generation(hash))
 	if !s.filled.Load() || !s.mu.TryRLock() {
@@ -282,7 +282,7 @@ func (c *Cache) PrefetchRecord(token uint64) {
 	if c == nil {
 		return
 	}
-	hash := base.Mix(token)
+	hash := base.MixToken(token)
 	s := c.shard(hash)
 	if !s.filled.Load() || !s.mu.TryRLock() {
 		return

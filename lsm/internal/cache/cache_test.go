@@ -81,7 +81,7 @@ func TestAgainstMap(t *testing.T) {
 				old, ok := s.all[key]
 				delete(s.all, key)
 				if ok {
-					c.Forget(old.Token)
+					c.EvictToken(old.Token)
 				}
 				c.UnblockFills()
 			case k == 110:
@@ -93,7 +93,7 @@ func TestAgainstMap(t *testing.T) {
 						delete(s.all, k)
 					}
 				}
-				c.ForgetRange(lo, hi)
+				c.EvictRange(lo, hi)
 				c.UnblockFills()
 			case k < 114:
 				capacity = int64(r.IntN(1 << 20))
@@ -125,7 +125,7 @@ func TestAgainstMap(t *testing.T) {
 		require.Positive(t, c.Stats().Dropped)
 		c.Close()
 	}
-	require.Zero(t, offheap.Live())
+	require.Zero(t, offheap.AllocatedBytes())
 }
 
 // requireChunks: every segment that is held has a place of its own.
@@ -163,10 +163,10 @@ func TestTakesWhatItHolds(t *testing.T) {
 	for i := range int64(30_000) {
 		r := numbered(uint64(i), 500)
 		c.Fill(c.BeginRead(r.Token), &r)
-		require.Less(t, offheap.Live(), 9<<20+600*i)
+		require.Less(t, offheap.AllocatedBytes(), 9<<20+600*i)
 	}
 	require.Equal(t, 30_000, c.Stats().Records)
-	require.Zero(t, pool.Bytes())
+	require.Zero(t, pool.IdleBytes())
 	c.SetCapacity(16 << 20)
 	require.LessOrEqual(t, c.allocator.resident()*c.segmentBytes, 16<<20)
 }
@@ -174,7 +174,7 @@ func TestTakesWhatItHolds(t *testing.T) {
 // TestChunks takes segments and gives them back under a limit that moves. What is held keeps
 // its bytes, and in the end nothing is left.
 func TestChunks(t *testing.T) {
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	draw := rand.New(rand.NewPCG(1, 2))
 	const size = offheap.HugeBytes / 4
 	for _, most := range []int{20, 2 * minHugePageCacheBytes / size} { // without huge pages, and with
@@ -216,7 +216,7 @@ func TestChunks(t *testing.T) {
 		g.trim()
 		g.allocator.setLimit(0)
 		requireChunks(t, &g)
-		require.Equal(t, before, offheap.Live())
+		require.Equal(t, before, offheap.AllocatedBytes())
 	}
 }
 
@@ -232,8 +232,8 @@ func requireShape(t *testing.T, s *shard) {
 		require.False(t, seen[recordRef(w)])
 		seen[recordRef(w)] = true
 		r := decodeRecord(g.bytesAt(recordRef(w)))
-		require.Equal(t, hashTag(base.Mix(r.Token)), w>>tagShift)
-		at, _, ok := s.find(base.Mix(r.Token), r.Token, r.Key)
+		require.Equal(t, hashTag(base.MixToken(r.Token)), w>>tagShift)
+		at, _, ok := s.find(base.MixToken(r.Token), r.Token, r.Key)
 		require.True(t, ok)
 		require.Equal(t, i, at)
 	}
@@ -283,7 +283,7 @@ func TestForgetBesideWriters(t *testing.T) {
 			}
 		})
 		c.BlockFills()
-		c.ForgetRange(0, half)
+		c.EvictRange(0, half)
 		c.UnblockFills()
 		writer.Wait()
 		for i := range uint64(keys) {
@@ -370,7 +370,7 @@ func TestUpdate(t *testing.T) {
 		if held {
 			requireRecord(t, c.want, got)
 		}
-		requireShape(t, cache.shard(base.Mix(c.old.Token)))
+		requireShape(t, cache.shard(base.MixToken(c.old.Token)))
 		cache.Close()
 	}
 }
@@ -409,15 +409,15 @@ func TestLimits(t *testing.T) {
 		c.Fill(c.BeginRead(r.Token), &r)
 		c.Update(&r)
 		c.BlockFills()
-		c.Forget(r.Token)
-		c.ForgetRange(0, math.MaxUint64)
+		c.EvictToken(r.Token)
+		c.EvictRange(0, math.MaxUint64)
 		c.UnblockFills()
 		_, held := c.Get(r.Token, r.Key, nil)
 		require.False(t, held)
 		require.LessOrEqual(t, c.Stats().Bytes, int64(4096))
 		c.Close()
 	}
-	require.Zero(t, offheap.Live())
+	require.Zero(t, offheap.AllocatedBytes())
 }
 
 // TestGrows begins with nothing, as a cache does that a budget owns.
@@ -442,7 +442,7 @@ func TestGrows(t *testing.T) {
 	require.Greater(t, left.Records, 1000)
 	c.SetCapacity(0)
 	require.Zero(t, c.Stats().Records)
-	require.Zero(t, offheap.Live())
+	require.Zero(t, offheap.AllocatedBytes())
 	c.SetCapacity(8 << 20)
 	require.Equal(t, few, fill())
 }
@@ -506,7 +506,7 @@ func TestStress(t *testing.T) {
 				c.SetCapacity(32<<10 + r.Int64N(64<<10))
 			case 1:
 				c.BlockFills()
-				c.ForgetRange(r.Uint64(), math.MaxUint64)
+				c.EvictRange(r.Uint64(), math.MaxUint64)
 				c.UnblockFills()
 			default:
 				c.Stats()
@@ -564,7 +564,7 @@ func TestTwins(t *testing.T) {
 	last := numbered(maxTagCollisions-1, 0)
 	_, ok := c.Get(1<<64-1, last.Key, nil)
 	require.True(t, ok)
-	c.Forget(1<<64 - 1)
+	c.EvictToken(1<<64 - 1)
 	require.Equal(t, 1000, c.Stats().Records)
 }
 
@@ -578,7 +578,7 @@ func TestMemoryFollowsLiveRecords(t *testing.T) {
 		c.Fill(c.BeginRead(token), &base.Record{Token: token, Key: key, Kind: base.Value, Value: value})
 		if token > live {
 			c.BlockFills()
-			c.Forget(token - live)
+			c.EvictToken(token - live)
 			c.UnblockFills()
 		}
 	}

@@ -56,13 +56,13 @@ func encodeRecord(b []byte, r *base.Record) {
 // decodeRecord returns the record at the start of b. Its key and value alias b.
 func decodeRecord(b []byte) base.Record {
 	flags := b[30]
-	r := base.Record{Token: binary.LittleEndian.Uint64(b), Max: base.Dot(b[8:]), Kind: base.Kind(flags & base.FlagKind)}
+	r := base.Record{Token: binary.LittleEndian.Uint64(b), Max: base.DecodeDot(b[8:]), Kind: base.Kind(flags & base.FlagKind)}
 	klen := int(binary.LittleEndian.Uint16(b[26:]))
 	vlen := int(binary.LittleEndian.Uint16(b[28:]))
 	b = b[headerBytes:]
 	r.Min = r.Max
 	if flags&base.FlagRange != 0 {
-		r.Min = base.Dot(b)
+		r.Min = base.DecodeDot(b)
 		b = b[16:]
 	}
 	if flags&base.FlagDeadline != 0 {

@@ -209,7 +209,7 @@ func (s *shard) forEachLiveRecordLocked(number int, visit func(i int, hash uint6
 	g := s.mu.segments.all[number]
 	for off := 0; off < g.used; {
 		b := g.b[off : off+allocatedBytes(g.b[off:])]
-		hash := base.Mix(tokenOf(b))
+		hash := base.MixToken(tokenOf(b))
 		if i, live := s.mu.index.findRef(hashTag(hash), recordRef((number*s.mu.segments.size+off)/recordAlign+1)); live {
 			visit(i, hash, b)
 		}
@@ -334,7 +334,7 @@ func (s *shard) reindexLocked(indexBytes int) {
 	old := s.mu.memory
 	oldWords := x.words
 	s.mu.memory = offheap.Alloc(indexBytes)
-	offheap.Populate(s.mu.memory)
+	offheap.Prefault(s.mu.memory)
 	*x = index{words: unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(s.mu.memory))), words)}
 	s.mu.ghosts = nil
 	if words > 0 {

@@ -23,21 +23,21 @@ import (
 
 const (
 	// RunsPerTier is the number of runs of one level that are compacted into one run of the next level.
-	Width = 6
+	RunsPerTier = 6
 	// MaxWaitingRuns limits the runs that a slice may accumulate while it skips small compactions because a
 	// compaction into the bottom level is due soon.
-	MaxWaitingRuns = 3 * Width
+	MaxWaitingRuns = 3 * RunsPerTier
 	// MaxLevel0Inputs limits the level 0 runs in one compaction, since each needs a read buffer. Only the recovery
 	// of a WAL that did not fit in memory creates that many.
 	MaxLevel0Inputs = 48
-	// FirstRuns is the number of runs at which a slice gets its first bottom run.
-	FirstRuns = 4
+	// RunsForFirstBottom is the number of runs at which a slice gets its first bottom run.
+	RunsForFirstBottom = 4
 	// MaxUpperRatio is the size of a slice's upper runs, relative to its bottom run, at which they are compacted
 	// into it. It assumes evenly filled slices (see pickBottomSlice).
-	Share = 0.8
-	// ColdShare replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all
+	MaxUpperRatio = 0.8
+	// ColdUpperRatio replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all
 	// bytes in upper runs.
-	ColdShare = 0.15
+	ColdUpperRatio = 0.15
 	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a slice.
 	PurgeShare = 0.25
 	// BusyShare is the largest share of garbage tolerated under write load.
@@ -45,7 +45,7 @@ const (
 
 	// IdleUpperRatio is the ratio of upper to bottom bytes at which an idle tree compacts a slice. It is low
 	// because compacting early then slows nobody down.
-	IdleShare = 0.1
+	IdleUpperRatio = 0.1
 
 	// Bottom is the lowest level. A slice has one bottom run, or two after an Import.
 	Bottom = manifest.MaxLevel
@@ -53,13 +53,13 @@ const (
 
 // A Run describes a sorted run to Pick.
 type Run struct {
-	Level     uint8
-	Bytes     uint64
-	Records   uint64
-	Purgeable uint64 // records that a compaction of the whole slice can drop
-	Unproven  uint64 // bytes of tables with records above the GC horizon
-	Busy      bool   // the run is being compacted and must not be picked
-	Wasteful  bool   // sampling found enough garbage to compact the whole slice
+	Level             uint8
+	Bytes             uint64
+	Records           uint64
+	Purgeable         uint64 // records that a compaction of the whole slice can drop
+	BytesAboveHorizon uint64 // bytes of tables with records above the GC horizon
+	Busy              bool   // the run is being compacted and must not be picked
+	HasMuchGarbage    bool   // sampling found enough garbage to compact the whole slice
 }
 
 // A Job describes a compaction: a slice, the indices of its input runs, and the output level.
@@ -72,14 +72,14 @@ type Job struct {
 // PickOptions are the inputs of Pick other than the runs.
 type PickOptions struct {
 	// Idle is set while there are no writes.
-	Resting bool
+	Idle bool
 	// NoBottoms excludes bottom compactions, which are long and must not hold up small ones.
 	NoBottoms bool
 	// SkipSlice, if not nil, reports whether a slice must be skipped.
-	Held func(slice int) bool
+	SkipSlice func(slice int) bool
 	// SlackBytes is how many bytes may accumulate above the bottom level, however small that level is. Without it,
 	// a small tree would be rewritten after every flush or two.
-	Slack uint64
+	SlackBytes uint64
 	// Cold is set if bottom runs are written to the cold volume. The upper runs are then kept smaller.
 	Cold bool
 }
@@ -87,18 +87,18 @@ type PickOptions struct {
 // maxUpperRatio returns the ratio of upper runs to bottom run at which a slice is compacted.
 func (c PickOptions) maxUpperRatio() float64 {
 	if c.Cold {
-		return ColdShare
+		return ColdUpperRatio
 	}
-	return Share
+	return MaxUpperRatio
 }
 
 // coldScaleFactor returns the factor that scales the size limits of the upper levels. It is less than 1 if the
 // bottom level is on the cold volume, and 1 otherwise.
-func (c PickOptions) coldScaleFactor() float64 { return c.maxUpperRatio() / Share }
+func (c PickOptions) coldScaleFactor() float64 { return c.maxUpperRatio() / MaxUpperRatio }
 
 // Pick returns the most urgent compaction, or false if none is due.
 func Pick(slices [][]Run, c PickOptions) (Job, bool) {
-	isEligible := func(s int) bool { return c.Held == nil || !c.Held(s) }
+	isEligible := func(s int) bool { return c.SkipSlice == nil || !c.SkipSlice(s) }
 	if j, ok := pickExcessLevel0(slices, isEligible); ok {
 		return j, true
 	}
@@ -121,8 +121,8 @@ func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 	return pickTieredCompaction(slices, c, isEligible)
 }
 
-// Debt returns the total input size of all compactions that are currently due.
-func Debt(slices [][]Run, c PickOptions) uint64 {
+// BacklogBytes returns the total input size of all compactions that are currently due.
+func BacklogBytes(slices [][]Run, c PickOptions) uint64 {
 	left := make([][]Run, len(slices))
 	for s := range slices {
 		left[s] = append([]Run(nil), slices[s]...)
@@ -150,7 +150,7 @@ const (
 // WritePressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1
 // (maximum). It reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are too large
 // relative to the bottom runs.
-func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
+func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
 	runCount := 0
 	for _, runs := range all {
@@ -169,7 +169,7 @@ func Pressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	soft := softRuns * float64(maxRuns)
 	p := (float64(runCount) - soft) / (float64(maxRuns) - soft)
 	if below > 0 {
-		waste := (above - float64(c.Slack)) / below / c.coldScaleFactor()
+		waste := (above - float64(c.SlackBytes)) / below / c.coldScaleFactor()
 		p = max(p, (waste-softWaste)/(hardWaste-softWaste))
 	}
 	return min(p, 1)
@@ -223,7 +223,7 @@ func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 		if r.Busy {
 			return 0, false
 		}
-		wasteful = wasteful || r.Wasteful
+		wasteful = wasteful || r.HasMuchGarbage
 		all += float64(r.Bytes)
 		if !apart(r) {
 			gone += float64(r.Bytes) * float64(r.Purgeable) / float64(max(r.Records, 1))
@@ -284,22 +284,22 @@ func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (
 		f := summarizeSlice(runs, c)
 		above += float64(f.above)
 		below += float64(f.bottom)
-		few = few && f.runs < Width
+		few = few && f.runs < RunsPerTier
 		if f.bottom > 0 {
 			n++
 		}
 		switch {
 		case f.busy || f.runs == 0 || !isEligible(s):
-		case f.bottom == 0 && f.runs < FirstRuns && !c.Cold:
+		case f.bottom == 0 && f.runs < RunsForFirstBottom && !c.Cold:
 		case f.upperToBottomRatio() > best:
 			best = f.upperToBottomRatio()
 			at = s
 		}
 	}
 	switch {
-	case at < 0, few && above < float64(c.Slack) && !c.Resting:
+	case at < 0, few && above < float64(c.SlackBytes) && !c.Idle:
 		return 0, false
-	case best >= c.coldScaleFactor() || (c.Resting && best >= IdleShare):
+	case best >= c.coldScaleFactor() || (c.Idle && best >= IdleUpperRatio):
 		return at, true
 	}
 	return at, n > 0 && above >= c.maxUpperRatio()*(n+1)/(2*n)*below && best >= c.maxUpperRatio()/4
@@ -338,7 +338,7 @@ func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bo
 			}
 		}
 		for level, chosen := range levels[:Bottom] {
-			if len(chosen) < Width {
+			if len(chosen) < RunsPerTier {
 				continue
 			}
 			chosen = runsOnLargerSideOfGCHorizon(runs, chosen, c)
@@ -358,12 +358,12 @@ func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bo
 // the horizon are therefore compacted only with each other, until the horizon passes them or they grow large.
 
 const (
-	// Runs with records above the tombstone GC horizon are compacted separately until they reach UnprovenShare of
+	// Runs with records above the tombstone GC horizon are compacted separately until they reach AboveHorizonRatio of
 	// the bottom run's size. The value is low enough that these extra runs do not cause write throttling.
-	UnprovenShare = 0.25
+	AboveHorizonRatio = 0.25
 	// fewRuns is the number of runs up to which a slice can afford to postpone a tiered compaction. It then waits
 	// until it has enough runs that are all older, or all newer, than the tombstone GC horizon.
-	fewRuns = 2 * Width
+	fewRuns = 2 * RunsPerTier
 )
 
 // aboveGCHorizonPredicate returns a predicate for the upper runs that must be compacted separately because they
@@ -373,18 +373,18 @@ func aboveGCHorizonPredicate(runs []Run, c PickOptions) func(Run) bool {
 	var aboveHorizon, bottom uint64
 	wasteful := false
 	for _, r := range runs {
-		wasteful = wasteful || r.Wasteful
+		wasteful = wasteful || r.HasMuchGarbage
 		if r.Level == Bottom {
-			aboveHorizon += r.Unproven
+			aboveHorizon += r.BytesAboveHorizon
 			bottom += r.Bytes
-		} else if r.Unproven > 0 {
+		} else if r.BytesAboveHorizon > 0 {
 			aboveHorizon += r.Bytes
 		}
 	}
-	if wasteful || float64(aboveHorizon) >= UnprovenShare*c.coldScaleFactor()*float64(bottom) {
+	if wasteful || float64(aboveHorizon) >= AboveHorizonRatio*c.coldScaleFactor()*float64(bottom) {
 		return func(Run) bool { return false }
 	}
-	return func(r Run) bool { return r.Level != Bottom && r.Unproven > 0 }
+	return func(r Run) bool { return r.Level != Bottom && r.BytesAboveHorizon > 0 }
 }
 
 // runsOnLargerSideOfGCHorizon splits the chosen runs into those with and without records newer than the tombstone
@@ -396,7 +396,7 @@ func runsOnLargerSideOfGCHorizon(runs []Run, chosen []int, c PickOptions) []int 
 	if 2*len(class) < len(chosen) {
 		class = slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return !apart(runs[i]) })
 	}
-	if len(class) < Width && len(runs) <= fewRuns {
+	if len(class) < RunsPerTier && len(runs) <= fewRuns {
 		return nil
 	}
 	return class

@@ -81,7 +81,7 @@ func TestPick(t *testing.T) {
 			j, ok := Pick(c.slices, PickOptions{})
 			require.Equal(t, !c.nothing, ok)
 			require.Equal(t, c.want, j)
-			_, ok = Pick(c.slices, PickOptions{Held: func(int) bool { return true }})
+			_, ok = Pick(c.slices, PickOptions{SkipSlice: func(int) bool { return true }})
 			require.False(t, ok, "every slice is held")
 			if j, ok := Pick(c.slices, PickOptions{NoBottoms: true}); ok {
 				require.NotEqual(t, uint8(Bottom), j.Level)
@@ -90,7 +90,7 @@ func TestPick(t *testing.T) {
 			for _, i := range c.want.Runs {
 				want += c.slices[c.want.Slice][i].Bytes
 			}
-			require.GreaterOrEqual(t, Debt(c.slices, PickOptions{}), want)
+			require.GreaterOrEqual(t, BacklogBytes(c.slices, PickOptions{}), want)
 		})
 	}
 }
@@ -220,7 +220,7 @@ func (s *simulation) compact() {
 		for _, runs := range s.slices {
 			s.runs = max(s.runs, len(runs))
 		}
-		if j, ok := Pick(s.shapes(), PickOptions{Resting: s.resting}); ok {
+		if j, ok := Pick(s.shapes(), PickOptions{Idle: s.resting}); ok {
 			s.merge(j)
 		} else {
 			return
@@ -375,12 +375,12 @@ func TestSlack(t *testing.T) {
 		"within it":      {runs: join(runs(Bottom, 1, 50), runs(0, 2, 45))},
 		"beyond it":      {runs: join(runs(Bottom, 1, 50), runs(0, 3, 45)), merged: true},
 		"at rest":        {runs: join(runs(Bottom, 1, 50), runs(0, 2, 45)), resting: true, merged: true},
-		"many runs":      {runs: join(runs(Bottom, 1, 5), runs(0, Width, 5)), merged: true},
-		"a first bottom": {runs: runs(0, FirstRuns, 25), merged: true},
+		"many runs":      {runs: join(runs(Bottom, 1, 5), runs(0, RunsPerTier, 5)), merged: true},
+		"a first bottom": {runs: runs(0, RunsForFirstBottom, 25), merged: true},
 	} {
-		j, _ := Pick([][]Run{c.runs}, PickOptions{Resting: c.resting, Slack: 100})
+		j, _ := Pick([][]Run{c.runs}, PickOptions{Idle: c.resting, SlackBytes: 100})
 		require.Equal(t, c.merged, j.Level == Bottom, name)
-		require.Equal(t, c.merged && !c.resting, Debt([][]Run{c.runs}, PickOptions{Slack: 100}) > 0, name)
+		require.Equal(t, c.merged && !c.resting, BacklogBytes([][]Run{c.runs}, PickOptions{SlackBytes: 100}) > 0, name)
 	}
 }
 
@@ -399,7 +399,7 @@ func TestPressure(t *testing.T) {
 		{"the first bottom", [][]Run{runs(Bottom, 1, 500), runs(0, 10, 100)}, 0},
 		{"too much waste", [][]Run{join(runs(Bottom, 1, 1000), runs(1, 10, 1000))}, 1},
 	} {
-		require.InDelta(t, c.want, max(Pressure(c.slices, 40, PickOptions{Slack: 100}), 0), 1e-9, c.name)
+		require.InDelta(t, c.want, max(WritePressure(c.slices, 40, PickOptions{SlackBytes: 100}), 0), 1e-9, c.name)
 	}
 }
 
@@ -437,15 +437,15 @@ func TestCrowd(t *testing.T) {
 
 func unproven(r []Run) []Run {
 	for i := range r {
-		r[i].Unproven = r[i].Bytes
+		r[i].BytesAboveHorizon = r[i].Bytes
 	}
 	return r
 }
 
 func TestUnproven(t *testing.T) {
 	bottom := runs(Bottom, 1, 1000)
-	wasteful := []Run{{Level: Bottom, Bytes: 1000, Records: 1000, Purgeable: 300, Wasteful: true}}
-	dead := []Run{{Bytes: 200, Records: 200, Purgeable: 200, Unproven: 1}, {Level: Bottom, Bytes: 1000, Records: 1000, Purgeable: 200}}
+	wasteful := []Run{{Level: Bottom, Bytes: 1000, Records: 1000, Purgeable: 300, HasMuchGarbage: true}}
+	dead := []Run{{Bytes: 200, Records: 200, Purgeable: 200, BytesAboveHorizon: 1}, {Level: Bottom, Bytes: 1000, Records: 1000, Purgeable: 200}}
 	for name, c := range map[string]struct {
 		runs []Run
 		want []int
@@ -460,7 +460,7 @@ func TestUnproven(t *testing.T) {
 		"a tier of them":            {join(bottom, runs(0, 2, 1), unproven(runs(0, 6, 1))), []int{3, 4, 5, 6, 7, 8}},
 		"a crowd does not wait":     {join(bottom, runs(0, 4, 1), unproven(runs(0, 3, 1)), runs(1, 5, 1)), []int{1, 2, 3, 4}},
 	} {
-		j, _ := Pick([][]Run{c.runs}, PickOptions{Resting: true})
+		j, _ := Pick([][]Run{c.runs}, PickOptions{Idle: true})
 		require.Equal(t, c.want, j.Runs, name)
 	}
 }
@@ -478,8 +478,8 @@ func TestOutage(t *testing.T) {
 				for {
 					read = 0
 					for i := range all {
-						if all[i].Unproven = 0; newest[i] > max(horizon, 0) {
-							all[i].Unproven, read = all[i].Bytes, read+all[i].Bytes
+						if all[i].BytesAboveHorizon = 0; newest[i] > max(horizon, 0) {
+							all[i].BytesAboveHorizon, read = all[i].Bytes, read+all[i].Bytes
 						}
 					}
 					j, ok := Pick([][]Run{all}, c)
@@ -495,7 +495,7 @@ func TestOutage(t *testing.T) {
 				}
 				require.Less(t, len(all), most)
 				written := uint64(now - horizon)
-				if float64(written) < UnprovenShare*c.coldScaleFactor()*2000 {
+				if float64(written) < AboveHorizonRatio*c.coldScaleFactor()*2000 {
 					require.LessOrEqual(t, read, written, "stopped at %d, flush %d", stop, now)
 				}
 			}

@@ -58,7 +58,7 @@ func CreateFrom(fs vfs.FS, dir string, s *State) (*Manifest, error) {
 		return nil, err
 	}
 	m.builder.apply(e)
-	m.builder.Raised = s.Raised
+	m.builder.RaisedVersion = s.RaisedVersion
 	m.state.Store(m.builder.snapshot())
 	if err := m.rewrite(); err != nil {
 		return nil, errors.Join(err, m.Close())

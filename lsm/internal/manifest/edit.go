@@ -52,11 +52,11 @@ func appendEdit(dst []byte, p *Params, e Edit) []byte {
 	for _, id := range e.Remove {
 		dst = binary.AppendUvarint(binary.AppendUvarint(dst, tagRemove), id)
 	}
-	for _, d := range e.Heal {
+	for _, d := range e.ClearDamage {
 		dst = appendFileSpan(dst, tagHeal, d)
 	}
 	for _, d := range e.Damage {
-		dst = base.AppendDot(appendFileSpan(dst, tagDamage, d.Part), d.MaxDot)
+		dst = base.AppendDot(appendFileSpan(dst, tagDamage, d.FileSpan), d.MaxDot)
 	}
 	for _, d := range e.Drop {
 		dst = appendFileSpan(dst, tagDrop, d)
@@ -75,7 +75,7 @@ func appendEdit(dst []byte, p *Params, e Edit) []byte {
 	return dst
 }
 
-func appendFileSpan(dst []byte, tag uint64, p Part) []byte {
+func appendFileSpan(dst []byte, tag uint64, p FileSpan) []byte {
 	dst = binary.AppendUvarint(binary.AppendUvarint(dst, tag), p.File)
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(dst, p.Lo), p.Hi)
 }
@@ -85,7 +85,7 @@ func (s *State) appendAsEdit(dst []byte) []byte {
 	e := Edit{Add: s.Tables, Damage: s.Damaged, NextFile: s.NextFile, LogFrom: s.LogFrom, LogEnd: s.LogEnd}
 	for _, id := range slices.Sorted(maps.Keys(s.Dropped)) {
 		for _, span := range s.Dropped[id] {
-			e.Drop = append(e.Drop, Part{File: id, Span: span})
+			e.Drop = append(e.Drop, FileSpan{File: id, Span: span})
 		}
 	}
 	return appendEdit(dst, &s.Params, e)
@@ -112,9 +112,9 @@ func decodeEdit(b []byte) (p *Params, e Edit, err error) {
 		case tagAdd:
 			e.Add = append(e.Add, d.table())
 		case tagDamage:
-			e.Damage = append(e.Damage, Damage{Part: d.fileSpan(), MaxDot: d.dot()})
+			e.Damage = append(e.Damage, DamagedSpan{FileSpan: d.fileSpan(), MaxDot: d.dot()})
 		case tagHeal:
-			e.Heal = append(e.Heal, d.fileSpan())
+			e.ClearDamage = append(e.ClearDamage, d.fileSpan())
 		case tagDrop:
 			e.Drop = append(e.Drop, d.fileSpan())
 		default:
@@ -163,8 +163,8 @@ func (d *decoder) byte(limit byte) byte {
 	return b[0]
 }
 
-func (d *decoder) fileSpan() Part {
-	p := Part{File: d.uvarint(math.MaxUint64)}
+func (d *decoder) fileSpan() FileSpan {
+	p := FileSpan{File: d.uvarint(math.MaxUint64)}
 	if b := d.bytes(16); !d.bad {
 		p.Span = base.Span{Lo: binary.LittleEndian.Uint64(b), Hi: binary.LittleEndian.Uint64(b[8:])}
 	}
@@ -173,7 +173,7 @@ func (d *decoder) fileSpan() Part {
 
 func (d *decoder) dot() vclock.Dot {
 	if b := d.bytes(16); !d.bad {
-		return base.Dot(b)
+		return base.DecodeDot(b)
 	}
 	return vclock.Dot{}
 }

@@ -53,7 +53,7 @@ func appendFrame(dst []byte, at framePosition, payload []byte) []byte {
 	start := len(dst)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(payload)))
 	dst = binary.LittleEndian.AppendUint32(dst, at.last)
-	sum := base.Extend(base.Checksum(at.generation, at.end, dst[start:]), payload)
+	sum := base.ExtendChecksum(base.Checksum(at.generation, at.end, dst[start:]), payload)
 	dst = binary.LittleEndian.AppendUint32(dst, sum)
 	return append(dst, payload...)
 }
@@ -71,7 +71,7 @@ func frameAt(b []byte, generation uint64, off int) (payload []byte, previous, su
 	payload = head[frameHeadBytes : frameHeadBytes+int(n)]
 	previous = binary.LittleEndian.Uint32(head[4:])
 	sum = frameChecksum(head)
-	return payload, previous, sum, base.Extend(base.Checksum(generation, int64(off), head[:8]), payload) == sum
+	return payload, previous, sum, base.ExtendChecksum(base.Checksum(generation, int64(off), head[:8]), payload) == sum
 }
 
 // decode decodes a whole manifest. Any bytes after the returned position are a torn write.
@@ -110,7 +110,7 @@ func decodeWithMagic(b []byte, magic base.Magic, name string) (*stateBuilder, fr
 			return corrupt("an edit of the state before", err)
 		}
 		if h.Version > firstVersion {
-			d.Raised = h.Version
+			d.RaisedVersion = h.Version
 		}
 		at = at.afterFrame(payload, sum)
 	}

@@ -38,7 +38,7 @@ func FuzzManifest(f *testing.F) {
 		again := newStateBuilder(*p)
 		require.NoError(t, again.validateEdit(e))
 		again.apply(e)
-		again.Raised = s.Raised // it is in the file's header, not in an edit
+		again.RaisedVersion = s.RaisedVersion // it is in the file's header, not in an edit
 		require.Equal(t, s, again.snapshot())
 	})
 }
@@ -82,7 +82,7 @@ func repair(b []byte) {
 		}
 		binary.LittleEndian.PutUint32(b[off+4:], last)
 		payload := b[off+frameHeadBytes : off+frameHeadBytes+n]
-		last = base.Extend(base.Checksum(number, int64(off), b[off:off+8]), payload)
+		last = base.ExtendChecksum(base.Checksum(number, int64(off), b[off:off+8]), payload)
 		binary.LittleEndian.PutUint32(b[off+8:], last)
 		off += frameHeadBytes + n + SyncMarkerBytes
 	}

@@ -230,7 +230,7 @@ func (m *Manifest) Apply(e Edit) error {
 const NewestVersion = formatVersion
 
 // Version returns the format version of the directory.
-func (s *State) Version() uint16 { return max(s.Raised, firstVersion) }
+func (s *State) Version() uint16 { return max(s.RaisedVersion, firstVersion) }
 
 // RaiseVersion rewrites the manifest with a higher format version. State reports the new version only once it is
 // durable. After an error the file may have either version, and the call can be retried under the same conditions
@@ -239,15 +239,15 @@ func (m *Manifest) RaiseVersion(version uint16) error {
 	if m.err != nil {
 		return m.err
 	}
-	if before := m.builder.Raised; before < version {
+	if before := m.builder.RaisedVersion; before < version {
 		if err := m.reopen(); err != nil {
 			return err
 		}
-		m.builder.Raised = version
+		m.builder.RaisedVersion = version
 		if err := m.rewrite(); err != nil {
 			// Undo the change in memory. Either the old file is still in place, or the manifest has failed
 			// permanently.
-			m.builder.Raised = before
+			m.builder.RaisedVersion = before
 			return err
 		}
 	}

@@ -52,16 +52,16 @@ func editOf(i uint64) Edit {
 	e := Edit{Add: []Table{tableOf(2*i + 1), tableOf(2*i + 2)}, LogFrom: i + 1, NextFile: 2*i + 10}
 	if i >= 3 {
 		e.Remove = []uint64{2*(i-3) + 1, 2*(i-3) + 2}
-		e.Damage = []Damage{{Part{2*(i-3) + 1, base.Span{Lo: i, Hi: 10 * i}}, vclock.Dot{Stamp: i, Actor: 3}}}
+		e.Damage = []DamagedSpan{{FileSpan{2*(i-3) + 1, base.Span{Lo: i, Hi: 10 * i}}, vclock.Dot{Stamp: i, Actor: 3}}}
 	}
 	if i >= 4 {
-		e.Heal = []Part{{2*(i-4) + 1, base.Span{Lo: 2 * i, Hi: 3 * i}}}
+		e.ClearDamage = []FileSpan{{2*(i-4) + 1, base.Span{Lo: 2 * i, Hi: 3 * i}}}
 	}
 	if i >= 6 {
-		e.Heal = append(e.Heal, Part{2*(i-6) + 1, base.AllTokens})
+		e.ClearDamage = append(e.ClearDamage, FileSpan{2*(i-6) + 1, base.AllTokens})
 	}
 	if i%2 == 0 {
-		e.Drop = []Part{{2*i + 1, base.Span{Lo: 1, Hi: i + 1}}, {2*i + 1, base.Span{Lo: i + 2, Hi: i + 3}}, {2*i + 2, base.Span{Hi: ^uint64(0)}}}
+		e.Drop = []FileSpan{{2*i + 1, base.Span{Lo: 1, Hi: i + 1}}, {2*i + 1, base.Span{Lo: i + 2, Hi: i + 3}}, {2*i + 2, base.Span{Hi: ^uint64(0)}}}
 	}
 	return e
 }
@@ -224,13 +224,13 @@ func TestAgainstMap(t *testing.T) {
 					delete(live, id)
 				}
 			}
-			part := rapid.Custom(func(t *rapid.T) Part {
+			part := rapid.Custom(func(t *rapid.T) FileSpan {
 				lo := rapid.Uint64().Draw(t, "lo")
-				return Part{rapid.Uint64Range(0, 19).Draw(t, "file"), base.Span{Lo: lo, Hi: rapid.Uint64Min(lo).Draw(t, "hi")}}
+				return FileSpan{rapid.Uint64Range(0, 19).Draw(t, "file"), base.Span{Lo: lo, Hi: rapid.Uint64Min(lo).Draw(t, "hi")}}
 			})
-			e.Heal = rapid.SliceOfN(part, 0, 2).Draw(t, "heal")
+			e.ClearDamage = rapid.SliceOfN(part, 0, 2).Draw(t, "heal")
 			for _, p := range rapid.SliceOfN(part, 0, 2).Draw(t, "damage") {
-				e.Damage = append(e.Damage, Damage{p, vclock.Dot{Stamp: p.Lo}})
+				e.Damage = append(e.Damage, DamagedSpan{p, vclock.Dot{Stamp: p.Lo}})
 			}
 			for _, p := range rapid.SliceOfN(part, 0, 2).Draw(t, "drop") {
 				if _, ok := live[p.File]; ok {
@@ -599,7 +599,7 @@ func (l spoils) apply(e Edit) {
 	for _, id := range e.Remove {
 		delete(l.dropped, id)
 	}
-	for _, p := range e.Heal {
+	for _, p := range e.ClearDamage {
 		l.damaged[p.File] = slices.DeleteFunc(l.damaged[p.File], p.Contains)
 	}
 	for _, d := range e.Damage {

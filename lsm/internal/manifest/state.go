@@ -24,15 +24,15 @@ type Table struct {
 	Cold  bool   // set if the file is in the cold storage directory
 }
 
-// A Part is a token range within one file.
-type Part struct {
+// A FileSpan is a token range within one file.
+type FileSpan struct {
 	File uint64 // file number of a table or WAL segment
 	base.Span
 }
 
-// Damage records a token range that was lost when a corrupt file was quarantined.
-type Damage struct {
-	Part
+// DamagedSpan records a token range that was lost when a corrupt file was quarantined.
+type DamagedSpan struct {
+	FileSpan
 	MaxDot vclock.Dot // upper bound on the dots of the lost records
 }
 
@@ -48,8 +48,8 @@ const MaxSlices = 1 << 16
 // State is the result of applying all edits in a manifest. It is shared and must not be modified.
 type State struct {
 	Params
-	// Raised is the format version set by RaiseVersion, or 0.
-	Raised uint16
+	// RaisedVersion is the format version set by RaiseVersion, or 0.
+	RaisedVersion uint16
 	// NextFile is greater than the file number of every table.
 	NextFile uint64
 	// LogFrom is the first WAL segment whose records may be missing from the tables, or 0 if there is no segment
@@ -64,7 +64,7 @@ type State struct {
 	// Tables are ordered by slice, level, run (newest first) and first token.
 	Tables []Table
 	// Damaged lists the lost token ranges that have not been recovered, ordered by file and token.
-	Damaged []Damage
+	Damaged []DamagedSpan
 	// Dropped maps a live table's file number to the token ranges deleted from it. The entry is removed with the
 	// table.
 	Dropped map[uint64]base.Spans
@@ -72,14 +72,14 @@ type State struct {
 
 // An Edit is an atomic change to a State.
 type Edit struct {
-	Add      []Table
-	Remove   []uint64    // file numbers
-	Heal     []Part      // ranges to remove from State.Damaged, if present
-	Damage   []Damage    // ranges to add to State.Damaged, applied after ClearDamage
-	Drop     []Part      // ranges to delete from tables that are live after the edit
-	NextFile uint64      // ignored if 0 or below the current value
-	LogFrom  uint64      // ignored if 0 or below the current value
-	LogEnd   base.LogEnd // ignored if its segment is 0 or below the current one
+	Add         []Table
+	Remove      []uint64      // file numbers
+	ClearDamage []FileSpan    // ranges to remove from State.Damaged, if present
+	Damage      []DamagedSpan // ranges to add to State.Damaged, applied after ClearDamage
+	Drop        []FileSpan    // ranges to delete from tables that are live after the edit
+	NextFile    uint64        // ignored if 0 or below the current value
+	LogFrom     uint64        // ignored if 0 or below the current value
+	LogEnd      base.LogEnd   // ignored if its segment is 0 or below the current one
 }
 
 // ColdByFile returns a new map from each live table's file number to whether it is in cold storage.
@@ -137,9 +137,9 @@ func (d *stateBuilder) validateEdit(e Edit) error {
 			return fmt.Errorf("manifest: edit drops a range of table %d, which is not live", p.File)
 		}
 	}
-	parts := slices.Concat(e.Heal, e.Drop)
+	parts := slices.Concat(e.ClearDamage, e.Drop)
 	for _, x := range e.Damage {
-		parts = append(parts, x.Part)
+		parts = append(parts, x.FileSpan)
 	}
 	for _, p := range parts {
 		if p.Lo > p.Hi {
@@ -169,7 +169,7 @@ func (d *stateBuilder) apply(e Edit) {
 		d.live[t.ID] = t
 		d.NextFile = max(d.NextFile, t.ID+1)
 	}
-	for id, spans := range spansByFile(e.Heal) {
+	for id, spans := range spansByFile(e.ClearDamage) {
 		l := d.lost[id]
 		l.spans = l.spans.Without(spans...)
 		if len(l.spans) == 0 {
@@ -178,9 +178,9 @@ func (d *stateBuilder) apply(e Edit) {
 			d.lost[id] = l
 		}
 	}
-	var lost []Part
+	var lost []FileSpan
 	for _, x := range e.Damage {
-		lost = append(lost, x.Part)
+		lost = append(lost, x.FileSpan)
 		if l := d.lost[x.File]; l.maxDot.Less(x.MaxDot) {
 			d.lost[x.File] = fileLoss{l.spans, x.MaxDot}
 		}
@@ -195,7 +195,7 @@ func (d *stateBuilder) apply(e Edit) {
 }
 
 // spansByFile groups token ranges by file, so that an edit rebuilds each file's set only once.
-func spansByFile(parts []Part) map[uint64][]base.Span {
+func spansByFile(parts []FileSpan) map[uint64][]base.Span {
 	spans := map[uint64][]base.Span{}
 	for _, p := range parts {
 		spans[p.File] = append(spans[p.File], p.Span)
@@ -209,7 +209,7 @@ func (d *stateBuilder) snapshot() *State {
 	s.Tables = slices.SortedFunc(maps.Values(d.live), compareTables)
 	for _, id := range slices.Sorted(maps.Keys(d.lost)) {
 		for _, span := range d.lost[id].spans {
-			s.Damaged = append(s.Damaged, Damage{Part{id, span}, d.lost[id].maxDot})
+			s.Damaged = append(s.Damaged, DamagedSpan{FileSpan{id, span}, d.lost[id].maxDot})
 		}
 	}
 	if len(d.dropped) > 0 {

@@ -35,9 +35,9 @@ func (a *arena) alloc(n int) []byte {
 		return b
 	}
 	// Start small and double, because one full-size pool buffer would be most of a small tree's memory.
-	block := min(max(a.bytes.Load(), firstBlockBytes), int64(a.pool.PieceBytes()))
+	block := min(max(a.bytes.Load(), firstBlockBytes), int64(a.pool.MinBufferBytes()))
 	b := a.pool.Get(max(n, int(block)))
-	offheap.Populate(b)
+	offheap.Prefault(b)
 	a.mu.blocks = append(a.mu.blocks, b)
 	a.bytes.Add(int64(len(b)))
 	if rest := b[n:]; len(rest) > len(a.mu.rest) {
@@ -122,7 +122,7 @@ func (s slabs) recordAt(p recordRef) base.Record {
 	flags := b[30]
 	r := base.Record{
 		Token: binary.LittleEndian.Uint64(b),
-		Max:   base.Dot(b[8:]),
+		Max:   base.DecodeDot(b[8:]),
 		Kind:  base.Kind(flags & base.FlagKind),
 	}
 	vlen := int(binary.LittleEndian.Uint32(b[24:]))
@@ -130,7 +130,7 @@ func (s slabs) recordAt(p recordRef) base.Record {
 	b = b[headerBytes:]
 	r.Min = r.Max
 	if flags&base.FlagRange != 0 {
-		r.Min = base.Dot(b)
+		r.Min = base.DecodeDot(b)
 		b = b[16:]
 	}
 	if flags&base.FlagDeadline != 0 {

@@ -11,7 +11,7 @@ const benchKeys = 300_000
 func fill(m *Table) {
 	r := record(0, "a key of 16 byte", 1, string(make([]byte, 100)))
 	for i := range uint64(benchKeys) {
-		r.Token = base.Mix(i)
+		r.Token = base.MixToken(i)
 		m.Apply(r)
 	}
 }

@@ -92,7 +92,7 @@ func (t *Table) Free() {
 
 func (t *Table) shard(token uint64) *shard { return &t.shards[t.shardOf(token)] }
 
-func (t *Table) shardOf(token uint64) uint64 { return base.Mix(token) >> t.shift }
+func (t *Table) shardOf(token uint64) uint64 { return base.MixToken(token) >> t.shift }
 
 // Get returns the record for a key. Its slices point into the memtable and stay unchanged until Free.
 func (t *Table) Get(token uint64, key []byte) (base.Record, bool) {
@@ -115,7 +115,7 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	s := t.shard(r.Token)
 	x := s.index.Load()
 	prefetch.ToWrite(&x.chains[x.chainIndex(r.Token)])
-	base.Lock(&s.mu.Mutex)
+	base.SpinThenLock(&s.mu.Mutex)
 	if s.mu.maxDot.Less(r.Max) {
 		s.mu.maxDot = r.Max
 	}
@@ -170,7 +170,7 @@ func sameRecord(a, b *base.Record) bool {
 func (t *Table) Bytes() int64 { return t.arena.bytes.Load() }
 
 // IsFull reports whether the memtable has reached Options.Bytes.
-func (t *Table) Full() bool { return t.arena.bytes.Load() >= t.o.Bytes }
+func (t *Table) IsFull() bool { return t.arena.bytes.Load() >= t.o.Bytes }
 
 // Count returns the number of keys.
 func (t *Table) Count() int {
@@ -247,7 +247,7 @@ func (t *Table) IsImmutable() bool { return t.frozen.Load() && t.writers.Load() 
 func (t *Table) PrefetchSlot(token uint64) {
 	if t.nonEmpty.Load() {
 		x := t.shard(token).index.Load()
-		prefetch.Word(&x.slots[base.Mix(token)&uint64(len(x.slots)-1)])
+		prefetch.Word(&x.slots[base.MixToken(token)&uint64(len(x.slots)-1)])
 	}
 }
 
@@ -258,7 +258,7 @@ func (t *Table) PrefetchRecord(token uint64) {
 	}
 	s := t.shard(token)
 	x := s.index.Load()
-	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
+	for i, n := base.MixToken(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		slot := &x.slots[i&uint64(len(x.slots)-1)]
 		switch p := slot.ref(); {
 		case p == 0:

@@ -54,7 +54,7 @@ func unmix(x uint64) uint64 {
 
 func TestAgainstMap(t *testing.T) {
 	effort.Long(t)
-	require.Equal(t, uint64(12345), unmix(base.Mix(12345)))
+	require.Equal(t, uint64(12345), unmix(base.MixToken(12345)))
 	for name, token := range spaces {
 		t.Run(name, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, 2))
@@ -142,7 +142,7 @@ func TestLargeRecord(t *testing.T) {
 		require.True(t, ok)
 		require.Len(t, r.Value, n)
 	}
-	require.True(t, m.Full())
+	require.True(t, m.IsFull())
 }
 
 // TestReaders reads without locks while writers make the index grow.
@@ -155,7 +155,7 @@ func TestReaders(t *testing.T) {
 		wg.Go(func() {
 			for stamp := uint64(1); stamp <= 3; stamp++ {
 				for i := w; i < keys; i += 2 {
-					token := base.Mix(uint64(i))
+					token := base.MixToken(uint64(i))
 					if i%16 < 2 {
 						token = 42 // these overflow
 					}
@@ -170,7 +170,7 @@ func TestReaders(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			for range 30_000 {
 				i := r.IntN(keys)
-				token := base.Mix(uint64(i))
+				token := base.MixToken(uint64(i))
 				if i%16 < 2 {
 					token = 42
 				}
@@ -222,13 +222,13 @@ func TestSeal(t *testing.T) {
 // TestFree requires that the memory goes to the pool, up to its bound, and from
 // there to the next memtable or back to the system.
 func TestFree(t *testing.T) {
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	const bytes = 1 << 20
 	p := newPool(bytes)
 	fill := func(keys int) *Table {
 		m := newTableIn(p, bytes, keys)
-		for i := 0; !m.Full(); i++ {
-			m.Apply(record(base.Mix(uint64(i)), fmt.Sprint(i), 1, "some value"))
+		for i := 0; !m.IsFull(); i++ {
+			m.Apply(record(base.MixToken(uint64(i)), fmt.Sprint(i), 1, "some value"))
 		}
 		m.Apply(record(1, "large", 1, string(make([]byte, 300_000)))) // of no size that is kept
 		return m
@@ -244,28 +244,28 @@ func TestFree(t *testing.T) {
 		}
 		return n
 	}
-	require.InDelta(t, withoutChains(a)+withoutChains(b), offheap.Live()-before, 100*nodeBytes)
+	require.InDelta(t, withoutChains(a)+withoutChains(b), offheap.AllocatedBytes()-before, 100*nodeBytes)
 	a.View(0, math.MaxUint64).Close()
 	a.Free()
 	b.Free()
 	require.Zero(t, a.Bytes())
 	require.Panics(t, func() { a.Get(1, []byte("large")) })
-	require.Equal(t, before+p.Bytes(), offheap.Live())
-	require.LessOrEqual(t, p.Bytes(), int64(4*bytes))
+	require.Equal(t, before+p.IdleBytes(), offheap.AllocatedBytes())
+	require.LessOrEqual(t, p.IdleBytes(), int64(4*bytes))
 	if !offheap.TrapsUseAfterFree {
-		require.Greater(t, p.Bytes(), int64(bytes/2), "what lies idle serves the next one")
+		require.Greater(t, p.IdleBytes(), int64(bytes/2), "what lies idle serves the next one")
 	}
 	c := fill(0)
-	require.InDelta(t, withoutChains(c)+p.Bytes(), offheap.Live()-before, 100*nodeBytes)
+	require.InDelta(t, withoutChains(c)+p.IdleBytes(), offheap.AllocatedBytes()-before, 100*nodeBytes)
 	// With four in use nothing lies idle beside them.
 	full := []*Table{fill(0), fill(0), fill(0)}
-	require.Zero(t, p.Bytes())
+	require.Zero(t, p.IdleBytes())
 	for _, m := range full {
 		m.Free()
 	}
 	p.Close()
 	c.Free()
-	require.Equal(t, before, offheap.Live())
+	require.Equal(t, before, offheap.AllocatedBytes())
 }
 
 // TestKeys requires that an index of the right size from the start leaves more
@@ -276,8 +276,8 @@ func TestKeys(t *testing.T) {
 		m := newTableIn(newPool(bytes), bytes, keys)
 		defer m.Free()
 		require.Less(t, m.Bytes(), int64(bytes/2))
-		for i := 0; !m.Full(); i++ {
-			m.Apply(record(base.Mix(uint64(i)), fmt.Sprint(i), 1, "a value that is not quite as short as the others"))
+		for i := 0; !m.IsFull(); i++ {
+			m.Apply(record(base.MixToken(uint64(i)), fmt.Sprint(i), 1, "a value that is not quite as short as the others"))
 		}
 		return m.Count()
 	}

@@ -82,7 +82,7 @@ func (o *overflowList) set(token uint64, key []byte, p recordRef) {
 	}
 	o.n++
 	// A quarter of the nodes reach each next level. The height does not depend on the key.
-	height := min(1+bits.TrailingZeros64(base.Mix(o.n))/2, maxHeight)
+	height := min(1+bits.TrailingZeros64(base.MixToken(o.n))/2, maxHeight)
 	n := &skipListNode{token: token, key: key, next: make([]atomic.Pointer[skipListNode], height)}
 	n.ref.Store(uint64(p))
 	for level := range height {

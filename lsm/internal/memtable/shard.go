@@ -104,7 +104,7 @@ func shouldGrowIndex(used, slots int) bool { return 5*used >= 3*slots }
 func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
-	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
+	for i, n := base.MixToken(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
 		p := t.ref()
 		if p == 0 {
@@ -187,7 +187,7 @@ func (s *shard) setLocked(p recordRef) {
 // not read the record if the token is new.
 func (x *index) set(m slabs, token uint64, p recordRef) bool {
 	mask := uint64(len(x.slots) - 1)
-	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
+	for i, n := base.MixToken(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
 		old := t.ref()
 		if old == 0 {

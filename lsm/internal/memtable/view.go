@@ -165,7 +165,7 @@ func (t *Table) VisitToken(token uint64, visit func(r base.Record)) {
 // allocItems allocates n items from the pool. It also returns the backing buffer, which must be returned to the
 // pool.
 func (t *Table) allocItems(n int) ([]byte, []sortItem) {
-	size := t.o.Pool.PieceBytes()
+	size := t.o.Pool.MinBufferBytes()
 	for size < n*itemBytes {
 		size *= 2
 	}
@@ -224,7 +224,7 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 func (s *shard) collectTokenLocked(token uint64, f func(p recordRef)) {
 	x := s.index.Load()
 	mask := uint64(len(x.slots) - 1)
-	for i, n := base.Mix(token), 0; n < maxProbe; i, n = i+1, n+1 {
+	for i, n := base.MixToken(token), 0; n < maxProbe; i, n = i+1, n+1 {
 		t := &x.slots[i&mask]
 		p := t.ref()
 		if p == 0 {

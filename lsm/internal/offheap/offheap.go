@@ -28,8 +28,8 @@ const HugeBytes = 2 << 20
 
 var live atomic.Int64
 
-// Live returns the number of bytes allocated and not yet freed, counting only whole pages.
-func Live() int64 { return live.Load() }
+// AllocatedBytes returns the number of bytes allocated and not yet freed, counting only whole pages.
+func AllocatedBytes() int64 { return live.Load() }
 
 // AllocLowLatency is like Alloc, but avoids huge pages while they are slow to fault in. Use it for memory that a
 // writer is waiting for. Use Alloc for long-lived, randomly accessed memory, where huge pages are worth the wait.
@@ -39,9 +39,9 @@ func AllocLowLatency(n int) []byte { return allocTracked(n, true) }
 // usable, but its contents are undefined.
 func Discard(part []byte) { discard(part) }
 
-// Populate makes an allocation resident in one system call, where supported. That costs half as much as faulting in
+// Prefault makes an allocation resident in one system call, where supported. That costs half as much as faulting in
 // each page.
-func Populate(b []byte) {
+func Prefault(b []byte) {
 	if len(b) > 0 && !isOnHeap(b) {
 		prefault(b)
 	}
@@ -53,7 +53,7 @@ func Populate(b []byte) {
 func Alloc(n int) []byte { return allocTracked(n, false) }
 
 // AllocationSize returns the number of bytes that Alloc(n) actually uses.
-func Size(n int) int {
+func AllocationSize(n int) int {
 	if n <= pageBytes/2 {
 		return roundUp(n, grainBytes)
 	}
@@ -69,7 +69,7 @@ func allocTracked(n int, lowLatency bool) []byte {
 	if n == 0 {
 		return nil
 	}
-	size := Size(n)
+	size := AllocationSize(n)
 	var b []byte
 	if size < minMapped && !TrapsUseAfterFree {
 		b = allocOnHeap(size)

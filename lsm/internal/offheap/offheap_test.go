@@ -13,7 +13,7 @@ func TestAlloc(t *testing.T) {
 	require.Nil(t, Alloc(0))
 	Free(nil)
 	require.Panics(t, func() { Alloc(-1) })
-	before := Live()
+	before := AllocatedBytes()
 	var all [][]byte
 	sum := int64(0)
 	for _, n := range []int{pageBytes/2 + 1, pageBytes - 1, pageBytes, pageBytes + 1, 256 << 10, 5<<20 + 3} {
@@ -24,25 +24,25 @@ func TestAlloc(t *testing.T) {
 		b[0], b[n-1] = 1, 2
 		all = append(all, b)
 		sum += int64(n+pageBytes-1) / pageBytes * pageBytes
-		require.Equal(t, before+sum, Live())
+		require.Equal(t, before+sum, AllocatedBytes())
 	}
 	for _, b := range all {
 		Free(b[:0])
 	}
-	require.Equal(t, before, Live())
+	require.Equal(t, before, AllocatedBytes())
 }
 
 func TestAllocOfLessThanAPage(t *testing.T) {
-	before := Live()
+	before := AllocatedBytes()
 	for n, size := range map[int]int{1: 64, 64: 64, 100: 128, pageBytes / 2: pageBytes / 2} {
-		require.Equal(t, size, Size(n))
+		require.Equal(t, size, AllocationSize(n))
 		b := Alloc(n)
 		require.Len(t, b, n)
 		require.GreaterOrEqual(t, cap(b), size)
 		require.True(t, zero(b[:cap(b)]))
 		Free(b)
 	}
-	require.Equal(t, before, Live())
+	require.Equal(t, before, AllocatedBytes())
 }
 
 // TestFreshIsZero requires zeroed memory also where freed memory comes back.
@@ -60,9 +60,9 @@ func TestOnHeap(t *testing.T) {
 	b := allocOnHeap(pageBytes)
 	require.True(t, isOnHeap(b))
 	live.Add(pageBytes)
-	before := Live()
+	before := AllocatedBytes()
 	Free(b)
-	require.Equal(t, before-pageBytes, Live())
+	require.Equal(t, before-pageBytes, AllocatedBytes())
 }
 
 // TestForeign requires a panic for memory that is not from Alloc.
@@ -72,7 +72,7 @@ func TestForeign(t *testing.T) {
 	if isOnHeap(mapped) {
 		return // there is no telling
 	}
-	before := Live()
+	before := AllocatedBytes()
 	require.Panics(t, func() { Free(make([]byte, pageBytes)) })
 	live.Store(before)
 	if !TrapsUseAfterFree {

@@ -44,8 +44,8 @@ func NewPool(minBufferBytes, limit int64) *Pool {
 // clampToInt converts n to an int without overflowing on 32-bit systems.
 func clampToInt(n int64) int { return int(min(n, math.MaxInt)) }
 
-// PieceBytes returns the smallest pooled buffer size, a power of two.
-func (p *Pool) PieceBytes() int {
+// MinBufferBytes returns the smallest pooled buffer size, a power of two.
+func (p *Pool) MinBufferBytes() int {
 	if p == nil {
 		return minPiece
 	}
@@ -88,7 +88,7 @@ func (p *Pool) Get(n int) []byte {
 }
 
 // DetachIdle permanently removes an idle buffer of n bytes from the pool. The caller must release it with Free. It
-// returns nil if n is not PieceBytes or no such buffer is idle.
+// returns nil if n is not MinBufferBytes or no such buffer is idle.
 func (p *Pool) DetachIdle(n int) []byte {
 	if p == nil || n != p.piece {
 		return nil
@@ -139,8 +139,8 @@ func (p *Pool) Put(b []byte) {
 	Free(b)
 }
 
-// Bytes returns the total size of the idle buffers.
-func (p *Pool) Bytes() int64 {
+// IdleBytes returns the total size of the idle buffers.
+func (p *Pool) IdleBytes() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return int64(p.mu.bytes)

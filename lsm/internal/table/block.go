@@ -306,7 +306,7 @@ func (b *block) decodeRecord(p recordPos, actors []uint64, r *base.Record) bool 
 		if len(rest) < 16 {
 			return false
 		}
-		lowest = base.Dot(rest)
+		lowest = base.DecodeDot(rest)
 		rest = rest[16:]
 	}
 	var deadline int64

@@ -25,11 +25,11 @@ const (
 )
 
 // ErrMalformedBlocks is returned if exported blocks are malformed or corrupt.
-var ErrExcerpt = errors.New("table: malformed blocks")
+var ErrMalformedBlocks = errors.New("table: malformed blocks")
 
-// AppendExcerpt appends the on-disk blocks that cover the tokens in [lo, end]. The returned end is hi, or lower if
+// ExportBlocks appends the on-disk blocks that cover the tokens in [lo, end]. The returned end is hi, or lower if
 // the blocks would exceed limit bytes. If too few blocks fit, it appends nothing.
-func (r *Reader) AppendExcerpt(dst []byte, lo, hi uint64, limit int) (_ []byte, end uint64, err error) {
+func (r *Reader) ExportBlocks(dst []byte, lo, hi uint64, limit int) (_ []byte, end uint64, err error) {
 	it := r.Iter(lo, hi)
 	defer it.Close()
 	var (
@@ -95,7 +95,7 @@ func blockChecksums(file, offset uint64, stored []byte) (want, found uint32) {
 
 // ExportedBlocks holds consecutive on-disk blocks that ExportBlocks copied from another table. It aliases the bytes
 // that it was decoded from.
-type Excerpt struct {
+type ExportedBlocks struct {
 	file, offset    uint64
 	actors          []uint64
 	entries, stored []byte
@@ -103,16 +103,16 @@ type Excerpt struct {
 
 // DecodeExportedBlocks decodes the output of one ExportBlocks call at the start of b, and returns the remaining
 // bytes.
-func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
+func DecodeExportedBlocks(b []byte) (e *ExportedBlocks, rest []byte, err error) {
 	if len(b) < exportHeaderBytes {
-		return nil, nil, ErrExcerpt
+		return nil, nil, ErrMalformedBlocks
 	}
-	e = &Excerpt{file: binary.LittleEndian.Uint64(b), offset: binary.LittleEndian.Uint64(b[8:])}
+	e = &ExportedBlocks{file: binary.LittleEndian.Uint64(b), offset: binary.LittleEndian.Uint64(b[8:])}
 	actors := uint64(binary.LittleEndian.Uint32(b[16:]))
 	blocks := uint64(binary.LittleEndian.Uint32(b[20:]))
 	b = b[exportHeaderBytes:]
 	if actors > maxActors || 8*actors+exportEntryBytes*blocks > uint64(len(b)) {
-		return nil, nil, ErrExcerpt
+		return nil, nil, ErrMalformedBlocks
 	}
 	e.actors = make([]uint64, actors)
 	for i := range e.actors {
@@ -125,12 +125,12 @@ func CutExcerpt(b []byte) (e *Excerpt, rest []byte, err error) {
 	for entry := range slices.Chunk(e.entries, exportEntryBytes) {
 		n := uint64(binary.LittleEndian.Uint32(entry[8:]))
 		if n <= blockTrailerBytes || n > maxStoredBytes {
-			return nil, nil, ErrExcerpt
+			return nil, nil, ErrMalformedBlocks
 		}
 		size += n
 	}
 	if size > uint64(len(b)) {
-		return nil, nil, ErrExcerpt
+		return nil, nil, ErrMalformedBlocks
 	}
 	e.stored = b[:size]
 	return e, b[size:], nil
@@ -142,14 +142,14 @@ type Block struct {
 	// records.
 	Records []base.Record
 
-	source *Excerpt
+	source *ExportedBlocks
 	all    []base.Record
 	stored []byte // on-disk bytes, without the checksum
 	memory []byte // decompression buffer
 }
 
 // Blocks returns an iterator that decodes each block in turn, reusing b.
-func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
+func (e *ExportedBlocks) Blocks(b *Block) iter.Seq2[*Block, error] {
 	return func(yield func(*Block, error) bool) {
 		stored := e.stored
 		offset := e.offset
@@ -159,7 +159,7 @@ func (e *Excerpt) Blocks(b *Block) iter.Seq2[*Block, error] {
 			b.source = e
 			b.stored = stored[:n-4]
 			if want, found := blockChecksums(e.file, offset, stored[:n]); want != found || !b.decode(first) {
-				yield(nil, ErrExcerpt)
+				yield(nil, ErrMalformedBlocks)
 				return
 			}
 			if !yield(b, nil) {
@@ -194,10 +194,10 @@ func (b *Block) decode(firstToken uint64) bool {
 	return b.all[0].Token == firstToken
 }
 
-// TryAdoptActors reports whether the blocks of e can be copied into the table without re-encoding. Blocks refer to
-// actors by dictionary index, so the table must number them as e does. TryAdoptActors extends the table's
+// TryAdoptActorDictionary reports whether the blocks of e can be copied into the table without re-encoding. Blocks refer to
+// actors by dictionary index, so the table must number them as e does. TryAdoptActorDictionary extends the table's
 // dictionary to match where possible.
-func (w *Writer) TryAdoptActors(e *Excerpt) bool {
+func (w *Writer) TryAdoptActorDictionary(e *ExportedBlocks) bool {
 	if w.lastSource != e {
 		w.lastSource = e
 		w.adopted = w.actors.adoptNumbering(e.actors)
@@ -208,7 +208,7 @@ func (w *Writer) TryAdoptActors(e *Excerpt) bool {
 // AddBlock adds the records of b, which must not be empty. It copies the block without re-encoding if the caller
 // has removed no records and the actor dictionaries of both tables match.
 func (w *Writer) AddBlock(b *Block) error {
-	if !w.TryAdoptActors(b.source) || len(b.Records) < len(b.all) {
+	if !w.TryAdoptActorDictionary(b.source) || len(b.Records) < len(b.all) {
 		for i := range b.Records {
 			if err := w.Add(&b.Records[i]); err != nil {
 				return err

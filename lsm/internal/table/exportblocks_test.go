@@ -15,7 +15,7 @@ import (
 
 // copyExcerpt makes a table of an excerpt, after the records before. It gives all records that went in.
 func copyExcerpt(t testing.TB, b []byte, o WriterOptions, before ...base.Record) (*Reader, []base.Record, error) {
-	e, _, err := CutExcerpt(b)
+	e, _, err := DecodeExportedBlocks(b)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -48,11 +48,11 @@ func copyExcerpt(t testing.TB, b []byte, o WriterOptions, before ...base.Record)
 func TestExcerpt(t *testing.T) {
 	recs := halfRandom(20000, 3)
 	r := open(t, WriterOptions{}, recs)
-	paged := r.Outline.Reader(r.f, nil)
-	whole, end, err := r.AppendExcerpt(nil, 0, math.MaxUint64, math.MaxInt)
+	paged := r.TopIndex.Reader(r.f, nil)
+	whole, end, err := r.ExportBlocks(nil, 0, math.MaxUint64, math.MaxInt)
 	require.NoError(t, err)
 	require.Equal(t, uint64(math.MaxUint64), end)
-	same, _, err := paged.AppendExcerpt(nil, 0, math.MaxUint64, math.MaxInt)
+	same, _, err := paged.ExportBlocks(nil, 0, math.MaxUint64, math.MaxInt)
 	require.NoError(t, err)
 	require.Equal(t, whole, same)
 
@@ -68,14 +68,14 @@ func TestExcerpt(t *testing.T) {
 	require.NoError(t, err)
 	requireEqual(t, append([]base.Record{stranger}, recs...), copied)
 
-	part, end, err := paged.AppendExcerpt(nil, 1<<63, math.MaxUint64, 64<<10)
+	part, end, err := paged.ExportBlocks(nil, 1<<63, math.MaxUint64, 64<<10)
 	require.NoError(t, err)
 	require.InDelta(t, 64<<10, len(part), 4<<10)
 	copied, _, err = copyExcerpt(t, part, WriterOptions{})
 	require.NoError(t, err)
 	requireSame(t, collect(t, r, 1<<63, end), collect(t, copied, 1<<63, math.MaxUint64))
 
-	none, _, err := r.AppendExcerpt(nil, 1<<63, math.MaxUint64, 4<<10)
+	none, _, err := r.ExportBlocks(nil, 1<<63, math.MaxUint64, 4<<10)
 	require.NoError(t, err)
 	require.Empty(t, none)
 }
@@ -83,14 +83,14 @@ func TestExcerpt(t *testing.T) {
 // FuzzExcerpt: whatever is taken can be read again.
 func FuzzExcerpt(f *testing.F) {
 	for _, c := range []Compression{S2, None, Zstd} {
-		b, _, err := open(f, WriterOptions{BlockBytes: 256, Compression: c}, halfRandom(16, 3)).AppendExcerpt(nil, 0, math.MaxUint64, math.MaxInt)
+		b, _, err := open(f, WriterOptions{BlockBytes: 256, Compression: c}, halfRandom(16, 3)).ExportBlocks(nil, 0, math.MaxUint64, math.MaxInt)
 		require.NoError(f, err)
 		require.NotEmpty(f, b)
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		b = bytes.Clone(b)
-		if e, _, err := CutExcerpt(b); err == nil { // with right checksums
+		if e, _, err := DecodeExportedBlocks(b); err == nil { // with right checksums
 			stored, offset := e.stored, e.offset
 			for entry := range slices.Chunk(e.entries, exportEntryBytes) {
 				n := binary.LittleEndian.Uint32(entry[8:])

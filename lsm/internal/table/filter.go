@@ -22,11 +22,11 @@ const (
 
 // FilterParts is the number of equal parts into which a Bloom filter is divided. When memory is short, only the
 // leading parts are loaded.
-const WholeFilter = 16
+const FilterParts = 16
 
 // filterWordsInMemory returns how many of a filter's 64-bit words are in memory when the given number of parts is
 // loaded.
-func filterWordsInMemory(words, parts int) int { return int(int64(words) * int64(parts) / WholeFilter) }
+func filterWordsInMemory(words, parts int) int { return int(int64(words) * int64(parts) / FilterParts) }
 
 // A Filter is a Bloom filter over tokens, built on the bits-and-blooms library. Tokens are already hashes, so bit
 // positions come from double hashing (Kirsch and Mitzenmacher, "Less Hashing, Same Performance", 2006). Do not use
@@ -49,7 +49,7 @@ func (f *Filter) Free() {
 
 // probeStride returns the distance between a token's filter probes. Probe i is at token + i*stride, modulo the
 // filter size. This is part of the file format; see FORMAT.md.
-func probeStride(token uint64) uint64 { return base.Mix(token) | 1 }
+func probeStride(token uint64) uint64 { return base.MixToken(token) | 1 }
 
 // A modulus computes remainders by multiplication (Barrett reduction). On some CPUs, division would be nearly the
 // whole cost of a filter lookup.
@@ -172,7 +172,7 @@ type tokenBuffer struct {
 func (t *tokenBuffer) add(token uint64) {
 	last := len(t.blocks) - 1
 	if last < 0 || len(t.blocks[last]) == cap(t.blocks[last]) {
-		b := t.pool.Get(t.pool.PieceBytes())
+		b := t.pool.Get(t.pool.MinBufferBytes())
 		t.memory = append(t.memory, b)
 		t.blocks = append(t.blocks, unsafe.Slice((*uint64)(unsafe.Pointer(unsafe.SliceData(b))), len(b)/8)[:0])
 		last++

@@ -34,7 +34,7 @@ func TestFilterHasNoFalseNegatives(t *testing.T) {
 			tokens = append(tokens, token([]byte{byte(i)}))
 		}
 		bits := rapid.Float64Range(0.1, maxBitsPerKey).Draw(t, "bits")
-		f, known, ok := decodeFilter(appendFilter(nil, newFilter([][]uint64{tokens}, bits)), WholeFilter)
+		f, known, ok := decodeFilter(appendFilter(nil, newFilter([][]uint64{tokens}, bits)), FilterParts)
 		require.True(t, known && ok)
 		for _, token := range tokens {
 			require.True(t, f.MayContain(token))
@@ -73,20 +73,20 @@ func TestFilterShares(t *testing.T) {
 	const n, bitsPerKey, k = 20_000, 11.5, 8
 	tokens := make([]uint64, n)
 	for i := range tokens {
-		tokens[i] = base.Mix(uint64(i))
+		tokens[i] = base.MixToken(uint64(i))
 	}
 	stored := appendFilter(nil, newFilter([][]uint64{tokens}, bitsPerKey))
-	for shares := range WholeFilter + 1 {
+	for shares := range FilterParts + 1 {
 		f, _, ok := decodeFilter(stored, shares)
 		require.True(t, ok)
 		admitted := 0.0
 		for i, token := range tokens {
 			require.True(t, f.MayContain(token))
-			if f.MayContain(base.Mix(uint64(n + i))) {
+			if f.MayContain(base.MixToken(uint64(n + i))) {
 				admitted++
 			}
 		}
-		require.InEpsilon(t, math.Pow(1-float64(shares)/WholeFilter/2, k), admitted/n, 0.5, shares)
+		require.InEpsilon(t, math.Pow(1-float64(shares)/FilterParts/2, k), admitted/n, 0.5, shares)
 		f.Free()
 	}
 }

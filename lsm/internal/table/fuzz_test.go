@@ -104,7 +104,7 @@ func FuzzFilter(f *testing.F) {
 	f.Add(appendFilter(nil, newFilter([][]uint64{{1, 2, 3}}, 10)), uint64(1))
 	f.Add(appendFilter(nil, Filter{}), uint64(1))
 	f.Fuzz(func(t *testing.T, b []byte, token uint64) {
-		if x, _, ok := decodeFilter(b, WholeFilter); ok {
+		if x, _, ok := decodeFilter(b, FilterParts); ok {
 			x.MayContain(token)
 			require.LessOrEqual(t, len(x.memory), len(b))
 			x.Free()

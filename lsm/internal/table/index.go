@@ -21,7 +21,7 @@ type Index struct {
 	hint        []uint32
 	scale       uint      // shift that scales the range of first tokens to 64 bits
 	memory      []byte    // off-heap storage for first, offset and hint
-	visitedRuns base.Bits // runs of blocks that NearbyBlocksOnce has already returned
+	visitedRuns base.Bits // runs of blocks that IterUnvisitedNearbyBlocks has already returned
 }
 
 // indexBytes returns the memory needed for an index of n blocks.

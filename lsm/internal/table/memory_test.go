@@ -16,7 +16,7 @@ import (
 func TestMemoryOfReader(t *testing.T) {
 	f, m := build(t, WriterOptions{BlockBytes: minBlockBytes}, everyFeature())
 	good := bytesOf(t, f)
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	failed := 0
 	for at := range good {
 		b := bytes.Clone(good)
@@ -25,28 +25,28 @@ func TestMemoryOfReader(t *testing.T) {
 		if err != nil {
 			failed++
 		} else {
-			require.GreaterOrEqual(t, r.MemoryBytes(), offheap.Live()-before)
+			require.GreaterOrEqual(t, r.MemoryBytes(), offheap.AllocatedBytes()-before)
 			require.NoError(t, r.Close())
 		}
-		require.Equal(t, before, offheap.Live(), "byte %d", at)
+		require.Equal(t, before, offheap.AllocatedBytes(), "byte %d", at)
 	}
 	require.Greater(t, failed, len(good)/10)
 }
 
 // TestMemoryOfWriter requires the same of a writer, finished or not.
 func TestMemoryOfWriter(t *testing.T) {
-	before := offheap.Live()
+	before := offheap.AllocatedBytes()
 	f, err := vfs.NewMem(1).Create(base.TableName(testID))
 	require.NoError(t, err)
 	w := NewWriter(f, testID, WriterOptions{})
-	for i := range uint64(3 * w.tokens.pool.PieceBytes() / 8) {
+	for i := range uint64(3 * w.tokens.pool.MinBufferBytes() / 8) {
 		require.NoError(t, w.Add(&base.Record{Token: i, Kind: base.Value}))
 	}
-	require.Greater(t, offheap.Live(), before)
+	require.Greater(t, offheap.AllocatedBytes(), before)
 	w.Close()
-	require.Equal(t, before, offheap.Live())
+	require.Equal(t, before, offheap.AllocatedBytes())
 	_, err = w.Finish()
 	require.Error(t, err)
 	build(t, WriterOptions{}, everyFeature())
-	require.Equal(t, before, offheap.Live())
+	require.Equal(t, before, offheap.AllocatedBytes())
 }

@@ -82,8 +82,8 @@ func DecodeMeta(b []byte) (m Meta, rest []byte, err error) {
 		*p = binary.LittleEndian.Uint64(b[8*i:])
 	}
 	tail := b[64:metaBytes]
-	m.MinDot = base.Dot(tail)
-	m.MaxDot = base.Dot(tail[16:])
+	m.MinDot = base.DecodeDot(tail)
+	m.MaxDot = base.DecodeDot(tail[16:])
 	m.MaxDeadline = int64(binary.LittleEndian.Uint64(tail[32:]))
 	m.Hash = binary.LittleEndian.Uint64(tail[40:])
 	if m.Bytes > math.MaxInt64 || m.Tombstones > m.Count || m.Expiring > m.Count || m.MinToken > m.MaxToken {

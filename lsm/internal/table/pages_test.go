@@ -18,7 +18,7 @@ func (r *Reader) MayContain(token uint64) bool {
 	return r.meta.MinToken <= token && token <= r.meta.MaxToken && r.filter.MayContain(token)
 }
 
-func (r *Reader) MemoryBytes() int64 { return r.Bytes() + r.FilterBytes(WholeFilter) + r.IndexBytes() }
+func (r *Reader) MemoryBytes() int64 { return r.Bytes() + r.FilterBytes(FilterParts) + r.IndexBytes() }
 
 // blockEach gives records that fill a block each of the smallest size, for some pages.
 func blockEach(token func(i int) uint64) (recs []base.Record) {
@@ -32,7 +32,7 @@ func blockEach(token func(i int) uint64) (recs []base.Record) {
 // over pages, or begins one.
 func TestPages(t *testing.T) {
 	for name, token := range map[string]func(int) uint64{
-		"hashes":     func(i int) uint64 { return base.Mix(uint64(i)) },
+		"hashes":     func(i int) uint64 { return base.MixToken(uint64(i)) },
 		"one token":  func(int) uint64 { return 7 },
 		"few tokens": func(i int) uint64 { return uint64(i/100) << 40 },
 		"page each":  func(i int) uint64 { return math.MaxUint64 - 6 + uint64(i/pageBlocks)*2 },
@@ -69,13 +69,13 @@ func TestPages(t *testing.T) {
 // TestDamagedPage: an index that changes after the outline was read gives an error, never
 // another record or none.
 func TestDamagedPage(t *testing.T) {
-	recs := blockEach(func(i int) uint64 { return base.Mix(uint64(i)) })
+	recs := blockEach(func(i int) uint64 { return base.MixToken(uint64(i)) })
 	f, m := build(t, WriterOptions{BlockBytes: minBlockBytes}, recs)
 	good := bytesOf(t, f)
-	before := offheap.Live()
-	o, err := ReadOutline(f, m, nil)
+	before := offheap.AllocatedBytes()
+	o, err := ReadTopIndex(f, m, nil)
 	require.NoError(t, err)
-	require.Equal(t, before, offheap.Live())
+	require.Equal(t, before, offheap.AllocatedBytes())
 	for page := range o.pages.sum {
 		for at := o.pages.at[page]; at < o.pages.at[page+1]; at += 37 {
 			bad := bytes.Clone(good)

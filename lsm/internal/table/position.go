@@ -8,7 +8,7 @@ import (
 
 // FractionUpTo estimates the fraction of the table's data at or below the given token. It does no I/O. The result
 // is accurate to one block if the table's full index is passed, and to one index page if that argument is nil.
-func (o *Outline) ShareUpTo(index *Index, token uint64) float64 {
+func (o *TopIndex) FractionUpTo(index *Index, token uint64) float64 {
 	if token >= o.meta.MaxToken {
 		return 1
 	}
@@ -29,7 +29,7 @@ func (o *Outline) ShareUpTo(index *Index, token uint64) float64 {
 	// records are assumed to be spread evenly.
 	bytes := float64(x.offset[i+1] - x.offset[i])
 	if index == nil || bytes <= largestBlockBytes {
-		bytes *= base.Span{Lo: x.first[i], Hi: last}.ShareUpTo(token)
+		bytes *= base.Span{Lo: x.first[i], Hi: last}.FractionUpTo(token)
 	}
 	return (float64(x.offset[i]-x.offset[0]) + bytes) / float64(x.offset[n]-x.offset[0])
 }

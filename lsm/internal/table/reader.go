@@ -10,7 +10,7 @@ import (
 
 // A Reader reads records from a table, verifying the checksum of every block. It is safe for concurrent use.
 type Reader struct {
-	*Outline
+	*TopIndex
 	f      vfs.File
 	index  *Index  // nil if index pages are read on demand
 	filter *Filter // set only by Open
@@ -18,19 +18,19 @@ type Reader struct {
 
 // Reader returns a Reader for the table in f. If index is nil, index pages are read on demand. The caller keeps
 // ownership of f and index, and must not close the Reader.
-func (o *Outline) Reader(f vfs.File, index *Index) Reader {
-	return Reader{Outline: o, f: f, index: index}
+func (o *TopIndex) Reader(f vfs.File, index *Index) Reader {
+	return Reader{TopIndex: o, f: f, index: index}
 }
 
 // Open opens the table that m describes, with index and filter in memory. The
 // Reader owns f from then on; after an error f is still the caller's.
 func Open(f vfs.File, m Meta) (*Reader, error) {
-	o, err := ReadOutline(f, m, nil)
+	o, err := ReadTopIndex(f, m, nil)
 	if err != nil {
 		return nil, err
 	}
-	r := &Reader{Outline: o, f: f}
-	if r.filter, err = o.ReadFilter(f, WholeFilter); err != nil {
+	r := &Reader{TopIndex: o, f: f}
+	if r.filter, err = o.ReadFilter(f, FilterParts); err != nil {
 		return nil, err
 	}
 	if r.index, err = o.ReadIndex(f); err != nil {
@@ -145,9 +145,9 @@ const largeReadBytes = 64 << 10
 func (r *Reader) loadBlock(x *Index, i int, s *Scratch) (block, error) {
 	from := x.offset[i]
 	to := x.offset[i+1]
-	if to-from >= largeReadBytes && r.shared != nil && r.shared.Large != nil {
+	if to-from >= largeReadBytes && r.shared != nil && r.shared.LargeReadSlots != nil {
 		s.ReleaseLargeReadSlot()
-		slots := r.shared.Large
+		slots := r.shared.LargeReadSlots
 		slots <- struct{}{}
 		if s.HoldLargeReadSlot {
 			s.heldSlot = slots
@@ -218,15 +218,15 @@ func (a *readAroundTracker) maybeReadAround(f vfs.File, off uint64) {
 }
 
 const (
-	// blocksPerRun is the number of consecutive blocks that NearbyBlocksOnce reads.
+	// blocksPerRun is the number of consecutive blocks that IterUnvisitedNearbyBlocks reads.
 	blocksPerRun = 8
 	// maxRunBytes excludes runs of blocks with large records, which gain nothing from being read together.
 	maxRunBytes = 64 << 10
 )
 
-// NearbyBlocksOnce returns an iterator over the short run of blocks around token, fetched in one read. It returns
+// IterUnvisitedNearbyBlocks returns an iterator over the short run of blocks around token, fetched in one read. It returns
 // nil if the run was returned before or is too large, or if the index is not in memory.
-func (r *Reader) NearbyBlocksOnce(token uint64) *Iter {
+func (r *Reader) IterUnvisitedNearbyBlocks(token uint64) *Iter {
 	if r.index == nil {
 		return nil
 	}

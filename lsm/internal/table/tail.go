@@ -13,11 +13,11 @@ type tailCachedFile struct {
 	tail []byte
 }
 
-// WithTail reads the end of a table and returns a file that serves reads of that part from memory. Otherwise
+// WithCachedTail reads the end of a table and returns a file that serves reads of that part from memory. Otherwise
 // loading a table takes six small reads, and on a volume with few IOPS each of them queues behind foreground reads.
 //
-// If the read fails, WithTail returns f itself, because the error may be in a block that loading does not need.
-func WithTail(f vfs.File, m Meta) vfs.File {
+// If the read fails, WithCachedTail returns f itself, because the error may be in a block that loading does not need.
+func WithCachedTail(f vfs.File, m Meta) vfs.File {
 	size := min(m.Bytes, tailReadBytes)
 	t := &tailCachedFile{File: f, from: int64(m.Bytes - size), tail: make([]byte, size)}
 	if n, _ := f.ReadAt(t.tail, t.from); n < len(t.tail) {

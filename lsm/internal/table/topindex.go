@@ -12,37 +12,37 @@ import (
 
 // A TopIndex is the minimum that must be in memory to read a table: its section offsets and a top-level index over
 // the pages of its block index. It holds no open file and is safe for concurrent use.
-type Outline struct {
+type TopIndex struct {
 	name           string
 	meta           Meta
 	foot           footer
 	actors         []uint64
 	blocks         int
 	pages          indexPages
-	shared         *Shared                  // may be nil
+	shared         *SharedReadState         // may be nil
 	readAround     *readAroundTracker       // nil if read-around is disabled
 	lastLargeBlock atomic.Pointer[blockEnd] // most recent large block that an iterator read
 }
 
-// Shared holds the settings and counters that all tables of a tree share.
-type Shared struct {
+// SharedReadState holds the settings and counters that all tables of a tree share.
+type SharedReadState struct {
 	// AllowReadahead reports whether the first Get in a region of a file should load the whole region into the page
 	// cache. A nil function disables readahead.
-	Around func() bool
-	// Large is a semaphore that limits the number of Gets reading large blocks at once. Nil means no limit.
-	Large chan struct{}
+	AllowReadahead func() bool
+	// LargeReadSlots is a semaphore that limits the number of Gets reading large blocks at once. Nil means no limit.
+	LargeReadSlots chan struct{}
 	// PageReads counts the index pages read from files.
 	PageReads atomic.Uint64
 }
 
-// ReadOutline loads a table's section offsets and top-level index, and checks that the file matches m. It makes one
+// ReadTopIndex loads a table's section offsets and top-level index, and checks that the file matches m. It makes one
 // pass over the block index. shared may be nil.
-func ReadOutline(f vfs.File, m Meta, shared *Shared) (*Outline, error) {
+func ReadTopIndex(f vfs.File, m Meta, shared *SharedReadState) (*TopIndex, error) {
 	found, actors, foot, err := readMeta(f, m.ID)
 	if err != nil {
 		return nil, err
 	}
-	o := &Outline{name: base.TableName(m.ID), meta: m, foot: foot, actors: actors, shared: shared}
+	o := &TopIndex{name: base.TableName(m.ID), meta: m, foot: foot, actors: actors, shared: shared}
 	if found != m {
 		return nil, base.Corrupt(o.name, int64(foot.properties),
 			fmt.Sprintf("the table of the manifest, %+v", m), fmt.Sprintf("%+v", found))
@@ -56,8 +56,8 @@ func ReadOutline(f vfs.File, m Meta, shared *Shared) (*Outline, error) {
 	if o.pages, o.blocks, ok = splitIndexIntoPages(b, m.ID, foot); !ok || (m.Count == 0) != (o.blocks == 0) {
 		return nil, o.malformedIndexError()
 	}
-	if shared != nil && shared.Around != nil {
-		o.readAround = newReadAroundTracker(m.Bytes, shared.Around)
+	if shared != nil && shared.AllowReadahead != nil {
+		o.readAround = newReadAroundTracker(m.Bytes, shared.AllowReadahead)
 	}
 	return o, nil
 }
@@ -86,7 +86,7 @@ func readMeta(f vfs.File, id uint64) (Meta, []uint64, footer, error) {
 
 // ReadFilter reads and verifies the whole Bloom filter, but keeps only the given number of leading parts in memory
 // (see FilterParts). The caller must free the result.
-func (o *Outline) ReadFilter(f vfs.File, parts int) (*Filter, error) {
+func (o *TopIndex) ReadFilter(f vfs.File, parts int) (*Filter, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.filter, o.foot.index)
 	if err != nil {
 		return nil, err
@@ -103,7 +103,7 @@ func (o *Outline) ReadFilter(f vfs.File, parts int) (*Filter, error) {
 }
 
 // ReadIndex reads the whole block index. The caller must free the result.
-func (o *Outline) ReadIndex(f vfs.File) (*Index, error) {
+func (o *TopIndex) ReadIndex(f vfs.File) (*Index, error) {
 	b, err := readSection(f, o.meta.ID, o.foot.index, o.foot.properties)
 	if err != nil {
 		return nil, err
@@ -117,34 +117,34 @@ func (o *Outline) ReadIndex(f vfs.File) (*Index, error) {
 	return &x, nil
 }
 
-func (o *Outline) malformedIndexError() error {
+func (o *TopIndex) malformedIndexError() error {
 	return base.Corrupt(o.name, int64(o.foot.index), "an index of blocks that end at the filter", "something else")
 }
 
 // Meta returns the table's metadata.
-func (o *Outline) Meta() Meta { return o.meta }
+func (o *TopIndex) Meta() Meta { return o.meta }
 
 // topIndexBaseBytes is the approximate heap size of a TopIndex, excluding its slices.
 const topIndexBaseBytes = 512
 
 // Bytes returns the approximate memory usage of o.
-func (o *Outline) Bytes() int64 {
+func (o *TopIndex) Bytes() int64 {
 	return int64(topIndexBaseBytes + 8*len(o.actors) + pageEntryBytes*len(o.pages.offset))
 }
 
 // FilterBytes returns the memory needed for the result of ReadFilter.
-func (o *Outline) FilterBytes(parts int) int64 {
+func (o *TopIndex) FilterBytes(parts int) int64 {
 	words := max(int(o.foot.index-o.foot.filter)-filterHeadBytes-4, 0) / 8
-	return int64(offheap.Size(8 * filterWordsInMemory(words, parts)))
+	return int64(offheap.AllocationSize(8 * filterWordsInMemory(words, parts)))
 }
 
 // IndexBytes returns the memory needed for the result of ReadIndex.
-func (o *Outline) IndexBytes() int64 {
-	return int64(offheap.Size(indexBytes(o.blocks)) + o.blocks/blocksPerRun/8)
+func (o *TopIndex) IndexBytes() int64 {
+	return int64(offheap.AllocationSize(indexBytes(o.blocks)) + o.blocks/blocksPerRun/8)
 }
 
 // A block index that is not in memory is read one page at a time. Pages are not part of the file format.
-// ReadOutline verifies the whole index, splits it into pages, and keeps a checksum for each page in memory.
+// ReadTopIndex verifies the whole index, splits it into pages, and keeps a checksum for each page in memory.
 
 const (
 	// pageBlocks is the number of block entries in an index page, which takes about 2 KiB.

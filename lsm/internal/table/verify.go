@@ -29,7 +29,7 @@ func (r *Reader) Verify(pace func(bytes int) error) error {
 	if filter == nil {
 		err := v.wait(int(r.foot.index - r.foot.filter))
 		if err == nil {
-			filter, err = r.ReadFilter(r.f, WholeFilter)
+			filter, err = r.ReadFilter(r.f, FilterParts)
 		}
 		if err != nil {
 			return err

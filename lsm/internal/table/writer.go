@@ -80,8 +80,8 @@ type Writer struct {
 	first      uint64 // first token of the last block
 	index      []byte // encoded index entries
 	actors     actorDictionary
-	lastSource *Excerpt // most recent argument of TryAdoptActors
-	adopted    bool     // cached result of TryAdoptActors for lastSource
+	lastSource *ExportedBlocks // most recent argument of TryAdoptActorDictionary
+	adopted    bool            // cached result of TryAdoptActorDictionary for lastSource
 	finished   bool
 }
 

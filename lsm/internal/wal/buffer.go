@@ -69,16 +69,16 @@ func (g *Group) DropUnacknowledged() (dropped []Entry) {
 	return dropped
 }
 
-// A Parker is what a writer waits on while the buffer is full. It can be reused, but only by one writer at a time.
-type Parker struct{ wake chan struct{} } // capacity 1, never closed
+// A SpaceWaiter is what a writer waits on while the buffer is full. It can be reused, but only by one writer at a time.
+type SpaceWaiter struct{ wake chan struct{} } // capacity 1, never closed
 
 // NewSpaceWaiter returns a waiter for use with Buffer.WaitNotFull.
-func NewParker() *Parker { return &Parker{wake: make(chan struct{}, 1)} }
+func NewSpaceWaiter() *SpaceWaiter { return &SpaceWaiter{wake: make(chan struct{}, 1)} }
 
 // A Buffer is a double buffer that collects batches for the log goroutine. If that goroutine is asleep, a writer
-// may lead the commit itself; see AppendAndTryLead.
+// may lead the commit itself; see AppendAndTryLeadCommit.
 //
-// Wait, WaitForBatch, TakeGroup, LastTaken and EndLead are reserved for the log goroutine or the leading writer. The
+// Wait, WaitForBatch, TakeGroup, LastTakenGroup and FinishLeadingCommit are reserved for the log goroutine or the leading writer. The
 // other methods are safe for concurrent use. Nothing blocks while holding the lock.
 type Buffer struct {
 	limit int
@@ -90,7 +90,7 @@ type Buffer struct {
 		// softLimit is the size of group at which appends start to fail. It is at most limit.
 		softLimit int
 		// parked lists the writers waiting for buffer space.
-		parked []*Parker
+		parked []*SpaceWaiter
 		// asleep is set while the log goroutine waits on wake.
 		asleep bool
 		// writerMayLead lets a writer commit the group instead of waking the log goroutine.
@@ -174,17 +174,17 @@ func (b *Buffer) Append(e Entry) error {
 	return err
 }
 
-// AppendAndTryLead is like Append, for a writer that will wait for its batch anyway. If it returns true, the log
-// goroutine stays asleep and the caller must do its job: call TakeGroup, commit the group, and call EndLead. This saves
+// AppendAndTryLeadCommit is like Append, for a writer that will wait for its batch anyway. If it returns true, the log
+// goroutine stays asleep and the caller must do its job: call TakeGroup, commit the group, and call FinishLeadingCommit. This saves
 // two goroutine switches.
-func (b *Buffer) AppendAndTryLead(e Entry) (bool, error) { return b.append(e, true) }
+func (b *Buffer) AppendAndTryLeadCommit(e Entry) (bool, error) { return b.append(e, true) }
 
 func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 	size := 0
 	for i := range e.Batch {
 		size += base.EncodedLen(&e.Batch[i])
 	}
-	base.Lock(&b.mu.Mutex)
+	base.SpinThenLock(&b.mu.Mutex)
 	if err := b.mu.err; err != nil {
 		b.mu.Unlock()
 		return false, err
@@ -219,7 +219,7 @@ func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
 
 // WaitNotFull blocks on p until the buffer is emptied or closed, or WakeSpaceWaiters is called. Other writers may
 // have filled it again by the time it returns.
-func (b *Buffer) WaitNotFull(p *Parker) {
+func (b *Buffer) WaitNotFull(p *SpaceWaiter) {
 	b.mu.Lock()
 	if b.mu.err != nil || len(b.mu.group.Bytes) < b.mu.softLimit {
 		b.mu.Unlock()
@@ -259,7 +259,7 @@ func (b *Buffer) DropUnacknowledged() []Entry {
 }
 
 // WakeSpaceWaiters wakes all writers that are blocked in WaitNotFull.
-func (b *Buffer) Unpark() {
+func (b *Buffer) WakeSpaceWaiters() {
 	b.mu.Lock()
 	parked := b.mu.parked
 	b.mu.parked = nil
@@ -287,7 +287,7 @@ func (b *Buffer) Close(err error) {
 		b.mu.err = err
 	}
 	b.mu.Unlock()
-	b.Unpark()
+	b.WakeSpaceWaiters()
 	b.Signal()
 }
 
@@ -306,7 +306,7 @@ func (b *Buffer) wait(writerMayLead, batching bool) {
 	asleep := b.sleepIfIdle(writerMayLead, batching)
 	if asleep {
 		// Invariant: whoever clears asleep either sends on wake exactly once, or leads the commit and calls
-		// EndLead. So the channel is empty whenever asleep is set.
+		// FinishLeadingCommit. So the channel is empty whenever asleep is set.
 		<-b.wake
 		b.mu.Lock()
 		b.mu.signaled = false
@@ -314,9 +314,9 @@ func (b *Buffer) wait(writerMayLead, batching bool) {
 	}
 }
 
-// EndLead returns control to the log goroutine after AppendAndTryLead returned true. It wakes that goroutine only
+// FinishLeadingCommit returns control to the log goroutine after AppendAndTryLeadCommit returned true. It wakes that goroutine only
 // if there is work for it.
-func (b *Buffer) EndLead(writerMayLead bool) {
+func (b *Buffer) FinishLeadingCommit(writerMayLead bool) {
 	asleep := b.sleepIfIdle(writerMayLead, false)
 	if !asleep {
 		b.wake <- struct{}{}
@@ -340,7 +340,7 @@ func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 
 // TakeGroup returns everything appended since the last TakeGroup and empties the buffer. It reuses the memory of the
 // previously returned group.
-func (b *Buffer) Take() Group {
+func (b *Buffer) TakeGroup() Group {
 	b.reset(&b.spare)
 	b.mu.Lock()
 	b.mu.group, b.spare = b.spare, b.mu.group
@@ -352,11 +352,11 @@ func (b *Buffer) Take() Group {
 	return b.spare
 }
 
-// LastTaken returns the result of the most recent TakeGroup.
-func (b *Buffer) LastTaken() Group { return b.spare }
+// LastTakenGroup returns the result of the most recent TakeGroup.
+func (b *Buffer) LastTakenGroup() Group { return b.spare }
 
 // wakeWaiters wakes the parked writers. Each appears in the list only once, so the sends cannot block.
-func wakeWaiters(parked []*Parker) {
+func wakeWaiters(parked []*SpaceWaiter) {
 	for _, p := range parked {
 		p.wake <- struct{}{}
 	}

@@ -34,7 +34,7 @@ func TestLead(t *testing.T) {
 		}
 	}
 	lead := func() bool {
-		leads, err := b.AppendAndTryLead(entry)
+		leads, err := b.AppendAndTryLeadCommit(entry)
 		require.NoError(t, err)
 		return leads
 	}
@@ -43,26 +43,26 @@ func TestLead(t *testing.T) {
 	for range 3 {
 		require.True(t, lead())
 		require.False(t, lead(), "there is one already")
-		require.Len(t, b.Take().Entries, 2)
-		b.EndLead(true) // nothing to do: it sleeps on
+		require.Len(t, b.TakeGroup().Entries, 2)
+		b.FinishLeadingCommit(true) // nothing to do: it sleeps on
 	}
 	require.True(t, lead())
-	b.Take()
+	b.TakeGroup()
 	require.NoError(t, b.Append(entry))
-	b.EndLead(true)
+	b.FinishLeadingCommit(true)
 	<-woken
-	b.Take()
+	b.TakeGroup()
 
 	wait(false)
 	require.False(t, lead(), "writers in company wake it")
 	<-woken
-	b.Take()
+	b.TakeGroup()
 
 	wait(true)
 	require.True(t, lead())
 	b.Signal()
-	b.Take()
-	b.EndLead(false)
+	b.TakeGroup()
+	b.FinishLeadingCommit(false)
 	<-woken
 }
 
@@ -89,7 +89,7 @@ func TestDoze(t *testing.T) {
 			wake()
 			synctest.Wait()
 			require.True(t, awake.Load(), name)
-			b.Take()
+			b.TakeGroup()
 		}
 	})
 }

@@ -119,19 +119,19 @@ func (r *replayer) noGroupMissingBefore(g groupHeader, segment uint64) (bool, er
 
 // finishWithEmptyLog returns Replay's result when the first segment is empty and no later segment was accepted as
 // the start of the log. damaged is true if a later segment was rejected as corrupt.
-func (r *replayer) finishWithEmptyLog(damaged bool) (Recovered, error) {
+func (r *replayer) finishWithEmptyLog(damaged bool) (ReplayResult, error) {
 	u := r.emptyFirst
 	from := r.extent.From
 	closedWithGroups := r.closed.Segment != 0
 	if damaged || u.torn || closedWithGroups {
-		return Recovered{Damaged: from}, u.damage
+		return ReplayResult{Damaged: from}, u.damage
 	}
 	if !r.extent.ClosedBeforeFrom && !r.extent.DeclaredEmpty {
-		return Recovered{Damaged: from}, u.errorWithAdvice()
+		return ReplayResult{Damaged: from}, u.errorWithAdvice()
 	}
 	// Continue from the sequence number that Close recorded. If the process crashes before the empty segment is
 	// released, the next recovery sees no gap in the numbers and knows that nothing was lost.
-	return Recovered{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, SkippedEmptyFirst: true}, nil
+	return ReplayResult{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, SkippedEmptyFirst: true}, nil
 }
 
 // followsReleasedSegment reports whether g was written directly after a group in an already flushed segment. That

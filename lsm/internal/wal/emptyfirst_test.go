@@ -12,7 +12,7 @@ import (
 
 // twoSegments writes a segment with one group, and a second whose first group follows or replaces that.
 // It then lets change have the first segment's bytes behind its head, and replays both.
-func twoSegments(t *testing.T, replaces bool, change func(b []byte)) (Recovered, error) {
+func twoSegments(t *testing.T, replaces bool, change func(b []byte)) (ReplayResult, error) {
 	fs := vfs.NewMem(1)
 	require.NoError(t, fs.MkdirAll("log"))
 	var next uint64
@@ -21,7 +21,7 @@ func twoSegments(t *testing.T, replaces bool, change func(b []byte)) (Recovered,
 	require.NoError(t, w.Rotate(group1("records")))
 	require.NoError(t, w.Close())
 	if !replaces {
-		at = w.At()
+		at = w.EndPosition()
 	}
 	w = NewWriter(writerOptions(fs, &next), at, nil, nil)
 	require.NoError(t, w.Rotate(group1("records")))
@@ -36,7 +36,7 @@ func twoSegments(t *testing.T, replaces bool, change func(b []byte)) (Recovered,
 	_, err = f.WriteAt(b, headBytes)
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	return Replay(fs, "log", Extent{From: 1, NewestTable: 3}, []uint64{1, 2}, func(uint64, int64, []byte) error { return nil })
+	return Replay(fs, "log", ExpectedBounds{From: 1, NewestTable: 3}, []uint64{1, 2}, func(uint64, int64, []byte) error { return nil })
 }
 
 // TestUnbegunSegment passes over a first group that has reached the disk in part or not at all, and was written again.

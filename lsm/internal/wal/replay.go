@@ -15,12 +15,12 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Recovered is the result of Replay.
-type Recovered struct {
+// ReplayResult is the result of Replay.
+type ReplayResult struct {
 	// At is the end of the last group known to be durable. Writing resumes from there.
 	At Position
 	// Tail holds the commit groups at the end of the log that may never have been synced.
-	Tail Tail
+	Tail UnsyncedTail
 	// Live lists the numbers of the segments that contain commit groups.
 	Live []uint64
 	// Groups and Bytes count what was replayed.
@@ -34,7 +34,7 @@ type Recovered struct {
 }
 
 // ExpectedBounds describes where the log should start and end, according to the manifest and the directory.
-type Extent struct {
+type ExpectedBounds struct {
 	// From is the segment in which the log must begin, or 0 if the log may be absent.
 	From uint64
 	// Closed is the end of the log as recorded by the last clean shutdown. Replay must reach it, unless it lies
@@ -57,7 +57,7 @@ type Visitor func(segment uint64, off int64, records []byte) error
 // Replay reads the given segments, which must be in ascending order, and calls visit for each group up to the end
 // of the log. It writes nothing. If durable groups are missing or corrupt (see the package comment), it returns a
 // *base.CorruptError after visiting all valid groups before that point and none after it.
-func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visitor) (Recovered, error) {
+func Replay(fs vfs.FS, dir string, extent ExpectedBounds, numbers []uint64, visit Visitor) (ReplayResult, error) {
 	r := replayer{visit: visit, extent: extent, rereader: rereader{fs: fs, dir: dir}}
 	from := extent.From
 	defer r.rereader.close()
@@ -65,7 +65,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		r.closed = extent.Closed
 	}
 	if from != 0 && (len(numbers) == 0 || numbers[0] != from) {
-		return Recovered{Damaged: from}, base.Corrupt(path.Join(dir, base.LogName(from)), 0, "a log segment", "no such file")
+		return ReplayResult{Damaged: from}, base.Corrupt(path.Join(dir, base.LogName(from)), 0, "a log segment", "no such file")
 	}
 	var damage error
 	for _, n := range numbers {
@@ -82,7 +82,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 			break
 		}
 		if err != nil {
-			return Recovered{}, err
+			return ReplayResult{}, err
 		}
 	}
 	if r.visitFailed {
@@ -102,7 +102,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 		r.out.Damaged = r.last.Segment
 	}
 	r.out.At = r.delivered
-	tail := Tail{fs: fs, dir: dir, ranges: slices.Clone(r.waiting)}
+	tail := UnsyncedTail{fs: fs, dir: dir, ranges: slices.Clone(r.waiting)}
 	durable := r.out.Bytes
 	if err := r.deliverUpTo(r.last.Sequence); err != nil {
 		r.out.Damaged = r.waiting[0].segment
@@ -112,7 +112,7 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 	r.out.Tail = tail
 	if !defences.RewriteTail {
 		r.out.At = r.last
-		r.out.Tail = Tail{}
+		r.out.Tail = UnsyncedTail{}
 	}
 	if invariants.Enabled {
 		r.checkResumesAtDurableGroup(r.out.At)
@@ -122,11 +122,11 @@ func Replay(fs vfs.FS, dir string, extent Extent, numbers []uint64, visit Visito
 
 type replayer struct {
 	visit  Visitor
-	extent Extent
+	extent ExpectedBounds
 	closed base.LogEnd
 	// reachedClosedEnd is set once replay reaches the end of the log that Close recorded.
 	reachedClosedEnd bool
-	out              Recovered
+	out              ReplayResult
 	// last is the end of the last valid group. delivered is the end of the last group passed to the visitor. Until
 	// there is such a group, they refer to the start of the chain and have no segment.
 	last, delivered Position
@@ -457,7 +457,7 @@ func (w *readWindow) verifyGroup(segment, salt uint64, off int64) (g groupHeader
 		if err != nil {
 			return groupHeader{}, false, err
 		}
-		h.sum = base.Extend(h.sum, b)
+		h.sum = base.ExtendChecksum(h.sum, b)
 	}
 	return h.groupHeader, h.sum == h.want, nil
 }

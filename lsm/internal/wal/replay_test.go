@@ -47,16 +47,16 @@ func chain(t testing.TB, fs vfs.FS) (payloads []string) {
 }
 
 // replayed gives what Replay shows of segments 1 to 3.
-func replayed(fs vfs.FS, numbers ...uint64) (got []string, r Recovered, err error) {
-	r, err = Replay(fs, "log", Extent{From: 1}, numbers, func(segment uint64, off int64, b []byte) error {
+func replayed(fs vfs.FS, numbers ...uint64) (got []string, r ReplayResult, err error) {
+	r, err = Replay(fs, "log", ExpectedBounds{From: 1}, numbers, func(segment uint64, off int64, b []byte) error {
 		got = append(got, string(b))
 		return nil
 	})
 	return got, r, err
 }
 
-func tailOf(t testing.TB, r Recovered) string {
-	records, err := r.Tail.Append(nil)
+func tailOf(t testing.TB, r ReplayResult) string {
+	records, err := r.Tail.AppendRecords(nil)
 	require.NoError(t, err)
 	return string(records)
 }
@@ -186,13 +186,13 @@ func TestRecycled(t *testing.T) {
 			require.NoError(t, w.Write(group1(fmt.Sprint("group", g))))
 			require.NoError(t, w.Sync())
 		}
-		w.Release(w.Segment())
+		w.ReleaseSegmentsBefore(w.Segment())
 	}
-	live, idle := w.Segments()
+	live, idle := w.SegmentCounts()
 	require.Equal(t, []int{1, 1}, []int{live, idle}, "one was recycled")
 	require.NoError(t, w.Rotate(group1("")))
 	got := 0
-	_, err := Replay(fs, "log", Extent{From: w.Segment()}, []uint64{w.Segment()}, func(uint64, int64, []byte) error { got++; return nil })
+	_, err := Replay(fs, "log", ExpectedBounds{From: w.Segment()}, []uint64{w.Segment()}, func(uint64, int64, []byte) error { got++; return nil })
 	require.NoError(t, err)
 	require.Equal(t, 1, got)
 	require.NoError(t, w.Close())
@@ -247,7 +247,7 @@ func TestForgedGroup(t *testing.T) {
 		}
 		judge := func(what string, must uint64, want int) {
 			n := 0
-			_, err := Replay(fs, "log", Extent{From: must}, []uint64{must}, func(uint64, int64, []byte) error { n++; return nil })
+			_, err := Replay(fs, "log", ExpectedBounds{From: must}, []uint64{must}, func(uint64, int64, []byte) error { n++; return nil })
 			if foreseen {
 				require.ErrorIs(t, err, base.ErrCorrupt, what)
 				return
@@ -267,7 +267,7 @@ func TestForgedGroup(t *testing.T) {
 		at = w.Bytes() + GroupHeaderBytes
 		require.NoError(t, w.Write(group1(forged(3, 77, at))))
 		require.NoError(t, w.Rotate(group1("")))
-		w.Release(2)
+		w.ReleaseSegmentsBefore(2)
 		require.NoError(t, w.Rotate(group1("")))
 		require.Equal(t, uint64(3), w.Segment())
 		judge("in a recycled file", 3, 1)
@@ -318,20 +318,20 @@ func TestCutRecycling(t *testing.T) {
 		require.NoError(t, w.Write(group1(forged(3, 7, w.Bytes()+GroupHeaderBytes))))
 	}
 	require.NoError(t, w.Rotate(group1("")))
-	w.Release(2)
+	w.ReleaseSegmentsBefore(2)
 	armed = true
-	require.NoError(t, w.Prepare())
+	require.NoError(t, w.PrepareNextSegment())
 	require.NotEmpty(t, cuts)
 	for i, cut := range cuts {
 		numbers := []uint64{2}
 		if _, err := cut.Stat("log/" + base.LogName(3)); err == nil {
 			numbers = append(numbers, 3)
 		}
-		r, err := Replay(cut, "log", Extent{From: 2}, numbers, func(uint64, int64, []byte) error { return nil })
+		r, err := Replay(cut, "log", ExpectedBounds{From: 2}, numbers, func(uint64, int64, []byte) error { return nil })
 		require.NoError(t, err, "cut %d", i)
 		require.Equal(t, []uint64{2}, r.Live)
 	}
-	require.NoError(t, w.DropNext())
+	require.NoError(t, w.RemovePreparedSegment())
 	require.NoError(t, w.Close())
 }
 
@@ -390,7 +390,7 @@ func FuzzReplay(f *testing.F) {
 			})
 		}
 		var shown []place
-		r, err := Replay(fs, "log", Extent{From: 1}, []uint64{1, 2}, func(segment uint64, off int64, records []byte) error {
+		r, err := Replay(fs, "log", ExpectedBounds{From: 1}, []uint64{1, 2}, func(segment uint64, off int64, records []byte) error {
 			p := place{segment, off}
 			g, ok := groups[p]
 			require.True(t, ok, "%v is no group", p)
@@ -474,31 +474,31 @@ func TestPrepare(t *testing.T) {
 	for range 3 {
 		require.NoError(t, w.Write(group1("more")))
 		require.NoError(t, w.Sync())
-		require.NoError(t, w.Prepare())
-		require.NoError(t, w.Prepare(), "there is one already")
+		require.NoError(t, w.PrepareNextSegment())
+		require.NoError(t, w.PrepareNextSegment(), "there is one already")
 		ops = nil
 		require.NoError(t, w.Rotate(group1("next")))
 		require.Equal(t, []vfs.Kind{vfs.OpWrite, vfs.OpSyncData}, ops)
 	}
-	require.NoError(t, w.Prepare())
+	require.NoError(t, w.PrepareNextSegment())
 	var numbers []uint64
 	for n := range next {
 		numbers = append(numbers, n+1)
 	}
 	for _, crashed := range []vfs.FS{disk.Strict(), disk.Crash(1), disk.Crash(2)} {
 		n := 0
-		r, err := Replay(crashed, "log", Extent{From: 1}, numbers, func(uint64, int64, []byte) error { n++; return nil })
+		r, err := Replay(crashed, "log", ExpectedBounds{From: 1}, numbers, func(uint64, int64, []byte) error { n++; return nil })
 		require.NoError(t, err)
 		require.Equal(t, []uint64{1, 2, 3, 4}, r.Live)
 		require.Equal(t, 7, n)
 	}
-	live, idle := w.Segments()
+	live, idle := w.SegmentCounts()
 	require.Equal(t, []int{4, 1}, []int{live, idle})
-	w.Release(4)
-	live, idle = w.Segments()
+	w.ReleaseSegmentsBefore(4)
+	live, idle = w.SegmentCounts()
 	require.Equal(t, []int{1, 1}, []int{live, idle}, "the allotment is two")
 	require.NoError(t, w.Close())
-	require.NoError(t, w.DropNext())
+	require.NoError(t, w.RemovePreparedSegment())
 }
 
 // TestRotateFull fills the volume at each change that a rotation makes, for that one
@@ -578,7 +578,7 @@ func TestChangedTail(t *testing.T) {
 	defer f.Close()
 	_, err = f.WriteAt(make([]byte, 4), r.At.End+GroupHeaderBytes)
 	require.NoError(t, err)
-	_, err = r.Tail.Append(nil)
+	_, err = r.Tail.AppendRecords(nil)
 	require.ErrorContains(t, err, "has changed")
 	require.NotErrorIs(t, err, base.ErrCorrupt)
 }

@@ -30,7 +30,7 @@ func (s *groupRange) start() Position {
 // An UnsyncedTail refers to the groups at the end of the log that may never have been synced. The caller must write
 // their records again before making them visible, because after a failed sync they may exist only in the page
 // cache.
-type Tail struct {
+type UnsyncedTail struct {
 	// Bytes is the size of the records.
 	Bytes int64
 
@@ -39,8 +39,8 @@ type Tail struct {
 	ranges []groupRange
 }
 
-// Append reads the records, and appends them to dst.
-func (t Tail) Append(dst []byte) ([]byte, error) {
+// AppendRecords reads the records, and appends them to dst.
+func (t UnsyncedTail) AppendRecords(dst []byte) ([]byte, error) {
 	if t.Bytes == 0 {
 		return dst, nil
 	}
@@ -130,7 +130,7 @@ func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64,
 		if err != nil {
 			return 0, s.readError(err)
 		}
-		h.sum = base.Extend(h.sum, b)
+		h.sum = base.ExtendChecksum(h.sum, b)
 		records = append(records, b...)
 		at += int64(len(b))
 		start := at - int64(len(records))

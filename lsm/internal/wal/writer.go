@@ -15,9 +15,9 @@ import (
 // MaxGroupBytes is the maximum total size of the records in one group commit.
 const MaxGroupBytes = 1 << 30
 
-// FirstCapacity is the initial segment size in bytes. Each time a segment fills up, the size grows by growthFactor,
+// InitialSegmentBytes is the initial segment size in bytes. Each time a segment fills up, the size grows by growthFactor,
 // up to SegmentBytes. Tests lower it.
-var FirstCapacity int64 = 1 << 20
+var InitialSegmentBytes int64 = 1 << 20
 
 const growthFactor = 8
 
@@ -37,9 +37,9 @@ type WriterOptions struct {
 	Salt func() uint64
 	// Remove deletes an obsolete segment. A failure to delete it does not harm the log.
 	Remove func(name string)
-	// Ahead enables zero-filling ahead of the write offset. It speeds up a log that syncs every group. See
+	// ZeroFillAhead enables zero-filling ahead of the write offset. It speeds up a log that syncs every group. See
 	// zerofill.go.
-	Ahead bool
+	ZeroFillAhead bool
 	// Segments limits how many segment files are kept for recycling. Released segments are deleted while the total,
 	// including those in use, exceeds it.
 	Segments int
@@ -127,11 +127,11 @@ func (w *Writer) Bytes() int64 { return w.off }
 // Err returns the permanent error that stopped the Writer, or nil.
 func (w *Writer) Err() error { return w.err }
 
-// At returns the end of the last group written.
-func (w *Writer) At() Position { return w.at }
+// EndPosition returns the end of the last group written.
+func (w *Writer) EndPosition() Position { return w.at }
 
-// Unsynced reports whether the last group is not known to be durable.
-func (w *Writer) Unsynced() bool { return w.synced < w.at.Sequence }
+// HasUnsyncedWrites reports whether the last group is not known to be durable.
+func (w *Writer) HasUnsyncedWrites() bool { return w.synced < w.at.Sequence }
 
 // Rotate syncs the current segment and starts a new one with the group b (see Write), which may have no records. On
 // success, the group and the new segment's name are durable. If Rotate fails with a resource shortage (vfs.Lacking)
@@ -232,7 +232,7 @@ func (w *Writer) switchTo(s *segment, at Position) {
 
 // PrepareNextSegment creates the next segment in advance, if there is none yet, so that Rotate does not have to. It
 // may be called by any one goroutine at a time. After an error other than vfs.ErrNoSpace, the log must not be used.
-func (w *Writer) Prepare() error {
+func (w *Writer) PrepareNextSegment() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
 	if w.next != nil {
@@ -275,7 +275,7 @@ func (w *Writer) setPreparedSegment(s *segment) {
 // createSegment creates a segment, recycling a released file if there is one.
 func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) {
 	w.free.Lock()
-	capacity = max(capacity, min(max(min(w.free.capacity, w.free.preallocLimit), FirstCapacity), w.o.SegmentBytes))
+	capacity = max(capacity, min(max(min(w.free.capacity, w.free.preallocLimit), InitialSegmentBytes), w.o.SegmentBytes))
 	w.free.Unlock()
 	s := &segment{number: w.o.Number(), salt: w.o.Salt(), capacity: capacity}
 	name := w.name(s.number)
@@ -378,7 +378,7 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 		w.abandonRecycling(s, old)
 		return nil
 	}
-	if w.o.Ahead {
+	if w.o.ZeroFillAhead {
 		dropFromPageCache(f, 0, 0)
 	}
 	if err := errors.Join(w.truncateOversized(f, s), w.initSegmentFile(f, s, allocate), f.Close()); err != nil {
@@ -438,21 +438,21 @@ func (w *Writer) Write(b []byte) error {
 	return nil
 }
 
-// Fits reports whether a group of n bytes fits in the current segment. If not, the caller should rotate to a larger
+// FitsInSegment reports whether a group of n bytes fits in the current segment. If not, the caller should rotate to a larger
 // segment. A full-size segment always accepts the group, because it may grow beyond SegmentBytes.
-func (w *Writer) Fits(n int) bool {
+func (w *Writer) FitsInSegment(n int) bool {
 	return w.off+int64(n) <= w.capacity || w.capacity >= w.o.SegmentBytes
 }
 
-// NextHasSpace reports whether there is a prepared segment with enough preallocated space for a group of n bytes.
-func (w *Writer) NextHasSpace(n int) bool {
+// NextSegmentHasSpace reports whether there is a prepared segment with enough preallocated space for a group of n bytes.
+func (w *Writer) NextSegmentHasSpace(n int) bool {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
 	return w.next != nil && w.next.size >= headBytes+int64(n)
 }
 
 // ExtendCapacity lets the current segment grow further, for when no new segment is available.
-func (w *Writer) ExtendCapacity() { w.capacity = max(w.capacity, w.off) + FirstCapacity }
+func (w *Writer) ExtendCapacity() { w.capacity = max(w.capacity, w.off) + InitialSegmentBytes }
 
 // nextGroupHeader returns the header that makes b the next group in the log.
 func (w *Writer) nextGroupHeader(b []byte, salt uint64) (groupHeader, error) {
@@ -474,7 +474,7 @@ func (w *Writer) Sync() error {
 	if w.err != nil {
 		return w.err
 	}
-	if !w.Unsynced() {
+	if !w.HasUnsyncedWrites() {
 		return nil
 	}
 	if defences.GroupSync {
@@ -494,7 +494,7 @@ func (w *Writer) Sync() error {
 
 // ReleaseSegmentsBefore recycles or removes all segments below number. Their records must be in tables that the
 // manifest durably lists. It may be called by any one goroutine at a time.
-func (w *Writer) Release(number uint64) {
+func (w *Writer) ReleaseSegmentsBefore(number uint64) {
 	var remove []uint64
 	w.free.Lock()
 	for len(w.free.live) > 0 && w.free.live[0] < number {
@@ -515,15 +515,15 @@ func (w *Writer) Release(number uint64) {
 	}
 }
 
-// Segments returns the number of segments in use, and the number that are prepared or waiting to be recycled.
-func (w *Writer) Segments() (live, idle int) {
+// SegmentCounts returns the number of segments in use, and the number that are prepared or waiting to be recycled.
+func (w *Writer) SegmentCounts() (live, idle int) {
 	w.free.Lock()
 	defer w.free.Unlock()
 	return len(w.free.live), len(w.free.idle) + w.free.ahead
 }
 
 // RemovePreparedSegment removes the segment that PrepareNextSegment created, if any.
-func (w *Writer) DropNext() error {
+func (w *Writer) RemovePreparedSegment() error {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
 	s := w.next
@@ -548,9 +548,9 @@ func (w *Writer) Close() error {
 	return err
 }
 
-// Trim truncates the current segment after its last group. Call it after Close, and only once the end of the log
+// TruncateUnusedSpace truncates the current segment after its last group. Call it after Close, and only once the end of the log
 // has been recorded, so that recovery does not mistake the truncation for data loss.
-func (w *Writer) Trim() error {
+func (w *Writer) TruncateUnusedSpace() error {
 	if w.number == 0 {
 		return nil
 	}
@@ -580,18 +580,18 @@ func (w *Writer) RemoveIdleSegments() {
 	}
 }
 
-// ShrinkSegments removes all unused segments and resets the size of new segments to FirstCapacity. It may be called
+// ShrinkSegments removes all unused segments and resets the size of new segments to InitialSegmentBytes. It may be called
 // by any goroutine.
-func (w *Writer) Shrink() error {
+func (w *Writer) ShrinkSegments() error {
 	w.free.Lock()
 	w.free.capacity = 0
 	w.free.largest = 0
 	w.free.Unlock()
 	w.RemoveIdleSegments()
-	return w.DropNext()
+	return w.RemovePreparedSegment()
 }
 
-// SetPreallocLimit limits the preallocation of new segments to n bytes, or FirstCapacity if that is more. It may be
+// SetPreallocLimit limits the preallocation of new segments to n bytes, or InitialSegmentBytes if that is more. It may be
 // called by any goroutine.
 func (w *Writer) SetPreallocLimit(n int64) {
 	w.free.Lock()

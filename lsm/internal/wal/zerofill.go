@@ -6,7 +6,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// With WriterOptions.Ahead, the Writer prepares the file so that syncing a small group writes only the pages that
+// With WriterOptions.ZeroFillAhead, the Writer prepares the file so that syncing a small group writes only the pages that
 // it touches.
 //
 //   - Blocks that were never written are zero-filled in bulk. Otherwise each sync would also update the file
@@ -41,7 +41,7 @@ type directFile interface {
 // writeGroup writes the encoded group b at the current offset.
 func (w *Writer) writeGroup(b []byte) error {
 	end := w.off + int64(len(b))
-	if f, ok := w.file.(directFile); ok && w.o.Ahead && roundUpToPage(end) <= w.size {
+	if f, ok := w.file.(directFile); ok && w.o.ZeroFillAhead && roundUpToPage(end) <= w.size {
 		taken, err := f.AppendDirect(b, w.off)
 		if taken {
 			return err
@@ -58,7 +58,7 @@ func (w *Writer) writeGroup(b []byte) error {
 // saves the kernel from reading the page.
 func (w *Writer) zeroLastPage(end int64) error {
 	page := roundDownToPage(end - 1)
-	if !w.o.Ahead || page < w.off {
+	if !w.o.ZeroFillAhead || page < w.off {
 		return nil
 	}
 	return w.writeZeros(page, page+pageBytes)
@@ -67,7 +67,7 @@ func (w *Writer) zeroLastPage(end int64) error {
 // zeroFillAhead writes zeros after the last group once the log reaches blocks that were never written. The zeros
 // are synced together with that group.
 func (w *Writer) zeroFillAhead() error {
-	if !w.o.Ahead || w.off <= w.filled || w.off >= w.size {
+	if !w.o.ZeroFillAhead || w.off <= w.filled || w.off >= w.size {
 		return nil
 	}
 	ahead := min(max(w.off, firstAheadBytes), aheadBytes) // A short-lived log writes few zeros.
@@ -94,7 +94,7 @@ func (w *Writer) dropSyncedPagesFromCache() {
 		dropFromPageCache(w.file, w.off, 0)
 		w.zeroed = false
 	}
-	if behind := w.off - w.off%aheadBytes - aheadBytes; w.o.Ahead && behind > w.cachedFrom {
+	if behind := w.off - w.off%aheadBytes - aheadBytes; w.o.ZeroFillAhead && behind > w.cachedFrom {
 		dropFromPageCache(w.file, w.cachedFrom, behind-w.cachedFrom)
 		w.cachedFrom = behind
 	}

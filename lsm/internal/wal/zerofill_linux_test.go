@@ -67,7 +67,7 @@ func smallGroupsCostTheirPages(t *testing.T, fsys vfs.FS) {
 	require.NoError(t, err)
 	require.NoError(t, w.file.Sync())
 	require.NoError(t, w.Rotate(group1("")))
-	w.Release(2)
+	w.ReleaseSegmentsBefore(2)
 	require.NoError(t, w.Rotate(group1("")))
 	check("recycled")
 }

@@ -14,7 +14,7 @@ func aheadWriter(t *testing.T, fs vfs.FS, dir string, size int64) *Writer {
 	require.NoError(t, fs.MkdirAll(dir))
 	require.NoError(t, fs.SyncDir("."))
 	o := writerOptions(fs, new(uint64))
-	o.Dir, o.SegmentBytes, o.Ahead = dir, size, true
+	o.Dir, o.SegmentBytes, o.ZeroFillAhead = dir, size, true
 	w := NewWriter(o, Position{}, nil, nil)
 	t.Cleanup(func() { w.Close() })
 	require.NoError(t, w.Rotate(group1("")))
@@ -42,7 +42,7 @@ func TestZerosStayAhead(t *testing.T) {
 		require.Equal(t, max(w.o.SegmentBytes, end), size)
 
 		var got []string
-		_, err = Replay(disk.Crash(uint64(i)), "log", Extent{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
+		_, err = Replay(disk.Crash(uint64(i)), "log", ExpectedBounds{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
 			got = append(got, string(b))
 			return nil
 		})
@@ -112,7 +112,7 @@ func TestGroupsOnARealDisk(t *testing.T) {
 		require.Equal(t, max(w.o.SegmentBytes, w.Bytes()), size)
 	}
 	var got []string
-	_, err := Replay(vfs.OS, dir, Extent{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
+	_, err := Replay(vfs.OS, dir, ExpectedBounds{From: 1}, []uint64{1}, func(_ uint64, _ int64, b []byte) error {
 		got = append(got, string(b))
 		return nil
 	})
@@ -157,8 +157,8 @@ func TestSegmentsAreKeptInPlace(t *testing.T) {
 	wrapped := vfs.Faulty(inPlaceFS{disk, &sizes}, func(vfs.Op) error { return nil })
 	w := NewWriter(writerOptions(wrapped, &next), Position{}, nil, nil)
 	require.NoError(t, w.Rotate(group1("records")))
-	require.NoError(t, w.Prepare())
-	require.NoError(t, w.DropNext())
+	require.NoError(t, w.PrepareNextSegment())
+	require.NoError(t, w.RemovePreparedSegment())
 	require.NoError(t, w.Close())
 	require.Equal(t, []int64{0, 0}, sizes)
 }
@@ -172,7 +172,7 @@ func TestCopiedSegmentIsNotRecycled(t *testing.T) {
 	w := NewWriter(writerOptions(inPlaceFS{disk, &sizes}, &next), Position{}, nil, nil)
 	require.NoError(t, w.Rotate(group1("first")))
 	require.NoError(t, w.Rotate(group1("second")))
-	w.Release(w.Segment())
+	w.ReleaseSegmentsBefore(w.Segment())
 	require.NoError(t, w.Rotate(group1("third")))
 	require.NoError(t, w.Close())
 

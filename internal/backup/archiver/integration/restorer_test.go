@@ -27,7 +27,7 @@ import (
 // holdOnlyTheirOwn wants each node to have exactly the keys of its partitions.
 func (w *world) holdOnlyTheirOwn() {
 	for _, n := range w.Running() {
-		held, err := probe.Holds(n.DB())
+		held, err := probe.LocalRecords(n.DB())
 		w.NoError(err)
 		place := probe.Store(n.DB()).Place()
 		for key := range w.model {
@@ -74,7 +74,7 @@ func TestRestoreResumes(t *testing.T) {
 		w.bucket.SetFaults(kvtest.BucketFaults{Delay: 3 * time.Second})
 		w.SlowDisk(1, 100*time.Millisecond)
 		w.start(1)
-		pending := func() int { return probe.Store(w.db()).Loading.Pending().Len() }
+		pending := func() int { return probe.Store(w.db()).Loading.PendingPartitions().Len() }
 		for pending() == 0 || pending() == 16 {
 			w.Less(w.Now(), 5*time.Minute)
 			time.Sleep(50 * time.Millisecond)
@@ -112,20 +112,20 @@ func TestRestoreWithLostProgress(t *testing.T) {
 				w.found(1, 2, 3)
 				w.delete("k1")
 				time.Sleep(sim.TwoRounds)
-				w.Zero(sim.Tombstones(w.Cluster))
+				w.Zero(sim.CountTombstones(w.Cluster))
 
 				own := probe.Store(w.db())
 				w.NoError(own.Keys.Remove("restore/pending"))
 				if note != nil {
-					w.NoError(own.Keys.Set(store.Bytes("restore/pending", note)))
+					w.NoError(own.Keys.Set(store.BytesSetting("restore/pending", note)))
 				}
-				w.NoError(own.Keys.Set(store.Bytes("node/salvaged", []byte{1})))
+				w.NoError(own.Keys.Set(store.BytesSetting("node/salvaged", []byte{1})))
 				w.Stop(1)
 				w.Restart(1)
 				w.Equal(16, w.db().Metrics().Incomplete)
 				w.Settle()
 				sim.AwaitComplete(w.Cluster, 5*time.Minute)
-				w.NotContains(sim.Holds(w.Cluster, 1), "k1")
+				w.NotContains(sim.LocalRecords(w.Cluster, 1), "k1")
 				w.holds(w.db(), w.model)
 			})
 		})

@@ -51,10 +51,10 @@ func (w *world) endRoundOnlyAt(node int) {
 	s := probe.Store(w.Node(node).DB())
 	place, stamp := s.Place(), s.Clock.Last()
 	for _, n := range w.Running() {
-		_, err := probe.Store(n.DB()).Horizons.CloseUpTo(place.Owned, stamp)
+		_, err := probe.Store(n.DB()).Horizons.AdvanceClosedTimestamp(place.Owned, stamp)
 		w.NoError(err)
 	}
-	w.NoError(s.Horizons.Record(place.Owned, stamp, s.Generation(place.Number), nil))
+	w.NoError(s.Horizons.AdvanceHorizon(place.Owned, stamp, s.Generation(place.Number), nil))
 }
 
 // The tails of each owner begin after both horizons, so each counts only for the base that it has made itself.

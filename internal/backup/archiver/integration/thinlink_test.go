@@ -11,8 +11,8 @@ import (
 )
 
 // thinLink puts the world's bucket behind a link of that bandwidth.
-func (w *world) thinLink(bytesPerSecond int64) *sim.ThinBucket {
-	thin := &sim.ThinBucket{Bucket: w.bucket}
+func (w *world) thinLink(bytesPerSecond int64) *sim.ThrottledBucket {
+	thin := &sim.ThrottledBucket{Bucket: w.bucket}
 	thin.BytesPerSecond.Store(bytesPerSecond)
 	return thin
 }

@@ -21,7 +21,7 @@ func TestSimBackupOfFirstNode(t *testing.T) {
 		sim.AwaitChanges(c)
 		time.Sleep(10 * time.Second)
 		sim.Put(c, 0, "later", 1)
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		for i := range 3 {
 			c.Stop(i)
 		}
@@ -34,6 +34,6 @@ func TestSimBackupOfFirstNode(t *testing.T) {
 		sim.AwaitChanges(c)
 		time.Sleep(2 * time.Minute)
 		sim.Get(c, 1, "later", 1, kvstore.All)
-		require.Contains(c.T, sim.Holds(c, 0), "later")
+		require.Contains(c.T, sim.LocalRecords(c, 0), "later")
 	})
 }

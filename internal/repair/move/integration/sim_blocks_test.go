@@ -28,7 +28,7 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 	time.Sleep(time.Second)
 	now := time.Now()
 	for _, n := range c.Nodes()[:3] {
-		require.NoError(c.T, probe.FillNoise(n.DB(), now, bulkKeys, bulkValue))
+		require.NoError(c.T, probe.FillIncompressible(n.DB(), now, bulkKeys, bulkValue))
 		require.NoError(c.T, probe.Compact(n.DB()))
 	}
 	for i := range deleted {
@@ -36,7 +36,7 @@ func fillBulk(c *kvtest.Cluster, deleted int) {
 	}
 	sim.Flush(c, 0, 1, 2)
 	time.Sleep(sim.TwoRounds)
-	require.True(c.T, sim.Holds(c, 0)["key0"].Tombstone)
+	require.True(c.T, sim.LocalRecords(c, 0)["key0"].Tombstone)
 }
 
 // TestSimFillByBlocks: what the horizon covers comes as it is stored, and the deletes above it come too.
@@ -54,7 +54,7 @@ func TestSimFillByBlocks(t *testing.T) {
 		m := c.Node(2).DB().Metrics()
 		require.GreaterOrEqual(c.T, m.ExchangedReceived, uint64(bulkKeys))
 		require.Less(c.T, float64(m.ExchangeBytes), 1.1*float64(stored), "as records they take a quarter more")
-		require.Zero(c.T, sim.Alive(c, 2, 20))
+		require.Zero(c.T, sim.CountLiveKeys(c, 2, 20))
 		require.Zero(c.T, m.Engine.CompactedBytes)
 		sim.RequireSame(c, 0, 2)
 	})
@@ -70,27 +70,27 @@ func TestSimMoveLosesDeletes(t *testing.T) {
 			fillBulk(s.Cluster, deleted)
 			s.hold(allTo(0, 1, joiner))
 			s.pull()
-			require.Zero(s.T, sim.Alive(s.Cluster, joiner, deleted))
+			require.Zero(s.T, sim.CountLiveKeys(s.Cluster, joiner, deleted))
 			for i := range 3 {
 				require.NoError(s.T, probe.Compact(s.Node(i).DB()))
-				require.NotContains(s.T, sim.Holds(s.Cluster, i), "key0")
+				require.NotContains(s.T, sim.LocalRecords(s.Cluster, i), "key0")
 			}
 			disk := s.Node(joiner).Disk()
 			small := slices.DeleteFunc(sim.Tables(s.Cluster, joiner), func(name string) bool { return len(sim.ReadFile(s.Cluster, disk, name)) > 4<<10 })
 			for _, name := range small {
-				sim.Rot(s.Cluster, joiner, name)
+				sim.CorruptFile(s.Cluster, joiner, name)
 			}
 			_ = probe.Scrub(s.Node(joiner).DB())
 			require.NotZero(s.T, s.pending(joiner))
 			s.finish()
-			back = sim.Alive(s.Cluster, joiner, deleted)
+			back = sim.CountLiveKeys(s.Cluster, joiner, deleted)
 			return nil
 		})(t, 1, func(*kvstore.Options) {})
 		return back
 	}
 	t.Run("with PullForgets", func(t *testing.T) { require.Zero(t, scene(t)) })
 	t.Run("without", func(t *testing.T) {
-		sim.Off(t, "PullForgets")
+		sim.DisableRule(t, "PullForgets")
 		require.NotZero(t, scene(t), "the rule is not needed")
 	})
 }

@@ -68,7 +68,7 @@ func writtenAfterPull(s *stage) []check.Violation {
 func readBeforePull(s *stage) []check.Violation {
 	s.hold(allTo(3, 4, 5))
 	s.look(3)
-	return check.Dominance(s.History())
+	return check.QuorumMonotonicity(s.History())
 }
 
 // readAfterCommit reads through two old owners that have not heard of the move's end.
@@ -81,7 +81,7 @@ func readAfterCommit(s *stage) []check.Violation {
 	s.ignore(replica.OpRead, 0)
 	time.Sleep(time.Microsecond) // calls of one instant are concurrent
 	_, _ = s.Node(1).Get(ctx, "new")
-	return check.Dominance(s.History())
+	return check.QuorumMonotonicity(s.History())
 }
 
 // seenAfterPull has a read find a failed write that came too late for the new owners' copies.
@@ -140,7 +140,7 @@ func lostAfterPull(s *stage) []check.Violation {
 	s.hold(allTo(3, 4, 5))
 	s.pull()
 	for i := 3; i < 6; i++ {
-		require.NoError(s.T, probe.Erase(s.Node(i).DB(), s.keys[0]))
+		require.NoError(s.T, probe.EraseKeyAndMarkLost(s.Node(i).DB(), s.keys[0]))
 	}
 	s.finish()
 	return s.Violations()
@@ -172,7 +172,7 @@ func roundAfterPull(s *stage) []check.Violation {
 	s.rounds()
 	s.finish()
 	s.rounds()
-	return append(sim.Differences(s.Cluster, check.Exchanged), s.Violations()...)
+	return append(sim.ConvergenceViolations(s.Cluster, check.Exchanged), s.Violations()...)
 }
 
 // updatedAtOne has two increments at One, before and during a move. Only the key's first owner,
@@ -214,7 +214,7 @@ func onlyHinted(s *stage) []check.Violation {
 // TestSimDefences switches off one rule of moves after the other, and expects a checker to notice.
 func TestSimDefences(t *testing.T) {
 	roundsAlone := []string{"Exchange", "Hints"}
-	sim.Find(t, []sim.Bug{
+	sim.RequireBugsDetected(t, []sim.Bug{
 		{Name: "writes do without the new owners", Find: amongSeven(writtenAfterPull), Off: "JointWrites", Backups: roundsAlone, Rule: "K1", Seed: 1},
 		{Name: "reads do without the new owners", Find: withVotingProxies(amongSeven(readAfterCommit)), Off: "JointReads", Rule: "K2", Seed: 1},
 		{Name: "write-backs do without the new owners", Find: amongSeven(seenAfterPull), Off: "JointWriteBack", Backups: roundsAlone, Rule: "K2", Seed: 1},

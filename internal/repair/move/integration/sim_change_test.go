@@ -36,8 +36,8 @@ func withData(t *testing.T, o *kvtest.Options, scenario func(c *kvtest.Cluster))
 		require.Greater(c.T, len(a.holds), 400)
 		scenario(c)
 		sim.AwaitChanges(c)
-		sim.Converge(c, 2*time.Minute)
-		sim.Report(c, a.violations())
+		sim.AwaitConvergence(c, 2*time.Minute)
+		sim.ReportViolations(c, a.violations())
 	})
 }
 
@@ -117,9 +117,9 @@ func TestSimStartSmall(t *testing.T) {
 		c.Stop(0)
 		listens = true
 		c.Restart(0)
-		w := &sim.Crowd{C: c, Keys: 20, Think: 5 * time.Millisecond, Nodes: []int{0}}
+		w := &sim.RandomClients{C: c, Keys: 20, ThinkTime: 5 * time.Millisecond, Nodes: []int{0}}
 		w.Start(2)
-		defer w.Leave()
+		defer w.Stop()
 		c.Restart(1)
 		c.Restart(2)
 		c.Ready()
@@ -129,7 +129,7 @@ func TestSimStartSmall(t *testing.T) {
 			require.NoError(c.T, c.Node(i).DB().Leave(ctx))
 			c.Retire(i)
 		}
-		w.Leave()
+		w.Stop()
 		for _, op := range c.History() { // some have deadlines of milliseconds
 			require.True(c.T, op.Err == "" || strings.Contains(op.Err, "deadline") && op.End-op.Start < 50*time.Millisecond, op.Err)
 		}
@@ -271,7 +271,7 @@ func TestSimChangeByOptions(t *testing.T) {
 		mustChange(c, 3, kvstore.Change{Zones: map[string]string{"n3": ""}})
 		third.Proxy = true
 		restart(0, "")
-		sim.Until(c, time.Minute, "the drop", func() bool { return len(sim.Holds(c, 3)) == 0 })
+		sim.Until(c, time.Minute, "the drop", func() bool { return len(sim.LocalRecords(c, 3)) == 0 })
 		third.Proxy, third.Weight = false, 0.5
 		restart(0.5, "")
 
@@ -427,7 +427,7 @@ func TestSimHealsOnceReplicated(t *testing.T) {
 	withData(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.N = 1 }}, func(c *kvtest.Cluster) {
 		mustChange(c, 0, kvstore.Change{N: 3})
 		sim.Flush(c, 1)
-		sim.Rot(c, 1, sim.Tables(c, 1)[0])
+		sim.CorruptFile(c, 1, sim.Tables(c, 1)[0])
 		_ = probe.Scrub(c.Node(1).DB())
 		sim.Until(c, time.Minute, "the heal", func() bool { return c.Node(1).DB().Metrics().Healed > 0 })
 	})

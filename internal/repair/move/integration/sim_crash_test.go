@@ -44,9 +44,9 @@ func (s *stage) crashAt(node, step, members int) (crashed bool) {
 	off := s.CrashAt(node, step)
 	sim.Until(s.Cluster, time.Minute, "the crash", func() bool {
 		place := s.place(node)
-		return sim.Closed(off) || place != nil && place.Settled() && len(place.Members) == members && probe.Store(s.Node(node).DB()).Moves.Leftover().Len() == 0
+		return sim.IsClosed(off) || place != nil && place.Settled() && len(place.Members) == members && probe.Store(s.Node(node).DB()).Moves.PartitionsToDrop().Len() == 0
 	})
-	crashed = sim.Closed(off)
+	crashed = sim.IsClosed(off)
 	s.Crash(node)
 	return crashed
 }
@@ -82,14 +82,14 @@ func TestSimJoinerKeepsWrites(t *testing.T) {
 	atEachStep(t, kvtest.Options{Nodes: 3, Spares: 1}, 11, func(s *stage, step int) bool {
 		s.hold(swapping([]int{3}, 2))
 		s.write(0, s.keys[:10], kvstore.All)
-		before := sim.Holds(s.Cluster, 3)
+		before := sim.LocalRecords(s.Cluster, 3)
 		require.Len(s.T, before, 10)
 		s.release()
 		crashed := s.crashAt(3, step, 3)
 		s.ignore(replica.OpPull)
 		s.Restart(3)
 		require.NoError(s.T, sim.ReadyError(s.Cluster, 3))
-		require.Subset(s.T, sim.Holds(s.Cluster, 3), before)
+		require.Subset(s.T, sim.LocalRecords(s.Cluster, 3), before)
 		s.judge(3)
 		return crashed
 	})
@@ -106,7 +106,7 @@ func TestSimSourceCrashes(t *testing.T) {
 		crashed := s.crashAt(0, step, 4)
 		s.comeBack(0)
 		s.judge(4)
-		require.Less(s.T, len(sim.Holds(s.Cluster, 0)), len(s.keys), "it was to drop some")
+		require.Less(s.T, len(sim.LocalRecords(s.Cluster, 0)), len(s.keys), "it was to drop some")
 		return crashed
 	})
 }
@@ -125,8 +125,8 @@ func TestSimJoinersVanish(t *testing.T) {
 			s.Stop(0)
 			s.Restart(1)
 			s.Restart(2)
-			require.Len(s.T, sim.Holds(s.Cluster, 1), len(s.keys))
-			require.Len(s.T, sim.Holds(s.Cluster, 2), len(s.keys))
+			require.Len(s.T, sim.LocalRecords(s.Cluster, 1), len(s.keys))
+			require.Len(s.T, sim.LocalRecords(s.Cluster, 2), len(s.keys))
 			s.Restart(0)
 			s.judge(3)
 			return crashed
@@ -146,11 +146,11 @@ func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, 
 	for _, victim := range []int{1, 3} {
 		for phase, name := range []string{"held", "copied", "ended"} {
 			t.Run(fmt.Sprint("node ", victim, " ", name), func(t *testing.T) {
-				sim.Few(t, 1, func(t *testing.T, seed uint64) {
+				sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 					staged(t, seed, kvtest.Options{Nodes: 3, Spares: 1}, set, func(s *stage) {
-						w := &sim.Crowd{C: s.Cluster, Keys: 8, Nodes: []int{0, 1, 2, 3}, Think: 200 * time.Millisecond}
+						w := &sim.RandomClients{C: s.Cluster, Keys: 8, Nodes: []int{0, 1, 2, 3}, ThinkTime: 200 * time.Millisecond}
 						w.Start(2)
-						defer w.Leave()
+						defer w.Stop()
 						s.hold(swapping([]int{3}))
 						for _, next := range []func(){s.pull, s.finish}[:phase] {
 							next()
@@ -161,7 +161,7 @@ func atEachPhase(t *testing.T, set func(*kvstore.Options), fault func(s *stage, 
 						s.neverStale(victim)
 						s.finish()
 						s.neverStale(victim)
-						w.Leave()
+						w.Stop()
 						s.judge(4)
 					})
 				})
@@ -198,7 +198,7 @@ func TestSimMoveDamaged(t *testing.T) {
 		db := s.Node(victim).DB()
 		sim.Flush(s.Cluster, victim)
 		for _, name := range sim.Tables(s.Cluster, victim) {
-			sim.Rot(s.Cluster, victim, name)
+			sim.CorruptFile(s.Cluster, victim, name)
 		}
 		if victim != 3 && s.pending(3) > 0 {
 			s.release() // the pull comes across it
@@ -211,8 +211,8 @@ func TestSimMoveDamaged(t *testing.T) {
 
 // TestSimJoinerFull: a move does not end while the joiner has no room, and the cluster serves.
 func TestSimJoinerFull(t *testing.T) {
-	var volume sim.SickDisk
-	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1, Configure: volume.Disk(3)}, nil, func(s *stage) {
+	var volume sim.FaultyDisk
+	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1, Configure: volume.ConfigureNode(3)}, nil, func(s *stage) {
 		s.hold(swapping([]int{3}))
 		volume.Full.Store(true)
 		s.release()

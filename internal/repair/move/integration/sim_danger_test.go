@@ -94,7 +94,7 @@ func TestSimAwaitSafeToStop(t *testing.T) {
 		c.Restart(1)
 		require.NoError(c.T, awaitSafeToStop(c, 0, time.Minute))
 		require.Zero(c.T, c.Node(1).DB().Metrics().Incomplete)
-		require.NotEmpty(c.T, sim.Holds(c, 1))
+		require.NotEmpty(c.T, sim.LocalRecords(c, 1))
 
 		left := carryOutAside(c.Node(0).DB(), kvstore.Change{Remove: []string{"n3"}})
 		awaitCopying(c, 0)

@@ -52,7 +52,7 @@ func TestSimHintsFollow(t *testing.T) {
 						step()
 					}
 					for _, key := range s.keys { // no exchange or read has helped
-						held, err := probe.HoldsOf(s.Node(4).DB(), key)
+						held, err := probe.StoredBytes(s.Node(4).DB(), key)
 						require.NoError(s.T, err)
 						require.Equal(s.T, s.want(key), string(held))
 					}
@@ -71,14 +71,14 @@ func TestSimHintsFollow(t *testing.T) {
 func TestSimLateHintAtNewOwner(t *testing.T) {
 	staged(t, 1, kvtest.Options{Nodes: 3, Spares: 1}, nil, func(s *stage) {
 		key := s.keys[0]
-		old := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: sim.Holds(s.Cluster, 0)[key].Dot, Value: []byte(s.want(key))}}
+		old := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: sim.LocalRecords(s.Cluster, 0)[key].Dot, Value: []byte(s.want(key))}}
 		s.delete(0, s.keys[:1], kvstore.All)
 		require.Zero(s.T, s.rounds())
 		for i, step := range []func(){func() { s.hold(swapping([]int{3}, 2)) }, func() { s.Crash(3); s.comeBack(3) }, s.pull, s.finish} {
 			step()
-			probe.KeepHint(s.Node(0).DB(), old, probe.UID(s.Node(3).DB()))
+			probe.StoreHint(s.Node(0).DB(), old, probe.UID(s.Node(3).DB()))
 			sim.Until(s.Cluster, time.Minute, "the refusal", func() bool { return s.Node(0).DB().Metrics().HintsRefused > uint64(i) })
-			require.NotContains(s.T, sim.Holds(s.Cluster, 3), key)
+			require.NotContains(s.T, sim.LocalRecords(s.Cluster, 3), key)
 		}
 		s.judge(3)
 	})
@@ -98,7 +98,7 @@ func TestSimSkippedEpochs(t *testing.T) {
 		s.ask(kvstore.Change{Weights: map[string]float64{"n2": 1, "n3": 0}})
 		s.comeBack(2)
 		s.finish()
-		require.Len(s.T, sim.Holds(s.Cluster, 2), 10)
+		require.Len(s.T, sim.LocalRecords(s.Cluster, 2), 10)
 		s.neverStale(2)
 		s.judge(4)
 	})
@@ -117,13 +117,13 @@ func TestSimHorizonsOutlastMove(t *testing.T) {
 			require.Equal(s.T, before, probe.HorizonOf(n.DB(), key).Recorded)
 		}
 		db := s.Node(1).DB()
-		require.NoError(s.T, probe.Fill(db, time.Now(), 1, 10, func(_ int, stamp uint64) uint64 { return stamp }))
-		require.Contains(s.T, sim.Holds(s.Cluster, 1), key)
-		_, err := probe.Lose(db, key)
+		require.NoError(s.T, probe.FillEngine(db, time.Now(), 1, 10, func(_ int, stamp uint64) uint64 { return stamp }))
+		require.Contains(s.T, sim.LocalRecords(s.Cluster, 1), key)
+		_, err := probe.MarkPartitionLost(db, key)
 		require.NoError(s.T, err)
 		sim.Until(s.Cluster, 10*time.Second, "the heal", func() bool { return db.Metrics().Healed > 0 })
 		require.Zero(s.T, s.rounds())
-		require.NotContains(s.T, sim.Holds(s.Cluster, 1), key)
+		require.NotContains(s.T, sim.LocalRecords(s.Cluster, 1), key)
 		s.judge(3)
 	})
 }
@@ -131,7 +131,7 @@ func TestSimHorizonsOutlastMove(t *testing.T) {
 // TestSimDeletesWhileMoving: keys are put, deleted and left to expire during a slow move to three
 // new owners. Each write misses some owner, and all nodes compact. No older value comes back.
 func TestSimDeletesWhileMoving(t *testing.T) {
-	sim.Fewer(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewerSeeds(t, 3, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 3}, func(o *kvstore.Options) { o.MoveBytesPerSecond, o.HintBytes = 200, 1 }, func(s *stage) {
 			draw := rand.New(rand.NewPCG(seed, 13))
 			work := func(nodes int) {
@@ -174,7 +174,7 @@ func TestSimDeletesWhileMoving(t *testing.T) {
 // TestSimReadsBehindDrop: a GetMany and a scan wait for the disk of the only old owner while the move
 // ends and it drops their keys. None misses a key.
 func TestSimReadsBehindDrop(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		var slow atomic.Int64
 		o := kvtest.Options{Nodes: 3, Configure: func(i int, o *kvstore.Options) {
 			if o.N, o.Proxy, o.MaxRequest = 1, i > 0, 10*time.Second; i == 0 {
@@ -213,7 +213,7 @@ func TestSimReadsBehindDrop(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 			slow.Store(0)
 			s.change(kvstore.Change{Weights: map[string]float64{"n0": 0, "n1": 1}})
-			require.Empty(s.T, sim.Holds(s.Cluster, 0))
+			require.Empty(s.T, sim.LocalRecords(s.Cluster, 0))
 			require.Zero(s.T, ended.Load(), "the drop was to overtake them")
 		})
 	})
@@ -226,9 +226,9 @@ func TestSimHolderBecomesOwner(t *testing.T) {
 	staged(t, 1, o, nil, func(s *stage) {
 		holder := s.Node(3).DB()
 		s.ignore(replica.OpBatch)
-		require.Equal(s.T, replica.OK, probe.KeepCounted(holder, "hinted", probe.UID(s.Node(2).DB()), 30*time.Second))
+		require.Equal(s.T, replica.OK, probe.StoreSloppyHint(holder, "hinted", probe.UID(s.Node(2).DB()), 30*time.Second))
 		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
-		sim.Until(s.Cluster, time.Minute, "the holder's own copy", func() bool { return sim.Holders(s.Cluster, "hinted", []byte("v")) > 0 })
+		sim.Until(s.Cluster, time.Minute, "the holder's own copy", func() bool { return sim.CountNodesWithValue(s.Cluster, "hinted", []byte("v")) > 0 })
 	})
 }
 
@@ -236,7 +236,7 @@ func TestSimHolderBecomesOwner(t *testing.T) {
 func TestSimPullLeavesNoGap(t *testing.T) {
 	o := kvtest.Options{Nodes: 4, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MoveBytesPerSecond = i == 3, 32<<10 }}
 	staged(t, 1, o, nil, func(s *stage) {
-		sim.PutNoise(s.Cluster, 500, 2000, kvstore.All)
+		sim.PutIncompressible(s.Cluster, 500, 2000, kvstore.All)
 		s.hold(kvstore.Change{Weights: map[string]float64{"n2": 0, "n3": 1}})
 		s.ignore(replica.OpReport)
 		for range 5 {
@@ -246,6 +246,6 @@ func TestSimPullLeavesNoGap(t *testing.T) {
 			time.Sleep(600 * time.Millisecond)
 		}
 		s.pull()
-		require.Equal(s.T, len(sim.Holds(s.Cluster, 0)), len(sim.Holds(s.Cluster, 3)))
+		require.Equal(s.T, len(sim.LocalRecords(s.Cluster, 0)), len(sim.LocalRecords(s.Cluster, 3)))
 	})
 }

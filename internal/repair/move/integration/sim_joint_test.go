@@ -51,7 +51,7 @@ func (s *stage) serves(level kvstore.Consistency, nodes ...int) {
 // those at the next. As one among many tests it takes Quorum alone.
 func eachLevel(t *testing.T, atLeast int, test func(t *testing.T, level kvstore.Consistency)) {
 	for _, level := range []kvstore.Consistency{kvstore.One, kvstore.Quorum, kvstore.All, kvstore.AtLeast(atLeast), kvstore.LocalOne, kvstore.LocalQuorum, kvstore.EachQuorum} {
-		if sim.Full() || level == kvstore.Quorum {
+		if sim.IsFullRun() || level == kvstore.Quorum {
 			t.Run(level.String(), func(t *testing.T) { test(t, level) })
 		}
 	}
@@ -67,7 +67,7 @@ func TestSimJointOneToThree(t *testing.T) {
 			_, err := s.Node(1).Get(ctx, s.keys[0], level)
 			require.True(s.T, kvstore.Retryable(err), "%v", err)
 			s.Heal()
-			time.Sleep(sim.Redialed)
+			time.Sleep(sim.MaxRedialTime)
 			s.serves(level, 2, 1, 0)
 			s.judge(3)
 		})

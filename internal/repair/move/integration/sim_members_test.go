@@ -36,13 +36,13 @@ func twentyChanges(s *stage) {
 // TestSimWritesWhileMoving: clients read and write through twenty changes, and messages are lost.
 func TestSimWritesWhileMoving(t *testing.T) {
 	effort.Long(t)
-	sim.Few(t, 1, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 1, Loss: 0.02, Duplicate: 0.02}, nil, func(s *stage) {
-			w := &sim.Crowd{C: s.Cluster, Keys: 30, Nodes: []int{0, 1, 2, 3}, Think: 50 * time.Millisecond, Alone: true}
+			w := &sim.RandomClients{C: s.Cluster, Keys: 30, Nodes: []int{0, 1, 2, 3}, ThinkTime: 50 * time.Millisecond, SingleWriterKeys: true}
 			w.Start(3)
-			defer w.Leave()
+			defer w.Stop()
 			twentyChanges(s)
-			w.Leave()
+			w.Stop()
 			require.Greater(s.T, w.OK[check.Put].Load(), int64(100))
 			s.judge(3)
 		})
@@ -65,7 +65,7 @@ func TestSimKnownOutcomes(t *testing.T) {
 			return db.Apply(ctx, &b)
 		},
 	}
-	sim.Few(t, 1, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 1, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 1, MaxDelay: 10 * time.Millisecond}, nil, func(s *stage) {
 			var clients sync.WaitGroup
 			var over atomic.Bool
@@ -90,7 +90,7 @@ func TestSimKnownOutcomes(t *testing.T) {
 			leave()
 			require.Greater(s.T, slices.Min(done), int64(100))
 			db := s.Running()[0].DB()
-			require.Equal(s.T, done[0], sim.Count(s.T, db.Counter("counter")))
+			require.Equal(s.T, done[0], sim.ReadCounter(s.T, db.Counter("counter")))
 			it, err := db.Get(ctx, "sum")
 			require.NoError(s.T, err)
 			require.Equal(s.T, fmt.Sprint(done[1]), string(it.Value))
@@ -101,7 +101,7 @@ func TestSimKnownOutcomes(t *testing.T) {
 // TestSimChangesAtOnce: two to five nodes join and one leaves while the network splits in ever
 // other places. All get their way, in one chain of epochs.
 func TestSimChangesAtOnce(t *testing.T) {
-	sim.Few(t, 4, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 4, func(t *testing.T, seed uint64) {
 		joiners, draw := 2+int(seed%4), rand.New(rand.NewPCG(seed, 3))
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: joiners}, nil, func(s *stage) {
 			leaver, left := s.Node(int(seed%3)).DB(), make(chan error, 1)
@@ -197,7 +197,7 @@ func TestSimRemovedReturns(t *testing.T) {
 				_, err := db.GetMany(ctx, s.keys, kvstore.One)
 				require.ErrorIs(s.T, err, kvstore.ErrNotReady)
 				for i := range 3 {
-					require.Empty(s.T, sim.Holds(s.Cluster, i))
+					require.Empty(s.T, sim.LocalRecords(s.Cluster, i))
 				}
 				s.Stop(back)
 				s.judge(3)
@@ -209,7 +209,7 @@ func TestSimRemovedReturns(t *testing.T) {
 // TestSimRestartsAfterMove: an old owner that was down when a move ended does not answer from its
 // copy while it fetches the epoch over slow links.
 func TestSimRestartsAfterMove(t *testing.T) {
-	sim.Few(t, 3, func(t *testing.T, seed uint64) {
+	sim.RunFewSeeds(t, 3, func(t *testing.T, seed uint64) {
 		staged(t, seed, kvtest.Options{Nodes: 3, Spares: 1, MaxDelay: 50 * time.Millisecond}, nil, func(s *stage) {
 			change := swapping([]int{3})
 			change.Weights = map[string]float64{"n2": 0}
@@ -258,7 +258,7 @@ func TestSimLongMove(t *testing.T) {
 	o := kvtest.Options{Nodes: 3, Spares: 2, Configure: func(i int, o *kvstore.Options) { o.Proxy, o.MoveBytesPerSecond, o.Partitions = i == 4, rate, 2 }}
 	staged(t, 1, o, nil, func(s *stage) {
 		for _, n := range s.Running() {
-			require.NoError(s.T, probe.Fill(n.DB(), time.Now().Truncate(time.Hour), keys, size, func(_ int, stamp uint64) uint64 { return stamp }))
+			require.NoError(s.T, probe.FillEngine(n.DB(), time.Now().Truncate(time.Hour), keys, size, func(_ int, stamp uint64) uint64 { return stamp }))
 		}
 		s.hold(swapping([]int{3}, 2))
 		s.release()
@@ -325,7 +325,7 @@ func TestSimReplacedActors(t *testing.T) {
 			}
 		}
 		s.T.Logf("%d replacements, %d writes, at most %d entries", replacements, s.values, most)
-		sim.Converge(s.Cluster, time.Minute)
+		sim.AwaitConvergence(s.Cluster, time.Minute)
 		require.Zero(s.T, sim.Repair(s.Cluster, s.informed()[0]).Differed)
 	})
 }

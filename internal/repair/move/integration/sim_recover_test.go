@@ -80,7 +80,7 @@ func TestSimRecoverRefused(t *testing.T) {
 func TestSimExpelledReturn(t *testing.T) {
 	withData(t, &kvtest.Options{Spares: 1}, func(c *kvtest.Cluster) {
 		sim.Put(c, 0, "deleted", 1)
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		c.Partition([]int{0})
 		soon, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
@@ -100,7 +100,7 @@ func TestSimExpelledReturn(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		require.ErrorContains(c.T, c.Node(1).DB().Leave(ctx), "has not handed its data over")
-		require.Contains(c.T, sim.Holds(c, 1), "theirs", "its directory stays as it is")
+		require.Contains(c.T, sim.LocalRecords(c, 1), "theirs", "its directory stays as it is")
 		for _, key := range []string{"deleted", "theirs"} {
 			_, err := c.Node(0).DB().Get(ctx, key)
 			require.ErrorIs(c.T, err, kvstore.ErrNotFound)
@@ -119,7 +119,7 @@ func TestSimRecoverTells(t *testing.T) {
 			sim.AwaitChanges(c)
 			a := newArchivist(c)
 			a.write(c.Node(0), 300)
-			sim.Converge(c, time.Minute)
+			sim.AwaitConvergence(c, time.Minute)
 			owners, before := sim.OwnerIDs(c), c.Node(0).DB().Ring()
 			for i := range gone {
 				c.Retire(2 + i)
@@ -140,7 +140,7 @@ func TestSimRecoverTells(t *testing.T) {
 				}
 			}
 			sim.AwaitChanges(c)
-			sim.Report(c, a.violations())
+			sim.ReportViolations(c, a.violations())
 		})
 	}
 }
@@ -151,19 +151,19 @@ func TestSimRecoverInMove(t *testing.T) {
 		newArchivist(c).write(c.Node(0), 400)
 		c.Restart(1)
 		c.Restart(2)
-		sim.Until(c, time.Minute, "half of the keys", func() bool { return len(sim.Holds(c, 1)) > 200 })
+		sim.Until(c, time.Minute, "half of the keys", func() bool { return len(sim.LocalRecords(c, 1)) > 200 })
 		c.Retire(0)
 		mustRecover(c, 1, "n0")
 		sim.AwaitChanges(c)
-		sim.Converge(c, 2*time.Minute)
-		require.Greater(c.T, len(sim.Holds(c, 2)), 200)
+		sim.AwaitConvergence(c, 2*time.Minute)
+		require.Greater(c.T, len(sim.LocalRecords(c, 2)), 200)
 	})
 }
 
 // TestSimRecoverIncomplete: one owner is dead and another has lost data. That is a majority too.
 func TestSimRecoverIncomplete(t *testing.T) {
 	withData(t, &kvtest.Options{Configure: func(_ int, o *kvstore.Options) { o.Sync = kvstore.SyncNever }}, func(c *kvtest.Cluster) {
-		sim.Converge(c, time.Minute)
+		sim.AwaitConvergence(c, time.Minute)
 		c.Retire(2)
 		c.Crash(1)
 		c.Restart(1)

@@ -125,6 +125,6 @@ func TestSimOwnersTurnedOff(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		c.Restart(3)
 		time.Sleep(30 * time.Second)
-		require.NotEmpty(c.T, sim.Holds(c, 3))
+		require.NotEmpty(c.T, sim.LocalRecords(c, 3))
 	})
 }

@@ -24,7 +24,7 @@ func TestSimSlowSyncs(t *testing.T) {
 			o := &kvtest.Options{Spares: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 				c.Settle()
-				sim.PutNoise(c, 20, 100, kvstore.All)
+				sim.PutIncompressible(c, 20, 100, kvstore.All)
 				for i, d := range syncs {
 					c.SlowDisk(i, d)
 				}
@@ -62,7 +62,7 @@ func TestSimSlowJoinerOfOneNode(t *testing.T) {
 	o := &kvtest.Options{Nodes: 1, Spares: 1, Stall: time.Hour, Configure: func(_ int, o *kvstore.Options) { o.Partitions = 8 }}
 	sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 		c.Settle()
-		sim.PutNoise(c, 20, 100, kvstore.All)
+		sim.PutIncompressible(c, 20, 100, kvstore.All)
 		c.SlowDisk(1, 4900*time.Millisecond)
 		defer c.SlowDisk(1, 0)
 		c.Restart(1)

@@ -51,7 +51,7 @@ func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Optio
 			each(i, o)
 		}
 	}
-	sim.Play(t, seed, o, set, func(c *kvtest.Cluster) []check.Violation {
+	sim.RunScenario(t, seed, o, set, func(c *kvtest.Cluster) []check.Violation {
 		asked, giveUp := context.WithCancel(ctx)
 		defer s.asking.Wait()
 		defer giveUp()
@@ -63,7 +63,7 @@ func staged(t *testing.T, seed uint64, o kvtest.Options, set func(*kvstore.Optio
 			sim.Until(c, time.Minute, "a first write", func() bool { return s.put(0, s.keys[i], kvstore.All) == nil })
 		}
 		scene(s)
-		sim.Report(c, s.epochs.violations())
+		sim.ReportViolations(c, s.epochs.violations())
 		return nil
 	})
 }
@@ -184,7 +184,7 @@ func (s *stage) pull() {
 }
 
 func (s *stage) pending(node int) int {
-	return probe.Store(s.Node(node).DB()).Moves.Pending(s.place(node)).Len()
+	return probe.Store(s.Node(node).DB()).Moves.PartitionsToStream(s.place(node)).Len()
 }
 
 func (s *stage) release() {
@@ -198,7 +198,7 @@ func (s *stage) finish() {
 	s.release()
 	s.await("the end of the change", func(i int, place *probe.Place) bool {
 		node := s.Node(i).DB()
-		return place.Self < 0 || place.Settled() && probe.Cluster(node).Ready() && probe.Store(node).Moves.Leftover().Len() == 0 &&
+		return place.Self < 0 || place.Settled() && probe.Cluster(node).Ready() && probe.Store(node).Moves.PartitionsToDrop().Len() == 0 &&
 			!slices.ContainsFunc(s.informed(), func(j int) bool { return s.place(j) == nil || s.place(j).Number > place.Number })
 	})
 	for _, i := range s.informed() {
@@ -219,14 +219,14 @@ func (s *stage) change(change kvstore.Change) {
 func (s *stage) rounds() (tombstonesLeft int) {
 	time.Sleep(2 * time.Second) // MaxRequest and MaxClockOffset
 	for _, n := range s.Running() {
-		failed := probe.DriveRounds(n.DB())
+		failed := probe.RunHorizonRounds(n.DB())
 		if errors.Is(errors.Join(failed...), errs.Stale) {
 			// A new epoch aborts a horizon round. Retry, as the node's own loop would.
 			time.Sleep(2 * time.Second)
-			probe.DriveRounds(n.DB())
+			probe.RunHorizonRounds(n.DB())
 		}
 	}
-	return sim.Tombstones(s.Cluster)
+	return sim.CountTombstones(s.Cluster)
 }
 
 // put stores a new value.
@@ -289,7 +289,7 @@ func (s *stage) judge(members int) {
 	s.finish()
 	require.Len(s.T, s.place(s.informed()[0]).Members, members)
 	sim.AwaitComplete(s.Cluster, 2*time.Minute)
-	sim.Converge(s.Cluster, 3*time.Minute)
+	sim.AwaitConvergence(s.Cluster, 3*time.Minute)
 	s.Check()
 }
 

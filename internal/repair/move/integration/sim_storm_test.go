@@ -80,8 +80,8 @@ func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []ch
 		}
 		stop()
 		leave()
-		for start := c.Now(); ; time.Sleep(3 * sim.SettleEvery) {
-			if found = sim.Differences(c, check.Exchanged); found == nil || c.Now()-start > 5*time.Minute {
+		for start := c.Now(); ; time.Sleep(3 * sim.ConvergePollInterval) {
+			if found = sim.ConvergenceViolations(c, check.Exchanged); found == nil || c.Now()-start > 5*time.Minute {
 				break
 			}
 		}
@@ -100,11 +100,11 @@ func changingCluster(t *testing.T, seed uint64, done map[string]int) (found []ch
 // clients starts plain or causal writers of a few keys.
 func (op *operator) clients() (leave func()) {
 	if op.c.Seed%3 == 0 {
-		return sim.CausalCrowdEvery(op.c, 3, true, 60*time.Millisecond)
+		return sim.StartCausalClients(op.c, 3, true, 60*time.Millisecond)
 	}
-	w := &sim.Crowd{C: op.c, Keys: 12, Alone: true, Think: 60 * time.Millisecond, Nodes: []int{0, 1, 2, 3, 4, 5, 6}}
+	w := &sim.RandomClients{C: op.c, Keys: 12, SingleWriterKeys: true, ThinkTime: 60 * time.Millisecond, Nodes: []int{0, 1, 2, 3, 4, 5, 6}}
 	w.Start(4)
-	return w.Leave
+	return w.Stop
 }
 
 // round asks for one change, lets a storm pass, and waits until the cluster is whole.
@@ -124,7 +124,7 @@ func (op *operator) round() (name string) {
 	op.asking.Wait()
 	sim.Until(c, 10*time.Minute, "the end of "+name, func() bool {
 		op.tidy()
-		return sim.Unchanging(c) && !slices.ContainsFunc(c.Running(), func(n *kvtest.Node) bool { return n.DB().Metrics().Incomplete > 0 })
+		return sim.IsMembershipStable(c) && !slices.ContainsFunc(c.Running(), func(n *kvtest.Node) bool { return n.DB().Metrics().Incomplete > 0 })
 	})
 	if op.IntN(4) == 0 { // for a round, and for tombstones to go
 		time.Sleep(20 * time.Second)

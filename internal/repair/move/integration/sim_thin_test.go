@@ -28,7 +28,7 @@ func TestSimJoinOverThinLink(t *testing.T) {
 			}
 			sim.Run(t, 1, o, func(c *kvtest.Cluster) {
 				c.Settle()
-				sim.PutNoise(c, 600, 10_000, kvstore.All)
+				sim.PutIncompressible(c, 600, 10_000, kvstore.All)
 				time.Sleep(2 * time.Minute)
 				c.Restart(3)
 				joined := func() bool {

@@ -22,14 +22,14 @@ import (
 )
 
 // LocalRecords returns the node's local records by key.
-func Holds(db *kvstore.DB) (map[string]check.StoredRecord, error) {
+func LocalRecords(db *kvstore.DB) (map[string]check.StoredRecord, error) {
 	all := map[string]check.StoredRecord{}
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
 		if err != nil {
 			return nil, err
 		}
 		// A delete made through Paxos is stored as a value, so decode the record to recognize it.
-		deleted := rec.Kind != lsm.Causal && paxos.ShownRecord(store.Record(rec)).Tombstone
+		deleted := rec.Kind != lsm.Causal && paxos.VisibleRecord(store.ToReplicaRecord(rec)).Tombstone
 		all[string(rec.Key)] = check.StoredRecord{Dot: rec.Max, Tombstone: deleted,
 			Bytes: fmt.Sprintf("%v %d %d %q", rec.Max, rec.Kind, rec.Deadline, rec.Value)}
 	}
@@ -37,13 +37,13 @@ func Holds(db *kvstore.DB) (map[string]check.StoredRecord, error) {
 }
 
 // StoredBytes returns the stored bytes of the node's local record of key: the value or the encoded siblings.
-func HoldsOf(db *kvstore.DB, key string) ([]byte, error) {
+func StoredBytes(db *kvstore.DB, key string) ([]byte, error) {
 	rec, _, err := tree(db).Read([]byte(key))
 	return rec.Value, err
 }
 
 // HashLocalRecords returns a hash of all the node's local records.
-func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
+func HashLocalRecords(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 	h := sha256.New()
 	for rec, err := range tree(db).Scan(0, store.LastToken) {
 		if err != nil {
@@ -57,7 +57,7 @@ func HoldsSum(db *kvstore.DB) (sum [sha256.Size]byte, err error) {
 
 // FillEngine writes n values of size bytes directly into the node's engine, with timestamps a minute before now.
 // adjustStamp may alter each timestamp, or return 0 to skip that key.
-func Fill(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i int, stamp uint64) uint64) error {
+func FillEngine(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i int, stamp uint64) uint64) error {
 	defer invalidateChecksums(db)
 	stamp := vclock.NewStamp(now.Add(-time.Minute)) - uint64(n)
 	var batch []lsm.Record
@@ -80,9 +80,9 @@ func Fill(db *kvstore.DB, now time.Time, n, size int, adjustStamp func(i int, st
 }
 
 // StoreLocally stores a value with the given timestamp on one node, as if a coordinator had sent it the write.
-func Take(db *kvstore.DB, key string, value []byte, stamp uint64) error {
+func StoreLocally(db *kvstore.DB, key string, value []byte, stamp uint64) error {
 	r := replica.KeyRecord{Key: []byte(key), Record: replica.Record{Dot: vclock.Dot{Stamp: stamp, Actor: 1}, Value: value}}
-	return Store(db).TakeAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
+	return Store(db).ApplyWriteAndWait(&store.Write{Records: []replica.KeyRecord{r}, Epoch: Store(db).Place().Number})
 }
 
 // invalidateChecksums marks the node's partition checksums as unknown, as a restart does. The checksums do not include
@@ -111,7 +111,7 @@ func Scrub(db *kvstore.DB) error {
 
 // MarkPartitionLost marks the key's partition as lost on the node, without deleting any data. It returns how many
 // of the other keys are in that partition.
-func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
+func MarkPartitionLost(db *kvstore.DB, key string, others ...string) (with int, err error) {
 	r := Cluster(db).View().Ring
 	p := r.Partition(ring.Token(key))
 	for _, other := range others {
@@ -129,7 +129,7 @@ func Lose(db *kvstore.DB, key string, others ...string) (with int, err error) {
 
 // DeleteAndPurge deletes key on a single-node cluster as if another owner had sent the delete, and then purges the
 // tombstone.
-func Forget(db *kvstore.DB, key string) error {
+func DeleteAndPurge(db *kvstore.DB, key string) error {
 	rec, _, err := tree(db).Read([]byte(key))
 	if err != nil {
 		return err
@@ -138,7 +138,7 @@ func Forget(db *kvstore.DB, key string) error {
 	if err := tree(db).ApplySync([]lsm.Record{{Token: rec.Token, Key: rec.Key, Min: rec.Max, Max: rec.Max, Kind: lsm.Tombstone}}); err != nil {
 		return err
 	}
-	if s := TakeRound(db); s[2] != replica.OK {
+	if s := RunSingleNodeHorizonRound(db); s[2] != replica.OK {
 		return fmt.Errorf("round: %v", s)
 	}
 	return Compact(db)
@@ -155,7 +155,7 @@ func DecodeIdentity(b []byte) (id string, uid uint64, epochs int, err error) {
 
 // FillIncompressible is like FillEngine, but writes incompressible values with timestamps just before now. Every
 // node gets the same values.
-func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
+func FillIncompressible(db *kvstore.DB, now time.Time, n, size int) error {
 	defer invalidateChecksums(db)
 	noise := rand.NewChaCha8([32]byte{})
 	for i := range n {
@@ -172,7 +172,7 @@ func FillNoise(db *kvstore.DB, now time.Time, n, size int) error {
 
 // LoseKeyOnStoppedNode removes key from the stopped node in dir and marks it as lost, as corruption would. The
 // node's tombstone GC horizons do not change.
-func LoseStopped(dir string, o *kvstore.Options, key string) error {
+func LoseKeyOnStoppedNode(dir string, o *kvstore.Options, key string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{FS: o.FS, MemoryBytes: 1 << 20})
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func LoseStopped(dir string, o *kvstore.Options, key string) error {
 
 // DiscardTTLValuesOnStoppedNode discards the contents of all values with a TTL in dir, as compaction does with
 // expired values that it cannot purge yet. Do not use it with strong writes, whose headers would be discarded too.
-func StripStopped(dir string) error {
+func DiscardTTLValuesOnStoppedNode(dir string) error {
 	tree, err := lsm.Open(DataDir(dir), &lsm.Options{
 		MemoryBytes:   1 << 20,
 		Horizon:       func(uint64) vclock.Dot { return vclock.Dot{} },
@@ -197,7 +197,7 @@ func StripStopped(dir string) error {
 
 // DeleteWithoutHints writes a tombstone for key to the given owners, just newer than their value. It leaves no hint for
 // the other owners.
-func DeleteQuietly(key string, owners ...*kvstore.DB) error {
+func DeleteWithoutHints(key string, owners ...*kvstore.DB) error {
 	for _, db := range owners {
 		rec, _, err := tree(db).Read([]byte(key))
 		if err != nil {
@@ -216,8 +216,8 @@ func DeleteQuietly(key string, owners ...*kvstore.DB) error {
 
 // AdvanceHorizonPastDelete imitates a round of tombstone GC for a key that DeleteWithoutHints has deleted. The
 // stale owner gets the tombstone, and all owners advance their GC horizon so that they may purge it.
-func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
-	if err := DeleteQuietly(key, stale); err != nil {
+func AdvanceHorizonPastDelete(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
+	if err := DeleteWithoutHints(key, stale); err != nil {
 		return err
 	}
 	rec, _, err := tree(stale).Read([]byte(key))
@@ -228,10 +228,10 @@ func EndRound(key string, stale *kvstore.DB, others ...*kvstore.DB) error {
 		s := Store(db)
 		v := Cluster(db).View()
 		partition := v.Ring.NewSet(uint32(v.Ring.Partition(ring.Token(key))))
-		if _, err := s.Horizons.CloseUpTo(partition, rec.Max.Stamp); err != nil {
+		if _, err := s.Horizons.AdvanceClosedTimestamp(partition, rec.Max.Stamp); err != nil {
 			return err
 		}
-		if err := s.Horizons.Record(partition, rec.Max.Stamp, s.Generation(v.Number), nil); err != nil {
+		if err := s.Horizons.AdvanceHorizon(partition, rec.Max.Stamp, s.Generation(v.Number), nil); err != nil {
 			return err
 		}
 	}

@@ -25,66 +25,68 @@ import (
 
 // RaiseJoinFence raises the node's join fence, which blocks writes while a join is being agreed. It returns a function
 // that lowers the fence.
-func RaiseFence(db *kvstore.DB) (lower func()) {
+func RaiseJoinFence(db *kvstore.DB) (lower func()) {
 	Store(db).JoinFence.Raise()
 	return Store(db).JoinFence.Lower
 }
 
 // ObserveTimestamps passes the timestamps of r to the node's clock, as if r had come from another node.
-func Observe(db *kvstore.DB, r replica.Record) error { return Store(db).Clock.ObserveRecord(&r) }
+func ObserveTimestamps(db *kvstore.DB, r replica.Record) error {
+	return Store(db).Clock.ObserveRecord(&r)
+}
 
 // IssueTimestamp makes the node's clock issue a timestamp, and discards it.
-func Stamp(db *kvstore.DB) {
+func IssueTimestamp(db *kvstore.DB) {
 	if _, err := Store(db).Clock.Next(context.Background(), 0, run.Now().Add(time.Second)); err != nil {
 		panic(err)
 	}
 }
 
 // SimulateMissedWrite makes the node keep a hint for key, as if the given owner had missed a write.
-func Miss(db *kvstore.DB, key string, owner uint64) {
+func SimulateMissedWrite(db *kvstore.DB, key string, owner uint64) {
 	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.Now(), Actor: 1}, Value: []byte("v")}
-	(*field[*hints.Hints](db, "hints")).KeepHere(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
+	(*field[*hints.Hints](db, "hints")).StoreHintLocally(replica.KeyRecord{Key: []byte(key), Record: rec}, []uint64{owner})
 }
 
 // ReportWriteLatency reports a client write with the given latency to the node's throttle for background work.
-func Strain(db *kvstore.DB, took time.Duration) {
+func ReportWriteLatency(db *kvstore.DB, took time.Duration) {
 	t := &Store(db).Throttle
 	t.NoteWriteStart(run.Now(), nil)
 	t.NoteWriteEnd(run.Now().Add(-took), nil, nil)
 }
 
 // ChargeThrottle counts bytes of background work against the node's throttle.
-func Charge(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
+func ChargeThrottle(db *kvstore.DB, bytes int) { Store(db).Throttle.Charge(pace.Routine, bytes) }
 
 // RunSingleNodeHorizonRound runs the steps that advance the tombstone GC horizon of a single-node cluster, and
 // repeats the last step. It returns each step's status.
-func TakeRound(db *kvstore.DB) (statuses []replica.Status) {
+func RunSingleNodeHorizonRound(db *kvstore.DB) (statuses []replica.Status) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: []uint64{UID(db)}, Partitions: v.Owned,
 		Horizon: vclock.NewStamp(life.Clock().Add(-life.MaxRequest))}
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord, replica.RoundRecord} {
-		reply, _ := repairOf(db).RequestStep(UID(db), m)
+		reply, _ := repairOf(db).RequestRoundStep(UID(db), m)
 		statuses = append(statuses, reply.Status)
 	}
 	return statuses
 }
 
 // RunHorizonRounds immediately runs the tombstone GC rounds that the node coordinates, and returns their errors.
-func DriveRounds(db *kvstore.DB) (failed []error) {
+func RunHorizonRounds(db *kvstore.DB) (failed []error) {
 	v := Cluster(db).View()
-	for _, g := range repairOf(db).DrivenGroups(v) {
-		failed = append(failed, repairOf(db).RunRound(v, g))
+	for _, g := range repairOf(db).CoordinatedOwnerGroups(v) {
+		failed = append(failed, repairOf(db).RunHorizonRound(v, g))
 	}
 	return failed
 }
 
 // AddToPurgedSet adds an element to the set at key, but deletes and purges the set between reading it and writing the
 // change.
-func AddLate(db *kvstore.DB, key, element string) error {
+func AddToPurgedSet(db *kvstore.DB, key, element string) error {
 	ctx := context.Background()
 	base, err := coordOf(db).Get(ctx, key, coord.Quorum)
-	if err = cmp.Or(err, Forget(db, key)); err != nil {
+	if err = cmp.Or(err, DeleteAndPurge(db, key)); err != nil {
 		return err
 	}
 	_, failed := coordOf(db).MutateCausal(ctx, coord.Write{Key: key, Mutation: &crdt.Mutation{Kind: crdt.SetKind, Add: []string{element}},
@@ -93,7 +95,7 @@ func AddLate(db *kvstore.DB, key, element string) error {
 }
 
 // RunAntiEntropy runs one routine anti-entropy exchange with each peer, and returns the number of bytes transferred.
-func Exchange(db *kvstore.DB) (bytes int, err error) {
+func RunAntiEntropy(db *kvstore.DB) (bytes int, err error) {
 	v := Cluster(db).View()
 	for _, n := range v.Nodes {
 		if !n.Local() && v.Shared(n.UID).Len() > 0 {
@@ -109,18 +111,18 @@ func Exchange(db *kvstore.DB) (bytes int, err error) {
 
 // RunAntiEntropyWith runs an anti-entropy exchange of the key's partition with node uid. It then sends that node a raw
 // exchange request, which bypasses the local ownership check. It returns the errors of both.
-func ExchangeWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
+func RunAntiEntropyWith(db *kvstore.DB, uid uint64, key string) (err, answer error) {
 	v := Cluster(db).View()
 	partitions := v.Ring.NewSet(uint32(v.Partition([]byte(key))))
 	_, err = repairOf(db).Exchange(lifeOf(db).Context(), uid, repair.Chunk{Partitions: partitions})
 	q := replica.OpenExchange{To: uid, Epoch: v.Number, From: UID(db), Range: merkle.Range{Hi: store.LastToken},
-		Floors: replica.FloorRuns(Store(db).Horizons.Dots()), Partitions: partitions}
+		Floors: replica.FloorRuns(Store(db).Horizons.AllHorizonsAsDots()), Partitions: partitions}
 	return err, (<-Cluster(db).Ask(v.Node(uid), replica.OpExchange, q.Append(nil), nil, run.Now().Add(time.Second))).Err
 }
 
 // PrepareEpochRollback saves the node's current epoch. The returned function puts the node back into that epoch
 // until catchUp is called.
-func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
+func PrepareEpochRollback(db *kvstore.DB) (lag func() (catchUp func())) {
 	view := field[atomic.Pointer[cluster.View]](Cluster(db), "view")
 	place := field[atomic.Pointer[store.Place]](Store(db), "place")
 	remembered := *view.Load()
@@ -137,7 +139,7 @@ func Lag(db *kvstore.DB) (lag func() (catchUp func())) {
 }
 
 // StallEpochInstall makes the node install its current epoch again, and blocks it midway until end is called.
-func EnterEpoch(db *kvstore.DB) (end func()) {
+func StallEpochInstall(db *kvstore.DB) (end func()) {
 	chain := slices.Repeat([]*topology.Epoch{Store(db).Place().Epoch}, int(Store(db).Place().Number))
 	step := make(chan struct{})
 	go func() {
@@ -158,40 +160,40 @@ func EnterEpoch(db *kvstore.DB) (end func()) {
 type Place = store.Place
 
 // EraseKeyAndMarkLost is like MarkPartitionLost, but also removes the key from the node's engine.
-func Erase(db *kvstore.DB, key string) error {
+func EraseKeyAndMarkLost(db *kvstore.DB, key string) error {
 	if err := tree(db).DropRange(ring.Token(key), ring.Token(key)); err != nil {
 		return err
 	}
-	_, err := Lose(db, key)
+	_, err := MarkPartitionLost(db, key)
 	return err
 }
 
 // StoreHint makes the node keep r as a hint for the given owner, regardless of r's age.
-func KeepHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
-	(*field[*hints.Hints](db, "hints")).KeepHere(r, []uint64{owner})
+func StoreHint(db *kvstore.DB, r replica.KeyRecord, owner uint64) {
+	(*field[*hints.Hints](db, "hints")).StoreHintLocally(r, []uint64{owner})
 }
 
 // StoreSloppyHint asks the node to store a sloppy-quorum hint for member, with a timestamp clockOffset from now. It
 // returns the node's response.
-func KeepCounted(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
-	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampIn(clockOffset), Actor: 1}, Value: []byte("v")}
+func StoreSloppyHint(db *kvstore.DB, key string, member uint64, clockOffset time.Duration) replica.Status {
+	rec := replica.Record{Dot: vclock.Dot{Stamp: Store(db).Clock.StampFromNow(clockOffset), Actor: 1}, Value: []byte("v")}
 	kept := make(chan replica.Status, 1)
-	(*field[*hints.Hints](db, "hints")).KeepSloppy(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
+	(*field[*hints.Hints](db, "hints")).StoreSloppyHint(Store(db).Place().Number, replica.KeyRecord{Key: []byte(key), Record: rec},
 		[]uint64{member}, func(s replica.Status) { kept <- s })
 	return <-kept
 }
 
 // NewManualHorizonRound prepares a round of tombstone GC for the node's first group of partitions. It returns a
 // function that runs one step of the round at one owner.
-func RoundByHand(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
+func NewManualHorizonRound(db *kvstore.DB) (step func(owner *kvstore.DB, step byte) error) {
 	v := Cluster(db).View()
 	life := lifeOf(db)
 	g := v.Groups()[0]
 	m := replica.RoundStep{Epoch: v.Number, Round: 1, Owners: g.Owners, Partitions: g.Partitions,
-		Horizon: Store(db).Clock.StampIn(-life.MaxRequest - life.MaxClockOffset)}
+		Horizon: Store(db).Clock.StampFromNow(-life.MaxRequest - life.MaxClockOffset)}
 	return func(owner *kvstore.DB, step byte) error {
 		m.Step = step
-		_, err := repairOf(owner).RequestStep(UID(owner), m)
+		_, err := repairOf(owner).RequestRoundStep(UID(owner), m)
 		return err
 	}
 }

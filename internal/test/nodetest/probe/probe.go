@@ -38,7 +38,7 @@ func Store(db *kvstore.DB) *store.Store { return *field[*store.Store](db, "store
 func Cluster(db *kvstore.DB) *cluster.Cluster { return *field[*cluster.Cluster](db, "cluster") }
 
 // RemoveHandler makes the node reject an inter-node operation, like a version that is too old to know it.
-func ForgetOperation(db *kvstore.DB, op replica.Op) {
+func RemoveHandler(db *kvstore.DB, op replica.Op) {
 	field[[256]func(cluster.Request)](Cluster(db), "handlers")[op] = nil
 }
 
@@ -63,7 +63,7 @@ const (
 )
 
 // NoOpCount returns the number of Paxos no-op proposals that the node has sent.
-func Seals(db *kvstore.DB) uint64 { return coordOf(db).Counts.Seals.Load() }
+func NoOpCount(db *kvstore.DB) uint64 { return coordOf(db).Counts.NoOps.Load() }
 
 // UID returns the unique ID of the node's data directory.
 func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
@@ -72,15 +72,15 @@ func UID(db *kvstore.DB) uint64 { return Store(db).Self.UID }
 func CausalActor(db *kvstore.DB) uint64 { return Store(db).Self.CausalActor() }
 
 // IsReplacingLostNode reports whether the node has replaced a lost node and is still missing data.
-func Replacing(db *kvstore.DB) bool { return Store(db).Damage.Replacing() }
+func IsReplacingLostNode(db *kvstore.DB) bool { return Store(db).Damage.IsReplacingLostNode() }
 
 // HorizonOf returns the node's tombstone GC horizon for the partition that contains key.
 func HorizonOf(db *kvstore.DB, key string) replica.Horizon {
-	return Store(db).Horizons.At(Store(db).Place().Partition([]byte(key)))
+	return Store(db).Horizons.ForPartition(Store(db).Place().Partition([]byte(key)))
 }
 
 // ClockUpperBound returns the highest timestamp that the node may issue without first syncing a new upper bound to disk.
-func Ceiling(db *kvstore.DB) uint64 {
+func ClockUpperBound(db *kvstore.DB) uint64 {
 	saving := field[run.Semaphore](&Store(db).Clock, "saving")
 	saving.Lock()
 	defer saving.Unlock()
@@ -88,7 +88,7 @@ func Ceiling(db *kvstore.DB) uint64 {
 }
 
 // HighestStampSeen returns the highest timestamp that observer has recorded for peer.
-func Reached(observer, peer *kvstore.DB) (reached uint64) {
+func HighestStampSeen(observer, peer *kvstore.DB) (reached uint64) {
 	mu := field[sync.Mutex](Cluster(observer), "clocks", "mu", "Mutex")
 	mu.Lock()
 	defer mu.Unlock()
