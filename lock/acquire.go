@@ -28,7 +28,8 @@ const maxImmediateRetries = 3
 // Acquire waits until it has the lock or ctx ends. It also waits while the cluster is unavailable. Waiters are
 // served in order of arrival, and a holder that asks again waits like any other caller. The queue is stored in keys
 // that begin with name+".lock-queue". A waiter that dies delays the others by at most five seconds. Waiters use a
-// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second.
+// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second. Once waiters time out, those far
+// back in the queue give up their places up to two seconds before their deadlines, so that the rest can be served.
 //
 // ttl is how long the lock stays taken after its holder has died. A holder keeps the lock through a pause or an
 // outage of up to ttl/3, and the nodes' clocks must agree to within ttl/3. Ten seconds or more suit most uses.
@@ -248,6 +249,9 @@ func (c *contender) reachedNode(err error) bool {
 // giveUp undoes the contender's writes and leaves the queue. It returns err, wrapped with the outcome of the whole
 // call.
 func (c *contender) giveUp(ctx context.Context, err error) error {
+	if ctx.Err() == context.DeadlineExceeded {
+		c.queue.overloaded = true // The write that leaves the queue stores the flag.
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	mayStayLocked := false

@@ -47,6 +47,11 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		q.rebuild(ctx)
 		return false
 	}
+	if c.shouldCopyOverload() {
+		q.overloaded = true
+		c.enterOrRenew(ctx)
+		return false
+	}
 	drained := c.watchPredecessor(ctx)
 	if drained {
 		// No waiters are ahead of a queue that was being served, so only the segments after it need to be read.
@@ -89,7 +94,7 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
 		exists = c.observePredecessor(index, it)
-		return exists && !c.suspectsDeadWaiters()
+		return exists && !c.suspectsDeadWaiters() && !c.shouldCopyOverload()
 	})
 	if seen == conditionUnknown {
 		if c.predecessor.serving && c.predecessor.waiters > 1 {

@@ -28,9 +28,10 @@ const (
 	// queueHeader starts every queue's value, so that a user's value under the same key is recognized and left
 	// alone.
 	queueHeader = "queue for "
-	// servingFlag and rebuiltFlag encode the queueFlags at the end of the header, where older versions ignore them.
-	servingFlag = " serving"
-	rebuiltFlag = " rebuilt"
+	// These words encode the queueFlags at the end of the header, where older versions ignore them.
+	servingFlag    = " serving"
+	rebuiltFlag    = " rebuilt"
+	overloadedFlag = " overloaded"
 	// queueSuffix follows the lock's name in the keys of all its queues.
 	queueSuffix = ".lock-queue"
 )
@@ -82,6 +83,8 @@ type queueFlags struct {
 	serving bool
 	// rebuilt means that the waiters have had to enter the queue again, which has dropped the dead ones.
 	rebuilt bool
+	// overloaded means that a waiter has timed out in this queue or an earlier one.
+	overloaded bool
 }
 
 // A queueEntry represents one waiter. In the front queue, its ticket is the timestamp of the write that first made
@@ -134,6 +137,7 @@ func (q *queue) updatePosition(it kvstore.Item) {
 	flags := decodeFlags(it)
 	q.serving = q.serving || flags.serving
 	q.rebuilt = q.rebuilt || flags.rebuilt || (q.listed && offset < 0)
+	q.overloaded = q.overloaded || flags.overloaded
 	q.listed = offset >= 0
 	if q.listed {
 		wasBehind := q.ahead > 0
@@ -298,6 +302,9 @@ func (q *queue) encode(entries []queueEntry) []byte {
 	if q.rebuilt {
 		value = append(value, rebuiltFlag...)
 	}
+	if q.overloaded {
+		value = append(value, overloadedFlag...)
+	}
 	for _, e := range entries {
 		value = e.appendLine(value)
 	}
@@ -318,8 +325,9 @@ func isQueue(it kvstore.Item) bool {
 func decodeFlags(it kvstore.Item) queueFlags {
 	header, _, _ := bytes.Cut(it.Value, newline)
 	return queueFlags{
-		serving: bytes.Contains(header, []byte(servingFlag)),
-		rebuilt: bytes.Contains(header, []byte(rebuiltFlag)),
+		serving:    bytes.Contains(header, []byte(servingFlag)),
+		rebuilt:    bytes.Contains(header, []byte(rebuiltFlag)),
+		overloaded: bytes.Contains(header, []byte(overloadedFlag)),
 	}
 }
 

@@ -30,6 +30,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 			c.moveToOverflow(ctx)
 		case q.needsWrite():
 			c.enterOrRenew(ctx)
+		case c.shouldWithdraw(ctx):
+			c.withdraw(ctx)
 		case q.ahead > 0:
 			c.awaitHeadOfQueue(ctx)
 			if q.ahead == 0 && q.listed && q.serving {
@@ -66,17 +68,23 @@ func (c *contender) backOff(ctx context.Context) error {
 	return run.Pause(ctx, c.retryDelay(c.pauses-1))
 }
 
-// awaitHeadOfQueue waits until the waiter is first or has to enter the queue again. Without a watch, it pauses and
-// polls the queue once.
+// awaitHeadOfQueue waits until the waiter is first, has to enter the queue again, or may have to withdraw. Without a
+// watch, it pauses and polls the queue once.
 func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.ahead
-	stays := func() bool { return q.ahead > 0 && !q.needsWrite() }
-	c.watchWhile(ctx, q.name, func(it kvstore.Item) bool {
+	stays := func() bool { return q.ahead > 0 && !q.needsWrite() && !c.shouldWithdraw(ctx) }
+	watching := ctx
+	if at, ok := c.withdrawalTime(ctx); ok && q.ahead >= protectedWaiters && run.Now().Before(at) {
+		var cancel context.CancelFunc
+		watching, cancel = context.WithDeadline(ctx, at)
+		defer cancel()
+	}
+	c.watchWhile(watching, q.name, func(it kvstore.Item) bool {
 		q.updatePosition(it)
 		return stays()
 	})
-	if stays() {
+	if stays() && watching.Err() == nil {
 		if err := c.backOff(ctx); err == nil {
 			q.readPosition(ctx)
 		}
