@@ -36,6 +36,11 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	if !exists {
 		c.predecessor = predecessor{}
 		if last.waiters > 1 || interrupted {
+			if last.serving && !q.rebuilt && !q.overloaded {
+				// The predecessor may be rebuilt and served during the pause below, so its flag would go unseen.
+				// Under overload it is more likely that its last waiters have left together.
+				q.rebuild(ctx)
+			}
 			// The queue has probably expired rather than drained, so give its live waiters time to enter again.
 			_ = run.Pause(ctx, rebuildTime) // The caller checks ctx.
 			return false
