@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A bucket stands for S3. It checks no signature, and notes who changes it.
+// A bucket is a fake S3 server. It checks no signatures, and records which addresses modify it.
 type bucket struct {
 	endpoint string
 

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A cluster is one test's part of Kubernetes: a namespace whose pods run on machines of their own. So tests share
-// a control plane and do not meet. The cluster adds what that lacks: kubelets, volumes, and the network of services.
+// A cluster is one test's part of Kubernetes: a namespace whose pods run on dedicated machines, so that tests can
+// share a control plane without interfering. It simulates the kubelets, volumes and service network.
 type cluster struct {
 	*controlPlane
 	t         *testing.T
@@ -30,7 +30,7 @@ type cluster struct {
 	started int               // how many pods there have been
 	secrets map[string]secret // by name
 	claims  map[string]string // the directory of each claim, by name
-	// mishaps are the ends of containers that did not go as the platform had asked.
+	// mishaps describes the containers that ended unexpectedly or did not stop cleanly.
 	mishaps []string
 }
 
@@ -61,7 +61,7 @@ func newCluster(t *testing.T, c *controlPlane, machines int, images map[string]*
 	return k
 }
 
-// ownMachines selects the machines of this cluster.
+// ownMachines returns a label selector for this cluster's machines.
 func (k *cluster) ownMachines() string { return "test=" + k.namespace }
 
 func (k *cluster) path(rest string) string { return "/api/v1/namespaces/" + k.namespace + "/" + rest }
@@ -87,8 +87,8 @@ func (k *cluster) log(format string, a ...any) {
 	k.t.Log(time.Now().Format("15:04:05.0"), fmt.Sprintf(format, a...))
 }
 
-// follow runs a block of commands, and gives the output of the last. Only 'kubectl exec' and 'kubectl logs' are not
-// the real ones, since the API server would pass them on to a kubelet.
+// follow runs a block of commands and returns the output of the last command. It emulates 'kubectl exec' and
+// 'kubectl logs', which the API server would forward to a real kubelet.
 func (k *cluster) follow(block string) (text string) {
 	for line := range strings.Lines(block) {
 		k.log("$ %s", strings.TrimSpace(line))
@@ -121,7 +121,7 @@ func (k *cluster) explainFailure() {
 	}
 }
 
-// pod gives the one of this name that the kubelets run.
+// pod returns the named pod, and fails the test if there is none.
 func (k *cluster) pod(name string) *pod {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -136,7 +136,7 @@ func (k *cluster) pod(name string) *pod {
 
 func (k *cluster) container(name string) *container { return k.pod(name).current().container }
 
-// count gives how many pods the kubelets have, and how many of them are in some state.
+// count returns the number of pods that match the predicate, and the total number.
 func (k *cluster) count(is func(podState) bool) (such, all int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -148,7 +148,7 @@ func (k *cluster) count(is func(podState) bool) (such, all int) {
 	return such, len(k.pods)
 }
 
-// awaitPods waits until there are exactly so many, all of them ready and none deleted.
+// awaitPods waits until exactly the given number of pods exist, all ready and none being deleted.
 func (k *cluster) awaitPods(want int) {
 	k.t.Helper()
 	await(k.t, func() error {
@@ -167,7 +167,7 @@ func (k *cluster) noteMishap(mishap string) {
 	k.mishaps = append(k.mishaps, mishap)
 }
 
-// takeMishaps gives those since the last call.
+// takeMishaps returns and clears the recorded container failures.
 func (k *cluster) takeMishaps() []string {
 	k.mu.Lock()
 	defer k.mu.Unlock()

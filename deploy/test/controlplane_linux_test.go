@@ -24,13 +24,13 @@ type controlPlane struct {
 
 const apiServer = "https://127.0.0.1:6443"
 
-// controllers are those that act on our files. The others would only cost CPU.
+// controllers lists the Kubernetes controllers that our manifests need. The others would only cost CPU.
 const controllers = "deployment,replicaset,statefulset,job,disruption,endpointslice,nodelifecycle,serviceaccount,persistentvolume-binder,pvc-protection"
 
 // A document is the body of a request to the API server.
 type document = map[string]any
 
-// metadata is what all objects of Kubernetes have.
+// metadata holds the fields common to all Kubernetes objects.
 type metadata struct {
 	Name, UID                  string
 	Labels                     map[string]string
@@ -59,7 +59,8 @@ func newControlPlane(t *testing.T) *controlPlane {
 		--service-account-key-file accounts.key --service-account-signing-key-file accounts.key --service-account-issuer https://localhost
 		--enable-admission-plugins PodNodeSelector --enable-priority-and-fairness=false`)
 	await(t, func() error { return c.call(t.Context(), "GET", "/readyz", nil) })
-	// No test loses a machine, so a stall of this one must not count as the loss of all.
+	// No test loses a machine. The long grace period keeps a stall of the test host from looking like the loss of
+	// all machines.
 	run("kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 --node-monitor-grace-period 10m --controllers " + controllers)
 	run("kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0")
 	require.NoError(t, c.call(t.Context(), "POST", "/apis/storage.k8s.io/v1/storageclasses", document{
@@ -78,7 +79,7 @@ current-context: x
 `, apiServer, c.dir, c.token, namespace)
 }
 
-// open sends a request, and gives the body of an answer that is a success.
+// open sends a request and returns the response body, or an error if the status is not 2xx.
 func (c *controlPlane) open(ctx context.Context, method, path string, body document) (io.ReadCloser, error) {
 	text, err := json.Marshal(body)
 	if err != nil {
@@ -115,7 +116,7 @@ func (c *controlPlane) call(ctx context.Context, method, path string, body docum
 	return err
 }
 
-// watch tells of the objects under a path and of each change to them. It returns when ctx or the stream ends.
+// watch calls tell for each object under path and for each later change. It returns when ctx or the stream ends.
 func watch[T any](ctx context.Context, c *controlPlane, path string, tell func(object T, gone bool)) error {
 	stream, err := c.open(ctx, "GET", path+"?watch=true&resourceVersion=0&timeoutSeconds=86400", nil)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This file stands for the kubelets of all machines of a cluster.
+// This file simulates the kubelets of all machines in a cluster.
 
 const leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 
@@ -44,7 +44,7 @@ func (k *cluster) renewLeases() error {
 	}
 }
 
-// pause reports whether the time has passed before ctx ended.
+// pause sleeps for d. It returns false if ctx ends first.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -94,12 +94,12 @@ type probe struct {
 
 func seconds(n int) time.Duration { return time.Duration(n) * time.Second }
 
-// A pod is one that is bound to a machine. It has a single container.
+// A pod is a single-container Pod that is bound to a machine.
 type pod struct {
 	podObject
 	host
 	k *cluster
-	// wanted ends when the pod is deleted.
+	// wanted is canceled when the pod is deleted.
 	wanted context.Context
 	delete context.CancelFunc
 
@@ -111,10 +111,10 @@ type podState struct {
 	container  *container // nil while none runs
 	started    time.Time
 	ready      bool
-	readySince time.Time // or since when it is not
+	readySince time.Time // when ready last changed
 	restarts   int
 	deleted    bool
-	exit       *os.ProcessState // of a container that has ended by itself, and is not restarted
+	exit       *os.ProcessState // set if the container exited by itself and will not restart
 }
 
 // notePod starts a pod that the scheduler has bound, and stops one that is deleted.
@@ -202,7 +202,8 @@ func (p *pod) environment() (env []string) {
 	return env
 }
 
-// supervise probes a container and stops it when that is due. It returns when the container has ended.
+// supervise probes a container, and stops it if it is not alive or the pod is deleted. It returns when the
+// container has ended.
 func (p *pod) supervise(c *container) {
 	p.update(func(s *podState) { s.container, s.started = c, time.Now() })
 	probing, stopProbes := context.WithCancel(p.k.t.Context())
@@ -279,7 +280,8 @@ func (p *pod) mishap(format string, a ...any) {
 // verdicts repeats a probe until ctx ends. It yields each success, and each failure from the threshold on.
 func (p *pod) verdicts(ctx context.Context, how probe) iter.Seq[bool] {
 	return func(yield func(bool) bool) {
-		if how == (probe{}) { // A probe that the file leaves out succeeds for good.
+		if how == (probe{}) {
+			// A probe that the manifest omits always succeeds.
 			if yield(true) {
 				<-ctx.Done()
 			}
@@ -300,7 +302,7 @@ func (p *pod) verdicts(ctx context.Context, how probe) iter.Seq[bool] {
 	}
 }
 
-// probe asks at the pod's address, without credentials, and trusts any certificate.
+// probe sends an HTTP probe to the pod. It uses no credentials and trusts any certificate.
 func (p *pod) probe(ctx context.Context, how probe) error {
 	port := 0
 	for _, named := range p.spec().Ports {

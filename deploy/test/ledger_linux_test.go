@@ -21,7 +21,7 @@ const visitEvery = 250 * time.Millisecond
 type ledger struct {
 	k      *cluster
 	client *http.Client
-	// close lets the last customers finish.
+	// close stops new visits and waits for the current customers to finish.
 	close func()
 
 	mu        sync.Mutex
@@ -58,7 +58,7 @@ func newLedger(k *cluster) *ledger {
 	return l
 }
 
-// send makes a request through the service, and fails unless the answer has the status.
+// send makes a request through the service, and returns an error unless the response has the given status.
 func (l *ledger) send(c customer, method, path string, status int) (string, error) {
 	addrs := l.k.services.route("shop", "http")
 	if addrs == nil {
@@ -113,7 +113,7 @@ func (l *ledger) write(c customer, method, path string) (answer string, acknowle
 	return answer, true
 }
 
-// awaitWrites waits until the shop has taken so many more.
+// awaitWrites waits until the shop has acknowledged the given number of additional writes.
 func (l *ledger) awaitWrites(more int) {
 	l.k.t.Helper()
 	written := func() int {
@@ -130,7 +130,7 @@ func (l *ledger) awaitWrites(more int) {
 	})
 }
 
-// audit ends the visits, and wants the shop to have each write that it has acknowledged.
+// audit stops the visits and requires the shop to have every write that it acknowledged.
 func (l *ledger) audit() {
 	t := l.k.t
 	t.Helper()

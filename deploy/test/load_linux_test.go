@@ -23,13 +23,14 @@ type load struct {
 	t      *testing.T
 	client *http.Client
 	token  string
-	// targets are the addresses that a write tries in turn. It fails the test if none takes it.
+	// targets returns the addresses that a write tries in turn. The test fails if none accepts the write.
 	targets func() []string
 	written atomic.Int64
 	pause   func()
 }
 
-// newLoad takes the authority and the token from a directory of secrets, and knows the nodes by a name.
+// newLoad returns a load that uses the CA and token in the secrets directory, and expects the given TLS server
+// name.
 func newLoad(t *testing.T, secrets, name string, targets func() []string) *load {
 	authorities := x509.NewCertPool()
 	require.True(t, authorities.AppendCertsFromPEM([]byte(read(t, secrets, "ca.crt"))))
@@ -60,8 +61,8 @@ func (l *load) request(method, addr, path, body string) (string, error) {
 // resume writes until pause is called.
 func (l *load) resume() { l.resumeFor(time.Hour) }
 
-// resumeBriefly is for the time in which data moves. That yields to writes, and would take long
-// on a busy machine.
+// resumeBriefly writes for only a few seconds. It is used during rebalancing, which yields to writes and would
+// otherwise take long on a busy machine.
 func (l *load) resumeBriefly() { l.resumeFor(6 * time.Second) }
 
 func (l *load) resumeFor(d time.Duration) {
@@ -83,8 +84,8 @@ func (l *load) resumeFor(d time.Duration) {
 	l.t.Cleanup(l.pause)
 }
 
-// mayRepeat reports whether a node has rightly asked for a write again. One that was starved of CPU does,
-// whatever its platform does. One that has little data leaves sooner than a platform's probes notice.
+// mayRepeat reports whether err is a legitimate request to retry. A node that was starved of CPU asks for a retry
+// on any platform. So does a node with little data that leaves before the platform's probes notice.
 func (l *load) mayRepeat(err error) bool {
 	return strings.Contains(err.Error(), "the server stood still") ||
 		strings.Contains(err.Error(), `is leaving the cluster, or has left; call another one","outcome":"not applied","retryable":true`)
@@ -103,7 +104,7 @@ func (l *load) put() error {
 	return failures
 }
 
-// check ends the writes. It wants a whole cluster of so many members, which has every one of them.
+// check stops writing. It requires a healthy cluster with the given number of members that contains every write.
 func (l *load) check(members int) {
 	l.t.Helper()
 	l.pause()

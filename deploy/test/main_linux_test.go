@@ -20,7 +20,7 @@ import (
 
 const (
 	patience = 3 * time.Minute
-	// compiling is the time for a command that may have to build kvctl from nothing.
+	// compiling is the timeout for a command that may have to build kvctl from scratch.
 	compiling = 10 * time.Minute
 )
 
@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 
 // isolate runs the tests again, as the first process of new namespaces.
 func isolate() error {
-	// Modules that are missing cannot be fetched in there.
+	// Download missing modules now, because the new namespaces have no network.
 	text, err := exec.Command("go", "list", "-C", repository+"/cmd/kvctl", "-deps").CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, text)
@@ -87,7 +87,7 @@ func newDir(t *testing.T) string {
 	return dir
 }
 
-// newClone stands for a clone of the repository, in which commands may write to bin and deploy.
+// newClone returns a directory that acts as a clone of the repository. Commands may write to its bin and deploy.
 func newClone(t *testing.T) string {
 	dir := newDir(t)
 	must(t, "cp", "-R", repository+"/deploy", dir)
@@ -96,7 +96,7 @@ func newClone(t *testing.T) string {
 	return dir
 }
 
-// output runs a command for a limited time, and gives all that it has printed.
+// output runs cmd with a timeout and returns its combined output.
 func output(cmd *exec.Cmd, limit time.Duration) (string, error) {
 	var text bytes.Buffer
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &text, &text, 20*time.Second
@@ -115,7 +115,7 @@ func succeed(t *testing.T, cmd *exec.Cmd, limit time.Duration) string {
 	return text
 }
 
-// try runs a command that may fail for now.
+// try runs cmd and returns any failure as an error, for use with await.
 func try(cmd *exec.Cmd) error {
 	text, err := output(cmd, patience)
 	if err != nil {
@@ -169,7 +169,7 @@ func decode(t *testing.T, text string, to any) {
 	require.NoError(t, yaml.Unmarshal([]byte(text), to))
 }
 
-// blocks gives the blocks of code in one language that a page has.
+// blocks returns a Markdown page's code blocks in the given language.
 func blocks(page, language string) (all []string) {
 	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(page, -1) {
 		all = append(all, m[1])
@@ -177,7 +177,7 @@ func blocks(page, language string) (all []string) {
 	return all
 }
 
-// A guide is the blocks of commands in a section of deploy/README.md. A test must take them all.
+// A guide holds the command blocks of a section of deploy/README.md. The test fails unless it uses them all.
 type guide struct {
 	t      *testing.T
 	blocks []string
@@ -234,7 +234,7 @@ func (p *process) kill() {
 	<-p.ended
 }
 
-// terminate wants the process to end well on SIGTERM, within the time that its platform gives it.
+// terminate sends SIGTERM, and returns an error unless the process exits cleanly within the grace period.
 func (p *process) terminate(grace time.Duration) error {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return err

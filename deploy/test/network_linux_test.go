@@ -13,8 +13,8 @@ import (
 type network struct {
 	t      *testing.T
 	number int32
-	// hosts is the file that all its hosts have as /etc/hosts. Go looks at it again after five
-	// seconds, so a name leads to its old address for a while, as with a cache of DNS.
+	// hosts is the file that every host mounts as /etc/hosts. Go rereads it only every five seconds, so a name
+	// resolves to its old address for a while, as with a DNS cache.
 	hosts string
 
 	mu    sync.Mutex
@@ -39,17 +39,17 @@ type host struct{ namespace, addr string }
 // plug makes a host with the given number as the last part of its address.
 func (n *network) plug(number int) host {
 	h := host{fmt.Sprint("host", namespaces.Add(1)), fmt.Sprintf("10.0.%d.%d", n.number, number)}
-	// The hardware address goes with the address, so that no neighbour remembers a wrong one.
+	// Derive the MAC address from the IP address, so that no ARP cache becomes stale.
 	shell(n.t, "/", fmt.Sprintf(`ip netns add %[1]s &&
 		ip link add %[1]s master br%[2]d up type veth peer name eth0 address 02:00:00:00:01:%02[4]x netns %[1]s &&
 		ip -n %[1]s addr add %[3]s/24 dev eth0 && ip -n %[1]s link set eth0 up && ip -n %[1]s link set lo up`, h.namespace, n.number, h.addr, number))
 	return h
 }
 
-// unplug makes the address of a host fall silent.
+// unplug disconnects a host from the network.
 func (h host) unplug() error { return exec.Command("ip", "link", "del", h.namespace).Run() }
 
-// publish gives a name an address, or with "" takes it away.
+// publish maps name to addr in the hosts file. An empty addr removes the name.
 func (n *network) publish(name, addr string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -62,12 +62,13 @@ func buildNotes(t *testing.T, production string) *image {
 	for _, file := range saved.FindAllStringSubmatch(read(t, repository, "docs/tutorial.md")+production, -1) {
 		write(t, dir+"/"+file[1], strings.Replace(file[2], fromEnv, blocks(production, "go")[1]+fromEnv, 1), 0o644)
 	}
-	// The module of kvctl has the store and contrib/s3, as that of the program would.
+	// Build in kvctl's module, which requires the store and contrib/s3 just as the program's own module would.
 	shell(t, repository+"/cmd/kvctl", fmt.Sprintf("CGO_ENABLED=0 go build -o %s/notes %s/*.go", m.root, dir))
 	return m
 }
 
-// deployNotes follows the page from its secrets to its rollout. It copies the files of docs/backup.md too.
+// deployNotes runs the steps of docs/production.md from the secrets to the rollout. It also copies the manifests
+// that docs/backup.md uses.
 func deployNotes(k *cluster, b *bucket, production string) {
 	t, commands := k.t, blocks(production, "sh")
 	secrets, rollout := commands[2], commands[4]
@@ -90,7 +91,7 @@ func requireGrantOfPrometheus(k *cluster) {
 	succeed(k.t, k.command(`curl -fsS -H "Authorization: Bearer $(cat secrets/metrics-token)" `+url), patience)
 }
 
-// commandsFrom gives the indented block of a page that begins with a command.
+// commandsFrom returns the page's indented block that begins with the given command.
 func commandsFrom(t *testing.T, page, first string) string {
 	block := regexp.MustCompile(`(?m)^    ` + regexp.QuoteMeta(first) + `\n(    .*\n)*`).FindString(page)
 	require.NotEmpty(t, block, first)
@@ -131,7 +132,7 @@ func writeNotes(k *cluster) *noteWriter {
 	return n
 }
 
-// route gives the address of a pod behind the service, or "".
+// route returns the address of a pod behind the service, or "".
 func (n *noteWriter) route() string {
 	if addrs := n.k.services.route("notes", "http"); addrs != nil {
 		return addrs[0]

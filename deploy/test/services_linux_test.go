@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// proxyLag is how much later than the controllers a proxy learns where a service leads.
+// proxyLag is the delay with which the simulated kube-proxy sees endpoint changes.
 const proxyLag = time.Second
 
 type endpointSlice struct {
@@ -30,7 +30,7 @@ type endpointSlice struct {
 
 func (s endpointSlice) service() string { return s.Metadata.Labels["kubernetes.io/service-name"] }
 
-// services stand for the DNS and the proxy of Kubernetes. Both know only what the EndpointSlices say.
+// services simulates Kubernetes DNS and kube-proxy, based only on the EndpointSlices.
 type services struct {
 	mu      sync.Mutex
 	history []slicesSince
@@ -63,8 +63,8 @@ func (s *services) atLocked(when time.Time) map[string]endpointSlice {
 	return nil
 }
 
-// route gives the address to which a service sends the next connection, or none. As in kube-proxy, pods that
-// terminate get some only while no other is ready.
+// route returns the address to which a service sends the next connection, or nil. As in kube-proxy, terminating
+// pods receive connections only while no pod is ready.
 func (s *services) route(service, port string) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,7 +95,7 @@ func (s *services) route(service, port string) []string {
 	return []string{ready[s.turn%len(ready)]}
 }
 
-// lookUp gives the addresses of "service" or "pod.service", as for a headless service.
+// lookUp resolves "service" or "pod.service" as for a headless service.
 func (s *services) lookUp(name string) (addrs []net.IP) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,7 +112,7 @@ func (s *services) lookUp(name string) (addrs []net.IP) {
 
 func (k *cluster) domain() string { return k.namespace + ".svc.cluster.local" }
 
-// resolvConf is what a kubelet gives to its pods.
+// resolvConf returns the resolv.conf that a kubelet gives to its pods.
 func (k *cluster) resolvConf() string {
 	return fmt.Sprintf("nameserver %s\nsearch %s svc.cluster.local cluster.local\noptions ndots:5\n", k.network.gateway(), k.domain())
 }
@@ -133,7 +133,7 @@ func (k *cluster) serveNames() error {
 	}
 }
 
-// answer gives the reply to a query with one question, in the format of RFC 1035, section 4.1.
+// answer returns the reply to a DNS query with one question (RFC 1035, section 4.1).
 func (k *cluster) answer(query []byte) []byte {
 	const headerBytes, typeA, noSuchName = 12, 1, 3
 	var labels []string

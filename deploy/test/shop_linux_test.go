@@ -13,7 +13,7 @@ import (
 
 const deployment, statefulSet = "deployment", "statefulset"
 
-// A shop is examples/shop under the files of deploy/shop.
+// A shop is examples/shop, deployed with the manifests in deploy/shop.
 type shop struct {
 	*cluster
 	*ledger
@@ -26,11 +26,12 @@ type action struct {
 	name           string
 	pods, machines int
 	do             func(*shop)
-	// only names the kind of workload that it is for, if it is not for both.
+	// only, if set, restricts the action to one kind of workload.
 	only string
-	// inCI names the kind with which it runs without KVSTORE_TORTURE.
+	// inCI names the kind of workload on which the action runs even without KVSTORE_TORTURE.
 	inCI string
-	// disrupts says that pods crash or are all gone. No other action may fail a call, or have a pod end badly.
+	// disrupts is set if pods crash or all disappear. Other actions must cause no failed call and no unclean pod
+	// exit.
 	disrupts bool
 }
 
@@ -130,7 +131,8 @@ func (s *shop) restart() {
 	s.kubectl("rollout status SHOP")
 }
 
-// restartByDefault lets a Deployment add a quarter of its pods and lack a quarter. Our StatefulSet has the default anyway.
+// restartByDefault restarts with the default strategy, which allows a Deployment 25% surge and 25% unavailable
+// pods. Our StatefulSet already uses its default.
 func (s *shop) restartByDefault() {
 	if s.kind == deployment {
 		s.kubectl(`patch SHOP --patch '{"spec": {"strategy": null}}'`)
@@ -144,7 +146,7 @@ func (s *shop) replaceAllAtOnce() {
 	s.restart()
 }
 
-// crashAndUndo rolls back at a bad moment: a pod has crashed twice, and the kubelet waits before it starts that again.
+// crashAndUndo rolls back at a bad moment: a pod has crashed twice and is in restart backoff.
 func (s *shop) crashAndUndo() {
 	s.kubectl("set image SHOP shop=your-registry/shop:2")
 	s.kubectl("rollout status SHOP")
@@ -159,7 +161,7 @@ func (s *shop) crashAndUndo() {
 	s.kubectl("rollout status SHOP")
 }
 
-// drainEach goes on to the next machine at once, so only the disruption budget holds it back.
+// drainEach drains the machines in turn without pausing, so only the disruption budget slows it down.
 func (s *shop) drainEach() {
 	for _, machine := range s.machines {
 		s.kubectl("drain --delete-emptydir-data " + machine)
@@ -167,7 +169,7 @@ func (s *shop) drainEach() {
 	}
 }
 
-// scaleUpAndDown restarts the pods in between, so that the owners need not be those that the platform keeps.
+// scaleUpAndDown restarts the pods between scaling up and down, so that scaling down may remove owners.
 func (s *shop) scaleUpAndDown() {
 	s.scale(7)
 	s.restart()

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// storageClass is the default one. Its volumes follow their pods to any machine, as those of a cloud do.
+// storageClass is the default StorageClass. Like cloud volumes, its volumes follow their pods to any machine.
 const storageClass = "directories"
 
 type secret struct {
@@ -71,7 +71,7 @@ func (k *cluster) provision(c claim, _ bool) {
 	})
 }
 
-// prepare gives the directory of a volume. That belongs to root, and a pod can use it only by its group.
+// prepare returns a volume's directory. It is owned by root, so a pod has access only through its group.
 func (k *cluster) prepare(v volume, group int) string {
 	k.mu.Lock()
 	defer k.mu.Unlock()

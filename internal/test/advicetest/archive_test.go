@@ -38,7 +38,7 @@ func (w *world) formArchived(nodes ...int) {
 	w.awaitArchive()
 }
 
-// end stops a cluster in good order, so that its archive has all writes, and takes its disks away.
+// end shuts a cluster down cleanly, so that its archive has all writes, and then removes its disks.
 func (w *world) end(nodes ...int) {
 	w.pauseWriting()
 	w.stop(nodes...)
@@ -52,7 +52,7 @@ func (w *world) moveArchive(nodes ...int) {
 	w.roll(nodes...)
 }
 
-// withArchive opens a bucket for a call.
+// withArchive opens the archive in b and passes it to call.
 func (w *world) withArchive(b kvstore.Bucket, keys [][]byte, call func(*backup.Archive) error) error {
 	a, err := backup.Open(w.ctx, b, keys)
 	if err != nil {
@@ -75,7 +75,7 @@ func (w *world) compare(b kvstore.Bucket) error {
 	})
 }
 
-// planUndo asks what was written from a time until some seconds ago.
+// planUndo plans an undo of the writes from the given time until a few seconds ago.
 func (w *world) planUndo(b kvstore.Bucket, since time.Time) error {
 	return w.withArchive(b, keys, func(a *backup.Archive) error {
 		_, err := a.PlanUndo(w.ctx, w.db(), since, time.Now().Add(-3*time.Second), kvstore.Prefix("key"))
@@ -83,7 +83,7 @@ func (w *world) planUndo(b kvstore.Bucket, since time.Time) error {
 	})
 }
 
-// objects gives the names in w.bucket that have a part, in order.
+// objects returns the sorted names in w.bucket that contain the given substring.
 func (w *world) objects(part string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(w.bucket.Objects())), func(name string) bool { return !strings.Contains(name, part) })
 }
@@ -94,7 +94,8 @@ func takeArchiveAway(w *world) {
 	w.restart(0)
 }
 
-// fork restores the archive of the cluster 0 at the machine 1, while the first one is stopped, and starts that again.
+// fork creates two clusters that share an archive. It stops node 0, restores its archive on machine 1, and restarts
+// node 0.
 func fork(w *world) {
 	w.formArchived(0)
 	w.writeThrough()
@@ -396,7 +397,7 @@ var archiveRows = []row{
 	},
 }
 
-// A leakyBucket keeps no tail until it is mended.
+// A leakyBucket silently drops uploaded tails until mended is set.
 type leakyBucket struct {
 	kvstore.Bucket
 	mended atomic.Bool
@@ -409,7 +410,7 @@ func (b *leakyBucket) Put(ctx context.Context, name string, data []byte) error {
 	return b.Bucket.Put(ctx, name, data)
 }
 
-// A laterVersion makes the node that uses it one of a version to come, whose objects begin with another magic number.
+// A laterVersion is a bucket that simulates a future version by storing objects with a different magic number.
 type laterVersion struct{ kvstore.Bucket }
 
 func (b laterVersion) Put(ctx context.Context, name string, data []byte) error {

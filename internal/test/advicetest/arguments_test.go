@@ -14,7 +14,8 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// openWithVariable has a single node refuse to start with a variable, which stays set.
+// openWithVariable sets an environment variable and requires that a single node then refuses to start. The variable
+// stays set.
 func (w *world) openWithVariable(name, value string) {
 	w.readsVariables = true
 	w.form(0)
@@ -23,7 +24,8 @@ func (w *world) openWithVariable(name, value string) {
 	w.doesNotOpen(0)
 }
 
-// writeCertificate gives the file cert.pem of a certificate that signs itself. Its key is in key.pem beside it.
+// writeCertificate writes a self-signed certificate to cert.pem and its key to key.pem, and returns the
+// certificate's path.
 func (w *world) writeCertificate() string {
 	public, private, err := ed25519.GenerateKey(nil)
 	w.NoError(err)
@@ -39,7 +41,8 @@ func (w *world) writeCertificate() string {
 	return certFile
 }
 
-// refusedSeed is the row of a seed that is written wrongly, and then as the message says. It stands for a node at addr.
+// refusedSeed returns a test case in which the seed for a node at addr is malformed, and is then corrected as the
+// message advises.
 func refusedSeed(name, addr, wrong, right, says string) row {
 	return row{
 		name: name,
@@ -59,8 +62,8 @@ func refusedSeed(name, addr, wrong, right, says string) row {
 	}
 }
 
-// askToJoin has an agent of package topology ask the only member of the cluster "shop", and gives the refusal.
-// A node never gets that far with another name, since its transport refuses first.
+// askToJoin makes a topology.Agent ask to join the one-member cluster "shop", and returns the refusal, if any. A
+// real node with a different cluster name never gets this far, because its transport refuses first.
 func (w *world) askToJoin(cluster string) error {
 	member := topology.Member{Node: ring.Node{ID: "member", Weight: 1}, UID: 1, Addr: "member:1"}
 	joiner := topology.Member{Node: ring.Node{ID: "joiner", Weight: 1}, UID: 2, Addr: "joiner:1"}
@@ -92,7 +95,7 @@ func (w *world) askToJoin(cluster string) error {
 	return nil
 }
 
-// bootstrap has package topology make a first epoch. A node always has an id by then.
+// bootstrap calls topology.Bootstrap directly, because a real node always has an ID by that point.
 func bootstrap(id string) error {
 	_, err := topology.Bootstrap([16]byte{1}, "shop", topology.Member{Node: ring.Node{ID: id, Weight: 1}, UID: 1}, 8, 3, false)
 	return err

@@ -9,14 +9,14 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// change carries a change of the members out, at the first node that runs.
+// change runs a membership change through the first running node.
 func (w *world) change(c kvstore.Change) (err error) {
 	for _, err = range w.db().Change(w.ctx, c) {
 	}
 	return err
 }
 
-// newNodes names nodes from n3 on. With centres, each three of them have a data centre of their own.
+// newNodes returns nodes named n3, n4 and so on. If centres is set, each group of three gets its own data centre.
 func newNodes(count int, centres bool) (all []ring.Node) {
 	for i := range count {
 		n := ring.Node{ID: fmt.Sprint("n", 3+i), Weight: 1}
@@ -28,7 +28,7 @@ func newNodes(count int, centres bool) (all []ring.Node) {
 	return all
 }
 
-// add has a change wait for some nodes, and starts them.
+// add starts a change that adds the nodes, and starts the nodes once the change is waiting for them.
 func (w *world) add(nodes []ring.Node) {
 	added := make(chan error, 1)
 	go func() { added <- w.change(kvstore.Change{Add: nodes}) }()
@@ -40,7 +40,7 @@ func (w *world) add(nodes []ring.Node) {
 	w.NoError(<-added)
 }
 
-// loseDataDuringRemoval has the machine 2 lose keys while the data of the machine 3, which is down, is slowly moved.
+// loseDataDuringRemoval erases keys on machine 2 while the stopped machine 3 is slowly being removed.
 func loseDataDuringRemoval(w *world) {
 	w.setAll(func(o *kvstore.Options) { o.MoveBytesPerSecond = 60 })
 	w.form(0, 1, 2, 3)

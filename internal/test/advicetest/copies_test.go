@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// unmount takes the data of a stopped node away, and leaves the file that says whose it was.
+// unmount stops node i and moves its data away, but leaves its identity file.
 func (w *world) unmount(i int) {
 	w.stop(i)
 	w.NoError(w.Node(i).Disk().Rename("/node/data", "/unmounted"))
@@ -20,7 +20,7 @@ func (w *world) unmount(i int) {
 
 func (w *world) mount(i int) { w.NoError(w.Node(i).Disk().Rename("/unmounted", "/node/data")) }
 
-// overwrite leaves a file with a few bytes that mean nothing.
+// overwrite replaces a file's contents with garbage.
 func (w *world) overwrite(disk *vfs.Mem, name string) {
 	w.NoError(disk.Remove(name))
 	f, err := disk.Create(name)
@@ -29,7 +29,7 @@ func (w *world) overwrite(disk *vfs.Mem, name string) {
 	w.NoError(errors.Join(err, f.Close()))
 }
 
-// openWithOddSettings has Open refuse a directory. The settings are right again at the next start.
+// openWithOddSettings requires Open to fail with modified settings, and then restores the original settings.
 func (w *world) openWithOddSettings(i int, odd func(*kvstore.Options)) {
 	w.stop(i)
 	right := w.settings[i]
@@ -151,7 +151,7 @@ func collect(w *world) {
 	w.settings[5].Seeds = nil
 }
 
-// restoreCopies makes the directory of the machine 5 from copies on its disk.
+// restoreCopies restores machine 5's data directory from copies on its disk.
 func (w *world) restoreCopies(o kvstore.RestoreOptions, sources ...string) error {
 	o.NodeID, o.FS = "n5", w.Node(5).Disk()
 	return kvstore.Restore("/node", sources, &o)
@@ -179,7 +179,8 @@ func interruptRestore(w *world) {
 	w.doesNotOpen(5)
 }
 
-// restoreFromTwoBackups gives two founders backups of different moments. The later one has all writes.
+// restoreFromTwoBackups bootstraps two nodes from backups taken at different times. The later backup has all
+// writes.
 func restoreFromTwoBackups(w *world) {
 	w.form(0)
 	w.NoError(w.db().Backup(w.ctx, "/earlier"))

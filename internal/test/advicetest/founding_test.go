@@ -12,7 +12,7 @@ func startWithoutFounder(w *world) {
 	w.start(0, 1, 2)
 }
 
-// beginWithOddSeed starts three founders, of which the last has other settings.
+// beginWithOddSeed returns a setup that bootstraps three nodes, the last with modified settings.
 func beginWithOddSeed(odd func(*kvstore.Options)) func(*world) {
 	return func(w *world) {
 		w.seeds(0, 1, 2)
@@ -24,7 +24,8 @@ func beginWithOddSeed(odd func(*kvstore.Options)) func(*world) {
 	}
 }
 
-// joinWithOddSettings starts a fourth node with other settings, which are right again at its next start.
+// joinWithOddSettings returns a setup that starts a fourth node with modified settings. Its next start uses the
+// original settings.
 func joinWithOddSettings(odd func(*kvstore.Options)) func(*world) {
 	return func(w *world) {
 		w.form(0, 1, 2)
@@ -189,7 +190,8 @@ var settingRows = []row{
 	ignoredVariable("KVSTORE_ADMIN_TOKEN_FILE", "token", "is set too; leave one of them out"),
 }
 
-// ignoredVariable is the row of a variable that has no effect, and is then left out.
+// ignoredVariable returns a test case in which an environment variable has no effect, and the remedy is to unset
+// it.
 func ignoredVariable(name, value, says string) row {
 	return row{
 		name: name + " has no effect",

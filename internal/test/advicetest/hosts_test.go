@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// limitsLook is a time in which a node looks at its limits at least once.
+// limitsLook is long enough for a node to check its resource limits at least once.
 const limitsLook = 11 * time.Second
 
 // A host stands in for the operating system of the machine 0: its disk, its memory and its /proc.
@@ -20,7 +20,8 @@ type host struct {
 	outOfFiles atomic.Bool
 }
 
-// simulateHost makes a host vfs.OS until the row ends. Only a node without a seed looks at it.
+// simulateHost replaces vfs.OS with a fake host until the test case ends. Only a node whose Options.Seed is zero
+// consults it.
 func (w *world) simulateHost() *host {
 	system := vfs.OS
 	w.T.Cleanup(func() { vfs.OS = system })
@@ -39,7 +40,7 @@ func (h *host) List(dir string) ([]string, error) {
 	return h.FS.List(dir)
 }
 
-// useUpBudget has the host say that the process takes all of the node's MemoryBytes.
+// useUpBudget makes the host report that the process uses all of the node's MemoryBytes.
 func (w *world) useUpBudget() {
 	w.NoError(w.host.MkdirAll("/proc/self"))
 	f, err := w.host.Create("/proc/self/status")
@@ -49,8 +50,8 @@ func (w *world) useUpBudget() {
 	w.NoError(f.Close())
 }
 
-// runOnHost runs the machine 0 for some writes, and gives its last advice. It does without kvtest, whose wrappers hide
-// from a node that its directory and its archive are the host's.
+// runOnHost runs machine 0 for a few writes and returns its Status.Advice. It bypasses kvtest, whose wrappers would
+// hide that the node's directory and archive are on the host's file system.
 func (w *world) runOnHost() (advice string) {
 	o := w.settings[0]
 	o.FS, o.Transport = w.host, w.networks[0]
@@ -68,7 +69,7 @@ func (w *world) runOnHost() (advice string) {
 	return s.Advice
 }
 
-// formOnHost leaves the machine 0 a stopped cluster of its own, which is to archive to a directory of its host.
+// formOnHost creates a stopped single-node cluster on machine 0, configured to archive to a directory on its host.
 func (w *world) formOnHost(archive string) {
 	w.simulateHost()
 	w.form(0)
@@ -136,7 +137,8 @@ func (w *world) watch(prefix string) (ended <-chan error) {
 	return last
 }
 
-// restartWithMemory gives the machine 0 another budget, has gets load its indexes, and waits for a look at the limits.
+// restartWithMemory restarts machine 0 with a new memory budget, reads keys to load its indexes, and waits for the
+// next limit check.
 func (w *world) restartWithMemory(bytes int64) {
 	w.settings[0].MemoryBytes = bytes
 	w.restart(0)

@@ -14,7 +14,7 @@ import (
 // writeEvery is the pause between the writes of a ledger. Its odd nanoseconds keep them apart from other timers.
 const writeEvery = 500*time.Millisecond + 31
 
-// A ledger has what the cluster has acknowledged.
+// A ledger records the writes that the cluster has acknowledged.
 type ledger struct {
 	mu      sync.Mutex
 	callers []int // the machines that get writes
@@ -22,13 +22,13 @@ type ledger struct {
 	written int
 }
 
-// An entry is the last write of a key. A key that is not deleted is its own value.
+// An entry is the last write of a key. Unless the key was deleted, its value equals the key.
 type entry struct {
 	deleted bool
 	at      time.Time
 }
 
-// keepWriting goes on through all trouble, until ctx ends.
+// keepWriting writes periodically, ignoring failures, until ctx ends.
 func (w *world) keepWriting(ctx context.Context) {
 	for ; ctx.Err() == nil; time.Sleep(writeEvery) {
 		w.write()
@@ -42,7 +42,7 @@ func (w *world) write() {
 	}
 }
 
-// next numbers a write.
+// next returns the number of the next write and the machines that may receive it.
 func (l *ledger) next() (n int, callers []int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,7 +66,7 @@ func (w *world) writeTo(node kvstore.KV, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.entries[key] = entry{deletes, time.Now()}
-	if err != nil { // It may have happened or not.
+	if err != nil { // The write may or may not have been applied.
 		delete(l.entries, key)
 	}
 }
@@ -84,14 +84,14 @@ func (w *world) pauseWriting() {
 	time.Sleep(writeEvery)
 }
 
-// spare sends a machine no more writes, since it may come back as another cluster.
+// spare stops sending writes to machine i, which may come back as part of another cluster.
 func (w *world) spare(i int) {
 	w.ledger.mu.Lock()
 	defer w.ledger.mu.Unlock()
 	w.ledger.callers = slices.DeleteFunc(slices.Clone(w.ledger.callers), func(j int) bool { return j == i })
 }
 
-// mayLose gives up the writes that were acknowledged between two times.
+// mayLose permits the loss of the writes that were acknowledged between the two times.
 func (w *world) mayLose(from, to time.Time) {
 	w.ledger.mu.Lock()
 	defer w.ledger.mu.Unlock()

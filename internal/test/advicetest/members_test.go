@@ -249,7 +249,7 @@ var memberRows = []row{
 	wrongCentre("misspelt", "West", `%s is in the data centre "West"`, "if that is misspelt, have it leave"),
 }
 
-// wrongCentre is the row of a member that should be in the data centre of the others.
+// wrongCentre returns a test case in which one member is mistakenly in a different data centre than the others.
 func wrongCentre(how, centre, names, says string) row {
 	return row{
 		name: "a member's data centre is " + how,
@@ -277,7 +277,8 @@ func loseTwoOfFive(w *world) {
 	w.hear("too many owners")
 }
 
-// putBackThreeOfFive starts three members from copies of different moments. The first one is w.moment.
+// putBackThreeOfFive restarts three members from disk copies taken at different times. w.moment is just before the
+// earliest copy.
 func putBackThreeOfFive(w *world) {
 	w.form(0, 1, 2, 3, 4)
 	w.moment = time.Now().Add(-time.Second)

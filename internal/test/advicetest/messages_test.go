@@ -11,14 +11,14 @@ import (
 
 // A message is a text that the operator has read.
 type message struct {
-	speaker int // the machine whose status has it, or aCall
+	speaker int // the machine that reported the text, or aCall
 	text    string
 }
 
-// aCall is the speaker of an error, whose caller knows which machine was asked.
+// aCall is the speaker of a returned error. The caller already knows which machine it asked.
 const aCall = -1
 
-// hear listens until all the parts have been said.
+// hear polls the nodes until each substring has appeared in a message.
 func (w *world) hear(parts ...string) {
 	w.T.Helper()
 	w.await(strings.Join(parts, " | "), func() bool {
@@ -27,7 +27,7 @@ func (w *world) hear(parts ...string) {
 	})
 }
 
-// listen reads the status of each node that runs.
+// listen records the advice in the status of each running node.
 func (w *world) listen() {
 	for _, n := range w.Running() {
 		s := w.status(n)
@@ -41,7 +41,7 @@ func (w *world) listen() {
 	}
 }
 
-// readLog takes the errors that the nodes have lately logged.
+// readLog records the errors that the nodes have logged recently.
 func (w *world) readLog() {
 	for _, n := range w.Running() {
 		for _, record := range bridge.MemberOf(n.DB()).RecentLog() {
@@ -60,7 +60,7 @@ func (w *world) noteFrom(speaker int, text string) {
 	}
 }
 
-// note takes what a call has said.
+// note records a message that a call returned.
 func (w *world) note(text string) { w.noteFrom(aCall, text) }
 
 // fails notes the error of a call that must not succeed.
@@ -70,7 +70,7 @@ func (w *world) fails(err error) {
 	w.note(err.Error())
 }
 
-// said gives the latest message that has a part, or "".
+// said returns the latest message that contains the substring, or "".
 func (w *world) said(part string) string {
 	for _, m := range slices.Backward(w.heard) {
 		if strings.Contains(m.text, part) {
@@ -80,14 +80,14 @@ func (w *world) said(part string) string {
 	return ""
 }
 
-// obey runs the first command that a message names, with the arguments that it has there.
+// obey finds the latest message with the substring, and runs the first command that the message suggests.
 func (w *world) obey(part string) {
 	w.T.Helper()
 	w.tookNames = true
 	w.True(w.follow(w.Running()[0], w.said(part), 0), "the message names no command")
 }
 
-// speaker gives the machine that a message calls "this node". No other may have said the same.
+// speaker returns the machine that reported a message with the substring. Exactly one machine must have done so.
 func (w *world) speaker(part string) int {
 	w.T.Helper()
 	w.tookNames = true
@@ -101,7 +101,8 @@ func (w *world) speaker(part string) int {
 	return all[0]
 }
 
-// named gives the machines that the latest message with some words names in the place of their %s, by id or address.
+// named finds the latest message that matches words, and returns the machines that it lists, by ID or address, at
+// the %s.
 func (w *world) named(words string) []int {
 	w.T.Helper()
 	w.tookNames = true
@@ -110,7 +111,8 @@ func (w *world) named(words string) []int {
 	return found
 }
 
-// namedBy is named for nodes that each blame the other. It asks one machine, once all have had time to start.
+// namedBy is like named, but uses only one machine's messages, after all nodes have had time to start. It is for
+// cases in which nodes blame each other.
 func (w *world) namedBy(speaker int, words string) (found []int) {
 	w.T.Helper()
 	w.tookNames = true
@@ -123,7 +125,7 @@ func (w *world) namedBy(speaker int, words string) (found []int) {
 	return found
 }
 
-// culprit is named where there must be one.
+// culprit is like named, but requires exactly one machine.
 func (w *world) culprit(words string) int {
 	w.T.Helper()
 	found := w.named(words)
@@ -145,7 +147,8 @@ func namesIn(messages []message, words string) (machines []int) {
 	return nil
 }
 
-// pointsAtMachine reports whether a finding with one of the parts names a machine, or speaks of "this node".
+// pointsAtMachine reports whether a piece of advice that contains one of the substrings names a machine or says
+// "this node".
 func (w *world) pointsAtMachine(parts []string) bool {
 	for _, m := range w.heard {
 		for finding := range strings.SplitSeq(m.text, ". Also, ") {
@@ -159,13 +162,13 @@ func (w *world) pointsAtMachine(parts []string) bool {
 	return false
 }
 
-// wordBefore gives the word that precedes some others in a message, such as the name of a file.
+// wordBefore returns the word, such as a file name, that precedes the given words in a message.
 func (w *world) wordBefore(words string) string {
 	before, _, _ := strings.Cut(w.said(words), " "+words)
 	return before[strings.LastIndex(before, " ")+1:]
 }
 
-// timeAfter gives the time that follows some words in a message.
+// timeAfter parses the time that follows the given words in a message.
 func (w *world) timeAfter(words string) time.Time {
 	found := regexp.MustCompile(regexp.QuoteMeta(words) + ` (\S+Z)`).FindStringSubmatch(w.said(words))
 	w.NotNil(found, "no time follows %q", words)

@@ -19,17 +19,17 @@ const (
 	serviceSeed = "dns://" + serviceName + ".:1"
 )
 
-// listed are the machines whose addresses serviceName has.
+// listed holds the machines that serviceName resolves to.
 var listed atomic.Pointer[[]int]
 
-// simulateDNS has a name server in memory answer all questions of this process.
+// simulateDNS sends all of this process's DNS queries to an in-memory name server.
 func simulateDNS() {
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 		near, far := net.Pipe()
 		go answerQuestion(far)
 		return near, nil
 	}}
-	// The first look-up makes a channel for all later ones, so it must not be made in a bubble.
+	// The first lookup creates a channel that all later lookups share, so it must run outside a synctest bubble.
 	listed.Store(new([]int))
 	_, _ = net.DefaultResolver.LookupHost(context.Background(), serviceName+".")
 }
@@ -68,7 +68,8 @@ func answerQuestion(conn net.Conn) {
 	_, _ = conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(answer))), answer...))
 }
 
-// list has all machines find each other through the DNS, which names some. Their addresses are in the simulated network.
+// list makes all machines use the DNS seed, and makes it resolve to the given nodes. Their addresses are in the
+// simulated network.
 func (w *world) list(nodes ...int) {
 	listed.Store(&nodes)
 	for i := range w.settings {
@@ -77,8 +78,8 @@ func (w *world) list(nodes ...int) {
 	w.writeThrough(nodes...)
 }
 
-// An ownAddress is a transport that is reached where it listens, whatever it advertises. The simulated one is reached at
-// any address that it advertises.
+// An ownAddress is a transport that is reachable only at its listen address. The plain simulated transport is
+// reachable at any address that it advertises.
 type ownAddress struct{ transport.Transport }
 
 func (t ownAddress) Open(c transport.Config) (transport.Endpoint, error) {

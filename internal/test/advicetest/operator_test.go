@@ -25,15 +25,15 @@ const (
 	maxSteps, maxReferrals = 8, 2
 )
 
-// An operator does what the nodes say, and nothing else. It takes the hard way where it has a
-// choice: a member that is down is gone for good, unless no other has any data.
+// An operator simulates a person who follows the nodes' advice and does nothing else. Given a choice, it assumes
+// that a member that is down is permanently gone, unless no other member has data.
 type operator struct {
 	*kvtest.Cluster
 	state        string
 	acceptedLoss bool
 }
 
-// work begins with a guess, as people do, and ends when the cluster serves.
+// work first tries the given command as a guess, as people do, and then follows advice until the cluster serves.
 func (op *operator) work(opening string) {
 	if opening != "status" {
 		time.Sleep(patience)
@@ -80,7 +80,7 @@ func (op *operator) status(n *kvtest.Node) kvstore.Status {
 	return s
 }
 
-// serves reports whether the nodes that run are all the members of one cluster, and are well.
+// serves reports whether the running nodes are healthy and are exactly the members of one cluster.
 func (op *operator) serves() bool {
 	nodes := op.Running()
 	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n *kvtest.Node) bool {
@@ -92,7 +92,7 @@ func (op *operator) serves() bool {
 	})
 }
 
-// step follows the first advice that says what to do. The members speak before those outside.
+// step follows the first actionable advice. Advice from members takes priority over advice from other nodes.
 func (op *operator) step() {
 	var statuses []kvstore.Status
 	for _, n := range op.Running() {
@@ -101,7 +101,7 @@ func (op *operator) step() {
 			return
 		}
 	}
-	asked := len(statuses) == 0 // kvctl then says to see that a node runs
+	asked := len(statuses) == 0 // With no node running, kvctl advises starting one.
 	for _, s := range statuses {
 		if s.Epoch > 0 {
 			return
@@ -130,7 +130,7 @@ var (
 	startOthers = regexp.MustCompile(`start (those|the members|the other)`)
 )
 
-// follow does what a text of node n says, and reports whether that was anything.
+// follow carries out the advice in a message from node n, and reports whether there was any.
 func (op *operator) follow(n *kvtest.Node, text string, referrals int) bool {
 	named := command.FindStringSubmatch(text)
 	if named == nil && !startEmpty.MatchString(text) {
@@ -148,7 +148,8 @@ func (op *operator) follow(n *kvtest.Node, text string, referrals int) bool {
 	return true
 }
 
-// command runs one at node n, and follows what it says if it fails. referrals is -1 for a guess.
+// command runs the named command at node n. If it fails, command follows the advice in the error. referrals is -1
+// for a guess.
 func (op *operator) command(n *kvtest.Node, name string, ids []string, referrals int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
 	defer cancel()
@@ -177,7 +178,7 @@ func (op *operator) command(n *kvtest.Node, name string, ids []string, referrals
 	}
 }
 
-// restore makes one node of all directories, and starts the others empty.
+// restore merges the members' directories into one node, and restarts the other nodes empty.
 func (op *operator) restore() {
 	nodes, disk := op.Running(), vfs.NewMem(1)
 	var sources []string

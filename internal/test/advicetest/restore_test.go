@@ -8,13 +8,13 @@ import (
 	"example.com/kvstore/kvtest"
 )
 
-// restoreLatest has empty nodes form a cluster from w.bucket.
+// restoreLatest starts empty nodes that form a cluster by restoring w.bucket.
 func (w *world) restoreLatest(allowPartial bool, nodes ...int) {
 	w.restoreFrom(kvstore.RestoreFrom{Bucket: w.bucket, Keys: keys, AllowPartial: allowPartial})
 	w.begin(nodes...)
 }
 
-// restoreTheRest begins a failed restore again with AllowPartial, and an archive that lacks the damage.
+// restoreTheRest retries a failed restore with AllowPartial. The new cluster archives to a fresh bucket.
 func (w *world) restoreTheRest(nodes ...int) {
 	w.lose(nodes...)
 	w.archiveTo(new(kvtest.Bucket))
@@ -29,14 +29,14 @@ func (w *world) forgetRestore(nodes ...int) {
 	w.roll(nodes...)
 }
 
-// damageObject spoils the last byte of an object.
+// damageObject corrupts the last byte of an object.
 func (w *world) damageObject(name string) {
 	object := slices.Clone(w.bucket.Objects()[name])
 	object[len(object)-1] ^= 1
 	w.NoError(w.bucket.Put(w.ctx, name, object))
 }
 
-// outliveTwoOfFive lets three members take what writes they can, long after the other two are lost.
+// outliveTwoOfFive destroys two of five members, and keeps writing to the other three for a long time.
 func outliveTwoOfFive(w *world) {
 	w.formArchived(0, 1, 2, 3, 4)
 	w.lose(3, 4)
@@ -44,7 +44,7 @@ func outliveTwoOfFive(w *world) {
 	w.fails(w.check(w.bucket, keys))
 }
 
-// damageATail ends a single node, whose archive then lacks an upload from the middle.
+// damageATail shuts down a single node, corrupts a tail in the middle of its archive, and starts a restore.
 func damageATail(w *world) {
 	w.formArchived(0)
 	time.Sleep(8 * time.Second)

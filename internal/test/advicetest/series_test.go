@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// backUp adds a backup of the machine 0 to a directory, which keeps only that one, and notes the warnings.
+// backUp adds a backup of machine 0 to dir, keeping only the new backup, and records the warnings.
 func (w *world) backUp(dir string) kvstore.BackupInfo {
 	w.T.Helper()
 	info, err := w.db().BackupIncremental(w.ctx, dir, 1)
@@ -24,14 +24,15 @@ func (w *world) backUp(dir string) kvstore.BackupInfo {
 	return info
 }
 
-// beginSeries forms a single node, and gives its first backup, which has a table.
+// beginSeries starts a single node and returns the directory of its first backup, which contains a table.
 func (w *world) beginSeries() string {
 	w.form(0)
 	w.NoError(probe.Flush(w.db()))
 	return w.backUp("/series").Dir
 }
 
-// relyOnSeries wants a backup without warnings, and nothing beside it. It then loses the node, and restores that backup.
+// relyOnSeries requires a new backup in dir to cause no warnings and leave no stray files. It then destroys the
+// node and restores that backup.
 func (w *world) relyOnSeries(dir string) {
 	w.pauseWriting()
 	last := w.backUp(dir)
@@ -46,7 +47,7 @@ func (w *world) relyOnSeries(dir string) {
 	w.start(5)
 }
 
-// deleteNamed is the remedy that deletes the directory which precedes some words.
+// deleteNamed returns a remedy that deletes the directory named just before the given words in a message.
 func deleteNamed(words string) func(*world) {
 	return func(w *world) {
 		w.NoError(store.RemoveAll(w.Node(0).Disk(), w.wordBefore(words)))

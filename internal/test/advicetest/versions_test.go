@@ -10,10 +10,10 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// The released versions, by the highest format that each reads.
+// These constants identify released versions by the highest format that each can read.
 const present, version1, version2, version3 = 0, 1, 2, 3
 
-// install has machines run a version from their next start.
+// install makes the machines run the given version from their next start.
 func (w *world) install(version int, nodes ...int) {
 	for _, i := range nodes {
 		older.UpToFormat(&w.settings[i], version)
@@ -41,7 +41,7 @@ func (w *world) formUpgraded(version int, nodes ...int) {
 	w.Settle()
 }
 
-// awaitDeath waits until the first node that runs takes some members for dead.
+// awaitDeath waits until the first running node considers the given members dead.
 func (w *world) awaitDeath(nodes ...int) {
 	w.await("their death", func() bool {
 		return !slices.ContainsFunc(w.status(w.Running()[0]).Members, func(m kvstore.MemberStatus) bool {
@@ -56,7 +56,8 @@ func (w *world) putStrongly(ctx context.Context) error {
 	return err
 }
 
-// proposeFormat4 does what a node does by itself once all have Owners. A node keeps the refusal to itself, and tries again.
+// proposeFormat4 proposes format 4 and returns the error. A node does the same once all members set Owners, but it
+// retries without reporting the error.
 func (w *world) proposeFormat4() error {
 	members := probe.Cluster(w.db())
 	v := members.View()
@@ -65,7 +66,7 @@ func (w *world) proposeFormat4() error {
 	return members.ProposeEpoch(w.ctx, v, next)
 }
 
-// olderJoiner is the row of a node of an earlier version that asks to join a cluster in a later format.
+// olderJoiner returns a test case in which an older node asks to join a cluster that uses a newer format.
 func olderJoiner(name string, version int, form func(*world), says string) row {
 	return row{
 		name: name,

@@ -17,8 +17,8 @@ func (w *world) awaitFirstMember(among ...int) int {
 	return 0
 }
 
-// agreeWithoutMembers leaves the vote for a cluster of the machines 0 and 1 with the machine 2 alone. That one and an
-// empty node then agree on it again.
+// agreeWithoutMembers leaves machine 2 as the only running node that has voted for a cluster of machines 0 and 1.
+// Machine 2 and an empty node then agree on that cluster again.
 func agreeWithoutMembers(w *world) {
 	w.seeds(0, 1, 2)
 	w.writeThrough()

@@ -21,7 +21,7 @@ import (
 
 const machines = 7
 
-// A world is simulated machines, their settings and a bucket. Its pauses are in virtual time.
+// A world holds simulated machines, their settings and a bucket. It runs in virtual time.
 type world struct {
 	*operator
 	*require.Assertions
@@ -33,16 +33,16 @@ type world struct {
 	readsVariables bool
 	rewire         [machines]func(*kvstore.Options) // changes what a machine plugs in, such as its transport; may be nil
 	diskFaults     [machines]atomic.Pointer[vfs.Hook]
-	networks       [machines]transport.Transport // of the latest starts
+	networks       [machines]transport.Transport // each machine's transport at its latest start
 
 	ledger      ledger
 	stopWriting func()
 
 	started   map[int]bool // the machines that have run
 	heard     []message
-	tookNames bool // from a message
+	tookNames bool // the test took a machine's name from a message
 
-	// A cause leaves these for its remedy.
+	// A test case's cause function sets these fields for its remedy function.
 	kept   map[int]*vfs.Mem  // disks, by machine
 	moved  map[string][]byte // objects, by name
 	moment time.Time
@@ -72,7 +72,7 @@ func (w *world) configure(i int, o *kvstore.Options) {
 	w.NoError(w.applySettings(i, o))
 }
 
-// applySettings gives options the settings of a machine. They keep their disk, network, clock and seed.
+// applySettings overwrites o with machine i's settings, but keeps the disk, network, clock and seed.
 func (w *world) applySettings(i int, o *kvstore.Options) (err error) {
 	machine := *o
 	*o = w.settings[i]
@@ -92,7 +92,7 @@ func (w *world) applySettings(i int, o *kvstore.Options) (err error) {
 	return err
 }
 
-// refuse has the disk of a machine refuse its node one kind of operation, on the names that have a part.
+// refuse makes machine i's disk fail one kind of operation on file names that contain the substring.
 func (w *world) refuse(i int, kind vfs.Kind, part string, err error) {
 	w.diskFaults[i].Store(new(func(op vfs.Op) error {
 		if op.Kind == kind && strings.Contains(op.Name, part) {
@@ -116,7 +116,7 @@ func (w *world) setAll(change func(*kvstore.Options)) {
 	}
 }
 
-// seeds makes some machines the seeds of all, and those that get writes.
+// seeds makes the given machines the seeds of every node, and directs writes to them.
 func (w *world) seeds(nodes ...int) {
 	w.setAll(func(o *kvstore.Options) { o.Seeds = addresses(nodes...) })
 	w.writeThrough(nodes...)
@@ -131,7 +131,8 @@ func (w *world) begin(nodes ...int) {
 	w.start(nodes...)
 }
 
-// form is begin, and waits until the cluster has taken some writes. Expect is then removed, as the manual advises.
+// form is like begin, but waits until the cluster has accepted some writes. It then clears Expect, as the manual
+// advises.
 func (w *world) form(nodes ...int) {
 	w.begin(nodes...)
 	w.Settle()
@@ -142,7 +143,7 @@ func (w *world) form(nodes ...int) {
 	w.NotEmpty(w.ledger.entries)
 }
 
-// alone starts a node without seeds, and has it take a write as a cluster of its own.
+// alone starts node i without seeds, so that it forms its own cluster, and writes one key to it.
 func (w *world) alone(i int) {
 	seeds := w.settings[i].Seeds
 	w.settings[i].Seeds = nil
@@ -205,7 +206,7 @@ func (w *world) startEmpty(nodes ...int) {
 	w.start(nodes...)
 }
 
-// putBack gives machines the disks that were kept.
+// putBack stops the machines and gives them the disks saved in w.kept.
 func (w *world) putBack(nodes ...int) {
 	w.stop(nodes...)
 	for _, i := range nodes {
@@ -213,7 +214,7 @@ func (w *world) putBack(nodes ...int) {
 	}
 }
 
-// doesNotOpen notes why the settings or the directory of a machine are refused.
+// doesNotOpen requires that machine i fails to open, and records the error.
 func (w *world) doesNotOpen(i int) {
 	o := kvstore.Options{FS: w.Node(i).Disk(), Transport: cmp.Or(w.networks[i], transport.NewNetwork(nil).Transport(w.Node(i).ID()))}
 	if err := w.applySettings(i, &o); err != nil {
@@ -227,17 +228,17 @@ func (w *world) doesNotOpen(i int) {
 	w.fails(err)
 }
 
-// briefly gives a call some seconds.
+// briefly runs call with a five-second timeout.
 func (w *world) briefly(call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)
 	defer cancel()
 	return call(ctx)
 }
 
-// db is the first node that runs.
+// db returns the first running node.
 func (w *world) db() *kvstore.DB { return w.Running()[0].DB() }
 
-// awaitArchive waits until the present can be restored.
+// awaitArchive waits until the archive can restore the current time.
 func (w *world) awaitArchive() {
 	now := time.Now()
 	w.await("the archive", func() bool {

@@ -29,12 +29,12 @@ func (s source) pkg() string { return path.Dir(s.name) }
 
 func (s source) test() bool { return strings.HasSuffix(s.name, "_test.go") }
 
-// line gives the place of p for a message.
+// line formats p as "file:line".
 func (s source) line(p token.Pos) string {
 	return s.name + ":" + strconv.Itoa(s.fset.Position(p).Line)
 }
 
-// imports gives the paths that the file imports.
+// imports returns the file's import paths.
 func (s source) imports() []string {
 	var paths []string
 	for _, spec := range s.ast.Imports {
@@ -47,7 +47,7 @@ func (s source) imports() []string {
 	return paths
 }
 
-// parse makes a source of a file's text.
+// parse parses the text of a Go file.
 func parse(t *testing.T, name string, text any) source {
 	t.Helper()
 	fset := token.NewFileSet()
@@ -58,7 +58,7 @@ func parse(t *testing.T, name string, text any) source {
 	return source{name, fset, file}
 }
 
-// parsed keeps the result of sources for the next test.
+// parsed caches the result of sources across tests.
 var parsed []source
 
 // sources parses every Go file of the module, whatever its build constraints.

@@ -18,12 +18,12 @@ type fault string
 
 const (
 	powerCut fault = "power cuts"
-	kill     fault = "kills"        // of the process alone
-	ioError  fault = "I/O errors"   // for a few requests
-	thinFull fault = "full devices" // a thin device has no room for blocks that were never written
+	kill     fault = "kills"        // only the process is killed
+	ioError  fault = "I/O errors"   // a few requests fail
+	thinFull fault = "full devices" // a thin-provisioned device cannot allocate new blocks
 )
 
-// failsRequests reports whether the disk answers with errors. For the other faults it stops.
+// failsRequests reports whether f makes the disk return errors. The other faults stop the disk.
 func (f fault) failsRequests() bool { return f == ioError || f == thinFull }
 
 // A disk has a write cache, as a real one has. When the power goes, what was written since the last
@@ -51,8 +51,8 @@ type disk struct {
 	draining  bool
 	beforeCut int // while draining, how many writes of the cache came before the cut
 
-	armed  fault // empty if there is none
-	left   int   // requests until it strikes; for thinFull, blocks
+	armed  fault // the pending fault, or empty
+	left   int   // requests until the fault fires; for thinFull, blocks
 	errors int   // how many requests an ioError is still to fail
 	struck bool
 	failed bool // a request has failed since the last boot
@@ -63,7 +63,7 @@ type cachedWrite struct {
 	old, new []byte
 }
 
-// newDisk returns a disk of zeros. Its image is not on the heap, where it would put off the collector.
+// newDisk returns a zeroed disk. Its image is outside the Go heap, where its size would delay garbage collection.
 func newDisk(seed uint64, changed chan<- struct{}) (*disk, error) {
 	image, err := syscall.Mmap(-1, 0, diskBytes, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
 	if err != nil {
@@ -74,10 +74,11 @@ func newDisk(seed uint64, changed chan<- struct{}) (*disk, error) {
 	return d, nil
 }
 
-// free gives the image back, once nobody serves the disk.
+// free unmaps the image. The disk must no longer be served.
 func (d *disk) free() error { return syscall.Munmap(d.image) }
 
-// arm lets a fault strike after so many requests. A power cut or a kill after none strikes at once.
+// arm schedules a fault to fire after the given number of requests. With zero, a power cut or kill fires
+// immediately.
 func (d *disk) arm(f fault, after int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -89,14 +90,14 @@ func (d *disk) arm(f fault, after int) {
 	}
 }
 
-// stop holds all writes and flushes from now on.
+// stop blocks all further writes and flushes.
 func (d *disk) stop() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stopped = true
 }
 
-// mend ends the fault, and goes on with nothing lost.
+// mend ends the fault and resumes the disk without losing data.
 func (d *disk) mend() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -108,7 +109,7 @@ func (d *disk) mendLocked() {
 	d.resumed.Broadcast()
 }
 
-// cut lets a stopped disk drain.
+// cut moves a stopped disk to the draining state.
 func (d *disk) cut() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -116,7 +117,8 @@ func (d *disk) cut() {
 	d.mendLocked()
 }
 
-// boot makes the disk what the cut has left. Of the cache that is nothing, all, some writes or some sectors.
+// boot resets the disk to its state after the power cut. It keeps none, all, some writes or some sectors of the
+// write cache.
 //
 // Metadata is not torn, since it is not the file system that is under test. XFS may refuse to mount
 // with a torn block of a directory, and a superblock's checksum covers several sectors.
@@ -184,7 +186,7 @@ func (d *disk) write(off int, p []byte) syscall.Errno {
 	if !hasRoom {
 		return syscall.ENOSPC
 	}
-	// A failure in the metadata ends the mount, which tests little.
+	// Do not fail metadata writes. That would shut the file system down and test little.
 	fails := d.failLocked(!d.isMetadataLocked(off, p))
 	if fails {
 		if d.random.IntN(2) == 0 {
@@ -201,7 +203,7 @@ func (d *disk) flush() syscall.Errno {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.countLocked()
-	// A failed flush mostly ends the mount too.
+	// Fail flushes only rarely, because that usually shuts the file system down.
 	fails := d.failLocked(d.random.IntN(8) == 0)
 	if fails {
 		return syscall.EIO
@@ -212,7 +214,7 @@ func (d *disk) flush() syscall.Errno {
 	return 0
 }
 
-// cacheLocked writes p, and keeps it.
+// cacheLocked applies a write to the image and records it in the write cache. It retains p.
 func (d *disk) cacheLocked(off int, p []byte) {
 	d.cache = append(d.cache, cachedWrite{off: off, old: bytes.Clone(d.image[off:][:len(p)]), new: p})
 	copy(d.image[off:], p)
@@ -247,7 +249,8 @@ func (d *disk) waitLocked() {
 	}
 }
 
-// failLocked counts a request towards an ioError, and reports whether it fails. Only a suitable one does.
+// failLocked counts a request towards an armed ioError, and reports whether the request fails. It fails only if
+// suitable is true.
 func (d *disk) failLocked(suitable bool) bool {
 	if d.armed != ioError {
 		return false
@@ -262,7 +265,7 @@ func (d *disk) failLocked(suitable bool) bool {
 	return true
 }
 
-// mapLocked gives the blocks of a write their room on a thin device, and reports whether there was enough.
+// mapLocked allocates a write's blocks on the thin-provisioned device, and reports whether there was enough space.
 func (d *disk) mapLocked(off, n int) bool {
 	for b := off / blockBytes; b*blockBytes < off+n; b++ {
 		if d.armed == thinFull && !d.mapped[b] {
@@ -278,7 +281,7 @@ func (d *disk) mapLocked(off, n int) bool {
 	return true
 }
 
-// isMetadataLocked guesses whether a write has a file system's superblock, journal or other blocks of its own.
+// isMetadataLocked guesses whether a write contains a superblock, journal block or other file-system metadata.
 func (d *disk) isMetadataLocked(off int, p []byte) bool {
 	const ext4JournalMagic, xfsMagic, btrfsMagic = "\xc0\x3b\x39\x98", "XFSB", "_BHRfS_M"
 	// XFS and btrfs put the volume's UUID into each such block. Both superblocks have it at the same offset.

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/internal/test/launch"
 )
 
-// damage matches what a node logs when its files are not as it has left them.
+// damage matches the log messages of a node that finds corrupt, lost or stale files.
 var damage = regexp.MustCompile(`is damaged|is lost|older copy|segment of the log is empty`)
 
 // A machine has a disk, a mount and a node. The test's goroutine owns it.
@@ -25,7 +25,7 @@ type machine struct {
 	hasRead bool // this process has read all of its keys
 
 	keys      [keys]history
-	backup    *backup // the last one
+	backup    *backup // the last acknowledged backup
 	unchecked bool    // the power was cut since a backup was last restored
 	trap      *trap   // nil if no fault is due
 }
@@ -58,7 +58,7 @@ func (m *machine) mount() error {
 	return m.w.run("mount", "--no-mtab", "--types", m.w.fileSystem.name, "--options", "loop,noatime,X-mount.mkdir", m.image(), m.root())
 }
 
-// unmount returns when the loop device is gone too, and with it all that the kernel has cached.
+// unmount unmounts the file system and waits for the loop device to close, which drops the kernel's caches.
 func (m *machine) unmount() {
 	require.NoError(m.w.t, m.w.run("umount", "--no-mtab", m.root()))
 	m.w.await("the loop device goes", func() bool { return !m.disk.inUse() })
@@ -78,7 +78,8 @@ func (m *machine) start() {
 		Dir: m.dir(), Scratch: filepath.Join(w.dir, fmt.Sprint("scratch", m.index)),
 		Index: m.index, Nodes: w.nodes, Seed: w.seed, Life: w.lives, SyncNever: w.syncNever, FillVolume: w.fillVolume,
 	}
-	if !w.fillVolume { // A small log has no room for so many deletes.
+	if !w.fillVolume {
+		// The small WAL of a low memory budget could not hold the deletes of the full-volume test.
 		p.MemoryBytes = pick[int64](w.random, 0, 0, 2<<20, 4<<20, 16<<20)
 	}
 	if m.unchecked {
@@ -99,13 +100,13 @@ func (m *machine) signalKill() {
 	}
 }
 
-// kill returns when there is no process, and all of its reports were heard.
+// kill kills the process, and waits until it has exited and all its reports have been handled.
 func (m *machine) kill() {
 	m.signalKill()
 	m.w.await("a killed node ends", func() bool { return m.process == nil })
 }
 
-// ended follows the last report of a process.
+// ended reaps the process after its last report. The test fails if the process crashed.
 func (m *machine) ended() {
 	err := m.process.Wait()
 	m.process, m.hasRead = nil, false
@@ -114,7 +115,7 @@ func (m *machine) ended() {
 	}
 }
 
-// hear takes in a report of the node.
+// hear handles a report from the node.
 func (m *machine) hear(r report) {
 	w, alone := m.w, m.w.nodes == 1
 	for k, v := range r.Trying {
@@ -160,7 +161,7 @@ func (m *machine) begin(p phase) {
 	_, _ = fmt.Fprintln(m.process.In) // The process may have been killed.
 }
 
-// judge holds what the node has read against the histories of its keys.
+// judge checks the versions that the node read against the histories of its keys.
 func (m *machine) judge(seen []version) {
 	for k, v := range seen {
 		err := m.keys[k].read(v, m.w.nodes == 1)

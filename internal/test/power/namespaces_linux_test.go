@@ -20,22 +20,23 @@ import (
 	"example.com/kvstore/internal/test/launch"
 )
 
-// holderVariable in the environment makes the test's binary the holder of namespaces. Its arguments
-// are a directory and the number of disks.
+// holderVariable names the environment variable that makes the test binary run as the holder, the process that
+// keeps the namespaces alive. Its arguments are a directory and the number of disks.
 const holderVariable = "KVSTORE_POWER_HOLDER"
 
-// holderReady is the holder's line of output when all is set up. Any other says why it is not.
+// holderReady is the line that the holder prints when setup succeeds. Any other line is an error message.
 const holderReady = "ready\n"
 
-// The namespaces of a test have its mounts and its network. They last as long as a process, their
-// holder. A loop device goes with its mount.
+// namespaces represents a test's mount and network namespaces. They last as long as the holder process. Each loop
+// device is released with its mount.
 type namespaces struct {
 	t      *testing.T
 	holder *launch.Process
 	dir    string // a tmpfs, as seen from inside
 }
 
-// requireMachine skips the test unless it was asked for, and the machine has all that it takes.
+// requireMachine skips the test unless KVSTORE_POWER is set and the required privileges, devices and programs are
+// available.
 func requireMachine(t *testing.T, programs ...string) {
 	if os.Getenv("KVSTORE_POWER") == "" {
 		t.Skip("it mounts file systems as root; runs with KVSTORE_POWER=1, as in 'bash .ci/run power'")
@@ -68,7 +69,7 @@ func newNamespaces(t *testing.T, disks []*disk) *namespaces {
 		t.Skipf("not run: no namespaces can be made: %v", err)
 	}
 	for range disks {
-		// Package os would have the poller watch the device, which fails for good before the mount.
+		// Package os would register the device with the poller, which fails permanently if done before the mount.
 		fd, err := syscall.Open("/dev/fuse", syscall.O_RDWR|syscall.O_CLOEXEC, 0)
 		require.NoError(t, err)
 		device := os.NewFile(uintptr(fd), "/dev/fuse")
@@ -86,8 +87,8 @@ func newNamespaces(t *testing.T, disks []*disk) *namespaces {
 	return n
 }
 
-// plugIn serves a disk on a FUSE device that is mounted. When the test ends, all requests fail. That
-// comes before its cleanups, so that no process which they wait for can wait for the disk.
+// plugIn serves a disk on a mounted FUSE device. When the test ends, all requests fail before its cleanups run, so
+// that no cleanup waits for a process that is blocked on the disk.
 func plugIn(t *testing.T, d *disk, mounted *os.File) {
 	fd, err := unix.FcntlInt(mounted.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	require.NoError(t, err)
@@ -105,7 +106,7 @@ func plugIn(t *testing.T, d *disk, mounted *os.File) {
 	t.Cleanup(func() { <-served })
 }
 
-// self is a command that runs the test's binary with one more variable.
+// self returns a command that runs the test binary with an additional environment variable.
 func self(t *testing.T, variable string, args ...string) *exec.Cmd {
 	binary, err := os.Executable()
 	require.NoError(t, err)
@@ -124,7 +125,7 @@ func (n *namespaces) enter(cmd *exec.Cmd) *exec.Cmd {
 	return inside
 }
 
-// run runs a program in the namespaces. The test fails if that does not end.
+// run runs a program in the namespaces. The test fails if the program times out.
 func (n *namespaces) run(program string, args ...string) error {
 	line := program + " " + strings.Join(args, " ")
 	cmd, ended := n.enter(exec.Command(program, args...)), make(chan error, 1)
@@ -144,7 +145,8 @@ func (n *namespaces) run(program string, args ...string) error {
 	}
 }
 
-// hold is the holder. It ends with its input, so also when the test dies.
+// hold is the main function of the holder process. It returns when standard input closes, which also happens if the
+// test dies.
 func hold(dir, disks string) {
 	if err := setUp(dir, disks); err != nil {
 		fmt.Println(err)
@@ -154,7 +156,7 @@ func hold(dir, disks string) {
 	_, _ = io.Copy(io.Discard, os.Stdin)
 }
 
-// setUp mounts the FUSE devices that the process has got, and raises its loopback interface.
+// setUp mounts the inherited FUSE devices and brings the loopback interface up.
 func setUp(dir, disks string) error {
 	count, err := strconv.Atoi(disks)
 	if err != nil {
@@ -170,7 +172,8 @@ func setUp(dir, disks string) error {
 			return err
 		}
 		err := syscall.Mount("disk", image, "fuse", 0, fmt.Sprintf("fd=%d,rootmode=100600,user_id=0,group_id=0", fd))
-		// The test must be the only one that has the device, or its end would not fail the requests.
+		// Only the test may keep the device open. Otherwise pending requests would not fail when the test closes
+		// it.
 		if err := errors.Join(err, syscall.Close(fd)); err != nil {
 			return fmt.Errorf("mounting a disk: %w", err)
 		}

@@ -23,27 +23,27 @@ import (
 const nodeVariable = "KVSTORE_POWER_NODE"
 
 const (
-	keys     = 3000 // of each node; no other node writes them
-	writers  = 4    // at most; each has its own keys
-	pageKeys = 100  // that are read at once
-	markKey  = -1   // is written before each backup
+	keys     = 3000 // per node; no other node writes them
+	writers  = 4    // the maximum per node; each has its own keys
+	pageKeys = 100  // keys per GetMany call
+	markKey  = -1   // the key written before each backup
 	// retryEvery is how often a member of a cluster calls again while too many of the others are down.
 	retryEvery = 50 * time.Millisecond
 )
 
-// A plan tells a process what node it is.
+// A plan is the configuration of a node process.
 type plan struct {
-	Dir, Scratch string // on the disk under test, and elsewhere
+	Dir, Scratch string // only Dir is on the disk under test
 	Index, Nodes int
 	Seed         uint64
 	Life         uint64 // counts the processes, so that no version is used twice
 	MemoryBytes  int64
 	SyncNever    bool
 	FillVolume   bool    // see deleteOnFullVolume
-	Restore      *backup // is to be checked first
+	Restore      *backup // a backup to verify first, or nil
 }
 
-// A backup was acknowledged, and so has at least that version of markKey.
+// A backup is an acknowledged backup. It must contain markKey at version Mark or later.
 type backup struct {
 	Dir  string
 	Mark version
@@ -53,7 +53,7 @@ type backup struct {
 type phase string
 
 const (
-	opening   phase = "open" // and reading all of its keys
+	opening   phase = "open" // includes reading all keys
 	writing   phase = "write"
 	backingUp phase = "backup" // beside the writers, in some rounds
 	closing   phase = "close"
@@ -65,13 +65,13 @@ type report struct {
 	Phase    phase           `json:",omitempty"` // begins when the node gets a line of input
 	Trying   map[int]version `json:",omitempty"` // by key
 	Acked    map[int]version `json:",omitempty"`
-	Refused  map[int]version `json:",omitempty"` // the error says that they had no effect
-	Read     []version       `json:",omitempty"` // of all keys
+	Refused  map[int]version `json:",omitempty"` // writes that failed as NotApplied
+	Read     []version       `json:",omitempty"` // the version of every key
 	BackedUp *backup         `json:",omitempty"`
 	Restored bool            `json:",omitempty"`
 	Logged   string          `json:",omitempty"`
-	Failed   string          `json:",omitempty"` // an error, which only a failing disk excuses
-	Wrong    string          `json:",omitempty"` // an answer that nothing excuses
+	Failed   string          `json:",omitempty"` // an error, acceptable only if the disk failed
+	Wrong    string          `json:",omitempty"` // an incorrect result, never acceptable
 }
 
 // A node is the process that uses the store.
@@ -86,7 +86,7 @@ type node struct {
 	}
 }
 
-// runNode returns when a call has failed that the node cannot do without.
+// runNode is the main function of a node process. It returns when an essential call fails.
 func runNode(settings string) {
 	n := &node{input: bufio.NewReader(os.Stdin)}
 	n.output.Encoder = json.NewEncoder(os.Stdout)
@@ -171,7 +171,8 @@ func (n *node) open(ctx context.Context) (err error) {
 
 func (n *node) key(k int) string { return fmt.Sprintf("%d/%d", n.Index, k) }
 
-// value begins with its version. It is mostly small, and half of it can be compressed. Ten keys have up to 1 MiB.
+// value returns the bytes of key k at version v. They begin with the version and are half compressible. Most values
+// are small, but ten keys have up to 1 MiB.
 func value(k int, v version) []byte {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], uint64(v))
@@ -190,7 +191,7 @@ func value(k int, v version) []byte {
 	return b
 }
 
-// versionOf returns the version that a read has given, and reports bytes that were never written.
+// versionOf returns the version in an item, and reports to the test if the item's bytes were never written.
 func (n *node) versionOf(k int, item kvstore.Item) version {
 	if !item.Found() {
 		return absent
@@ -242,7 +243,7 @@ func (n *node) work(ctx context.Context, random *rand.Rand) {
 	running.Wait()
 }
 
-// write is one of the writers.
+// write runs one writer for the given number of calls.
 func (n *node) write(ctx context.Context, random *rand.Rand, writer, calls int) {
 	for range calls {
 		tried, err := n.call(ctx, random, writer)
@@ -261,7 +262,7 @@ func (n *node) write(ctx context.Context, random *rand.Rand, writer, calls int) 
 	}
 }
 
-// call makes one call that writes, and returns what it has tried.
+// call makes one random write and returns the versions that it tried to write.
 func (n *node) call(ctx context.Context, random *rand.Rand, writer int) (tried map[int]version, err error) {
 	k, v := n.drawKey(random, writer), n.nextVersion()
 	tried = map[int]version{k: v}
@@ -295,7 +296,8 @@ func (n *node) apply(ctx context.Context, versions map[int]version) error {
 	return n.db.Apply(ctx, &batch)
 }
 
-// drawKey draws one of a writer's keys, and low ones more often. The writers change keys with each process.
+// drawKey picks one of a writer's keys, favouring low keys. The assignment of keys to writers rotates with each
+// process.
 func (n *node) drawKey(random *rand.Rand, writer int) int {
 	return random.IntN(1+random.IntN(keys/writers))*writers + (writer+int(n.Life))%writers
 }
@@ -306,7 +308,7 @@ func (n *node) nextVersion() version { return version(n.version.Add(2)) }
 func (n *node) backUp(ctx context.Context, random *rand.Rand) {
 	b := &backup{Dir: filepath.Join(n.Dir, "series"), Mark: n.nextVersion()}
 	if _, err := n.db.Put(ctx, n.key(markKey), value(markKey, b.Mark), kvstore.All); err != nil {
-		return // The writers tell whether writes fail that should not.
+		return // The writers report unexpected write failures.
 	}
 	n.begin(backingUp)
 	defer n.begin(writing)

@@ -34,7 +34,7 @@ type fileSystem struct {
 
 func (f fileSystem) mkfs() string { return "mkfs." + f.name }
 
-// A setup says what world a test wants.
+// A setup holds the parameters of a test's world.
 type setup struct {
 	fileSystem fileSystem
 	nodes      int
@@ -42,7 +42,8 @@ type setup struct {
 	fillVolume bool // see deleteOnFullVolume
 }
 
-// A world is the machines of one test. The test's goroutine owns it, and hears the nodes whenever it waits.
+// A world holds the machines of one test. The test's goroutine owns it, and handles the nodes' reports whenever it
+// waits.
 type world struct {
 	setup
 	*namespaces
@@ -106,7 +107,7 @@ func (w *world) shutDown() {
 	w.t.Logf("seed %d: %s", w.seed, strings.Join(figures, ", "))
 }
 
-// explain tells what has led to a failure, and saves the disks if that was asked for.
+// explain logs the events that led to a failure, and saves the disk images if requested.
 func (w *world) explain() {
 	if !w.t.Failed() {
 		return
@@ -121,13 +122,13 @@ func (w *world) explain() {
 	}
 }
 
-// note adds a line to the story, unless it repeats the last.
+// note appends a line to the event log, unless it repeats the previous line.
 func (w *world) note(format string, args ...any) {
 	w.story = slices.Compact(append(w.story, fmt.Sprintf("%.400s", fmt.Sprintf(format, args...))))
 	w.story = w.story[max(len(w.story)-storyLines, 0):]
 }
 
-// listen hands the reports of a process to the test's goroutine. One that a kill has cut short is dropped.
+// listen forwards a process's reports to the test's goroutine. It drops a report that a kill truncated.
 func (w *world) listen(m *machine, reports *json.Decoder) {
 	for ended := false; !ended; {
 		var r report
@@ -140,7 +141,7 @@ func (w *world) listen(m *machine, reports *json.Decoder) {
 	}
 }
 
-// hearUntil hears the nodes until a condition holds or the time is over.
+// hearUntil handles the nodes' reports until done returns true or the timeout expires.
 func (w *world) hearUntil(done func() bool, within time.Duration) {
 	timeout := time.After(within)
 	for !done() {
@@ -158,7 +159,7 @@ func (w *world) hearUntil(done func() bool, within time.Duration) {
 	}
 }
 
-// await hears the nodes until a condition holds. The test fails if that takes too long.
+// await handles the nodes' reports until done returns true. The test fails on a timeout.
 func (w *world) await(what string, done func() bool) {
 	w.hearUntil(done, patience)
 	if done() {
@@ -170,7 +171,8 @@ func (w *world) await(what string, done func() bool) {
 	w.t.Fatalf("waited %v in vain until %s", patience, what)
 }
 
-// runUntil is await with all nodes running. A node that gives up for a failed disk has its machine rebooted.
+// runUntil is like await, but keeps all nodes running. If a node exits because its disk failed, its machine is
+// rebooted.
 func (w *world) runUntil(what string, done func() bool) {
 	isDown := func(m *machine) bool { return m.process == nil }
 	for !done() {

@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// This file does what package move does, at the same pace, without goroutines and data.
+// This file models package move with the same timing, but without goroutines or data.
 
 const (
 	pollSoon, pollLate    = 50 * time.Millisecond, time.Second

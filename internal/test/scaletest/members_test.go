@@ -29,7 +29,7 @@ func firstMembers(count, zones int) (members []topology.Member) {
 	return members
 }
 
-// founded is the first epoch of members that are sorted by ID.
+// founded returns the first epoch of a cluster. The members must be sorted by ID.
 func founded(t *testing.T, q, n int, members []topology.Member) *topology.Epoch {
 	var nodes []ring.Node
 	for _, m := range members {

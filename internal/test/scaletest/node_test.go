@@ -19,11 +19,11 @@ type node struct {
 	cutOff   bool // on the other side of a partition
 	sent     [protocols]int
 
-	// Durable.
+	// These fields survive a crash.
 	chain    []*topology.Epoch
 	state    []byte
 	starts   uint64
-	received uint64 // the move of which it has its data
+	received uint64 // the Move.Since of the last move whose data has arrived
 }
 
 type process struct {
@@ -31,7 +31,7 @@ type process struct {
 	gossip  *gossip.Gossip
 	dead    map[string]bool
 	learned time.Time
-	pulls   bool // in its epoch
+	pulls   bool // the node must stream data in its current epoch
 }
 
 const (
@@ -81,7 +81,7 @@ func (n *node) crash(down time.Duration) {
 	})
 }
 
-// timer is world.after for the present process.
+// timer is like world.after, but does not fire if the node has crashed in the meantime.
 func (n *node) timer(d time.Duration, do func()) {
 	p := n.process
 	n.after(d, func() {
@@ -105,7 +105,7 @@ func (n *node) send(addr string, protocol, bytes int, arrive func(to *node)) {
 	}
 }
 
-// isMember reports whether the node runs and takes itself for a member.
+// isMember reports whether the node is running and considers itself a member.
 func (n *node) isMember() bool {
 	return n.process != nil && n.chain != nil && n.agent.Current().Ring.Index(n.self.ID) >= 0
 }
@@ -118,8 +118,8 @@ func (n *node) tick() {
 	}
 }
 
-// compareEpochs stands for the clock checks, whose answers name an epoch. Their bytes are
-// measured with whole nodes.
+// compareEpochs models the clock checks, whose replies carry an epoch number. Their traffic is measured in tests
+// with real nodes.
 func (n *node) compareEpochs() {
 	members := n.agent.Current().Members
 	if o := n.byAddr[members[n.rand.IntN(len(members))].Addr]; o.isMember() && o.agent.Current().Number > n.agent.Current().Number {
@@ -178,7 +178,7 @@ func (n *node) apply(fx topology.Effects) {
 
 // enter puts the agent's newest epoch in force.
 func (n *node) enter() {
-	e, meta := n.agent.Current(), make([]byte, 17) // as long as that of a whole node
+	e, meta := n.agent.Current(), make([]byte, 17) // the size of a real node's metadata
 	binary.LittleEndian.PutUint64(meta, e.Number)
 	require.NoError(n.t, n.gossip.SetMeta(meta))
 	n.gossip.SetSeeds(addresses(e))

@@ -13,11 +13,11 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file is what the search takes from the real code: epochs, roles, fences and quorums.
+// This file derives the search's epochs, roles, fences and quorums from the production code.
 
 const letters = "abcdef" // the members
 
-// A set has a bit for each of the letters.
+// A set is a bitmask of members, with one bit for each character of letters.
 type set uint8
 
 func (s set) has(m int) bool { return s>>m&1 == 1 }
@@ -40,28 +40,28 @@ func setOf(e *topology.Epoch, members []int32) (s set) {
 	return s
 }
 
-// An epoch is one that may be agreed, with what it means for the only partition. They form a
-// tree, and are named by their place in search.epochs.
+// An epoch is an epoch that the cluster may agree on, with the members' roles for the single partition. Epochs form
+// a tree, and are identified by their index in search.epochs.
 type epoch struct {
 	*topology.Epoch
-	chain         []uint16 // from the first one to itself
-	wishes, moves int      // how many were granted, and begun
+	chain         []uint16 // the path from the first epoch to this epoch
+	wishes, moves int      // the number of changes accepted and moves begun
 	move          uint64
 
 	owners, holders, pullers set
 	sources                  []int
-	enough                   [kinds][1 << len(letters)]bool // by the call, and who has answered
+	enough                   [kinds][1 << len(letters)]bool // whether a set of answers is a quorum, by kind of call
 
 	next map[cause]uint16 // 0: none
 }
 
-// A cause of an epoch is the next wish, or else the reports of a survey.
+// A cause is what triggers a new epoch: the next requested change (wish), or the members' progress reports.
 type cause struct {
 	wish                    bool
 	answered, lacking, dead set
 }
 
-// add files e as a child of prev.
+// add records e as a child of prev and returns its index.
 func (s *search) add(prev *epoch, e *topology.Epoch, wishes int) uint16 {
 	name := fmt.Sprint(e.Hash(), wishes)
 	if id, ok := s.byName[name]; ok {
@@ -100,7 +100,7 @@ func (s *search) add(prev *epoch, e *topology.Epoch, wishes int) uint16 {
 	return id
 }
 
-// need is that of level Quorum, as package coord makes it.
+// need returns the requirement for level Quorum, as package coord computes it.
 func (s *search) need(k kind, before, after set) (need replica.Need) {
 	switch {
 	case k == writingBack && s.without == writeBack:
@@ -130,7 +130,7 @@ func verdict(k kind, need replica.Need, answered set) replica.Verdict {
 	return w.Verdict()
 }
 
-// after is the epoch that a cause makes of e, or 0.
+// after returns the epoch that follows e because of c, or 0 if there is none.
 func (s *search) after(e *epoch, c cause) uint16 {
 	id, known := e.next[c]
 	if known {
@@ -146,7 +146,8 @@ func (s *search) after(e *epoch, c cause) uint16 {
 			id = s.add(e, next, e.wishes)
 		}
 	} else if e.wishes < len(s.later) {
-		if next, err := s.later[e.wishes](e.Epoch); err == nil { // it may be granted in a later epoch
+		if next, err := s.later[e.wishes](e.Epoch); err == nil {
+			// A refused change may still be accepted in a later epoch.
 			id = s.add(e, next, e.wishes+1)
 		}
 	}

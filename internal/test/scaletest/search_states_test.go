@@ -14,9 +14,9 @@ import (
 // A search visits every state that one key can reach in a scenario. What a member does with a
 // request or an epoch is a model of packages store and move, in which each step is atomic.
 //
-// It follows one write. Records only grow by joins, so a member either has that write, or a
-// later one, or it has not. Calls run one at a time, in any epoch that there has been, and may be
-// given up at any point; a call beside them could only spread the write further.
+// The search follows a single write. Records only grow by merging, so a member either has that write (or a later
+// write) or does not. Calls run one at a time, in any epoch so far, and may be abandoned at any point. A concurrent
+// call could only replicate the write further.
 type search struct {
 	scenario
 	t       *testing.T
@@ -28,8 +28,8 @@ type search struct {
 	parents []int32
 	seen    map[state]struct{}
 	at      int             // the state that is being expanded
-	ends    map[string]bool // owners after the last wish and move, with the write due
-	miss    string          // the way to a read that has missed the write
+	ends    map[string]bool // the final owner sets reached with state.due set
+	miss    string          // the trace of a read that missed the write
 }
 
 type kind uint8
@@ -52,7 +52,7 @@ type state struct {
 	newest uint16
 	knows  [len(letters)]uint16
 	call   call
-	found  set // who has answered the read with the write
+	found  set // the members that returned the write to the current read
 
 	has      set
 	asked    [len(letters)]uint8 // how many sources each puller has asked
@@ -60,7 +60,7 @@ type state struct {
 	received set
 
 	due      bool // the write was acknowledged, or a read has returned it
-	returned bool // the second; told apart only if a rule is left out
+	returned bool // a read returned the write; tracked only if a rule is disabled
 }
 
 func explore(t *testing.T, sc scenario, without rule) *search {
@@ -126,7 +126,7 @@ func (s *search) agree(st state) {
 	}
 }
 
-// learn takes member m straight to epoch e, if that is newer. What is left over goes at once.
+// learn advances member m directly to epoch e, if e is newer. Leftover data is dropped immediately.
 func (s *search) learn(st state, m int, e uint16) state {
 	old, next := s.epochs[st.knows[m]], s.epochs[e]
 	if next.Number <= old.Number {
@@ -146,7 +146,7 @@ func (s *search) admits(st state, m int, e uint16) bool {
 	return own.holders.has(m) && (s.epochs[e].Number >= own.Ring.Changed(0) || s.without == fence)
 }
 
-// pull has member m ask its next source, and store the page after the last one.
+// pull makes member m fetch from its next source. After the last source, m stores what it fetched.
 func (s *search) pull(st state, m int) {
 	e := s.epochs[st.knows[m]]
 	if !e.pullers.has(m) || st.received.has(m) {
@@ -177,7 +177,8 @@ func (s *search) pull(st state, m int) {
 	s.reach(st)
 }
 
-// beginCall gives up the call, or else begins one with its first answer.
+// beginCall abandons the current call if there is one. Otherwise it starts each possible call, with its first
+// answer.
 func (s *search) beginCall(st state) {
 	if st.call.kind != idle {
 		st.call, st.found = call{}, 0
@@ -195,7 +196,7 @@ func (s *search) beginCall(st state) {
 	}
 }
 
-// answer has member m serve the call.
+// answer makes member m serve the current call.
 func (s *search) answer(st state, m int) {
 	e := s.epochs[st.call.epoch]
 	if st.call.kind == idle || !e.holders.has(m) || st.call.answered.has(m) {
@@ -219,7 +220,7 @@ func (s *search) answer(st state, m int) {
 		default:
 			st.call.kind, st.call.answered, st.found = writingBack, st.found, 0
 			if e.enough[writingBack] == e.enough[writing] {
-				st.call.kind = writing // the same from here on
+				st.call.kind = writing // The read repair now behaves exactly like a write.
 			}
 		}
 	}

@@ -19,16 +19,16 @@ type world struct {
 	now    time.Time
 	queue  events
 	serial int
-	nodes  []*node // that have not ended for good
+	nodes  []*node // excludes permanently stopped nodes
 	byAddr map[string]*node
 
-	loss    float64 // share of the messages; as many come twice
-	crashes float64 // share of the agents' sends before which the node crashes
+	loss    float64 // the fraction of messages lost; as many are duplicated
+	crashes float64 // the probability of a crash before each send of an agent
 
 	newest *topology.Epoch
-	hashes map[uint64][32]byte        // of all epochs, by number
-	ids    map[uint64]map[string]bool // of their members
-	counts map[string]int             // of what has happened
+	hashes map[uint64][32]byte        // each epoch's hash, by number
+	ids    map[uint64]map[string]bool // each epoch's member IDs, by number
+	counts map[string]int             // event counts, by name
 }
 
 type event struct {
@@ -51,7 +51,7 @@ func (q *events) Pop() any {
 	return e
 }
 
-// newWorld is a cluster with data whose nodes have all heard of each other.
+// newWorld returns a cluster with data in which all nodes know each other.
 func newWorld(t *testing.T, seed uint64, nodes, partitions int) *world {
 	first := founded(t, partitions, 3, firstMembers(nodes, 1))
 	w := &world{t: t, rand: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(1e9, 0), byAddr: map[string]*node{},

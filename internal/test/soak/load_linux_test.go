@@ -31,13 +31,13 @@ var jobs = []struct {
 	{"watches", 5 * time.Second, (*load).shortWatches},
 }
 
-// A tally has the steps of each job since the start, and the wrong answers since the last tally.
+// A tally holds each job's step counts since the start, and the wrong answers since the previous tally.
 type tally struct {
 	Steps, Failed map[string]int
 	Wrong         []string
 }
 
-// A load is the program around one node.
+// A load is the application workload of one node.
 type load struct {
 	db      *kvstore.DB
 	id      string
@@ -83,7 +83,7 @@ func (l *load) repeat(ctx context.Context, job string, every time.Duration, next
 	}
 }
 
-// wrong notes an answer that breaks a promise.
+// wrong records an answer that violates a guarantee.
 func (l *load) wrong(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -145,7 +145,8 @@ func (l *load) locks() step {
 	}
 }
 
-// shortWatches begins a watch of this node's flag, raises the flag, and waits until the watch tells of it.
+// shortWatches returns a step that starts a watch on this node's flag, increments the flag, and waits for the
+// event.
 func (l *load) shortWatches() step {
 	key := "flag/" + l.id
 	var next, acknowledged uint64
@@ -194,7 +195,7 @@ func (l *load) longWatch(ctx context.Context) {
 	}
 }
 
-// numberIn gives 0 for a key without a value.
+// numberIn parses an item's value as a number. It returns 0 for a missing value.
 func (l *load) numberIn(it kvstore.Item) uint64 {
 	if !it.Found() {
 		return 0

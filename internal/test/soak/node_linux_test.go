@@ -19,7 +19,7 @@ import (
 // nodeVariable in the environment makes the test's binary a node. It holds settings as JSON.
 const nodeVariable = "KVSTORE_TEST_NODE"
 
-// archiveKeep is short, so that the bucket reaches its level in the first half hour.
+// archiveKeep is short, so that the bucket's size levels off in the first half hour.
 const archiveKeep = 5 * time.Minute
 
 type settings struct {
@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// serve runs a node and its load until the input ends, so also when the test dies.
+// serve runs a node and its load until standard input closes, which also happens if the test dies.
 func serve(encoded string) (err error) {
 	var s settings
 	if err := json.Unmarshal([]byte(encoded), &s); err != nil {
@@ -86,7 +86,8 @@ func serve(encoded string) (err error) {
 	return nil
 }
 
-// measureProcess takes the heap as the last collection left it. Forcing one would change the resident memory.
+// measureProcess reports the process's resource use. The heap size is from the last garbage collection, because
+// forcing a collection would change the resident memory.
 func measureProcess(db *kvstore.DB) (report, error) {
 	liveHeap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(liveHeap)

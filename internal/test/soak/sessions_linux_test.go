@@ -28,7 +28,7 @@ const (
 	lastAge  = 100
 )
 
-// A session is what a node knows of one that it has made.
+// A session is the expected state of a session key that this node wrote.
 type session struct {
 	key      string
 	checksum uint32
@@ -38,8 +38,8 @@ type session struct {
 	known bool
 }
 
-// sessions makes a new session in each step, and takes earlier ones through their lives. A quarter of them
-// are deleted, and the others expire.
+// sessions returns a step that creates a session, and renews and reads earlier sessions. A quarter of them are
+// deleted, and the others expire.
 func (l *load) sessions() step {
 	var recent [lastAge + 1]session
 	made := 0
@@ -55,7 +55,7 @@ func (l *load) sessions() step {
 	}
 }
 
-// write has put store a new random value, and notes what reads may give from then on.
+// write calls put with a new random value, and records what later reads may return.
 func (s *session) write(put func(value []byte) error) error {
 	value := make([]byte, sessionBytes)
 	rand.Read(value)

@@ -13,8 +13,9 @@ import (
 	"example.com/kvstore/backup"
 )
 
-// A cluster with an archive is upgraded one member after the other, under load. The archive gets no gap, and a restore
-// gives what was written before, between and after. A release without archives begins one with the upgrade.
+// testArchivedCluster performs a rolling upgrade of an archiving cluster under load. The archive must have no gap,
+// and a restore must contain the writes from before, during and after the upgrade. If the old release cannot
+// archive, the archive starts with the upgrade.
 func testArchivedCluster(t *testing.T, before, after build) {
 	dir, nodes := t.TempDir(), smallCluster(t, 3)
 	for _, n := range nodes {

@@ -12,7 +12,7 @@ import (
 // A build is the program in testdata/node, built with one version of the module.
 type build struct {
 	bin     string
-	version string // of a release; "" is the present version
+	version string // a released version, or "" for the working tree
 }
 
 // root is the directory of this module.

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/backup"
 )
 
-// Checkpoints of the old version, which have no note before 0.3.0, are checked and restored beside
-// those of the new one. The old version opens one that has a note.
+// testCheckpoints checks and restores the old version's checkpoints, which have no metadata file before 0.3.0,
+// alongside a new checkpoint. The old version must also open a checkpoint that has that file.
 func testCheckpoints(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)

@@ -11,7 +11,7 @@ import (
 	"example.com/kvstore/client"
 )
 
-// testClient: a client says why a released node does not serve it, and does without that node.
+// testClient checks that a client explains why an old node cannot serve it, and works without that node.
 func testClient(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 2)
 	startAll(t, nodes, before)

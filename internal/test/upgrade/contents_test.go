@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fill writes one key of each kind, and returns what is to be read of them.
+// fill writes one key of each kind under name, and returns a handle for checking them.
 func fill(t *testing.T, n *node, name string) contents {
 	t.Helper()
 	for _, q := range []question{
@@ -43,7 +43,7 @@ func fill(t *testing.T, n *node, name string) contents {
 // contents are what fill has written under a name.
 type contents struct{ name string }
 
-// check reads all of it through n.
+// check reads every key that fill wrote through n, and verifies its value.
 func (c contents) check(t *testing.T, n *node) {
 	t.Helper()
 	values := func(do, key string) []string { return n.must(t, question{Do: do, Key: c.name + key}).Values }
@@ -64,7 +64,7 @@ func (c contents) check(t *testing.T, n *node) {
 	require.False(t, slices.Contains(scanned, c.name+"/deleted"))
 }
 
-// A spread is so many keys that every member owns some and, where it can, lacks some.
+// A spread is a list of enough keys that every member owns some and, in a large enough cluster, not all.
 type spread []string
 
 func newSpread(name string) (s spread) {
@@ -93,7 +93,7 @@ func (s spread) check(t *testing.T, n *node, value string) {
 	}
 }
 
-// checkShare wants n to own some of the keys, and to have those itself. It repairs nothing.
+// checkShare requires that n owns some of the keys and stores those locally. It triggers no read repair.
 func (s spread) checkShare(t *testing.T, n *node) {
 	t.Helper()
 	var states []string

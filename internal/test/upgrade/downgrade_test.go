@@ -13,8 +13,9 @@ import (
 	"example.com/kvstore/internal/test/nodetest/probe"
 )
 
-// While one member is old every change fails and names it. Nothing of them stays behind: after
-// the last upgrade, and a crash, the whole cluster can go back.
+// testRefusedChanges checks that every membership change fails while one member is old, and names that member. The
+// failed changes must leave no trace: after the last upgrade and a crash, the whole cluster can still be
+// downgraded.
 func testRefusedChanges(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 5)
 	startAll(t, nodes, before)
@@ -52,8 +53,9 @@ func testRefusedChanges(t *testing.T, before, after build) {
 	later.check(t, nodes[0])
 }
 
-// An upgraded member is down when format 2 begins, so the old version still opens its directory.
-// The change waits until it is upgraded again, and nothing that it acknowledges meanwhile is lost.
+// testLateDowngrade downgrades a member that was down when format 2 began, so the old version still opens its
+// directory. The change must wait until the member is upgraded again, and no write that the member acknowledges
+// meanwhile may be lost.
 func testLateDowngrade(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 4)
 	members, late, joiner := nodes[:3], nodes[2], nodes[3]
@@ -80,7 +82,8 @@ func testLateDowngrade(t *testing.T, before, after build) {
 	keys.check(t, joiner, "new")
 }
 
-// Two members go back with a stripped value. They take it for expired, and can write the key again.
+// testStrippedDowngrade downgrades two members that hold a record whose value was stripped as expired. They must
+// treat the key as expired and be able to write it again.
 func testStrippedDowngrade(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)
@@ -88,7 +91,7 @@ func testStrippedDowngrade(t *testing.T, before, after build) {
 	kept := fill(t, nodes[0], "kept")
 	nodes[0].must(t, question{Do: "put", Key: "kept/brief", Value: "for an hour"}) // or it would be stripped too
 	roll(t, nodes, after, nodes...)
-	awaitSettled(t, nodes) // a hint would bring the whole value back, whose hour has not passed
+	awaitSettled(t, nodes) // A pending hint would restore the value, which has not really expired.
 	for _, n := range nodes {
 		n.stop(t)
 	}

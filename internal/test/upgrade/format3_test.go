@@ -13,7 +13,8 @@ import (
 	"example.com/kvstore/client"
 )
 
-// checkCopiesRefused wants b to refuse a checkpoint of n, and what Restore makes of that.
+// checkCopiesRefused requires that b refuses to open a checkpoint of n, and a directory restored from that
+// checkpoint.
 func (n *node) checkCopiesRefused(t *testing.T, b build) {
 	t.Helper()
 	checkpoint := &node{Dir: filepath.Join(t.TempDir(), "copy"), ID: n.ID, Listen: "127.0.0.1:0", Memory: n.Memory}
@@ -24,7 +25,7 @@ func (n *node) checkCopiesRefused(t *testing.T, b build) {
 	restored.checkIncompatible(t, b)
 }
 
-// The old version has no part in a cluster that the new one has formed.
+// testNewCluster checks that the old version can neither join nor open a cluster that the new version formed.
 func testNewCluster(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 2)
 	startAll(t, nodes[:1], after)
@@ -38,8 +39,9 @@ func testNewCluster(t *testing.T, before, after build) {
 	}
 }
 
-// The way back is open until format 3 begins, which it does while one member is down. That one's
-// directory still opens in the old version, which then acknowledges nothing and is shown nothing.
+// testFormat3Begins checks that a downgrade is possible until format 3 begins, which here happens while one member
+// is down. The old version still opens that member's directory, but must then acknowledge no writes and read no
+// data.
 func testFormat3Begins(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	late := nodes[2]

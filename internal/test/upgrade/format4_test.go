@@ -4,7 +4,8 @@ package upgrade
 
 import "testing"
 
-// While a member runs 0.3.0, Upgrade leaves the way back open. Afterwards it closes it.
+// testFormat4Begins checks that Upgrade still allows a downgrade while a member runs 0.3.0, and prevents it once
+// none does.
 func testFormat4Begins(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)

@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A cluster that the old version has grown, and so taken to format 2 at least, is upgraded under load. While it is mixed,
-// clients of each version call nodes of the other, a node of each version joins, and a member goes
-// back to the old version. In the end all go back.
+// testGrownCluster upgrades, under load, a cluster that grew under the old version and so has at least format 2.
+// While versions are mixed, clients of each version call nodes of the other, a node of each version joins, and a
+// member is downgraded. Finally all members are downgraded.
 func testGrownCluster(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 5)
 	startAll(t, nodes[:1], before)

@@ -11,8 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Versions up to 0.5.0 hash the values of causal records, and later ones only their skeletons. Whichever
-// version most members have, horizons rise, and reads of a large set are served by digests that match.
+// testHashes checks that GC horizons advance and the read digests of a large set match, whichever version most
+// members run. Versions up to 0.5.0 include the values of causal records in their hashes, and later versions do
+// not.
 func testHashes(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)
@@ -35,7 +36,7 @@ func testHashes(t *testing.T, before, after build) {
 	}
 	for _, upgraded := range nodes[:2] {
 		roll(t, nodes, after, upgraded)
-		addAndAwaitHorizon() // The first round after a start compares no sums.
+		addAndAwaitHorizon() // The first horizon round after a start compares no checksums.
 		addAndAwaitHorizon()
 		digests, misses := total("digests"), total("digest misses")
 		for _, n := range nodes {

@@ -11,8 +11,9 @@ import (
 // whyWaiting is what Ready tells a joiner while some member is old.
 const whyWaiting = "all members run a version later than 0.1.0"
 
-// Joiners wait while one member is old, whichever version they ask, and members can still go back.
-// After the last upgrade they get in by themselves, and that shuts the old version out.
+// testWaitingJoiners checks that new nodes wait while one member is old, whichever version they contact, and that
+// members can still be downgraded. After the last upgrade the new nodes join by themselves, which locks the old
+// version out.
 func testWaitingJoiners(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 6)
 	members, joiners, all, oldJoiner := nodes[:3], nodes[3:5], nodes[:5], nodes[5]
@@ -52,12 +53,12 @@ func testWaitingJoiners(t *testing.T, before, after build) {
 		}
 		n.checkIncompatible(t, before)
 	}
-	startAll(t, all, after) // the attempts have spoilt nothing
+	startAll(t, all, after) // The failed attempts must have damaged nothing.
 	old.check(t, members[1])
 	keys.check(t, joiners[0], "old")
 }
 
-// A node that ran the old version without a listener becomes the first of three.
+// testLoneNodeGrows upgrades a node that ran without a listener, and grows it into a cluster of three.
 func testLoneNodeGrows(t *testing.T, before, after build) {
 	nodes := cluster(t, 3)
 	first, addr := nodes[0], nodes[0].Listen

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// load runs a writer at each node, whatever happens to them. finish ends it, while all run, and
-// wants every acknowledged write to be there and the count to be exact.
+// load runs a writer at each node, even across restarts. The finish function stops the writers, and checks that
+// every acknowledged write is present and the counter is exact. All nodes must be running when it is called.
 func load(t *testing.T, nodes []*node) (finish func()) {
 	var writers sync.WaitGroup
 	var stop atomic.Bool
@@ -30,7 +30,7 @@ func load(t *testing.T, nodes []*node) (finish func()) {
 				} else {
 					acked[i][key] = value
 				}
-				// Under its name it is counted once, however often it is sent.
+				// The request ID makes the addition count once, however often it is sent.
 				for t.Context().Err() == nil {
 					a, err := n.ask(question{Do: "count", Key: "writers", Value: fmt.Sprint(i, " ", k), Delta: 1})
 					if err == nil && a.Error == "" {

@@ -17,7 +17,7 @@ import (
 	"example.com/kvstore/internal/test/launch"
 )
 
-// A question and its answer are those of testdata/node.
+// A question is a request to the program in testdata/node.
 type question struct {
 	Do, Key, Value string
 	Delta          int64
@@ -48,7 +48,7 @@ type node struct {
 
 var errDown = errors.New("the node is down")
 
-// cluster gives n nodes that know each other, on free ports. None may panic.
+// cluster returns n nodes on free ports that know each other. None of them may panic.
 func cluster(t *testing.T, n int) []*node {
 	t.Helper()
 	var nodes []*node
@@ -58,7 +58,7 @@ func cluster(t *testing.T, n int) []*node {
 	return nodes
 }
 
-// smallCluster is cluster with few partitions: under load, a move rests after each.
+// smallCluster is like cluster, but with few partitions, because a move under load pauses after each partition.
 func smallCluster(t *testing.T, n int) []*node {
 	t.Helper()
 	nodes := cluster(t, n)
@@ -95,7 +95,7 @@ func (n *node) stop(t *testing.T) {
 	n.process = nil
 }
 
-// kill ends the process as it is.
+// kill kills the process without a clean shutdown.
 func (n *node) kill() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,7 +105,7 @@ func (n *node) kill() {
 	}
 }
 
-// ask asks one question; an error is that there was no answer.
+// ask sends one question. It returns an error only if no answer arrives.
 func (n *node) ask(q question) (a answer, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -122,7 +122,7 @@ func (n *node) ask(q question) (a answer, err error) {
 	return a, err
 }
 
-// must asks, and wants an answer that is no error.
+// must sends a question and requires a successful answer.
 func (n *node) must(t *testing.T, q question) answer {
 	t.Helper()
 	a, err := n.ask(q)
@@ -146,7 +146,7 @@ func (n *node) awaitRefusal(t *testing.T, kind, reason string) {
 	}
 }
 
-// checkIncompatible wants b to refuse the directory of a node that is down.
+// checkIncompatible requires that b refuses to open the directory of the stopped node n.
 func (n *node) checkIncompatible(t *testing.T, b build) {
 	t.Helper()
 	out, err := n.command(t, b).CombinedOutput()
@@ -154,7 +154,7 @@ func (n *node) checkIncompatible(t *testing.T, b build) {
 	require.Contains(t, string(out), "[ErrIncompatible]")
 }
 
-// startAll starts nodes that are all the members there are, and waits for them.
+// startAll starts the nodes, which must be the entire cluster, and waits until they are ready.
 func startAll(t *testing.T, nodes []*node, b build) {
 	t.Helper()
 	for _, n := range nodes {
@@ -163,7 +163,7 @@ func startAll(t *testing.T, nodes []*node, b build) {
 	awaitAll(t, nodes)
 }
 
-// awaitAll waits until the nodes are ready, and each sees just so many members alive.
+// awaitAll waits until each node is ready and sees exactly len(nodes) live members.
 func awaitAll(t *testing.T, nodes []*node) {
 	t.Helper()
 	for _, n := range nodes {

@@ -11,22 +11,22 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A member dies with the old version, and starts with it again after its removal.
+// testDeadOldMember kills an old member, removes it, and restarts it with the old version.
 func testDeadOldMember(t *testing.T, before, after build) {
 	testRemoval(t, before, after,
 		func(n *node) { n.kill() },
 		func(n *node) { n.start(t, before) })
 }
 
-// A member that was only frozen wakes up ready, in an epoch that is over.
+// testFrozenOldMember removes a frozen old member, which then wakes up still ready but in an outdated epoch.
 func testFrozenOldMember(t *testing.T, before, after build) {
 	testRemoval(t, before, after,
 		func(n *node) { require.NoError(t, n.process.Process.Signal(syscall.SIGSTOP)) },
 		func(n *node) { require.NoError(t, n.process.Process.Signal(syscall.SIGCONT)) })
 }
 
-// The upgraded members remove an old one that is away. When it is back it acknowledges nothing and
-// brings nothing back, and the present version tells it why.
+// testRemoval makes the upgraded members remove an unreachable old member. When that member returns, it must
+// acknowledge no writes and resurrect no data. Once upgraded, it must report that it was removed.
 func testRemoval(t *testing.T, before, after build, away, back func(*node)) {
 	nodes := smallCluster(t, 4)
 	others, removed := nodes[:3], nodes[3]
@@ -62,7 +62,7 @@ func testRemoval(t *testing.T, before, after build, away, back func(*node)) {
 	}
 }
 
-// checkOutOfService tries all keys at n, again and again for so long. No call at Quorum may succeed.
+// checkOutOfService repeatedly calls n on all keys for the given duration. No call at Quorum may succeed.
 func checkOutOfService(t *testing.T, n *node, keys spread, during time.Duration) {
 	t.Helper()
 	var last string

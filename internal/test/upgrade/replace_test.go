@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// Lost disks are replaced in format 1 while one member is old and a joiner waits. Format 2 drops
-// the epochs that tell of it, and still knows whose places were taken.
+// testLostDisks replaces lost disks in format 1 while one member is old and a new node waits to join. Format 2
+// drops the epochs that recorded the replacements, but must still remember the replaced UIDs.
 func testLostDisks(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 4)
 	members, joiner := nodes[:3], nodes[3]

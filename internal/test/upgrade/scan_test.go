@@ -16,8 +16,8 @@ import (
 	"example.com/kvstore/client"
 )
 
-// testScanWishes: a client's KeysOnly, and its Prefix within a group, give the same items through a node that ignores
-// them, through one whose owners do, and after the upgrade.
+// testScanWishes checks that a client's scans with KeysOnly, or with a Prefix within a group, return the same items
+// whether the coordinator ignores these options, only the owners ignore them, or all nodes support them.
 func testScanWishes(t *testing.T, before, after build) {
 	const files = kvstore.Group("files")
 	nodes := smallCluster(t, 3)
@@ -62,9 +62,10 @@ func fillFolders(ctx context.Context, t *testing.T, cl *client.Client, g kvstore
 	}
 }
 
-// checkScanWishes compares scans that leave something out with all items of the group.
+// checkScanWishes checks scans with Prefix and KeysOnly against the full list of the group's items.
 func checkScanWishes(ctx context.Context, t *testing.T, kv kvstore.KV, g kvstore.Group, all []kvstore.Item) {
-	// Most pages of an older node have no name with the third prefix. The padding of a shorter name looks like the last.
+	// Most pages from an older node contain no match for the third prefix. The last prefix looks like a shorter
+	// name followed by its padding.
 	for _, prefix := range []string{"", "photos/", "photos/sib", "videos/", "photos/0\x05"} {
 		want := slices.DeleteFunc(slices.Clone(all), func(it kvstore.Item) bool { return !strings.HasPrefix(it.Name(), prefix) })
 		require.Equal(t, described(want, true), described(scanned(ctx, t, kv, g, kvstore.Prefix(prefix)), true), "prefix %q", prefix)
@@ -91,7 +92,7 @@ func scanned(ctx context.Context, t *testing.T, kv kvstore.KV, opts ...kvstore.S
 	return items
 }
 
-// described gives a line for each item, with all that a scan tells of it.
+// described formats each item as a line with all the fields that a scan returns.
 func described(items []kvstore.Item, withValues bool) (lines []string) {
 	for _, it := range items {
 		line := fmt.Sprintln(it.Name(), it.Found(), it.Version, it.Modified, it.Expires, it.Conflicted(), described(it.Siblings(), withValues))

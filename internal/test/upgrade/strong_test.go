@@ -14,8 +14,8 @@ import (
 	"example.com/kvstore"
 )
 
-// All members update one key, and add to a counter that was touched, while they are upgraded in turn
-// and one is taken back. So ballots of both versions meet, and each call must still count once.
+// testBusyKey makes all members update one key, and add to a touched counter, during a rolling upgrade with one
+// downgrade. Paxos ballots of both versions compete, and each call must still count once.
 func testBusyKey(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)
@@ -58,7 +58,8 @@ type updater struct {
 	unknown int64        // additions since then that may have taken effect
 }
 
-// add updates the count through n, checks it if that succeeds, and tells whether it did.
+// add adds delta to the count through n, and reports whether the update succeeded. On success it checks the new
+// count.
 func (u *updater) add(t *testing.T, n *node, delta int64) bool {
 	a, err := n.ask(question{Do: "tally", Key: "busy", Value: n.ID, Delta: delta})
 	if err != nil || a.Error != "" {
@@ -75,8 +76,8 @@ func (u *updater) add(t *testing.T, n *node, delta int64) bool {
 	return true
 }
 
-// What a caller of one version has claimed or locked, one of the other version does not get, whichever
-// version most owners have. Tokens grow from holder to holder.
+// testExclusion checks that IfAbsent and locks exclude callers of the other version, whichever version most owners
+// run. Fencing tokens must increase from holder to holder.
 func testExclusion(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)

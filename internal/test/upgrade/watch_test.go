@@ -17,8 +17,8 @@ import (
 	"example.com/kvstore/typed"
 )
 
-// A mirror works on the first upgraded node, whose owners are all older, and through the rest of
-// the upgrade. A client that finds no such node says so, and waits for one.
+// testWatchDuringUpgrade checks that a Mirror works through the first upgraded node, while the other owners are
+// old, and for the rest of the upgrade. A client that finds no upgraded node must report that and wait.
 func testWatchDuringUpgrade(t *testing.T, before, after build) {
 	nodes := smallCluster(t, 3)
 	startAll(t, nodes, before)
@@ -73,8 +73,9 @@ func testWatchDuringUpgrade(t *testing.T, before, after build) {
 	shows(3, true)
 }
 
-// testFirstState: an upgraded node gets a first state of several pages from owners that have links, but cannot
-// tell whether a page is firm. It reads the keys until enough of them can.
+// testFirstState checks that an upgraded node loads a watch's multi-page initial state from owners that support
+// watches, but cannot report whether a page is uncontested. The node reads the keys instead until enough owners
+// can.
 func testFirstState(t *testing.T, before, after build) {
 	const flags, keys = kvstore.Group("flags"), 3000
 	nodes := smallCluster(t, 3)
@@ -105,7 +106,8 @@ func testFirstState(t *testing.T, before, after build) {
 	}
 }
 
-// checkGroupIsListed wants the one key of a group from each kind of scan, whatever the versions of coordinator and owners.
+// checkGroupIsListed checks that each kind of matching scan returns the group's only key, whatever versions the
+// nodes run.
 func checkGroupIsListed(ctx context.Context, t *testing.T, kv kvstore.KV, g kvstore.Group) {
 	var names []string
 	for it, err := range kv.Scan(ctx, g) {
@@ -124,8 +126,8 @@ func checkGroupIsListed(ctx context.Context, t *testing.T, kv kvstore.KV, g kvst
 	require.Equal(t, []string{"limit", "limit"}, names)
 }
 
-// checkNoTTLIsDropped counts with a TTL at keys of which most have an old first owner. Through an
-// upgraded node that works. An old one refuses, and counts nothing.
+// checkNoTTLIsDropped adds with a TTL to counters, most of which have an old first owner. The calls must succeed
+// through an upgraded node. An old node must refuse them without counting.
 func checkNoTTLIsDropped(ctx context.Context, t *testing.T, cl *client.Client, prefix string, upgraded bool) {
 	for i := range 12 {
 		key := fmt.Sprint(prefix, "/hits/", i)

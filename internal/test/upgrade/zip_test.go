@@ -18,7 +18,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// bucketDir is where a zip file has the objects of a bucket.
+// bucketDir is the directory in a zip file that holds the bucket's objects.
 const bucketDir = "bucket/"
 
 // saveDisks writes the disks of a stopped cluster into a zip file, each under its node's id, and beside them the
@@ -75,7 +75,7 @@ func loadDisks(c *kvtest.Cluster, name string) {
 	}
 }
 
-// loadBucket gives a bucket with the objects that saveDisks wrote.
+// loadBucket returns a bucket with the objects that saveDisks wrote.
 func loadBucket(t *testing.T, name string) *kvtest.Bucket {
 	r, err := zip.OpenReader(name)
 	require.NoError(t, err)
