@@ -40,7 +40,7 @@ func TestLastingOverload(t *testing.T) {
 			if way == "client" {
 				effort.Long(t)
 			}
-			sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+			sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 				kvs := []kvstore.KV{c.Node(0).DB(), c.Node(1).DB(), c.Node(2).DB()}
 				if way == "client" {
 					kvs = []kvstore.KV{c.Client(nil), c.Client(nil)}
@@ -95,7 +95,7 @@ func servedUnderOverload(t *testing.T, kvs []kvstore.KV) float64 {
 }
 
 func TestBurstThatBarelyFitsItsTimeoutIsServed(t *testing.T) {
-	sim.Settled(t, nil, func(t *testing.T, c *kvtest.Cluster) {
+	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
 		kvs := []kvstore.KV{c.Client(nil)}
 		needed := timeBurst(t, kvs, 50, time.Minute)
 		timeBurst(t, kvs, 50, needed*5/4)
