@@ -170,11 +170,11 @@ func checkBackupsToKeep(keep int) error {
 }
 
 // reportBackup logs a backup's warnings and converts its result to a BackupInfo.
-func (db *DB) reportBackup(done store.IncrementalBackupResult) BackupInfo {
-	for _, warning := range done.Warnings {
+func (db *DB) reportBackup(result store.IncrementalBackupResult) BackupInfo {
+	for _, warning := range result.Warnings {
 		db.life.Logger.Warn("kvstore: " + warning)
 	}
-	return BackupInfo(done)
+	return BackupInfo(result)
 }
 
 // RestoreOptions configures [Restore]. A zero field selects its default, and a nil *RestoreOptions selects all

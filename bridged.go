@@ -20,10 +20,10 @@ import (
 func init() {
 	bridge.UnwrapDB = unwrapDB
 	bridge.UnwrapOptions = func(options any) bridge.Options { return bridgedOptions{options.(*Options)} }
-	bridge.StatusAdvice = func(status any) string { return status.(*Status).adviceBeyondFields() }
+	bridge.StatusAdvice = func(status any) string { return status.(*Status).adviceWithoutFieldWarnings() }
 	bridge.RecordToItem = copyRecordToItem
-	bridge.MutatorField = mutatorField
-	bridge.StatesOnlyOption = statesOnly
+	bridge.MutatorField = mutatorFieldOfHandle
+	bridge.StatesOnlyOption = crdtStatesOnly
 	cluster.ViewOf = func(db any) *cluster.View { return bridgedDB{db.(*DB)}.View() }
 }
 
@@ -42,8 +42,8 @@ func copyRecordToItem(r *replica.KeyRecord, at time.Time) (item any, err error) 
 	return LastWriterWins.itemFromRecord(string(r.Key), rec, func() time.Time { return at })
 }
 
-// mutatorField returns a pointer to the Mutator inside a *Counter, *Set or *Map.
-func mutatorField(handle any) (mutator any) {
+// mutatorFieldOfHandle returns a pointer to the Mutator inside a *Counter, *Set or *Map.
+func mutatorFieldOfHandle(handle any) (mutator any) {
 	switch v := handle.(type) {
 	case *Counter:
 		return &v.at.mutator
@@ -59,9 +59,9 @@ type bridgedOptions struct{ o *Options }
 
 var _ bridge.Options = bridgedOptions{}
 
-func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.doubts = d }
+func (b bridgedOptions) GiveDoubts(d *settings.Doubts) { b.o.loaderWarnings = d }
 
-func (b bridgedOptions) UpToFormat(format int) { b.o.upToFormat = format }
+func (b bridgedOptions) UpToFormat(format int) { b.o.maxClusterFormat = format }
 
 // bridgedDB adapts a DB to the interfaces bridge.DB and bridge.Node.
 type bridgedDB struct{ db *DB }

@@ -394,15 +394,15 @@ func (db *DB) Repair(ctx context.Context, opts ...RepairOption) iter.Seq2[Progre
 		everyNode := !slices.ContainsFunc(opts, func(o RepairOption) bool { return o != nil })
 		for i := range v.Nodes {
 			n := &v.Nodes[i]
-			if !n.Local() && (everyNode || slices.Contains(opts, RepairWith(n.ID))) && !db.repairWith(ctx, v, n, yield) {
+			if !n.Local() && (everyNode || slices.Contains(opts, RepairWith(n.ID))) && !db.repairWithNode(ctx, v, n, yield) {
 				return
 			}
 		}
 	}
 }
 
-// repairWith repairs all partitions shared with node n, and reports whether to continue with the next node.
-func (db *DB) repairWith(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
+// repairWithNode repairs all partitions shared with node n, and reports whether to continue with the next node.
+func (db *DB) repairWithNode(ctx context.Context, v *cluster.View, n *cluster.Node, yield func(Progress, error) bool) bool {
 	piece := repair.Chunk{Partitions: v.Shared(n.UID)}
 	for p := (Progress{Node: n.ID, Total: piece.Partitions.Len()}); p.Partitions < p.Total; {
 		var r repair.ExchangeResult

@@ -80,7 +80,7 @@ func (s clientHandler) Answer(ctx context.Context, q *wire.Request) wire.Reply {
 	case wire.Scan:
 		return s.scan(ctx, q)
 	default:
-		return s.answerInspection(ctx, q)
+		return s.answerDiagnosticRequest(ctx, q)
 	}
 	return newReply(it, err)
 }
@@ -154,7 +154,7 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	scan := s.db.coord.NewScan(coord.Level(level), query)
 	scan.Resume(q.Number)
 	watch := s.db.startStopwatch(callScan, level)
-	results, from, more, err := s.visiblePage(ctx, scan, q.Caller)
+	results, from, more, err := s.nextAuthorizedPage(ctx, scan, q.Caller)
 	watch.stop()
 	var page wire.Page
 	added := page.Add(results)
@@ -181,15 +181,15 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// visiblePage returns the items of the next page that the caller may see, and the token at which the page began. It
+// nextAuthorizedPage returns the items of the next page that the caller may see, and the token at which the page began. It
 // skips a first page with only hidden keys. Otherwise a client whose position was rounded down to hide a key could
 // get the same page forever.
-func (s clientHandler) visiblePage(
+func (s clientHandler) nextAuthorizedPage(
 	ctx context.Context, scan *coord.Scan, caller *access.Caller,
 ) (results []wire.Result, from uint64, more bool, err error) {
 	for first := true; ; first = false {
 		_, from = scan.Position()
-		results, more, err = nextPage(ctx, s.db, scan, wire.NewResults, setScanResult)
+		results, more, err = fetchScanPage(ctx, s.db, scan, wire.NewResults, setScanResult)
 		results = slices.DeleteFunc(results, func(r wire.Result) bool { return !caller.Sees(r.Item.Key) })
 		after, token := scan.Position()
 		if len(results) > 0 || !more || err != nil || caller.Sees(after) || (!first && token > from) {
@@ -281,7 +281,7 @@ func (s clientHandler) Layout(v *cluster.View) wire.Layout {
 	return l
 }
 
-func (s clientHandler) answerInspection(ctx context.Context, q *wire.Request) wire.Reply {
+func (s clientHandler) answerDiagnosticRequest(ctx context.Context, q *wire.Request) wire.Reply {
 	ctx = q.Reader.Context(ctx)
 	switch q.Op {
 	case wire.Status:
@@ -315,24 +315,24 @@ func (s clientHandler) answerInspection(ctx context.Context, q *wire.Request) wi
 	return jsonReply(nil, errs.Invalidf("this node does not carry out the operation %q", q.Op))
 }
 
-func (s clientHandler) Administer(ctx context.Context, q *wire.Request, step func(wire.Reply) bool) wire.Reply {
+func (s clientHandler) Administer(ctx context.Context, q *wire.Request, sendReply func(wire.Reply) bool) wire.Reply {
 	ctx = q.Reader.Context(ctx)
-	tell := func(steps iter.Seq2[Progress, error]) {
-		steps(func(p Progress, err error) bool { return step(jsonReply(p, err)) })
+	sendProgress := func(steps iter.Seq2[Progress, error]) {
+		steps(func(p Progress, err error) bool { return sendReply(jsonReply(p, err)) })
 	}
 	var err error
 	switch q.Op {
 	case wire.Change:
 		var change Change
 		if change, err = decodeChange(q); err == nil {
-			tell(s.db.Change(ctx, change))
+			sendProgress(s.db.Change(ctx, change))
 		}
 	case wire.Repair:
 		var with []RepairOption
 		for _, id := range q.Keys() {
 			with = append(with, RepairWith(id))
 		}
-		tell(s.db.Repair(ctx, with...))
+		sendProgress(s.db.Repair(ctx, with...))
 	case wire.AbortChange:
 		err = s.db.AbortChange(ctx)
 	case wire.Upgrade:

@@ -143,7 +143,7 @@ func trimInvalidPrefix(err error) string {
 
 // checkOptionsMatchCluster rejects options that contradict the settings with which the cluster was formed. The
 // argument given contains the user's options before defaults were applied.
-func (db *DB) checkOptionsMatchCluster(v *cluster.View, given *Options) error {
+func (db *DB) checkOptionsMatchCluster(v *cluster.View, userOptions *Options) error {
 	if v == nil || v.Self < 0 {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (db *DB) checkOptionsMatchCluster(v *cluster.View, given *Options) error {
 		return errs.Invalidf("{Options.SloppyQuorum|--sloppy-quorum} is set, but the cluster was formed without it, which cannot change; leave {SloppyQuorum|--sloppy-quorum} out")
 	case o.Owners > 0 && v.Sloppy:
 		return errs.Invalidf("{Options.Owners|--owners} is set, but the cluster was formed with {SloppyQuorum|--sloppy-quorum}, which excludes it; leave {Owners|--owners} out")
-	case given.Partitions != 0 && o.Partitions != v.Ring.Partitions():
+	case userOptions.Partitions != 0 && o.Partitions != v.Ring.Partitions():
 		return errs.Invalidf("{Options.Partitions|--partitions} is %d, but the cluster was formed with %d, which cannot change; leave {Partitions|--partitions} out",
 			o.Partitions, v.Ring.Partitions())
 	}
@@ -182,18 +182,18 @@ func (o *Options) clusterConfig(check func(*cluster.View) error) cluster.Config 
 		ClientToken: o.ClientToken, AdminToken: o.AdminToken, ClientCAs: o.ClientCAs, GetClientCAs: o.GetClientCAs,
 		SecondClientToken: o.SecondClientToken, SecondAdminToken: o.SecondAdminToken,
 
-		UpToFormat: o.upToFormat, CheckOptions: check,
+		UpToFormat: o.maxClusterFormat, CheckOptions: check,
 		MemberChanged: func(id, addr, before, state string) {
-			emit(o.Events.MemberChanged, MemberInfo{id, addr, before, state})
+			callListenerIfSet(o.Events.MemberChanged, MemberInfo{id, addr, before, state})
 		},
-		EpochLearned: func(number uint64, members int) { emit(o.Events.EpochLearned, EpochInfo{number, members}) },
+		EpochLearned: func(number uint64, members int) { callListenerIfSet(o.Events.EpochLearned, EpochInfo{number, members}) },
 	}
 }
 
 func (o *Options) repairEvents() repair.DataLossCallbacks {
 	return repair.DataLossCallbacks{
-		Damaged: func(e repair.DataLossEvent) { emit(o.Events.Damaged, DamageInfo(e)) },
-		Healed:  func(e repair.DataLossEvent) { emit(o.Events.Healed, DamageInfo(e)) },
+		Damaged: func(e repair.DataLossEvent) { callListenerIfSet(o.Events.Damaged, DamageInfo(e)) },
+		Healed:  func(e repair.DataLossEvent) { callListenerIfSet(o.Events.Healed, DamageInfo(e)) },
 	}
 }
 
@@ -201,14 +201,14 @@ func (o *Options) coordConfig() coord.Config {
 	return coord.Config{Read: coord.Level(o.Read), Write: coord.Level(o.Write), MaxValueBytes: o.MaxValueBytes}
 }
 
-func (o *Options) moveConfig(dir string, given *Options) move.Config {
+func (o *Options) moveConfig(dir string, userOptions *Options) move.Config {
 	return move.Config{
-		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: given.N},
+		Options:        move.Options{Zone: o.Zone, DataCenter: o.DataCenter, Weight: o.Weight, N: userOptions.N},
 		BytesPerSecond: o.MoveBytesPerSecond,
 		Policy:         o.ownerPolicy(),
 		StopWithin:     o.StopWithin,
 		FreeBytes:      func() (int64, error) { return o.FS.Free(dir) },
-		Moved:          func(p move.Progress) { emit(o.Events.Moved, toPublicProgress(p)) },
+		Moved:          func(p move.Progress) { callListenerIfSet(o.Events.Moved, toPublicProgress(p)) },
 	}
 }
 
@@ -291,8 +291,8 @@ func (o *Options) FromEnv() (dir string, err error) {
 	if o == nil {
 		return "", errs.Invalidf("FromEnv needs Options to fill; call it on &kvstore.Options{}")
 	}
-	o.unknownVariables = slices.Concat(settings.UnknownVariableWarnings(), settings.ServeOnlyWarnings(), settings.DuplicateSecretWarnings(),
-		o.overriddenVariables())
+	o.envWarnings = slices.Concat(settings.UnknownVariableWarnings(), settings.ServeOnlyWarnings(), settings.DuplicateSecretWarnings(),
+		o.overriddenVariableWarnings())
 	err = errors.Join(o.valuesFromEnv(), o.secretsFromEnv(), o.tlsFromEnv(), o.archiveFromEnv())
 	switch {
 	case err != nil:
@@ -312,16 +312,16 @@ func (o *Options) FromEnv() (dir string, err error) {
 	return cmp.Or(settings.Variable("DIR"), "data"), nil
 }
 
-// overriddenVariables returns a warning for each environment variable whose option the program has set to a
+// overriddenVariableWarnings returns a warning for each environment variable whose option the program has set to a
 // different value.
-func (o *Options) overriddenVariables() (all []string) {
+func (o *Options) overriddenVariableWarnings() (all []string) {
 	const sentence = "%s is ignored, since the program sets Options.%s to another value; leave one of them out"
 	if settings.Overrides(o.Seeds, "SEEDS", func(s string) ([]string, error) { return settings.List(s), nil }) {
 		all = append(all, fmt.Sprintf(sentence, "KVSTORE_SEEDS", "Seeds"))
 	}
 	for _, r := range o.optionRows() {
-		if r.overridden != nil && r.overridden() != "" {
-			all = append(all, fmt.Sprintf(sentence, r.overridden(), r.name))
+		if r.overriddenVariable != nil && r.overriddenVariable() != "" {
+			all = append(all, fmt.Sprintf(sentence, r.overriddenVariable(), r.name))
 		}
 	}
 	return all
@@ -393,20 +393,20 @@ func (o *Options) archiveFromEnv() error {
 	switch {
 	case o.Archive != nil:
 	case settings.IsEmpty("ARCHIVE"):
-		o.missingArchive = "KVSTORE_ARCHIVE is given, but empty, so the node keeps no archive; set it to a URL, or leave it out"
+		o.missingArchiveWarning = "KVSTORE_ARCHIVE is given, but empty, so the node keeps no archive; set it to a URL, or leave it out"
 	case a.Keep != 0 || a.Every != 0 || (o.RestoreFrom == nil && (a.Keys != nil || a.Unencrypted)):
-		o.missingArchive = "settings of an archive are given without KVSTORE_ARCHIVE, so the node keeps no archive; set that to a URL, or leave them out"
+		o.missingArchiveWarning = "settings of an archive are given without KVSTORE_ARCHIVE, so the node keeps no archive; set that to a URL, or leave them out"
 	}
 	return err
 }
 
-// ignoredVariables returns the warnings about environment variables that had no effect. It omits the warning about
+// ignoredVariableWarnings returns the warnings about environment variables that had no effect. It omits the warning about
 // a missing archive if the program set Archive after calling FromEnv.
-func (o *Options) ignoredVariables() []string {
-	if o.missingArchive == "" || o.Archive != nil {
-		return o.unknownVariables
+func (o *Options) ignoredVariableWarnings() []string {
+	if o.missingArchiveWarning == "" || o.Archive != nil {
+		return o.envWarnings
 	}
-	return append(slices.Clip(o.unknownVariables), o.missingArchive)
+	return append(slices.Clip(o.envWarnings), o.missingArchiveWarning)
 }
 
 // openBucketURL returns the DirBucket for a URL. The option's name is used only in error messages.
@@ -424,11 +424,11 @@ func openBucketURL(url, option string) (Bucket, error) {
 
 func (o *Options) tlsFromEnv() (err error) {
 	log := outlet.RecoverPanics(cmp.Or(o.Logger, slog.New(slog.DiscardHandler)))
-	if o.doubts == nil && settings.Variable("CLIENT_CA")+settings.Variable("TLS_CERT") != "" {
-		o.doubts = new(settings.Doubts)
+	if o.loaderWarnings == nil && settings.Variable("CLIENT_CA")+settings.Variable("TLS_CERT") != "" {
+		o.loaderWarnings = new(settings.Doubts)
 	}
 	if file := settings.Variable("CLIENT_CA"); file != "" && o.ClientCAs == nil && o.GetClientCAs == nil {
-		o.GetClientCAs, err = settings.Authorities(log, o.doubts, "KVSTORE_CLIENT_CA", file)
+		o.GetClientCAs, err = settings.Authorities(log, o.loaderWarnings, "KVSTORE_CLIENT_CA", file)
 	}
 	ca := settings.Variable("TLS_CA")
 	cert := settings.Variable("TLS_CERT")
@@ -439,11 +439,11 @@ func (o *Options) tlsFromEnv() (err error) {
 	case cert == "" || key == "":
 		return errors.New("a node with TLS needs a certificate and its key; set both KVSTORE_TLS_CERT and KVSTORE_TLS_KEY")
 	}
-	authorities, err := settings.Authorities(log, o.doubts, "KVSTORE_TLS_CA", ca)
+	authorities, err := settings.Authorities(log, o.loaderWarnings, "KVSTORE_TLS_CA", ca)
 	if err != nil {
 		return err
 	}
-	certificates, err := settings.Certificates(log, o.doubts, "KVSTORE_TLS_CERT and KVSTORE_TLS_KEY", cert, key)
+	certificates, err := settings.Certificates(log, o.loaderWarnings, "KVSTORE_TLS_CERT and KVSTORE_TLS_KEY", cert, key)
 	if err != nil {
 		return err
 	}
@@ -475,17 +475,17 @@ func withAbsolutePaths(dir string, o *Options) (string, *Options) {
 // in the message then use the caller's own path.
 type relativePathError struct {
 	error
-	full, given string
+	absoluteDir, givenDir string
 }
 
 func (e *relativePathError) Error() string {
-	whole, err := regexp.Compile(`(^|[\s'"])` + regexp.QuoteMeta(e.full) + `($|[\s'"/:;,])`)
+	whole, err := regexp.Compile(`(^|[\s'"])` + regexp.QuoteMeta(e.absoluteDir) + `($|[\s'"/:;,])`)
 	if err != nil {
 		// Compilation fails only if the path is not valid UTF-8.
 		return e.error.Error()
 	}
 	return whole.ReplaceAllStringFunc(e.error.Error(), func(match string) string {
-		return strings.Replace(match, e.full, e.given, 1)
+		return strings.Replace(match, e.absoluteDir, e.givenDir, 1)
 	})
 }
 

@@ -21,8 +21,8 @@ func TestFromEnv(t *testing.T) {
 	dir, err := o.FromEnv()
 	require.NoError(t, err)
 	require.Equal(t, "here", dir)
-	require.Equal(t, []string{"KVSTORE_ZONE is ignored, since the program sets Options.Zone to another value; leave one of them out"}, o.unknownVariables)
-	o.unknownVariables = nil
+	require.Equal(t, []string{"KVSTORE_ZONE is ignored, since the program sets Options.Zone to another value; leave one of them out"}, o.envWarnings)
+	o.envWarnings = nil
 	require.Equal(t, Options{Zone: "given", Listen: "a:1", Seeds: []string{"a:1", "b:1"}, Expect: 2, ClusterKey: []byte("secret")}, o)
 }
 
@@ -74,7 +74,7 @@ func TestFromEnvForARehearsal(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, &RestoreFrom{Bucket: given, Keys: [][]byte{[]byte("secret")}}, o.RestoreFrom)
 	require.Nil(t, o.Archive)
-	require.Empty(t, o.ignoredVariables())
+	require.Empty(t, o.ignoredVariableWarnings())
 }
 
 func TestFromEnvNamesWhatItIgnores(t *testing.T) {
@@ -105,7 +105,7 @@ func TestFromEnvNamesWhatIsOverridden(t *testing.T) {
 		"KVSTORE_TOKEN_FILE is ignored, since KVSTORE_TOKEN is set too; leave one of them out",
 		"KVSTORE_SEEDS is ignored, since the program sets Options.Seeds to another value; leave one of them out",
 		"KVSTORE_PERSISTENT is ignored, since the program sets Options.Persistent to another value; leave one of them out",
-	}, o.ignoredVariables())
+	}, o.ignoredVariableWarnings())
 }
 
 // Each variable of 'kvctl serve' has an effect on FromEnv, or is named as having none.
@@ -135,8 +135,8 @@ func TestFromEnvNamesWhatOnlyKvctlReads(t *testing.T) {
 	var o Options
 	_, err := o.FromEnv()
 	require.NoError(t, err)
-	require.Len(t, o.ignoredVariables(), 1)
-	require.Contains(t, o.ignoredVariables()[0], "KVSTORE_DRAIN is ignored, since only 'kvctl serve' reads it")
+	require.Len(t, o.ignoredVariableWarnings(), 1)
+	require.Contains(t, o.ignoredVariableWarnings()[0], "KVSTORE_DRAIN is ignored, since only 'kvctl serve' reads it")
 }
 
 func TestFromEnvMissesTheArchive(t *testing.T) {

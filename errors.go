@@ -101,8 +101,8 @@ func (o Outcome) String() string {
 }
 
 // failedOutcome returns the Outcome of a failed call.
-func failedOutcome(unknown bool) Outcome {
-	if unknown {
+func failedOutcome(mayHaveApplied bool) Outcome {
+	if mayHaveApplied {
 		return Unknown
 	}
 	return NotApplied
@@ -221,8 +221,8 @@ type BatchError struct {
 	// Of is the number of keys or operations of the call.
 	Of int
 
-	// read is true for GetMany and false for Apply.
-	read bool
+	// isRead is true for GetMany and false for Apply.
+	isRead bool
 }
 
 // Error reports how many keys failed, and the first key's error.
@@ -243,7 +243,7 @@ func (e *BatchError) Unwrap() []error {
 // outcome returns NotApplied if no write in the batch can have taken effect, and otherwise Unknown.
 func (e *BatchError) outcome() Outcome {
 	stored := func(f KeyError) bool { return OutcomeOf(f.Err) != NotApplied }
-	return failedOutcome(!e.read && (len(e.Failed) < e.Of || slices.ContainsFunc(e.Failed, stored)))
+	return failedOutcome(!e.isRead && (len(e.Failed) < e.Of || slices.ContainsFunc(e.Failed, stored)))
 }
 
 // toPublicError converts an error from the coordinator to this package's error types.

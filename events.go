@@ -84,8 +84,8 @@ func asyncListener[Info any](o *outlet.Outlet, log *slog.Logger, listener func(I
 	return func(info Info) { o.Send(func() { outlet.CallListener(log, listener, info) }) }
 }
 
-// emit calls a listener, unless it is nil.
-func emit[Info any](listener func(Info), info Info) {
+// callListenerIfSet calls a listener, unless it is nil.
+func callListenerIfSet[Info any](listener func(Info), info Info) {
 	if listener != nil {
 		listener(info)
 	}

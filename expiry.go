@@ -12,12 +12,12 @@ import (
 
 // This file handles values that expire while they are being read.
 
-// itemAtLevel converts a record that was read at the given level to an Item.
+// itemFromReadAtLevel converts a record that was read at the given level to an Item.
 //
 // A Strong read has already deleted the value if it had expired. A value that has expired since then is still
 // returned. Otherwise this caller would miss a value that a later caller could find on a node with a slower clock
 // (rule: seal).
-func (db *DB) itemAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
+func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
 		return db.opts.Conflicts.itemFromRecord(key, rec, clock)
@@ -48,11 +48,11 @@ const maxConfirmations = 4
 // expiringReads holds the results of a Get or GetMany while recent expiries are checked. All slices are indexed
 // like keys.
 type expiringReads struct {
-	level  Consistency
-	keys   []string
-	got    []coord.Found
-	items  []Item
-	failed []error
+	level   Consistency
+	keys    []string
+	records []coord.Found
+	items   []Item
+	failed  []error
 }
 
 // resolveExpiry calls resolveExpiries for a single key.
@@ -79,37 +79,37 @@ func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved 
 		if len(expired) == 0 {
 			break
 		}
-		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.got, expired, attempt)
-		unresolved = append(partlyExpired, db.reread(ctx, r, unconfirmed)...)
+		unconfirmed := db.coord.ConfirmExpiries(ctx, r.keys, r.records, expired, attempt)
+		unresolved = append(partlyExpired, db.rereadKeys(ctx, r, unconfirmed)...)
 	}
 	run.ForEachParallel(coord.MaxParallelKeys, unresolved, func(i int) {
-		r.items[i], r.failed[i] = db.deleteOrReread(ctx, r.level, r.items[i], r.got[i])
+		r.items[i], r.failed[i] = db.deleteExpiredOrReread(ctx, r.level, r.items[i], r.records[i])
 	})
 }
 
-// reread reads the keys at the given indexes again, and returns the indexes that still need an expiry check.
-func (db *DB) reread(ctx context.Context, r *expiringReads, indexes []int) (unresolved []int) {
+// rereadKeys reads the keys at the given indexes again, and returns the indexes that still need an expiry check.
+func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (unresolved []int) {
 	for _, i := range indexes {
-		r.got[i] = coord.Found{}
+		r.records[i] = coord.Found{}
 		r.items[i] = Item{Key: r.keys[i]}
 	}
-	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Apart, indexes, r.got, r.failed)
+	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Apart, indexes, r.records, r.failed)
 	for _, i := range indexes {
 		if r.failed[i] != nil {
 			r.failed[i] = db.toPublicError(r.failed[i])
 			continue
 		}
-		r.items[i], r.failed[i] = db.itemAtLevel(r.level, r.keys[i], r.got[i].Record, db.cluster.Time)
-		if r.failed[i] == nil && db.needsExpiryCheck(r.level, &r.items[i], &r.got[i].Record) {
+		r.items[i], r.failed[i] = db.itemFromReadAtLevel(r.level, r.keys[i], r.records[i].Record, db.cluster.Time)
+		if r.failed[i] == nil && db.needsExpiryCheck(r.level, &r.items[i], &r.records[i].Record) {
 			unresolved = append(unresolved, i)
 		}
 	}
 	return unresolved
 }
 
-// deleteOrReread resolves an expiry that the owners have not confirmed. If the key's last value has expired, it
+// deleteExpiredOrReread resolves an expiry that the owners have not confirmed. If the key's last value has expired, it
 // deletes the value so that no later read can find it. If only some siblings have expired, it reads the key again.
-func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
+func (db *DB) deleteExpiredOrReread(ctx context.Context, level Consistency, it Item, got coord.Found) (_ Item, err error) {
 	key := it.Key
 	for attempt := 1; ; attempt++ {
 		began := db.cluster.Time()
@@ -123,11 +123,11 @@ func (db *DB) deleteOrReread(ctx context.Context, level Consistency, it Item, go
 		if err != nil {
 			return Item{Key: key}, db.toPublicError(err)
 		}
-		it, err = db.itemAtLevel(readAt, key, got.Record, func() time.Time { return began })
+		it, err = db.itemFromReadAtLevel(readAt, key, got.Record, func() time.Time { return began })
 		if err != nil {
 			return it, err
 		}
-		// Decoding cannot fail, because itemAtLevel has already decoded the record.
+		// Decoding cannot fail, because itemFromReadAtLevel has already decoded the record.
 		set, _ := got.Set()
 		mustRead := it.found && attempt < maxRereads && siblings.LosesSiblingBetween(set, began, db.cluster.Time())
 		mustDelete := !it.found && db.coord.HasJustExpired(key, coord.Level(readAt), got.Record)

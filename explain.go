@@ -97,14 +97,14 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 		for n, i := range owners {
 			e.Replicas[n].addHints(v.Nodes[i].UID, v.Nodes[from].ID, t.Missed)
 			if t.Owner && int(i) == from {
-				e.Replicas[n].Promised = stampTime(t.Promised)
-				e.Replicas[n].Horizon = stampTime(t.Recorded)
+				e.Replicas[n].Promised = timestampToTime(t.Promised)
+				e.Replicas[n].Horizon = timestampToTime(t.Recorded)
 				highest = replica.Horizon{Promised: max(highest.Promised, t.Promised), Recorded: max(highest.Recorded, t.Recorded)}
 			}
 		}
 	}
-	e.Promised = stampTime(highest.Promised)
-	e.Horizon = stampTime(highest.Recorded)
+	e.Promised = timestampToTime(highest.Promised)
+	e.Horizon = timestampToTime(highest.Recorded)
 	return e, nil
 }
 
@@ -133,18 +133,18 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 }
 
 // addHints adds keeper to s.Hints or s.Marks if it has a hint or a dirty mark for the owner with the given UID.
-func (s *ReplicaState) addHints(uid uint64, keeper string, kept []replica.Missed) {
+func (s *ReplicaState) addHints(ownerUID uint64, holderID string, kept []replica.Missed) {
 	for _, m := range kept {
-		if m.Owner == uid && m.Hint {
-			s.Hints = append(s.Hints, keeper)
+		if m.Owner == ownerUID && m.Hint {
+			s.Hints = append(s.Hints, holderID)
 		}
-		if m.Owner == uid && m.Mark {
-			s.Marks = append(s.Marks, keeper)
+		if m.Owner == ownerUID && m.Mark {
+			s.Marks = append(s.Marks, holderID)
 		}
 	}
 }
 
-func stampTime(stamp uint64) time.Time {
+func timestampToTime(stamp uint64) time.Time {
 	if stamp == 0 {
 		return time.Time{}
 	}

@@ -37,10 +37,10 @@ func (db *DB) SetGrants(grants []Grant) error {
 	if db.life.Closing.Load() {
 		return ErrClosed
 	}
-	return db.access.Set(accessGrants(grants))
+	return db.access.Set(toAccessGrants(grants))
 }
 
-func accessGrants(grants []Grant) []access.Grant {
+func toAccessGrants(grants []Grant) []access.Grant {
 	all := make([]access.Grant, len(grants))
 	for i, g := range grants {
 		all[i] = access.Grant(g)
@@ -60,7 +60,7 @@ func (db *DB) initAccessControl(log *slog.Logger) error {
 	if o.Grants == nil {
 		return nil
 	}
-	return db.access.Set(accessGrants(o.Grants))
+	return db.access.Set(toAccessGrants(o.Grants))
 }
 
 // droppedAuditLines returns the number of audit lines dropped by the rate limit or by a slow Options.Audit.

@@ -117,7 +117,7 @@ func (db *DB) checkServingState() error {
 	}
 	standby := v.Standing(int(v.Self)).Standby
 	if standby && !db.wasHealthy.Load() {
-		if err := db.checkCanSpareOwner(v); err != nil {
+		if err := db.checkCanAffordToLoseOwner(v); err != nil {
 			return err
 		}
 	}
@@ -135,10 +135,10 @@ func (db *DB) checkServingState() error {
 
 var errWaitingForOwner = errors.New("this node is new, and waits for an owner that is missing")
 
-// checkCanSpareOwner returns an error while the data centre cannot afford to lose another owner. That pauses a
+// checkCanAffordToLoseOwner returns an error while the data centre cannot afford to lose another owner. That pauses a
 // deploy, because the platform stops an old instance as soon as a new one is healthy. Only new standbys use this
 // check, because otherwise all serving instances could become unhealthy at once.
-func (db *DB) checkCanSpareOwner(v *cluster.View) error {
+func (db *DB) checkCanAffordToLoseOwner(v *cluster.View) error {
 	if err := db.checkCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
 	}
@@ -195,14 +195,14 @@ func checkOwnersReachable(v *cluster.View, level Consistency) error {
 type healthProbe struct {
 	began        time.Time
 	syncsAtStart uint64
-	// previousTook is how long the previous probe's sync took.
-	previousTook time.Duration
+	// previousSyncDuration is how long the previous probe's sync took.
+	previousSyncDuration time.Duration
 	peerReports
 
-	done  chan struct{} // closed when the fields below are set
-	took  time.Duration // duration of the sync
-	ended time.Time
-	err   error
+	done         chan struct{} // closed when the fields below are set
+	syncDuration time.Duration // duration of the sync
+	ended        time.Time
+	err          error
 }
 
 func (p *healthProbe) isOutdated() bool {
@@ -229,18 +229,18 @@ func (db *DB) currentHealthProbe() *healthProbe {
 	}
 	p := &healthProbe{began: run.Now(), syncsAtStart: db.store.Engine().Metrics().Syncs, done: make(chan struct{})}
 	if last := db.probes.latest; last != nil {
-		p.previousTook = last.took
+		p.previousSyncDuration = last.syncDuration
 	}
 	p.peerReports = db.requestPeerReports(p.began.Add(probePeersTimeout))
 	db.probes.latest = p
 	db.life.Go(func() {
 		defer close(p.done)
 		err := db.store.Keys.Remove(probeKey)
-		p.took = run.Since(p.began)
+		p.syncDuration = run.Since(p.began)
 		if err != nil {
 			p.err = notReadyf("the log takes no writes: %w", errs.FromEngine(err))
 		} else {
-			p.err = db.checkSyncLatency(p, p.took, 1)
+			p.err = db.checkSyncLatency(p, p.syncDuration, 1)
 		}
 		p.err = cmp.Or(p.err, p.checkMissedWrites())
 		p.ended = run.Now()
@@ -291,7 +291,7 @@ func (db *DB) requestPeerReports(deadline time.Time) peerReports {
 // A write must first wait for any sync in progress, so the limit doubles if another sync has completed meanwhile.
 // Slowness is also tolerated if most members are slow, because otherwise no node would be healthy.
 func (db *DB) checkSyncLatency(p *healthProbe, took time.Duration, ownSyncs uint64) error {
-	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousTook <= 2*probeSyncTimeout
+	progressing := db.store.Engine().Metrics().Syncs > p.syncsAtStart+ownSyncs && p.previousSyncDuration <= 2*probeSyncTimeout
 	fastEnough := took < probeSyncTimeout || (progressing && took <= 2*probeSyncTimeout)
 	if fastEnough || (took <= db.inspect.WALStallThreshold() && db.inspect.OthersAreSlow(slowPeersTimeout)) {
 		return nil
@@ -368,7 +368,7 @@ func (db *DB) buildAdvice(ctx context.Context, s *Status, problems ...error) str
 			all = append(all, formatAdvice(ctx, fault))
 		}
 	}
-	return strings.Join(slices.Concat(all, db.opts.ignoredVariables(), db.opts.doubts.All(), s.adviceFromFields()), adviceSeparator)
+	return strings.Join(slices.Concat(all, db.opts.ignoredVariableWarnings(), db.opts.loaderWarnings.All(), s.fieldWarnings()), adviceSeparator)
 }
 
 // compareSettings returns an error for each setting in which other members differ from this node.
@@ -387,9 +387,9 @@ func formatAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
-// adviceFromFields describes the problems that also have their own Status field. It omits the "indexes" limit,
+// fieldWarnings describes the problems that also have their own Status field. It omits the "indexes" limit,
 // which large nodes reach permanently and which only costs extra reads.
-func (s Status) adviceFromFields() []string {
+func (s Status) fieldWarnings() []string {
 	all := s.warnings()
 	for _, l := range s.Limits {
 		if l.Resource != "indexes" {
@@ -402,10 +402,10 @@ func (s Status) adviceFromFields() []string {
 	return all
 }
 
-// adviceBeyondFields returns s.Advice without the problems that have their own Status field, for callers that
+// adviceWithoutFieldWarnings returns s.Advice without the problems that have their own Status field, for callers that
 // display those fields separately.
-func (s Status) adviceBeyondFields() string {
-	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.adviceFromFields(), adviceSeparator)), adviceSeparator)
+func (s Status) adviceWithoutFieldWarnings() string {
+	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.fieldWarnings(), adviceSeparator)), adviceSeparator)
 }
 
 func (s Status) formatNearLimit(l Limit) string {

@@ -30,7 +30,7 @@ func TestEachFaultIsInTheAdviceAndToldOnce(t *testing.T) {
 		require.Contains(t, s.Advice, fault)
 		require.Equal(t, 1, strings.Count(s.String(), fault), fault)
 	}
-	require.Equal(t, "c is silent. Also, a setting is ignored", s.adviceBeyondFields())
+	require.Equal(t, "c is silent. Also, a setting is ignored", s.adviceWithoutFieldWarnings())
 }
 
 func TestAnArchiveInsideTheNodesDirectoryIsAdvisedAgainst(t *testing.T) {

@@ -163,7 +163,7 @@ func NewConflictError(it Item, o Outcome) *ConflictError { return &ConflictError
 // NewBatchError combines per-key errors into a *[BatchError], or returns nil if all are nil. Set read to true for
 // GetMany and false for Apply.
 func NewBatchError(keys []string, failed []error, read bool) error {
-	e := &BatchError{Of: len(keys), read: read}
+	e := &BatchError{Of: len(keys), isRead: read}
 	for i, err := range failed {
 		if err != nil {
 			e.Failed = append(e.Failed, KeyError{Index: i, Key: keys[i], Err: err})

@@ -99,7 +99,7 @@ type Resolver struct {
 	merge func(a, b []byte) []byte
 }
 
-const mergeName = "merge function"
+const mergeResolverName = "merge function"
 
 var (
 	// LastWriterWins, the default, selects the value with the latest timestamp. A Put or Delete without Replaces
@@ -119,7 +119,7 @@ var (
 // write. Use kvtest.CheckMerge to test that. The function is called concurrently. It must not modify its arguments,
 // but may return one of them.
 func MergeFunc(merge func(a, b []byte) []byte) Resolver {
-	return Resolver{name: mergeName, merge: merge}
+	return Resolver{name: mergeResolverName, merge: merge}
 }
 
 // KeepsSiblings reports whether Options.Conflicts is KeepSiblings or a MergeFunc, so that a Put
@@ -129,7 +129,7 @@ func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.keepsSiblings() }
 // keepsSiblings reports whether r is KeepSiblings or a MergeFunc, which make every write causal.
 func (r Resolver) keepsSiblings() bool { return r.name != "" }
 
-func (r Resolver) isNilMergeFunc() bool { return r.name == mergeName && r.merge == nil }
+func (r Resolver) isNilMergeFunc() bool { return r.name == mergeResolverName && r.merge == nil }
 
 // String names the resolver.
 func (r Resolver) String() string {
@@ -159,7 +159,7 @@ func (r Resolver) itemFromRecord(key string, rec replica.Record, now func() time
 		Key:      key,
 		Version:  Version{coord.PlainVersion(rec.Dot)},
 		Modified: vclock.StampTime(rec.Dot.Stamp),
-		Expires:  deadlineTime(rec.Deadline),
+		Expires:  deadlineToExpiryTime(rec.Deadline),
 	}
 	if expired := rec.Deadline != 0 && rec.Expired(now().UnixMilli()) && defences.TTL; !expired && !rec.Tombstone {
 		it.found = true
@@ -189,7 +189,7 @@ func (r Resolver) resolveSiblings(key string, set vclock.Set, now time.Time, may
 			Key:      key,
 			Version:  Version{version},
 			Modified: vclock.StampTime(newest.Dot.Stamp),
-			Expires:  deadlineTime(newest.Deadline),
+			Expires:  deadlineToExpiryTime(newest.Deadline),
 		}
 	case mayAlias && len(set.Siblings) == 1 && len(alive[0].Value) > 0:
 		return siblingItemNoCopy(key, alive[0], version)
@@ -230,11 +230,11 @@ func siblingItem(key string, s vclock.Sibling, version vclock.Version) Item {
 // siblingItemNoCopy returns an Item that aliases the sibling's value.
 func siblingItemNoCopy(key string, s vclock.Sibling, version vclock.Version) Item {
 	return Item{Key: key, Value: s.Value, found: true,
-		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineTime(s.Deadline)}
+		Version: Version{version}, Modified: vclock.StampTime(s.Dot.Stamp), Expires: deadlineToExpiryTime(s.Deadline)}
 }
 
-// deadlineTime converts a record's deadline to the value of Item.Expires.
-func deadlineTime(millis int64) time.Time {
+// deadlineToExpiryTime converts a record's deadline to the value of Item.Expires.
+func deadlineToExpiryTime(millis int64) time.Time {
 	if millis == 0 {
 		return time.Time{}
 	}

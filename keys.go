@@ -53,7 +53,7 @@ func (db *DB) Get(ctx context.Context, key string, opts ...GetOption) (Item, err
 		watch.stop()
 		return Item{Key: key}, db.toPublicError(err)
 	}
-	it, err := db.itemAtLevel(level, key, got.Record, db.cluster.Time)
+	it, err := db.itemFromReadAtLevel(level, key, got.Record, db.cluster.Time)
 	if err == nil && db.needsExpiryCheck(level, &it, &got.Record) {
 		it, err = db.resolveExpiry(ctx, level, it, got)
 	}
@@ -318,12 +318,12 @@ func checkStrongOptions(w *coord.Write) error {
 
 // nonStrongLevel returns the level for a call that does not support Strong. An explicit Strong is an error, and a
 // default of Strong becomes Quorum.
-func nonStrongLevel(call string, named, fallback Consistency) (Consistency, error) {
+func nonStrongLevel(callName string, explicit, fallback Consistency) (Consistency, error) {
 	switch {
-	case named == Strong:
-		return named, errs.Invalidf("the level strong is for single keys and their values, not for %s; use quorum", call)
-	case named != Default:
-		return named, nil
+	case explicit == Strong:
+		return explicit, errs.Invalidf("the level strong is for single keys and their values, not for %s; use quorum", callName)
+	case explicit != Default:
+		return explicit, nil
 	case fallback == Strong:
 		return Quorum, nil
 	}

@@ -121,7 +121,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 		return nil, err
 	}
 	db.opts.Logger = db.journal.WrapLogger(db.opts.Logger)
-	for _, variable := range given.ignoredVariables() {
+	for _, variable := range given.ignoredVariableWarnings() {
 		db.opts.Logger.Warn("kvstore: " + variable)
 	}
 	db.opts.Events = db.opts.Events.withAsyncDelivery(&db.events, db.opts.Logger)
@@ -152,7 +152,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 }
 
 // openComponents creates the node's components in dependency order.
-func (db *DB) openComponents(dir string, given *Options) (err error) {
+func (db *DB) openComponents(dir string, userOptions *Options) (err error) {
 	o := &db.opts
 	life := db.life
 	replies := new(transport.Flusher)
@@ -160,7 +160,7 @@ func (db *DB) openComponents(dir string, given *Options) (err error) {
 		return err
 	}
 	db.restorer = archiver.NewRestorer(life, db.store, db.opts.MemoryBytes)
-	config := o.clusterConfig(func(v *cluster.View) error { return db.checkOptionsMatchCluster(v, given) })
+	config := o.clusterConfig(func(v *cluster.View) error { return db.checkOptionsMatchCluster(v, userOptions) })
 	config.Origin = db.restorer
 	config.Archives = o.Archive != nil
 	db.cluster = cluster.New(life, db.store, config)
@@ -169,14 +169,14 @@ func (db *DB) openComponents(dir string, given *Options) (err error) {
 	if db.hints, err = hints.Open(life, db.store, db.cluster, o.HintBytes); err != nil {
 		return errs.FromOpen(dir, err)
 	}
-	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), given))
+	db.move = move.New(life, db.store, db.cluster, db.hints, o.moveConfig(db.store.Dir(), userOptions))
 	db.repair = repair.New(life, db.store, db.cluster, db.hints, db.move, o.repairEvents())
 	db.coord = coord.New(life, db.store, db.cluster, ow, db.hints, o.coordConfig())
 	db.watches = watch.New(life, db.store, db.cluster, ow, db.coord, o.WatchBytes)
 	if db.cluster.SupportsEpochFormat(3) {
 		db.watches.RegisterHandler()
 	}
-	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.loadGauges(), db.access.Sum)
+	db.inspect = inspect.New(life, db.store, db.cluster, db.hints, db.repair, db.newLoadGauges(), db.access.Sum)
 	db.inspect.AnnounceSettings(o.sharedSettings())
 	db.clients = serve.New(life, db.cluster, clientHandler{db}, db.access)
 	return db.cluster.Listen()

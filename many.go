@@ -65,7 +65,7 @@ func (db *DB) getMany(
 	var expired []int
 	for i, key := range keys {
 		if failed[i] == nil {
-			items[i], failed[i] = db.itemAtLevel(level, key, got[i].Record, db.cluster.Time)
+			items[i], failed[i] = db.itemFromReadAtLevel(level, key, got[i].Record, db.cluster.Time)
 		}
 		if failed[i] == nil && db.needsExpiryCheck(level, &items[i], &got[i].Record) {
 			expired = append(expired, i)

@@ -40,19 +40,19 @@ type MutateGetter interface {
 }
 
 // MergeableBy returns a Mergeable whose counters, sets and maps are backed by m.
-func MergeableBy(m Mutator) Mergeable { return mutatorHandles{m} }
+func MergeableBy(m Mutator) Mergeable { return mutatorBackedMergeable{m} }
 
-type mutatorHandles struct{ Mutator }
+type mutatorBackedMergeable struct{ Mutator }
 
-func (m mutatorHandles) Counter(key string) Counter {
+func (m mutatorBackedMergeable) Counter(key string) Counter {
 	return Counter{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.CounterKind}}
 }
 
-func (m mutatorHandles) Set(key string) Set {
+func (m mutatorBackedMergeable) Set(key string) Set {
 	return Set{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.SetKind}}
 }
 
-func (m mutatorHandles) Map(key string) Map {
+func (m mutatorBackedMergeable) Map(key string) Map {
 	return Map{crdtLocation{mutator: m.Mutator, key: key, kind: crdt.MapKind}}
 }
 
@@ -84,13 +84,13 @@ func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, lev
 
 func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency) (Item, error) {
 	w.Reports = true
-	made, err := db.mutate(ctx, w, level)
+	written, err := db.mutate(ctx, w, level)
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
 	// Evaluate expiry at the earliest possible time, so that the value is returned even if it has just expired.
 	// Only Paxos deletes count as expired that early.
-	it, err := db.opts.Conflicts.itemFromRecord(w.Key, made, func() time.Time { return time.UnixMilli(1) })
+	it, err := db.opts.Conflicts.itemFromRecord(w.Key, written, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err
 	}
@@ -101,31 +101,31 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	return it, err
 }
 
-func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (made replica.Record, err error) {
+func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (written replica.Record, err error) {
 	m := w.Mutation
 	if err := db.checkKey(w.Key); err != nil {
-		return made, err
+		return written, err
 	}
 	if err := m.Check(); err != nil {
-		return made, errs.Invalidf("%v", err)
+		return written, errs.Invalidf("%v", err)
 	}
 	var buf [128]byte
 	if n := len(m.Append(buf[:0])); n > db.opts.MaxValueBytes {
-		return made, wording.Errorf("%w: a change of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
+		return written, wording.Errorf("%w: a change of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
 			ErrValueTooLarge, n, db.opts.MaxValueBytes)
 	}
 	if level, err = nonStrongLevel("counters, sets and maps", level, db.opts.Write); err != nil {
-		return made, err
+		return written, err
 	}
 	if err := db.beginCall(ctx); err != nil {
-		return made, err
+		return written, err
 	}
 	defer db.life.Calls.Leave()
 	defer db.startStopwatch(callMutate, level).stop()
 	w.Op = coord.OpUpdate
 	w.Level = coord.Level(level)
-	made, err = db.coord.Mutate(ctx, w)
-	return made, db.toPublicError(err)
+	written, err = db.coord.Mutate(ctx, w)
+	return written, db.toPublicError(err)
 }
 
 // A Counter is an integer that any node can increment or decrement. Changes made on both sides of a network split
@@ -135,7 +135,7 @@ func (db *DB) mutate(ctx context.Context, w coord.Write, level Consistency) (mad
 type Counter struct{ at crdtLocation }
 
 // Counter returns the counter at key.
-func (db *DB) Counter(key string) Counter { return mutatorHandles{db}.Counter(key) }
+func (db *DB) Counter(key string) Counter { return mutatorBackedMergeable{db}.Counter(key) }
 
 // A RequestID makes [Counter.Add] safe to retry after an unknown outcome. A counter applies each ID only once,
 // regardless of the node or the delta. An ID has at most crdt.MaxRequestBytes (64) bytes and must be unique to its
@@ -224,7 +224,7 @@ func (c Counter) countFromState(s crdt.State, err error) (int64, error) {
 type Set struct{ at crdtLocation }
 
 // Set returns the set at key.
-func (db *DB) Set(key string) Set { return mutatorHandles{db}.Set(key) }
+func (db *DB) Set(key string) Set { return mutatorBackedMergeable{db}.Set(key) }
 
 // Add adds an element of at most crdt.MaxNameBytes (4 KiB): see Update.
 func (s Set) Add(ctx context.Context, element string, opts ...ChangeOption) error {
@@ -284,7 +284,7 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 type Map struct{ at crdtLocation }
 
 // Map returns the map at key.
-func (db *DB) Map(key string) Map { return mutatorHandles{db}.Map(key) }
+func (db *DB) Map(key string) Map { return mutatorBackedMergeable{db}.Map(key) }
 
 // Counter returns the map's counter with the given name. Field names have at most crdt.MaxNameBytes (4 KiB).
 func (m Map) Counter(name string) Counter { return Counter{m.at.withField(name, crdt.CounterKind)} }

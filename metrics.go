@@ -136,7 +136,7 @@ func (db *DB) Metrics() Metrics {
 		MovedInBytes: db.move.Counts.BytesIn.Load(), MovedOutBytes: db.move.Counts.BytesOut.Load(),
 		Rounds: db.store.Horizons.Raised.Load(), Incomplete: db.store.Damage.IncompletePartitions().Len(),
 		Engine: db.store.Engine().Metrics(), Expired: db.cluster.ExpiredRequests.Load(), Transport: db.cluster.Metrics(),
-		Latencies: db.histograms(), DroppedLogLines: db.log.Dropped(), DroppedEvents: db.events.Dropped(),
+		Latencies: db.latencyHistograms(), DroppedLogLines: db.log.Dropped(), DroppedEvents: db.events.Dropped(),
 	}
 	m.Denied, _ = db.access.Refusals()
 	m.DroppedAuditLines = db.droppedAuditLines()
@@ -302,8 +302,8 @@ func (db *DB) levelIndex(call callKind, level Consistency) int {
 	return min(int(level-One), len(levelLabels)-1)
 }
 
-// histograms returns the latency histograms for the default levels and for every other level that was used.
-func (db *DB) histograms() (all []Latency) {
+// latencyHistograms returns the latency histograms for the default levels and for every other level that was used.
+func (db *DB) latencyHistograms() (all []Latency) {
 	l := db.latencies.Load()
 	if l == nil {
 		return nil

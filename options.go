@@ -285,17 +285,17 @@ type Options struct {
 	// Seed makes the node's random choices repeatable. If it is 0, a random seed is used.
 	Seed uint64
 
-	// upToFormat caps the supported cluster format, so that tests can imitate an older release.
-	upToFormat int
+	// maxClusterFormat caps the supported cluster format, so that tests can imitate an older release.
+	maxClusterFormat int
 	// abandoned is set if the previous start ended with cluster.ErrAbandoned.
 	abandoned bool
-	// unknownVariables contains a warning for each environment variable that FromEnv ignored.
-	unknownVariables []string
-	// missingArchive is a warning that FromEnv found archive settings but no archive URL.
-	missingArchive string
+	// envWarnings contains a warning for each environment variable that FromEnv ignored.
+	envWarnings []string
+	// missingArchiveWarning is a warning that FromEnv found archive settings but no archive URL.
+	missingArchiveWarning string
 
-	// doubts collects warnings from the code that loaded the settings. It may be nil.
-	doubts *settings.Doubts
+	// loaderWarnings collects warnings from the code that loaded the settings. It may be nil.
+	loaderWarnings *settings.Doubts
 }
 
 // withDefaults returns a copy with every default filled in.
@@ -369,9 +369,9 @@ type optionRow struct {
 	// fromEnv sets the option from its environment variable. It is nil if the option has no variable or needs
 	// special handling.
 	fromEnv func() error
-	// overridden returns the environment variable's name if the program has set a different value, and otherwise
+	// overriddenVariable returns the environment variable's name if the program has set a different value, and otherwise
 	// "".
-	overridden func() string
+	overriddenVariable func() string
 }
 
 // newOptionRow describes an option that is printed as is and parsed from a single environment variable.

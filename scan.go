@@ -26,8 +26,8 @@ func Prefix(p string) ScanOption { return prefixOption(p) }
 // expiry, but their Value and their siblings' Values are nil.
 const KeysOnly detailOption = detailOption(owner.Keys)
 
-// statesOnly is the scan option exposed as bridge.StatesOnlyOption.
-const statesOnly = detailOption(owner.States)
+// crdtStatesOnly is the scan option exposed as bridge.StatesOnlyOption.
+const crdtStatesOnly = detailOption(owner.States)
 
 type detailOption owner.ValueDetail
 
@@ -66,7 +66,7 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 		}
 		for scan := db.coord.NewScan(coord.Level(level), query); ; {
 			watch := db.startStopwatch(callScan, level)
-			items, more, err := nextPage(ctx, db, scan, itemSlices.Get, setItem)
+			items, more, err := fetchScanPage(ctx, db, scan, itemSlices.Get, setItem)
 			watch.stop()
 			for i := range items {
 				if !yield(items[i], nil) {
@@ -81,9 +81,9 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	}
 }
 
-// nextPage fetches a scan's next page, and uses set to store each item in a slice from alloc. Close waits for a
-// running nextPage, but not for the user's loop.
-func nextPage[T any](
+// fetchScanPage fetches a scan's next page, and uses set to store each item in a slice from alloc. Close waits for a
+// running fetchScanPage, but not for the user's loop.
+func fetchScanPage[T any](
 	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item),
 ) (page []T, more bool, err error) {
 	if err := db.beginCall(ctx); err != nil {
@@ -157,7 +157,7 @@ func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.S
 		for {
 			before, _ := scan.Position()
 			watch := db.startStopwatch(callScan, call.Level)
-			items, more, err := nextPage(ctx, db, scan, newItems, setItem)
+			items, more, err := fetchScanPage(ctx, db, scan, newItems, setItem)
 			watch.stop()
 			after, next := scan.Position()
 			if !yield(Page{Items: items, Next: next, Full: after != before, Last: !more}, err) || !more {

@@ -244,7 +244,7 @@ func (db *DB) EstimatedKeys() int64 {
 // String formats the status as a table.
 func (s Status) String() string {
 	advice := ""
-	if untold := s.adviceBeyondFields(); untold != "" {
+	if untold := s.adviceWithoutFieldWarnings(); untold != "" {
 		advice = "advice: " + untold + "\n"
 	}
 	for _, l := range s.Limits {
@@ -542,7 +542,7 @@ func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err 
 	return loads, err
 }
 
-func (db *DB) loadGauges() inspect.Gauges {
+func (db *DB) newLoadGauges() inspect.Gauges {
 	c := &db.coord.Counts
 	o := &db.coord.Owner().Counts
 	return inspect.Gauges{

@@ -148,7 +148,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 	if err != nil {
 		return err
 	}
-	teller, err := watch.NewDiffer[watch.ReadResult](filter, string(call.WatchCursor))
+	differ, err := watch.NewDiffer[watch.ReadResult](filter, string(call.WatchCursor))
 	if err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 		return err
 	}
 	defer w.Close()
-	tell := func(e watch.Event[watch.ReadResult]) bool {
+	yieldEvent := func(e watch.Event[watch.ReadResult]) bool {
 		event := Event{Kind: EventKind(e.Kind), AsOf: e.AsOf, Position: WatchCursor(e.Cursor)}
 		if e.Cause != nil {
 			event.Cause = db.toPublicError(e.Cause)
@@ -169,8 +169,8 @@ func (db *DB) runWatch(ctx context.Context, call *Call, yield func(Event, error)
 		return yield(event, nil)
 	}
 	for {
-		news, err := w.Await(ctx, woken)
-		if err != nil || !teller.EmitEvents(news, tell) {
+		update, err := w.Await(ctx, woken)
+		if err != nil || !differ.EmitEvents(update, yieldEvent) {
 			return err
 		}
 	}

@@ -91,7 +91,7 @@ func (n Node) checkSupportsKeepReplicas(ctx context.Context) error {
 	var p wire.Reply
 	t, r, err := n.beginTask(ctx)
 	if err == nil {
-		err = t.exchange(r, &wire.Request{Op: wire.Plan, Entry: wire.Entry{Value: []byte("{}")}}, &p)
+		err = t.sendAndReceive(r, &wire.Request{Op: wire.Plan, Entry: wire.Entry{Value: []byte("{}")}}, &p)
 	}
 	plan, err := decodeJSONReply[kvstore.Plan](&p, err)
 	if err == nil && plan.Replicas == 0 {

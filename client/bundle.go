@@ -27,7 +27,7 @@ const (
 	// when spread over several nodes.
 	maxBundledBatchKeys = 128
 	// assumedReplicationDelay is how long a write below quorum is assumed to take to reach the remaining owners.
-	assumedReplicationDelay = silentAfter
+	assumedReplicationDelay = unresponsiveAfter
 )
 
 // processSeed determines the ranking of nodes for clients without Options.Seed.
@@ -135,15 +135,15 @@ func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner in
 	return best
 }
 
-// doBundled sends a write that any owner may coordinate. If many writes are in flight, it prefers the node that the
+// sendBundledWrite sends a write that any owner may coordinate. If many writes are in flight, it prefers the node that the
 // others use.
-func (t *task) doBundled(q *wire.Request, p *wire.Reply) error {
+func (t *task) sendBundledWrite(q *wire.Request, p *wire.Reply) error {
 	underWay := t.client.bundling.writes.Add(1)
 	defer t.client.bundling.writes.Add(-1)
 	t.bundled = underWay >= minWritesToBundle && t.client.canBundleNow()
 	return t.runWithRetries(func(r *route) error {
 		r.health.writes.Add(1)
 		defer r.health.writes.Add(-1)
-		return t.exchange(r, q, p)
+		return t.sendAndReceive(r, q, p)
 	})
 }

@@ -24,20 +24,20 @@ const (
 	// sweepInterval is how often the client checks for slow calls. The extra nanoseconds keep it from coinciding
 	// with other timers in a simulation.
 	sweepInterval = 5*time.Millisecond + 23*time.Nanosecond
-	// silentAfter is how long a node may stay unresponsive, once a request is already slow, before the client
+	// unresponsiveAfter is how long a node may stay unresponsive, once a request is already slow, before the client
 	// avoids it.
-	silentAfter = 200 * time.Millisecond
+	unresponsiveAfter = 200 * time.Millisecond
 )
 
 var errTooManyCalls = fmt.Errorf("%w: the client has %d calls in flight", errs.Overloaded, maxCalls)
 
-// An answer is a node's reply, or the error that prevented receiving one.
-type answer struct {
+// An replyOrError is a node's reply, or the error that prevented receiving one.
+type replyOrError struct {
 	wire.Reply
 	transportErr error
 }
 
-func decodeAnswer(reply []byte, err error) (a answer) {
+func decodeReplyOrError(reply []byte, err error) (a replyOrError) {
 	a.transportErr = err
 	if err == nil {
 		a.Reply, a.transportErr = wire.DecodeReply(reply)
@@ -52,8 +52,8 @@ type call struct {
 	// wakeAt is the instant from which the sweeper signals wake, or 0 for never.
 	wakeAt  atomic.Int64
 	message []byte
-	to      [2]*route
-	sent    [2]instant
+	routes  [2]*route
+	sentAt  [2]instant
 
 	mu struct {
 		sync.Mutex
@@ -63,7 +63,7 @@ type call struct {
 		pending    int
 		isDone     bool
 		answeredBy uint64 // index into call.to
-		answer     answer
+		answer     replyOrError
 	}
 }
 
@@ -71,7 +71,7 @@ func newCall() *call { return &call{wake: run.NewSignal()} }
 
 // Complete receives a reply from the transport. The call keeps the first successful reply, or the last failure.
 func (k *call) Complete(tag uint64, reply []byte, err error) {
-	a := decodeAnswer(reply, err)
+	a := decodeReplyOrError(reply, err)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if tag>>1 != k.mu.generation || k.mu.isDone {
@@ -84,7 +84,7 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 	if k.mu.isDone {
 		// Briefly delay socket writes, because the woken caller will probably send another request that can share
 		// one.
-		k.to[k.mu.answeredBy].mux.Hold()
+		k.routes[k.mu.answeredBy].mux.Hold()
 		k.wake.Set()
 	}
 }
@@ -92,9 +92,9 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 // send sends the original request (i = 0) or its hedged copy (i = 1). If it returns an error, nothing was sent and
 // the transport will not call Complete.
 func (k *call) send(i uint64, r *route, op wire.Op, deadline time.Time) error {
-	k.to[i] = r
-	k.sent[i] = monotonicNow()
-	r.health.lastSentAt.Store(int64(k.sent[i]))
+	k.routes[i] = r
+	k.sentAt[i] = monotonicNow()
+	r.health.lastSentAt.Store(int64(k.sentAt[i]))
 	return r.peer.Call(uint8(op), deadline, nil, k.message, k, k.mu.generation<<1|i)
 }
 
@@ -117,24 +117,24 @@ func (c *Client) recycleCall(k *call) {
 	k.mu.Lock()
 	var held *transport.Mux
 	if k.mu.isDone {
-		held = k.to[k.mu.answeredBy].mux
+		held = k.routes[k.mu.answeredBy].mux
 	}
 	k.mu.generation++
 	k.mu.pending = 0
 	k.mu.isDone = false
-	k.mu.answer = answer{}
+	k.mu.answer = replyOrError{}
 	k.mu.Unlock()
 	held.Release()
-	k.to = [2]*route{}
+	k.routes = [2]*route{}
 	if cap(k.message) > maxPooledBufferBytes {
 		k.message = nil
 	}
 	c.calls.Put(k)
 }
 
-// exchange sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
+// sendAndReceive sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
 // arrived.
-func (t *task) exchange(r *route, q *wire.Request, p *wire.Reply) error {
+func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) {
 		// A node without watches runs version 0.2.0, and would reject this request as malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
@@ -184,11 +184,11 @@ func (t *task) roundTrip(r *route, q *wire.Request, p *wire.Reply) error {
 	by := k.mu.answeredBy
 	now := monotonicNow()
 	if a.transportErr != nil {
-		return t.noReplyError(k.to[by], a.transportErr, mutates && errs.MayHaveActed(a.transportErr))
+		return t.noReplyError(k.routes[by], a.transportErr, mutates && errs.MayHaveActed(a.transportErr))
 	}
-	k.to[by].health.noteReply(now)
+	k.routes[by].health.noteReply(now)
 	for i := uint64(0); q.Op == wire.Get && a.Err == nil && i <= by; i++ {
-		k.to[i].health.noteLatency(now, now-k.sent[i])
+		k.routes[i].health.noteLatency(now, now-k.sentAt[i])
 	}
 	*p = a.Reply
 	if p.Session != nil && session.InContext(t.ctx) {
@@ -214,8 +214,8 @@ func (t *task) send(k *call, r *route, op wire.Op) error {
 // awaitReply waits until k is done, which the transport guarantees by the deadline. It hedges slow reads, and
 // abandons a read-only request as soon as its node is considered down.
 func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
-	r := k.to[0]
-	slow := k.sent[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
+	r := k.routes[0]
+	slow := k.sentAt[0] + slowThreshold(max(r.health.meanLatency(), r.peer.RoundTrip()))
 	k.wakeAt.Store(int64(slow))
 	t.client.sweeper.wake()
 	for {
@@ -236,17 +236,17 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 		if now < slow {
 			continue
 		}
-		k.wakeAt.Store(int64(now + min(now-slow, silentAfter/4)))
-		if t.keyed && op != wire.Update && now-max(slow, instant(r.health.lastReplyAt.Load())) > silentAfter {
-			r.health.silent.Store(true)
+		k.wakeAt.Store(int64(now + min(now-slow, unresponsiveAfter/4)))
+		if t.hasKey && op != wire.Update && now-max(slow, instant(r.health.lastReplyAt.Load())) > unresponsiveAfter {
+			r.health.unresponsive.Store(true)
 		}
-		if mutates || k.to[1] != nil {
+		if mutates || k.routes[1] != nil {
 			continue
 		}
 		table := t.client.members.table.Load()
 		if table.ready && now-instant(r.health.lastReplyAt.Load()) > heartbeatTimeout && table.routeTo(r.Node) == nil {
-			return errSilent
-		} else if op == wire.Get || (op == wire.GetMany && r.health.silent.Load()) {
+			return errUnresponsive
+		} else if op == wire.Get || (op == wire.GetMany && r.health.unresponsive.Load()) {
 			t.hedge(k, op, table, now)
 		}
 	}
@@ -256,14 +256,14 @@ func (t *task) awaitReply(k *call, op wire.Op, mutates bool) error {
 // the first node is unresponsive, the read has effectively failed, so the retry budget may be used too.
 func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
 	w := t.routeCriteria
-	w.avoid = append(slices.Clip(w.avoid), k.to[0].Node)
+	w.avoid = append(slices.Clip(w.avoid), k.routes[0].Node)
 	r, cost := table.chooseRoute(&w, now)
 	switch {
 	case cost >= costBreakerOpen:
 		return
 	case t.client.hedges.trySpend():
 		t.client.count.hedges.Add(1)
-	case k.to[0].health.silent.Load() && t.client.retries.trySpend():
+	case k.routes[0].health.unresponsive.Load() && t.client.retries.trySpend():
 		t.client.count.retries.Add(1)
 	default:
 		return
@@ -274,14 +274,14 @@ func (t *task) hedge(k *call, op wire.Op, table *routingTable, now instant) {
 	}
 }
 
-// A sweeper periodically wakes slow calls, so that each call does not need its own timer.
-type sweeper struct {
+// A slowCallSweeper periodically wakes slow calls, so that each call does not need its own timer.
+type slowCallSweeper struct {
 	// asleep is set while no calls are in flight.
 	asleep atomic.Bool
 	alarm  run.Signal
 }
 
-func (s *sweeper) wake() {
+func (s *slowCallSweeper) wake() {
 	if s.asleep.Load() && s.asleep.CompareAndSwap(true, false) {
 		s.alarm.Set()
 	}

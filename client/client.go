@@ -40,7 +40,7 @@ type Client struct {
 	life          *run.Lifecycle
 	members       *memberTracker
 	calls         *run.Pool[call]
-	sweeper       sweeper
+	sweeper       slowCallSweeper
 	updateLimiter *updateLimiter
 	close         func() error
 
@@ -49,10 +49,10 @@ type Client struct {
 
 	retries, hedges retryBudget
 	bundling        bundlingState
-	// conversations generates the IDs of multi-step requests and watches.
-	conversations atomic.Uint64
-	random        atomic.Uint64
-	count         struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }
+	// lastOperationID generates the IDs of multi-step requests and watches.
+	lastOperationID atomic.Uint64
+	random          atomic.Uint64
+	count           struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }
 }
 
 var (
@@ -211,7 +211,7 @@ func (c *Client) Metrics() Metrics {
 			continue
 		}
 		m.Connected = append(m.Connected, r.Node)
-		if r.health.isBreakerOpen() || r.health.silent.Load() {
+		if r.health.isBreakerOpen() || r.health.unresponsive.Load() {
 			m.Avoided = append(m.Avoided, r.Node)
 		}
 	}

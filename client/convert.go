@@ -41,7 +41,7 @@ func newEntry(key string, value []byte, call *kvstore.Call, level kvstore.Consis
 		return e, wording.Errorf("%w: %d bytes; {Options.MaxKeyBytes|--max-key-bytes} is at most %d",
 			errs.KeyTooLarge, len(key), store.MaxKeyBytes)
 	}
-	return e, checkValue(value)
+	return e, checkValueSize(value)
 }
 
 // nonStrongLevel replaces a default level of Strong with Quorum, for calls that do not support Strong.
@@ -52,7 +52,7 @@ func nonStrongLevel(level kvstore.Consistency) kvstore.Consistency {
 	return level
 }
 
-func checkValue(value []byte) error {
+func checkValueSize(value []byte) error {
 	if len(value) > store.MaxValueBytes {
 		return wording.Errorf("%w: %d bytes; {Options.MaxValueBytes|--max-value-bytes} is at most %d",
 			errs.ValueTooLarge, len(value), store.MaxValueBytes)
@@ -126,8 +126,8 @@ func errorFromWire(key string, err error) error {
 }
 
 // failedOutcome returns the Outcome of a failed call.
-func failedOutcome(unknown bool) kvstore.Outcome {
-	if unknown {
+func failedOutcome(mayHaveApplied bool) kvstore.Outcome {
+	if mayHaveApplied {
 		return kvstore.Unknown
 	}
 	return kvstore.NotApplied

@@ -40,8 +40,8 @@ func monotonicNow() instant { return run.Since(clockOrigin) }
 //	closed --maxFailures--> open --trialInterval--> one call --success--> closed
 type nodeHealth struct {
 	failures atomic.Int32 // consecutive failures
-	// silent is set when the node leaves a call unanswered for too long, and cleared by its next reply.
-	silent atomic.Bool
+	// unresponsive is set when the node leaves a call unanswered for too long, and cleared by its next reply.
+	unresponsive atomic.Bool
 	// latency is a time-weighted moving average of the latency of Get.
 	latency atomic.Int64
 
@@ -62,15 +62,15 @@ func (h *nodeHealth) isMuchSlowerThan(d time.Duration) bool {
 
 func slowThreshold(usual time.Duration) time.Duration { return slowFactor*usual + slowSlack }
 
-func (h *nodeHealth) isTrialDue(now instant) bool {
+func (h *nodeHealth) isTrialCallDue(now instant) bool {
 	return now-instant(h.lastSentAt.Load()) > trialInterval
 }
 
 // noteReply records that the node has responded.
 func (h *nodeHealth) noteReply(now instant) {
 	h.lastReplyAt.Store(int64(now))
-	if h.silent.Load() {
-		h.silent.Store(false)
+	if h.unresponsive.Load() {
+		h.unresponsive.Store(false)
 	}
 }
 
@@ -96,26 +96,26 @@ func (h *nodeHealth) noteLatency(now instant, took time.Duration) {
 // A retryBudget allows retries or hedged reads in proportion to the number of calls, so that they cannot multiply
 // the load on a struggling cluster.
 type retryBudget struct {
-	// price is the number of calls that earn one extra request.
-	price int64
-	// calls is the unspent credit, in calls.
-	calls atomic.Int64
+	// callsPerRequest is the number of calls that earn one extra request.
+	callsPerRequest int64
+	// credit is the unspent credit, in calls.
+	credit atomic.Int64
 }
 
-func (b *retryBudget) init(price, initial int64) {
-	b.price = price
-	b.calls.Store(price * initial)
+func (b *retryBudget) init(callsPerRequest, initialRequests int64) {
+	b.callsPerRequest = callsPerRequest
+	b.credit.Store(callsPerRequest * initialRequests)
 }
 
-func (b *retryBudget) creditCall() {
-	if b.calls.Load() < maxSavedRequests*b.price {
-		b.calls.Add(1)
+func (b *retryBudget) addCreditForCall() {
+	if b.credit.Load() < maxSavedRequests*b.callsPerRequest {
+		b.credit.Add(1)
 	}
 }
 
 func (b *retryBudget) trySpend() bool {
-	for n := b.calls.Load(); n >= b.price; n = b.calls.Load() {
-		if b.calls.CompareAndSwap(n, n-b.price) {
+	for n := b.credit.Load(); n >= b.callsPerRequest; n = b.credit.Load() {
+		if b.credit.CompareAndSwap(n, n-b.callsPerRequest) {
 			return true
 		}
 	}

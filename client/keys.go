@@ -103,11 +103,11 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 
 // mutate sends the encoded mutation, prefixed with head. If a node is too old to decode the request, mutate tries
 // another node.
-func (c *Client) mutate(ctx context.Context, key, head string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
+func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
 	if err := m.Check(); err != nil {
 		return errs.Invalidf("%v", err)
 	}
-	e, err := newEntry(key, m.Append([]byte(head)), &kvstore.Call{Level: level}, nonStrongLevel(c.opts.Write))
+	e, err := newEntry(key, m.Append([]byte(prefix)), &kvstore.Call{Level: level}, nonStrongLevel(c.opts.Write))
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (c *Client) mutate(ctx context.Context, key, head string, m *crdt.Mutation,
 	q := wire.Request{Op: wire.Mutate, Entry: e}
 	t.addSession(&q)
 	return t.runWithRetries(func(r *route) error {
-		err := t.exchange(r, &q, p)
+		err := t.sendAndReceive(r, &q, p)
 		if errors.Is(err, errs.Invalid) && strings.Contains(err.Error(), "unknown format") {
 			return fmt.Errorf("%w: the version of node %s cannot let a counter, set or map expire, or return the result of a change; upgrade it",
 				errs.NotReady, r.Node)

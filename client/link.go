@@ -45,7 +45,7 @@ func (l *link) reconnectLoop() {
 		err := l.pollLayout(peer)
 		if l.route != nil {
 			pause = minRedialBackoff
-			l.route.health.silent.Store(true)
+			l.route.health.unresponsive.Store(true)
 		}
 		// Keep a working connection open, because replies to in-flight calls may still arrive.
 		lost := errs.Is(err, transport.ErrDown, transport.ErrClosed) && !errors.Is(err, transport.ErrLeaving)
@@ -71,7 +71,7 @@ func (l *link) reconnectLoop() {
 func (l *link) pollLayout(peer *transport.Peer) error {
 	for q := (wire.Request{Op: wire.AwaitLayout}); ; {
 		q.Value, _ = json.Marshal(wire.LayoutRequest{Epoch: l.table.Load().epoch}) // Encoding this struct cannot fail.
-		var a answer
+		var a replyOrError
 		answers, err := sendAsync(peer, &q, run.Now().Add(heartbeatTimeout))
 		if errors.Is(err, transport.ErrBusy) && l.life.Pause(minRedialBackoff) {
 			continue
@@ -98,14 +98,14 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 	}
 }
 
-// An answerChan receives the answer to one request. It has capacity 1.
-type answerChan chan answer
+// An replyChan receives the answer to one request. It has capacity 1.
+type replyChan chan replyOrError
 
-func (m answerChan) Complete(_ uint64, reply []byte, err error) { m <- decodeAnswer(reply, err) }
+func (m replyChan) Complete(_ uint64, reply []byte, err error) { m <- decodeReplyOrError(reply, err) }
 
 // sendAsync sends an internal request and returns a channel for its answer. Close does not wait for such requests.
-func sendAsync(peer *transport.Peer, q *wire.Request, deadline time.Time) (<-chan answer, error) {
-	answers := make(answerChan, 1)
+func sendAsync(peer *transport.Peer, q *wire.Request, deadline time.Time) (<-chan replyOrError, error) {
+	answers := make(replyChan, 1)
 	return answers, peer.Call(uint8(q.Op), deadline, nil, q.Append(nil), answers, 0)
 }
 

@@ -105,24 +105,24 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 	} else if c.life.Stopped() {
 		return errs.Closed
 	}
-	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocal(e.Level) })
+	whole.local = slices.ContainsFunc(b.entries, func(e wire.Entry) bool { return isLocalLevel(e.Level) })
 	subBatches := b.splitByNode(c.members.table.Load(), whole.local, c.canBundleBatch(ctx, b.entries))
 	run.ForEachParallel(maxParallelSubBatches, subBatches, func(subBatch []int) {
 		t := whole
 		err := ended
 		t.key = b.entries[subBatch[0]].Key
 		t.token = ring.Token(t.key)
-		t.keyed = true
+		t.hasKey = true
 		// last is the error of the last attempt, which has already set the per-key errors.
-		var last error
+		var lastErr error
 		if err == nil {
 			err = t.runWithRetries(func(r *route) error {
-				subBatch, last = b.sendSubBatch(&t, r, subBatch)
-				return last
+				subBatch, lastErr = b.sendSubBatch(&t, r, subBatch)
+				return lastErr
 			})
 		}
-		if err != last {
-			b.fail(subBatch, err)
+		if err != lastErr {
+			b.failSubBatch(subBatch, err)
 		}
 	})
 	return nil
@@ -175,11 +175,11 @@ func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, er
 		q.Entries = b.entriesForRequest(rest[:min(maxEntries, len(rest))])
 		t.addSession(&q)
 		var p wire.Reply
-		if err = t.exchange(r, &q, &p); err == nil && (len(p.Results) == 0 || len(p.Results) > len(q.Entries)) {
+		if err = t.sendAndReceive(r, &q, &p); err == nil && (len(p.Results) == 0 || len(p.Results) > len(q.Entries)) {
 			err = t.noReplyError(r, wire.ErrMalformed, b.op == wire.Apply)
 		}
 		if err != nil {
-			b.fail(rest, err)
+			b.failSubBatch(rest, err)
 			break
 		}
 		for n, i := range rest[:len(p.Results)] {
@@ -230,8 +230,8 @@ func (b *batch) entriesForRequest(subBatch []int) []wire.Entry {
 	return entries
 }
 
-// fail sets err for every entry of the sub-batch. A QuorumError is copied so that each copy names its own key.
-func (b *batch) fail(subBatch []int, err error) {
+// failSubBatch sets err for every entry of the sub-batch. A QuorumError is copied so that each copy names its own key.
+func (b *batch) failSubBatch(subBatch []int, err error) {
 	for _, i := range subBatch {
 		b.failed[i] = err
 		if e, ok := err.(*kvstore.QuorumError); ok {
@@ -253,13 +253,13 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 		Value:   []byte(prefix),
 		Options: coord.Options{Level: coord.Level(cmp.Or(call.Level, nonStrongLevel(c.opts.Read)))},
 	}
-	wishes := wire.ScanOptions{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
+	scanOptions := wire.ScanOptions{KeysOnly: call.KeysOnly, NamePrefix: call.NamePrefix}
 	return func(yield func(kvstore.Item, error) bool) {
 		if bad != nil {
 			yield(kvstore.Item{}, bad)
 			return
 		}
-		for q := (wire.Request{Op: wire.Scan, Entry: start, ScanOptions: wishes}); ; {
+		for q := (wire.Request{Op: wire.Scan, Entry: start, ScanOptions: scanOptions}); ; {
 			var p wire.Reply
 			err := c.do(ctx, coord.OpScan, &q, &p)
 			for i := range p.Results {

@@ -37,7 +37,7 @@ func (n Node) Status(ctx context.Context) (kvstore.Status, error) {
 	var p wire.Reply
 	t, r, err := n.beginTask(ctx)
 	if err == nil {
-		err = t.exchange(r, &wire.Request{Op: wire.Status}, &p)
+		err = t.sendAndReceive(r, &wire.Request{Op: wire.Status}, &p)
 	}
 	return decodeJSONReply[kvstore.Status](&p, err)
 }
@@ -135,11 +135,11 @@ func (n Node) runLongOperation(ctx context.Context, q wire.Request, p *wire.Repl
 	if err != nil {
 		return err
 	}
-	q.Number = n.c.conversations.Add(1)
-	defer stopConversation(r, q.Number)
+	q.Number = n.c.lastOperationID.Add(1)
+	defer cancelRemoteOperation(r, q.Number)
 	for ; ; q = (wire.Request{Op: wire.Next, Number: q.Number}) {
 		t.deadline = run.Now().Add(wire.Heartbeat + max(n.c.opts.Timeout, heartbeatTimeout))
-		err = t.exchange(r, &q, p)
+		err = t.sendAndReceive(r, &q, p)
 		if !p.More {
 			return err
 		}

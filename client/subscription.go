@@ -25,14 +25,14 @@ type subscriptions struct {
 // updates. It also sends steps, which start, continue or end a watch, one Subscribe request at a time to keep them
 // in order.
 type subscription struct {
-	client     *Client
-	route      *route
-	number     uint64
-	stepQueued run.Signal
+	client        *Client
+	route         *route
+	number        uint64
+	commandQueued run.Signal
 
 	// watches maps watch IDs to their inboxes. Capacity 1 is enough, because the node sends one update per request.
-	watches map[uint64]chan<- watchUpdate
-	steps   []wire.WatchStep
+	watches  map[uint64]chan<- watchUpdate
+	commands []wire.WatchStep
 
 	// done is closed when the subscription ends. Other goroutines may read err and lastReplyAt only after that.
 	done        chan struct{}
@@ -57,7 +57,7 @@ func (c *Client) subscribe(r *route, begin wire.WatchStep, inbox chan<- watchUpd
 	defer c.subscriptions.Unlock()
 	s := c.subscriptions.byPeer[r.peer]
 	if s == nil {
-		s = &subscription{client: c, route: r, number: c.conversations.Add(1), stepQueued: run.NewSignal(),
+		s = &subscription{client: c, route: r, number: c.lastOperationID.Add(1), commandQueued: run.NewSignal(),
 			watches: map[uint64]chan<- watchUpdate{}, done: make(chan struct{})}
 		if c.subscriptions.byPeer == nil {
 			c.subscriptions.byPeer = map[*transport.Peer]*subscription{}
@@ -66,20 +66,20 @@ func (c *Client) subscribe(r *route, begin wire.WatchStep, inbox chan<- watchUpd
 		c.life.Go(s.run)
 	}
 	s.watches[begin.Watch] = inbox
-	s.steps = append(s.steps, begin)
-	s.stepQueued.Set()
+	s.commands = append(s.commands, begin)
+	s.commandQueued.Set()
 	return s, nil
 }
 
-// queueStep queues a request to fetch a watch's next update or to end the watch.
-func (s *subscription) queueStep(step wire.WatchStep) {
+// queueWatchCommand queues a request to fetch a watch's next update or to end the watch.
+func (s *subscription) queueWatchCommand(step wire.WatchStep) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
-	s.steps = append(s.steps, step)
+	s.commands = append(s.commands, step)
 	if step.End {
 		delete(s.watches, step.Watch)
 	}
-	s.stepQueued.Set()
+	s.commandQueued.Set()
 }
 
 func (s *subscription) run() {
@@ -101,11 +101,11 @@ func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchStep) *
 // pollLoop sends queued steps and receives updates until a request fails or no watches remain.
 func (s *subscription) pollLoop() (err error) {
 	// Each channel is nil unless its request is in flight.
-	var subscribeReply, listenReply <-chan answer
+	var subscribeReply, listenReply <-chan replyOrError
 	var asked time.Time
 	for begun := false; err == nil; {
 		if subscribeReply == nil {
-			steps, left := s.takeSteps()
+			steps, left := s.takeWatchCommands()
 			if !left {
 				return nil
 			}
@@ -121,7 +121,7 @@ func (s *subscription) pollLoop() (err error) {
 			break
 		}
 		select {
-		case <-s.stepQueued:
+		case <-s.commandQueued:
 		case a := <-subscribeReply:
 			subscribeReply = nil
 			begun = true
@@ -137,7 +137,7 @@ func (s *subscription) pollLoop() (err error) {
 }
 
 // sendAsync sends q, retrying for up to heartbeatTimeout while the connection is busy.
-func (s *subscription) sendAsync(q *wire.Request) (<-chan answer, error) {
+func (s *subscription) sendAsync(q *wire.Request) (<-chan replyOrError, error) {
 	for until := run.Now().Add(heartbeatTimeout); ; {
 		answers, err := sendAsync(s.route.peer, q, run.Now().Add(heartbeatTimeout))
 		if !errors.Is(err, transport.ErrBusy) || run.Now().After(until) || !s.client.life.Pause(time.Millisecond) {
@@ -146,9 +146,9 @@ func (s *subscription) sendAsync(q *wire.Request) (<-chan answer, error) {
 	}
 }
 
-// takeSteps dequeues the steps for the next Subscribe request. If no watches remain, it unregisters the
+// takeWatchCommands dequeues the steps for the next Subscribe request. If no watches remain, it unregisters the
 // subscription so that no new watch can join it.
-func (s *subscription) takeSteps() (steps []wire.WatchStep, hasWatches bool) {
+func (s *subscription) takeWatchCommands() (steps []wire.WatchStep, hasWatches bool) {
 	s.client.subscriptions.Lock()
 	defer s.client.subscriptions.Unlock()
 	if len(s.watches) == 0 {
@@ -156,14 +156,14 @@ func (s *subscription) takeSteps() (steps []wire.WatchStep, hasWatches bool) {
 		return nil, false
 	}
 	n := 0
-	for size := 0; n < min(len(s.steps), wire.MaxSteps) && size < maxSubscribeKeyBytes; n++ {
-		size += len(s.steps[n].Key)
+	for size := 0; n < min(len(s.commands), wire.MaxSteps) && size < maxSubscribeKeyBytes; n++ {
+		size += len(s.commands[n].Key)
 	}
-	steps, s.steps = s.steps[:n], s.steps[n:]
+	steps, s.commands = s.commands[:n], s.commands[n:]
 	return steps, true
 }
 
-func (s *subscription) deliverUpdates(a *answer, asked time.Time) error {
+func (s *subscription) deliverUpdates(a *replyOrError, requestedAt time.Time) error {
 	all, err := wire.DecodeWatchUpdates(a.Body)
 	if err = cmp.Or(a.transportErr, a.Err, err); err != nil {
 		return err
@@ -174,7 +174,7 @@ func (s *subscription) deliverUpdates(a *answer, asked time.Time) error {
 	for _, n := range all {
 		inbox := s.watches[n.Watch]
 		select {
-		case inbox <- watchUpdate{n, asked}:
+		case inbox <- watchUpdate{n, requestedAt}:
 		default:
 			if inbox != nil {
 				// The inbox is full, so the node has sent an update that was not requested.

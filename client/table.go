@@ -105,8 +105,8 @@ func (m *memberTracker) buildTableLocked() *routingTable {
 // routeCriteria describes which nodes suit a request.
 type routeCriteria struct {
 	token uint64
-	// keyed reports whether token is the hash of a key rather than a random number.
-	keyed bool
+	// hasKey reports whether token is the hash of a key rather than a random number.
+	hasKey bool
 	// local restricts the request to the client's data centre.
 	local bool
 	// measuresLatency is set for a Get, which can serve as a trial of a slow node.
@@ -121,18 +121,18 @@ type routeCriteria struct {
 const (
 	costDistant = 1 << iota
 	costSlow
-	costNoOwner
+	costNotOwner
 	costOtherCentre
 	costBreakerOpen
 	costTried
-	costSilent   = costTried << 5
-	costNotReady = costSilent << 1
-	costUnusable = costNotReady << 1
+	costUnresponsive = costTried << 5
+	costNotReady     = costUnresponsive << 1
+	costUnusable     = costNotReady << 1
 )
 
 // chooseRoute returns the route with the lowest cost, or nil if none is usable. Normally it leads to the first of
 // the key's nearest owners.
-func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, minCost int) {
+func (t *routingTable) chooseRoute(criteria *routeCriteria, now instant) (best *route, minCost int) {
 	minCost = costUnusable
 	consider := func(r *route, cost int) {
 		if r.ClusterID == "" && t.ring != nil {
@@ -140,16 +140,16 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 			// arrives.
 			return
 		}
-		cost += r.cost(w, now)
+		cost += r.cost(criteria, now)
 		if cost < minCost {
 			best = r
 			minCost = cost
 		}
 	}
 	if t.ring != nil {
-		lane, _ := bits.Mul64(w.token, uint64(len(t.byMember)))
+		lane, _ := bits.Mul64(criteria.token, uint64(len(t.byMember)))
 		routes := t.byMember[lane]
-		owners := t.ring.Owners(t.ring.Partition(w.token))
+		owners := t.ring.Owners(t.ring.Partition(criteria.token))
 		quickest := time.Duration(math.MaxInt32)
 		shortest := time.Hour
 		inZone := false
@@ -157,19 +157,19 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 			if r := routes[i]; r != nil && r.near && r.Ready {
 				quickest = min(quickest, max(r.health.meanLatency(), r.peer.RoundTrip()))
 				shortest = min(shortest, cmp.Or(r.peer.UsualRoundTrip(), shortest))
-				inZone = inZone || t.inZone(i)
+				inZone = inZone || t.isInClientZone(i)
 			}
 		}
 		distant := func(i int32) bool {
 			if inZone {
-				return !t.inZone(i)
+				return !t.isInClientZone(i)
 			}
 			return cluster.IsMuchFarther(routes[i].peer.RoundTrip(), shortest)
 		}
-		if w.bundled {
+		if criteria.bundled {
 			isEligible := func(i int32) bool {
 				r := routes[i]
-				return !r.Degraded && !r.health.isMuchSlowerThan(quickest) && !distant(i) && r.cost(w, now) == 0
+				return !r.Degraded && !r.health.isMuchSlowerThan(quickest) && !distant(i) && r.cost(criteria, now) == 0
 			}
 			if r := chooseBundleRoute(routes, owners, isEligible); r != nil {
 				return r, 0
@@ -178,7 +178,7 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 		for _, i := range owners {
 			if r := routes[i]; r == nil {
 				continue
-			} else if r.Degraded || (r.health.isMuchSlowerThan(quickest) && !(w.measuresLatency && r.health.isTrialDue(now))) {
+			} else if r.Degraded || (r.health.isMuchSlowerThan(quickest) && !(criteria.measuresLatency && r.health.isTrialCallDue(now))) {
 				consider(r, costSlow)
 			} else if distant(i) {
 				consider(r, costDistant)
@@ -190,34 +190,34 @@ func (t *routingTable) chooseRoute(w *routeCriteria, now instant) (best *route, 
 			}
 		}
 	}
-	for i := 0; minCost > costNoOwner && i < len(t.routes); i++ {
-		consider(t.routes[(w.token+uint64(i))%uint64(len(t.routes))], costNoOwner)
+	for i := 0; minCost > costNotOwner && i < len(t.routes); i++ {
+		consider(t.routes[(criteria.token+uint64(i))%uint64(len(t.routes))], costNotOwner)
 	}
 	return best, minCost
 }
 
-// inZone reports whether a member is in the client's Options.Zone.
-func (t *routingTable) inZone(member int32) bool {
+// isInClientZone reports whether a member is in the client's Options.Zone.
+func (t *routingTable) isInClientZone(member int32) bool {
 	return t.zone != "" && t.ring.Nodes()[member].Zone == t.zone
 }
 
-func (r *route) cost(w *routeCriteria, now instant) (cost int) {
-	if !r.peer.Up() || (w.local && !r.near) {
+func (r *route) cost(criteria *routeCriteria, now instant) (cost int) {
+	if !r.peer.Up() || (criteria.local && !r.near) {
 		return costUnusable
 	}
 	if !r.near {
 		cost += costOtherCentre
 	}
-	if r.health.isBreakerOpen() && !r.health.isTrialDue(now) {
+	if r.health.isBreakerOpen() && !r.health.isTrialCallDue(now) {
 		cost += costBreakerOpen
 	}
-	for _, node := range w.avoid {
+	for _, node := range criteria.avoid {
 		if node == r.Node {
 			cost += costTried
 		}
 	}
-	if r.health.silent.Load() {
-		cost += costSilent
+	if r.health.unresponsive.Load() {
+		cost += costUnresponsive
 	}
 	if !r.Ready {
 		cost += costNotReady
@@ -235,9 +235,9 @@ func (t *routingTable) routeTo(node string) *route {
 
 // newUnreachableError returns the error for a call that found no route. The argument ended is the reason why the
 // call stopped waiting, or nil.
-func (t *routingTable) newUnreachableError(what string, ended error) error {
-	if ended == errs.Closed {
-		return ended
+func (t *routingTable) newUnreachableError(summary string, waitErr error) error {
+	if waitErr == errs.Closed {
+		return waitErr
 	}
 	for _, err := range t.addrErrors {
 		if len(t.routes) == 0 && errs.Is(err, transport.ErrBadToken, transport.ErrNoClients) {
@@ -250,7 +250,7 @@ func (t *routingTable) newUnreachableError(what string, ended error) error {
 	}
 	replaced := len(t.routes) == 0 && slices.ContainsFunc(t.addrErrors,
 		func(err error) bool { return errors.Is(err, transport.ErrWrongCluster) })
-	return &unreachableError{"client: " + what + t.formatAddrErrors(), ended, replaced}
+	return &unreachableError{"client: " + summary + t.formatAddrErrors(), waitErr, replaced}
 }
 
 // formatAddrErrors describes why the first few unreachable addresses failed.
@@ -266,15 +266,15 @@ func (t *routingTable) formatAddrErrors() string {
 // An unreachableError reports that the client reached no suitable node. It matches ErrUnavailable, but has its own
 // message.
 type unreachableError struct {
-	text  string
-	ended error
-	// replaced reports that only nodes of a different cluster respond, as happens after a restore.
-	replaced bool
+	text    string
+	waitErr error
+	// clusterReplaced reports that only nodes of a different cluster respond, as happens after a restore.
+	clusterReplaced bool
 }
 
 func (e *unreachableError) Error() string { return e.text }
-func (e *unreachableError) Unwrap() error { return e.ended }
+func (e *unreachableError) Unwrap() error { return e.waitErr }
 
 func (e *unreachableError) Is(target error) bool {
-	return target == errs.Unavailable || (e.replaced && target == errs.Replaced)
+	return target == errs.Unavailable || (e.clusterReplaced && target == errs.Replaced)
 }

@@ -27,7 +27,7 @@ const (
 	outageGracePeriod = 5 * time.Second
 )
 
-var errSilent = errors.New("it has stopped answering")
+var errUnresponsive = errors.New("it has stopped answering")
 
 // A task is the state of one API call across all its attempts.
 type task struct {
@@ -35,13 +35,13 @@ type task struct {
 	routeCriteria
 	ctx      context.Context
 	deadline time.Time
-	// name is the value for QuorumError.Op. It is empty for status and administration calls.
-	name  string
-	key   string
-	level coord.Level
-	// redirect reports that the last attempt never reached its node, or was lost with the connection. Retrying it
+	// opName is the value for QuorumError.Op. It is empty for status and administration calls.
+	opName string
+	key    string
+	level  coord.Level
+	// isRedirect reports that the last attempt never reached its node, or was lost with the connection. Retrying it
 	// adds no load, so it does not use the retry budget.
-	redirect bool
+	isRedirect bool
 }
 
 // beginTask starts a task. A task without a key gets a random token, which spreads such calls over the nodes.
@@ -49,10 +49,10 @@ func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Le
 	if ctx == nil {
 		return t, errNoContext
 	}
-	t = task{client: c, ctx: ctx, name: name, key: key, level: level}
-	t.local = isLocal(level)
-	t.keyed = key != "" && name != coord.OpScan
-	if t.keyed {
+	t = task{client: c, ctx: ctx, opName: name, key: key, level: level}
+	t.local = isLocalLevel(level)
+	t.hasKey = key != "" && name != coord.OpScan
+	if t.hasKey {
 		t.token = ring.Token(key)
 	} else {
 		t.token = c.nextRandom()
@@ -63,7 +63,7 @@ func (c *Client) beginTask(ctx context.Context, name, key string, level coord.Le
 	return t, err
 }
 
-func isLocal(l coord.Level) bool { return l == coord.LocalOne || l == coord.LocalQuorum }
+func isLocalLevel(l coord.Level) bool { return l == coord.LocalOne || l == coord.LocalQuorum }
 
 // do performs a call that consists of a single request, with retries.
 func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.Reply) error {
@@ -72,13 +72,13 @@ func (c *Client) do(ctx context.Context, name string, q *wire.Request, p *wire.R
 		return err
 	}
 	t.measuresLatency = q.Op == wire.Get
-	if t.keyed && name != "" {
+	if t.hasKey && name != "" {
 		t.addSession(q)
 	}
 	if q.Op == wire.Write && q.Session == nil && canUseAnyOwner(&q.Entry) {
-		return t.doBundled(q, p)
+		return t.sendBundledWrite(q, p)
 	}
-	return t.runWithRetries(func(r *route) error { return t.exchange(r, q, p) })
+	return t.runWithRetries(func(r *route) error { return t.sendAndReceive(r, q, p) })
 }
 
 func (t *task) addSession(q *wire.Request) {
@@ -91,22 +91,22 @@ func (t *task) addSession(q *wire.Request) {
 // without taking effect.
 func (t *task) runWithRetries(attempt func(*route) error) error {
 	t.client.count.calls.Add(1)
-	t.client.retries.creditCall()
-	if t.name == coord.OpGet {
-		t.client.hedges.creditCall()
+	t.client.retries.addCreditForCall()
+	if t.opName == coord.OpGet {
+		t.client.hedges.addCreditForCall()
 	}
 	for n, pause := 1, firstBackoff; ; n, pause = n+1, pause*backoffFactor {
 		r, err := t.awaitRoute()
 		if err != nil {
 			return err
 		}
-		t.redirect = false
+		t.isRedirect = false
 		err = attempt(r)
 		r.health.noteResult(err)
 		if !isSafeToRetry(err) || n == maxAttempts || !r.Ready || t.deadline.Sub(run.Now()) < 2*pause {
 			return err
 		}
-		if _, asked := err.(*kvstore.QuorumError); t.redirect || (!asked && errors.Is(err, errs.NotReady)) {
+		if _, asked := err.(*kvstore.QuorumError); t.isRedirect || (!asked && errors.Is(err, errs.NotReady)) {
 			t.client.count.redirects.Add(1)
 		} else if t.client.retries.trySpend() {
 			t.client.count.retries.Add(1)
@@ -137,7 +137,7 @@ func (t *task) awaitRoute() (*route, error) {
 		last := t.client.members.table.Load()
 		r, cost := last.chooseRoute(&t.routeCriteria, monotonicNow())
 		if cost < costNotReady {
-			if t.keyed && cost&costNoOwner != 0 {
+			if t.hasKey && cost&costNotOwner != 0 {
 				t.client.count.indirect.Add(1)
 			}
 			return r, nil
@@ -146,7 +146,7 @@ func (t *task) awaitRoute() (*route, error) {
 		if last.ready {
 			// The table lists a ready node that cannot be used. Wait briefly in case a lost connection has not been
 			// noticed yet.
-			wait = silentAfter
+			wait = unresponsiveAfter
 		}
 		until := run.Now().Add(min(wait, t.deadline.Sub(run.Now())-slowSlack))
 		_, err := t.client.members.awaitTable(t.ctx, until, func(next *routingTable) bool {
@@ -168,14 +168,14 @@ func (t *task) awaitRoute() (*route, error) {
 
 // noReplyError returns the error for a request that got no reply over r, which may be nil. Set unknown if the
 // request may have taken effect.
-func (t *task) noReplyError(r *route, cause error, unknown bool) error {
+func (t *task) noReplyError(r *route, cause error, mayHaveApplied bool) error {
 	kind := errs.Unavailable
 	switch remote, refused := errors.AsType[*transport.RemoteError](cause); {
 	case errs.Is(cause, errs.Timeout, transport.ErrDeadline):
 		kind = errs.Timeout
 	case errors.Is(cause, context.Canceled):
 		kind = context.Canceled
-	case unknown:
+	case mayHaveApplied:
 		kind = errs.Partial
 	case errors.Is(cause, transport.ErrTooLarge), refused && remote.Code == transport.CodeTooLarge:
 		kind = errs.ValueTooLarge
@@ -184,16 +184,16 @@ func (t *task) noReplyError(r *route, cause error, unknown bool) error {
 	case refused:
 		kind = errs.FromCall(cause)
 	default:
-		t.redirect = true
+		t.isRedirect = true
 	}
-	e := kvstore.QuorumError{Op: t.name, Key: t.key, Level: kvstore.Consistency(t.level)}
+	e := kvstore.QuorumError{Op: t.opName, Key: t.key, Level: kvstore.Consistency(t.level)}
 	switch {
-	case t.name == "" && r == nil:
+	case t.opName == "" && r == nil:
 		return kind
-	case t.name == "":
+	case t.opName == "":
 		return fmt.Errorf("%w: no answer from %s: %v", kind, r.Node, cause)
 	case r != nil:
 		e.Replicas = []kvstore.ReplicaError{{Node: r.Node, Err: cause}}
 	}
-	return kvstore.NewQuorumError(e, kind, nil, failedOutcome(unknown))
+	return kvstore.NewQuorumError(e, kind, nil, failedOutcome(mayHaveApplied))
 }

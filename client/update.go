@@ -23,20 +23,20 @@ func (c *Client) Update(
 	if r, _ := c.recorders(ctx); r != nil {
 		return r.Update(ctx, key, fn, slices.Clone(opts)...)
 	}
-	u := updateTask{fn: fn, watch: coord.StartStopwatch()}
+	u := updateTask{fn: fn, stopwatch: coord.StartStopwatch()}
 	var err error
-	if u.first, err = newRequest(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
+	if u.firstRequest, err = newRequest(wire.Update, key, nil, opts, c.opts.Write); err == nil && fn == nil {
 		err = errs.Invalidf("Update's function is nil")
 	}
 	if err == nil {
-		u.task, err = c.beginTask(ctx, coord.OpUpdate, key, u.first.Level)
+		u.task, err = c.beginTask(ctx, coord.OpUpdate, key, u.firstRequest.Level)
 	}
 	if err == nil {
-		u.addSession(&u.first)
+		u.addSession(&u.firstRequest)
 		err = u.runWithRetries(u.attempt)
 	}
 	if err != nil {
-		return kvstore.Item{Key: key}, u.blameSlowFunc(err)
+		return kvstore.Item{Key: key}, u.annotateErrorIfFuncWasSlow(err)
 	}
 	return u.item, u.aborted
 }
@@ -44,20 +44,20 @@ func (c *Client) Update(
 // An updateTask is the state of one call to Client.Update.
 type updateTask struct {
 	task
-	first wire.Request
-	fn    func(kvstore.Item) ([]byte, error)
+	firstRequest wire.Request
+	fn           func(kvstore.Item) ([]byte, error)
 	// item is the written item or, until the write succeeds, the item last passed to fn.
 	item kvstore.Item
 	// aborted holds the error from fn. It is kept separately so that it never triggers a retry.
-	aborted error
-	watch   coord.Stopwatch
+	aborted   error
+	stopwatch coord.Stopwatch
 }
 
-// blameSlowFunc rewrites err to say that the Update function was too slow, if that used up the time. The error need
+// annotateErrorIfFuncWasSlow rewrites err to say that the Update function was too slow, if that used up the time. The error need
 // not be a timeout, because the node gives up slightly before the deadline.
-func (u *updateTask) blameSlowFunc(err error) error {
+func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
-	slow := u.watch.SlowFunctionError(u.deadline)
+	slow := u.stopwatch.SlowFunctionError(u.deadline)
 	if !ok || slow == nil {
 		return err
 	}
@@ -78,32 +78,32 @@ func (u *updateTask) attempt(r *route) error {
 		// Shorten the deadline for retries too, because no other node would wait longer for fn.
 		u.deadline = end
 	}
-	u.first.Number = u.client.conversations.Add(1)
-	next := wire.Request{Op: wire.Next, Number: u.first.Number}
-	over := false
+	u.firstRequest.Number = u.client.lastOperationID.Add(1)
+	next := wire.Request{Op: wire.Next, Number: u.firstRequest.Number}
+	finished := false
 	// Release the key on the node even if fn panics.
 	defer func() {
-		if !over {
-			stopConversation(r, next.Number)
+		if !finished {
+			cancelRemoteOperation(r, next.Number)
 		}
 	}()
 	var p wire.Reply
-	err := u.exchange(r, &u.first, &p)
+	err := u.sendAndReceive(r, &u.firstRequest, &p)
 	u.client.updateLimiter.release(u.key)
 	// Once a value has been sent, only the node's final reply can prove that nothing was stored.
-	for hadValue := false; err == nil && p.More; {
+	for sentValue := false; err == nil && p.More; {
 		u.item = itemFromWire(u.key, &p.Item)
 		began := run.Now()
-		value, declined := u.fn(u.item)
-		u.watch.NoteRun(began)
-		deletes := errors.Is(declined, kvstore.DeleteKey)
+		value, funcErr := u.fn(u.item)
+		u.stopwatch.NoteRun(began)
+		deletes := errors.Is(funcErr, kvstore.DeleteKey)
 		if deletes {
 			value = nil
-			declined = nil
+			funcErr = nil
 		}
-		declined = cmp.Or(declined, checkValue(value))
-		if declined != nil {
-			err = u.reportFuncError(r, declined, hadValue, &p)
+		funcErr = cmp.Or(funcErr, checkValueSize(value))
+		if funcErr != nil {
+			err = u.reportFuncError(r, funcErr, sentValue, &p)
 			continue
 		}
 		// Version 0.2.0 would store a delete as an empty value. Setting KeepTTL makes it reject the request
@@ -112,14 +112,14 @@ func (u *updateTask) attempt(r *route) error {
 		next.Delete = deletes
 		next.KeepTTL = deletes
 		if err := run.ContextErr(u.ctx); err != nil {
-			return u.noReplyError(r, err, hadValue)
+			return u.noReplyError(r, err, sentValue)
 		}
-		if err = u.exchange(r, &next, &p); err != nil && hadValue && p.Number != next.Number {
+		if err = u.sendAndReceive(r, &next, &p); err != nil && sentValue && p.Number != next.Number {
 			return u.noReplyError(r, err, true)
 		}
-		hadValue = true
+		sentValue = true
 	}
-	over = p.Number == next.Number
+	finished = p.Number == next.Number
 	if err == nil && u.aborted == nil {
 		if len(p.Body) == 0 {
 			// An empty body means that the last value sent was stored. Otherwise the reply contains the stored value.
@@ -132,28 +132,28 @@ func (u *updateTask) attempt(r *route) error {
 
 // reportFuncError tells the node that the Update function returned an error. The function may have seen an
 // uncommitted write, so the node first verifies the value. If the key holds something else, p requests another run.
-func (u *updateTask) reportFuncError(r *route, reason error, hadValue bool, p *wire.Reply) error {
-	q := wire.Request{Op: wire.Stop, Number: u.first.Number}
+func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
+	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
 	// Ask for verification only from nodes newer than 0.2.0, which would reject the flag as malformed.
 	q.IfUnchanged = r.Watches
-	err := u.exchange(r, &q, p)
+	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.Abort); {
 	case isAbort && !isTransient(last.Err):
 		// The node confirmed the abort. A transient error would mean that it gave up for its own reasons.
-		u.aborted = coord.Abort{Err: reason, Unknown: hadValue && last.Unknown}
-	case err != nil && hadValue && p.Number != q.Number:
+		u.aborted = coord.Abort{Err: reason, Unknown: sentValue && last.Unknown}
+	case err != nil && sentValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
 	case errors.Is(err, context.Canceled) && p.Number == q.Number:
 		// Versions up to 0.3.0 cancel the call on any Stop.
-		u.aborted = coord.Abort{Err: reason, Unknown: hadValue}
+		u.aborted = coord.Abort{Err: reason, Unknown: sentValue}
 	default:
 		return err
 	}
 	return nil
 }
 
-// stopConversation cancels a multi-step request without waiting for a reply. If the message is lost, the request
+// cancelRemoteOperation cancels a multi-step request without waiting for a reply. If the message is lost, the request
 // times out on the node.
-func stopConversation(r *route, conversation uint64) {
-	_, _ = sendAsync(r.peer, &wire.Request{Op: wire.Stop, Number: conversation}, run.Now().Add(heartbeatTimeout))
+func cancelRemoteOperation(r *route, operationID uint64) {
+	_, _ = sendAsync(r.peer, &wire.Request{Op: wire.Stop, Number: operationID}, run.Now().Add(heartbeatTimeout))
 }

@@ -50,27 +50,27 @@ func (l *updateLimiter) release(key string) {
 // A deadlineSemaphore is a semaphore whose waiters yield to newer waiters after half of their timeout. In strict
 // FIFO order, every call of an overloaded client would reach its node too late to finish.
 type deadlineSemaphore struct {
-	taken run.Semaphore
-	// late lets only one of the waiters that have used half of their timeout rejoin the queue at a time.
-	late run.Semaphore
+	slots run.Semaphore
+	// lateWaiterGate lets only one of the waiters that have used half of their timeout rejoin the queue at a time.
+	lateWaiterGate run.Semaphore
 }
 
 func newDeadlineSemaphore(n int) deadlineSemaphore {
-	return deadlineSemaphore{taken: run.NewSemaphore(n), late: run.NewSemaphore(1)}
+	return deadlineSemaphore{slots: run.NewSemaphore(n), lateWaiterGate: run.NewSemaphore(1)}
 }
 
 func (p deadlineSemaphore) acquire(ctx context.Context, deadline time.Time) error {
 	halfway := deadline.Add(run.Since(deadline) / 2)
-	err := p.taken.LockBefore(ctx, halfway)
+	err := p.slots.LockBefore(ctx, halfway)
 	if err == nil {
 		return nil
 	}
-	err = p.late.LockBefore(ctx, deadline)
+	err = p.lateWaiterGate.LockBefore(ctx, deadline)
 	if err != nil {
 		return err
 	}
-	defer p.late.Unlock()
-	return p.taken.LockBefore(ctx, deadline)
+	defer p.lateWaiterGate.Unlock()
+	return p.slots.LockBefore(ctx, deadline)
 }
 
-func (p deadlineSemaphore) release() { p.taken.Unlock() }
+func (p deadlineSemaphore) release() { p.slots.Unlock() }

@@ -31,7 +31,7 @@ func (c *Client) Watch(ctx context.Context, opts ...kvstore.WatchOption) iter.Se
 		w := &watcher{client: c, ctx: ctx, yield: yield}
 		err := bad
 		if err == nil {
-			err = w.prepare(&call)
+			err = w.initFromOptions(&call)
 		}
 		if err == nil {
 			err = w.runWithFailover()
@@ -52,14 +52,14 @@ var noItem wire.Item
 type watcher struct {
 	client *Client
 	routeCriteria
-	ctx    context.Context
-	yield  func(kvstore.Event, error) bool
-	begin  wire.WatchStep
-	teller *watch.Differ[*wire.Item]
+	ctx          context.Context
+	yield        func(kvstore.Event, error) bool
+	startRequest wire.WatchStep
+	differ       *watch.Differ[*wire.Item]
 
 	asOf time.Time
-	// current is set if the last status event sent to the caller was CaughtUp, and stale if it was Stale.
-	current, stale bool
+	// reportedCaughtUp is set if the last status event sent to the caller was CaughtUp, and stale if it was Stale.
+	reportedCaughtUp, reportedStale bool
 	// staleNeedsOperator is set if the last Stale event had a cause that only an operator can fix.
 	staleNeedsOperator bool
 	// unconfirmedSince is the time since which no node has confirmed that the watch is current, or zero. The reason
@@ -68,29 +68,29 @@ type watcher struct {
 	lastErr          error
 }
 
-func (w *watcher) prepare(call *kvstore.Call) (err error) {
+func (w *watcher) initFromOptions(call *kvstore.Call) (err error) {
 	if w.ctx == nil {
 		return errNoContext
 	}
-	w.begin = wire.WatchStep{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
+	w.startRequest = wire.WatchStep{Begin: true, Level: coord.Level(call.Level), Heartbeat: call.Heartbeat}
 	w.unconfirmedSince = run.Now()
-	w.begin.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
+	w.startRequest.Filter, err = watch.FilterOf(call.Key, call.Prefix, string(call.Cursor))
 	if err != nil {
 		return err
 	}
 	if call.Level == kvstore.Default && w.client.opts.Read != kvstore.Default {
 		// LevelOf cannot fail here, because it rejects only explicit levels.
-		w.begin.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
+		w.startRequest.Level, _ = watch.LevelOf(coord.Default, coord.Level(w.client.opts.Read), math.MaxInt)
 	}
-	w.local = isLocal(w.begin.Level)
-	w.keyed = true
+	w.local = isLocalLevel(w.startRequest.Level)
+	w.hasKey = true
 	if _, ofGroup := group.ParsePrefix(call.Prefix); ofGroup {
 		w.token, _ = group.TokenRange(call.Prefix)
 	} else {
 		// All clients that watch the same keys pick the same node, which can then share the work.
-		w.token = ring.Token(w.begin.Key)
+		w.token = ring.Token(w.startRequest.Key)
 	}
-	w.teller, err = watch.NewDiffer[*wire.Item](w.begin.Filter, string(call.WatchCursor))
+	w.differ, err = watch.NewDiffer[*wire.Item](w.startRequest.Filter, string(call.WatchCursor))
 	return err
 }
 
@@ -146,18 +146,18 @@ func (w *watcher) hasUntriedNode(t *routingTable) bool {
 
 // watchAtNode runs the watch on one node and yields its events. It returns nil if another node should be tried.
 func (w *watcher) watchAtNode(r *route) error {
-	w.begin.Watch = w.client.conversations.Add(1)
+	w.startRequest.Watch = w.client.lastOperationID.Add(1)
 	began := run.Now()
 	inbox := make(chan watchUpdate, 1)
-	s, err := w.client.subscribe(r, w.begin, inbox)
+	s, err := w.client.subscribe(r, w.startRequest, inbox)
 	if err != nil {
 		return err
 	}
-	defer s.queueStep(wire.WatchStep{Watch: w.begin.Watch, End: true})
+	defer s.queueWatchCommand(wire.WatchStep{Watch: w.startRequest.Watch, End: true})
 	w.lastErr = fmt.Errorf("%w: node %s has not caught up", errs.Unavailable, r.Node)
 	var states []*watch.State[*wire.Item]
 	// If the caller has no earlier state to compare with, the initial snapshot is yielded as it arrives.
-	inParts := w.teller.KnowsNoKeys()
+	streamsSnapshot := w.differ.KnowsNoKeys()
 	for {
 		n, ok, err := w.awaitUpdate(inbox, s.done, nil)
 		switch {
@@ -168,15 +168,15 @@ func (w *watcher) watchAtNode(r *route) error {
 			w.lastErr = fmt.Errorf("%w: no answer from %s: %v", errs.Unavailable, r.Node, s.err)
 			return nil
 		case n.Err != nil && !n.Stale:
-			return errorFromWire(w.begin.Key, n.Err)
+			return errorFromWire(w.startRequest.Key, n.Err)
 		}
 		if n.More {
 			// Request the next part now, so that the node prepares it while the caller processes this one.
-			s.queueStep(wire.WatchStep{Watch: w.begin.Watch})
+			s.queueWatchCommand(wire.WatchStep{Watch: w.startRequest.Watch})
 		}
 		states = appendStates(states, n.States)
-		n.Whole = n.Whole && !inParts
-		inParts = inParts && !n.CaughtUp
+		n.Whole = n.Whole && !streamsSnapshot
+		streamsSnapshot = streamsSnapshot && !n.CaughtUp
 		if !n.Whole || !n.More {
 			if err := w.yieldEvents(w.applyUpdate(&n, states, began)); err != nil {
 				return err
@@ -193,7 +193,7 @@ func (w *watcher) watchAtNode(r *route) error {
 			return nil
 		}
 		if !n.More {
-			s.queueStep(wire.WatchStep{Watch: w.begin.Watch})
+			s.queueWatchCommand(wire.WatchStep{Watch: w.startRequest.Watch})
 		}
 	}
 }
@@ -226,30 +226,30 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 // applyUpdate records a node's update and returns what to report to the caller. It suppresses a repeated CaughtUp,
 // such as after a failover, unless the caller asked for heartbeats.
 func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
-	told := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
+	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
 		// n.AsOf is relative to the arrival of the Listen request, so adding it to the send time gives a safe lower
 		// bound. The start of the watch on this node is another lower bound.
 		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
-		told.CaughtUp = !w.current || w.begin.Heartbeat
-		w.current = true
-		w.stale = false
+		report.CaughtUp = !w.reportedCaughtUp || w.startRequest.Heartbeat
+		w.reportedCaughtUp = true
+		w.reportedStale = false
 		w.unconfirmedSince = time.Time{}
 		w.avoid = nil
 	}
-	if n.Stale && !w.stale {
-		told.Stale = errorFromWire(w.begin.Key, n.Err)
-		w.current = false
-		w.stale = true
+	if n.Stale && !w.reportedStale {
+		report.Stale = errorFromWire(w.startRequest.Key, n.Err)
+		w.reportedCaughtUp = false
+		w.reportedStale = true
 		w.staleNeedsOperator = false
 	}
-	told.AsOf = w.asOf
-	return told
+	report.AsOf = w.asOf
+	return report
 }
 
-// needsOperator reports whether err keeps a watch stale until an operator acts. The watch still retries, because
+// needsOperatorAction reports whether err keeps a watch stale until an operator acts. The watch still retries, because
 // the fix may be made on the nodes.
-func needsOperator(err error) bool { return errs.Is(err, ErrDenied, errs.Replaced) }
+func needsOperatorAction(err error) bool { return errs.Is(err, ErrDenied, errs.Replaced) }
 
 func laterTime(a, b time.Time) time.Time {
 	if a.After(b) {
@@ -259,7 +259,7 @@ func laterTime(a, b time.Time) time.Time {
 }
 
 func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
-	more := w.teller.EmitEvents(n, func(e watch.Event[*wire.Item]) bool {
+	more := w.differ.EmitEvents(n, func(e watch.Event[*wire.Item]) bool {
 		event := kvstore.Event{Kind: kvstore.EventKind(e.Kind), AsOf: e.AsOf, Cause: e.Cause, Position: kvstore.WatchCursor(e.Cursor)}
 		if e.State != nil {
 			event.Item = itemFromWire(e.State.Key, cmp.Or(e.State.Value, &noItem))
@@ -275,7 +275,7 @@ func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
 // awaitUpdate returns the next update from inbox, or ok = false when the subscription or the pause ends. While
 // waiting, it yields Stale if the watch has been unconfirmed for too long, and again if the cause turns out to need
 // an operator.
-func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, over <-chan struct{}, pause <-chan time.Time) (n watchUpdate, ok bool, err error) {
+func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, subscriptionDone <-chan struct{}, pause <-chan time.Time) (n watchUpdate, ok bool, err error) {
 	for err == nil {
 		if w.client.life.Stopped() {
 			return n, false, errs.Closed
@@ -284,20 +284,20 @@ func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, over <-chan struct{}, pa
 			return n, false, err
 		}
 		var overdue <-chan time.Time
-		if !w.unconfirmedSince.IsZero() && (!w.stale || (!w.staleNeedsOperator && needsOperator(w.lastErr))) {
+		if !w.unconfirmedSince.IsZero() && (!w.reportedStale || (!w.staleNeedsOperator && needsOperatorAction(w.lastErr))) {
 			overdue = time.After(watch.StaleAfter - run.Since(w.unconfirmedSince))
 		}
 		select {
 		case n = <-inbox:
 			return n, true, nil
-		case <-over:
+		case <-subscriptionDone:
 			return n, false, nil
 		case <-pause:
 			return n, false, nil
 		case <-overdue:
-			w.current = false
-			w.stale = true
-			w.staleNeedsOperator = needsOperator(w.lastErr)
+			w.reportedCaughtUp = false
+			w.reportedStale = true
+			w.staleNeedsOperator = needsOperatorAction(w.lastErr)
 			err = w.yieldEvents(watch.Update[*wire.Item]{States: slices.Values([]*watch.State[*wire.Item]{}), AsOf: w.asOf, Stale: w.lastErr})
 		case <-w.ctx.Done():
 		case <-w.client.life.Context().Done():

@@ -51,8 +51,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 	if err != nil {
 		return nil, err
 	}
-	err = c.arrival.begin(ctx, kv, name)
-	defer c.arrival.end()
+	err = c.arrival.enterGate(ctx, kv, name)
+	defer c.arrival.leaveGate()
 	if err != nil {
 		return nil, c.giveUp(ctx, fmt.Errorf("%w while waiting behind other callers", err))
 	}
@@ -109,7 +109,7 @@ type contender struct {
 	began   time.Time
 	arrival arrival
 
-	predecessor predecessor
+	predecessor precedingQueue
 	// orderFailures counts consecutive failures to find out whether the waiter's overflow segment is next.
 	orderFailures int
 
@@ -161,8 +161,8 @@ func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	if err := c.checkReady(ctx); err != nil {
 		return nil, err
 	}
-	c.findEndOfLine(ctx)
-	if c.queue.ahead > 0 || c.queue.full {
+	c.findEndOfQueue(ctx)
+	if c.queue.waitersAhead > 0 || c.queue.full {
 		return nil, errHasWaiters
 	}
 	return c.tryLock(ctx)
@@ -217,7 +217,7 @@ func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 func (c *contender) checkReady(ctx context.Context) error {
 	err := run.ContextErr(ctx)
 	if err == nil && !c.conditionsChecked {
-		err = c.checkConditions(ctx)
+		err = c.checkKVSupportsConditions(ctx)
 		c.conditionsChecked = err == nil
 	}
 	return err
@@ -231,13 +231,13 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	version, err := c.put(ctx, 0, condition)
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		c.mayHoldLock = true
-		c.writeInFlight = ctx.Err() == context.Canceled && !c.reachedNode(err)
+		c.writeInFlight = ctx.Err() == context.Canceled && !c.didWriteReachNode(err)
 	}
 	return version, err
 }
 
-// reachedNode reports whether a node is known to have started the write that failed with err.
-func (c *contender) reachedNode(err error) bool {
+// didWriteReachNode reports whether a node is known to have started the write that failed with err.
+func (c *contender) didWriteReachNode(err error) bool {
 	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded {
 		return true
 	}

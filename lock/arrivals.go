@@ -39,8 +39,8 @@ type arrival struct {
 	hasSlot bool
 }
 
-// begin waits until the gate admits the caller, in order of arrival. The caller must call end, even if begin fails.
-func (a *arrival) begin(ctx context.Context, kv kvstore.KV, name string) error {
+// enterGate waits until the gate admits the caller, in order of arrival. The caller must call end, even if begin fails.
+func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {
 		return nil // Such a KV cannot be a map key.
@@ -66,8 +66,8 @@ func (a *arrival) begin(ctx context.Context, kv kvstore.KV, name string) error {
 	return err
 }
 
-// end lets the next caller through the gate. It may be called more than once.
-func (a *arrival) end() {
+// leaveGate lets the next caller through the gate. It may be called more than once.
+func (a *arrival) leaveGate() {
 	g := a.gate
 	if g == nil {
 		return

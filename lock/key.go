@@ -56,13 +56,13 @@ func newLockKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *loc
 // contenderID returns the contender's random ID.
 func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len(k.valuePrefix)-1] }
 
-// nextUniqueLine returns the first line for a new value. No two writes have the same line.
-func (k *lockKey) nextUniqueLine(token uint64) []byte {
+// nextUniqueHeaderLine returns the first line for a new value. No two writes have the same line.
+func (k *lockKey) nextUniqueHeaderLine(token uint64) []byte {
 	return fmt.Appendf(nil, "%s%d %d", k.valuePrefix, token, k.writes.Add(1))
 }
 
 func (k *lockKey) put(ctx context.Context, token uint64, condition kvstore.PutOption) (kvstore.Version, error) {
-	value := k.nextUniqueLine(token)
+	value := k.nextUniqueHeaderLine(token)
 	if k.note != "" {
 		value = append(append(value, '\n'), k.note...)
 	}
@@ -127,16 +127,16 @@ func (k *lockKey) retryDelay(attempt int) time.Duration {
 	return longest/2 + time.Duration(run.Mix(uint64(run.Now().UnixNano()))%uint64(longest/2))
 }
 
-// checkConditions returns an error if the KV accepts a write with a false condition, as a fake or a wrapper might.
+// checkKVSupportsConditions returns an error if the KV accepts a write with a false condition, as a fake or a wrapper might.
 // It probes a separate key, so that such a write cannot harm the lock's holder.
-func (k *lockKey) checkConditions(ctx context.Context) error {
+func (k *lockKey) checkKVSupportsConditions(ctx context.Context) error {
 	switch bridge.Observed(k.kv).(type) {
 	case *kvstore.DB, *client.Client:
 		return nil
 	}
 	probe := k.nameWithSuffix(".lock-probe")
 	never := kvstore.IfUnchanged(kvstore.NewVersion(1))
-	_, put := k.kv.Put(ctx, probe, k.nextUniqueLine(0), never, kvstore.TTL(k.ttl))
+	_, put := k.kv.Put(ctx, probe, k.nextUniqueHeaderLine(0), never, kvstore.TTL(k.ttl))
 	deleted := put
 	if put == nil || errors.Is(put, kvstore.ErrConflict) {
 		deleted = k.kv.Delete(ctx, probe, never)

@@ -22,18 +22,18 @@ const releaseTimeout = 10 * time.Second
 
 // A Lock is an acquired lock. It is safe for concurrent use.
 type Lock struct {
-	key   *lockKey
-	token uint64
-	ctx   context.Context // cancelled when the lock is lost or released
-	end   context.CancelCauseFunc
+	key    *lockKey
+	token  uint64
+	ctx    context.Context // cancelled when the lock is lost or released
+	cancel context.CancelCauseFunc
 	// leftQueue is closed when the holder has left the queue of waiters. It is nil if the holder never queued.
 	leftQueue <-chan struct{}
 
 	mu sync.Mutex
 	// version identifies the last write that is known to have taken effect.
 	version kvstore.Version
-	// sent is when the last successful write was sent.
-	sent clockReading
+	// lastWriteSentAt is when the last successful write was sent.
+	lastWriteSentAt clockReading
 	// renewalErr is the last renewal error since that write.
 	renewalErr error
 	renewal    *time.Timer
@@ -50,24 +50,24 @@ type Lock struct {
 
 // newHeldLock returns the Lock for a write that has taken the key, and starts renewing it.
 func newHeldLock(ctx context.Context, k *lockKey, version kvstore.Version, sent clockReading) *Lock {
-	l := &Lock{key: k, token: fencingToken(version), version: version, sent: sent, releasing: run.NewSemaphore(1)}
-	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	l := &Lock{key: k, token: fencingToken(version), version: version, lastWriteSentAt: sent, releasing: run.NewSemaphore(1)}
+	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.renewal = time.AfterFunc(l.untilRenewal(), l.renew)
-	l.deadline = time.AfterFunc(l.untilDeadline(), func() { l.Context() })
+	l.renewal = time.AfterFunc(l.timeUntilRenewal(), l.renew)
+	l.deadline = time.AfterFunc(l.timeUntilDeadline(), func() { l.Context() })
 	return l
 }
 
-// untilRenewal returns the time until renew must run again. It never returns zero, because timers that are due
+// timeUntilRenewal returns the time until renew must run again. It never returns zero, because timers that are due
 // immediately crash the race detector under synctest.
-func (l *Lock) untilRenewal() time.Duration {
-	return min(max(l.key.ttl/4-l.sent.age(), 1), suspendCheckInterval)
+func (l *Lock) timeUntilRenewal() time.Duration {
+	return min(max(l.key.ttl/4-l.lastWriteSentAt.age(), 1), suspendCheckInterval)
 }
 
-// untilDeadline returns the time until the lock counts as lost. The last third of the TTL is reserved for clock
+// timeUntilDeadline returns the time until the lock counts as lost. The last third of the TTL is reserved for clock
 // skew and for the holder to stop its work.
-func (l *Lock) untilDeadline() time.Duration { return l.key.ttl/3*2 - l.sent.age() }
+func (l *Lock) timeUntilDeadline() time.Duration { return l.key.ttl/3*2 - l.lastWriteSentAt.age() }
 
 // Token returns the fencing token. It is higher than every earlier holder's token, and does not change while the
 // lock is held. It is too large for a float64, so pass it to JavaScript or Lua as text.
@@ -91,8 +91,8 @@ func (l *Lock) Context() context.Context {
 // checkHeldLocked marks the lock as lost if its deadline has passed, and reports whether it is still held. l.mu
 // must be held.
 func (l *Lock) checkHeldLocked() bool {
-	if l.ctx.Err() == nil && l.untilDeadline() <= 0 {
-		why := fmt.Sprintf("it was not renewed for %v", l.sent.age().Round(time.Millisecond))
+	if l.ctx.Err() == nil && l.timeUntilDeadline() <= 0 {
+		why := fmt.Sprintf("it was not renewed for %v", l.lastWriteSentAt.age().Round(time.Millisecond))
 		if l.renewalErr != nil {
 			why += ": " + l.renewalErr.Error()
 		}
@@ -103,7 +103,7 @@ func (l *Lock) checkHeldLocked() bool {
 
 // stopLocked cancels the lock's context and stops its timers. Only the first cause is kept. l.mu must be held.
 func (l *Lock) stopLocked(cause error) {
-	l.end(cause)
+	l.cancel(cause)
 	l.renewal.Stop()
 	l.deadline.Stop()
 }
@@ -122,9 +122,9 @@ func (l *Lock) renew() {
 	if !l.checkHeldLocked() {
 		return
 	}
-	l.deadline.Reset(max(l.untilDeadline(), 1)) // The timer is late if the machine has slept.
-	if l.sent.age() < l.key.ttl/4 {
-		l.renewal.Reset(l.untilRenewal())
+	l.deadline.Reset(max(l.timeUntilDeadline(), 1)) // The timer is late if the machine has slept.
+	if l.lastWriteSentAt.age() < l.key.ttl/4 {
+		l.renewal.Reset(l.timeUntilRenewal())
 		return
 	}
 	l.renewal.Reset(min(l.key.ttl/12, time.Second))
@@ -138,11 +138,11 @@ func (l *Lock) renew() {
 	case !l.checkHeldLocked():
 	case err == nil:
 		l.advanceVersionLocked(version)
-		if sent.monotonic.After(l.sent.monotonic) {
-			l.sent = sent
+		if sent.monotonic.After(l.lastWriteSentAt.monotonic) {
+			l.lastWriteSentAt = sent
 			l.renewalErr = nil
-			l.renewal.Reset(l.untilRenewal())
-			l.deadline.Reset(l.untilDeadline())
+			l.renewal.Reset(l.timeUntilRenewal())
+			l.deadline.Reset(l.timeUntilDeadline())
 		}
 	case !refused:
 		l.renewalErr = err

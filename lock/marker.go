@@ -8,20 +8,20 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// isMarker reports whether an item is a front queue without entries. Such a marker tells newcomers to look for waiters
+// isOverflowMarker reports whether an item is a front queue without entries. Such a marker tells newcomers to look for waiters
 // in the overflow. Without it they would take the lock between two of those waiters. Versions up to 0.6.0 read a marker
 // as an empty queue.
-func isMarker(it kvstore.Item) bool {
+func isOverflowMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewMarkerIfDue writes the marker if it is absent or a third of its TTL has passed. It never renews a queue with
+// renewOverflowMarkerIfDue writes the marker if it is absent or a third of its TTL has passed. It never renews a queue with
 // entries, whose waiters may be dead. Errors are ignored, because the next waiter tries again.
-func (q *queue) renewMarkerIfDue(ctx context.Context) {
+func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	isDue := func(it kvstore.Item) bool {
-		return !it.Found() || (isMarker(it) && it.Expires.Sub(run.Now()) < q.lease*2/3)
+		return !it.Found() || (isOverflowMarker(it) && it.Expires.Sub(run.Now()) < q.ttl*2/3)
 	}
 	current, _ := q.lock.kv.Get(ctx, q.name, kvstore.Quorum)
 	if !isDue(current) {
@@ -35,10 +35,10 @@ func (q *queue) renewMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteMarker deletes the front queue if it has no entries. After a failure the marker expires.
-func (q *queue) deleteMarker(ctx context.Context) {
+// deleteOverflowMarker deletes the front queue if it has no entries. After a failure the marker expires.
+func (q *queue) deleteOverflowMarker(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
-		if !isMarker(it) {
+		if !isOverflowMarker(it) {
 			return nil, errUnchanged
 		}
 		return nil, kvstore.DeleteKey

@@ -24,22 +24,22 @@ const (
 	counterFormat = "next waiter %d"
 )
 
-// An overflow is one waiter's handle on the keys that order the waiters for whom the front queue has no room.
+// An overflowQueue is one waiter's handle on the keys that order the waiters for whom the front queue has no room.
 // Each of them draws a number from a counter, and waits in the segment for that number, which is a queue of its own:
 //
 //	lock <- front queue <- segment 0 <- segment 1 <- ...
 //
 // A hand-over changes one queue and wakes only the waiters in it, so its cost does not depend on the backlog.
-type overflow struct {
-	lock    *lockKey
-	number  int64     // the number that this waiter has drawn
-	renewed time.Time // when this waiter last wrote the counter
+type overflowQueue struct {
+	lock             *lockKey
+	sequenceNumber   int64     // the number that this waiter has drawn
+	counterRenewedAt time.Time // when this waiter last wrote the counter
 }
 
-func (o *overflow) counterName() string { return o.lock.nameWithSuffix(queueSuffix + ".next") }
+func (o *overflowQueue) counterName() string { return o.lock.nameWithSuffix(queueSuffix + ".next") }
 
 // queueName returns the key of a segment, or of the front queue.
-func (o *overflow) queueName(index int64) string {
+func (o *overflowQueue) queueName(index int64) string {
 	if index == frontIndex {
 		return o.lock.nameWithSuffix(queueSuffix)
 	}
@@ -47,11 +47,11 @@ func (o *overflow) queueName(index int64) string {
 }
 
 // segmentIndex returns the index of the waiter's own segment.
-func (o *overflow) segmentIndex() int64 { return o.number / segmentSize }
+func (o *overflowQueue) segmentIndex() int64 { return o.sequenceNumber / segmentSize }
 
-// drawNumber takes the next number from the counter. It returns the segment that the waiter must now enter, and the
+// takeSequenceNumber takes the next number from the counter. It returns the segment that the waiter must now enter, and the
 // updated counter.
-func (o *overflow) drawNumber(ctx context.Context) (*queue, kvstore.Item, error) {
+func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore.Item, error) {
 	counter, err := o.updateCounter(ctx, func(next int64) int64 { return next + 1 })
 	if err != nil {
 		return nil, counter, err
@@ -60,27 +60,27 @@ func (o *overflow) drawNumber(ctx context.Context) (*queue, kvstore.Item, error)
 	if err != nil {
 		return nil, counter, err
 	}
-	o.number = next - 1
+	o.sequenceNumber = next - 1
 	// The ticket is unique until the counter starts again, so a part of the contender's ID is enough.
 	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
-	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, lease: maxLease}
-	segment.ahead = int(o.number % segmentSize) // queue.enter corrects this estimate.
+	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, ttl: maxQueueTTL}
+	segment.waitersAhead = int(o.sequenceNumber % segmentSize) // queue.enter corrects this estimate.
 	return segment, counter, nil
 }
 
 // renewCounterIfDue keeps the counter from expiring during a long wait in which nobody else arrives.
-func (o *overflow) renewCounterIfDue(ctx context.Context) {
-	if run.Since(o.renewed) < counterTTL/3 {
+func (o *overflowQueue) renewCounterIfDue(ctx context.Context) {
+	if run.Since(o.counterRenewedAt) < counterTTL/3 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
 	// After an error the renewal is still due, so the next call retries it.
-	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.number+1) })
+	_, _ = o.updateCounter(ctx, func(next int64) int64 { return max(next, o.sequenceNumber+1) })
 }
 
 // readCounter returns the counter's item, which is not Found if there is no counter.
-func (o *overflow) readCounter(ctx context.Context) (kvstore.Item, error) {
+func (o *overflowQueue) readCounter(ctx context.Context) (kvstore.Item, error) {
 	counter, err := o.lock.kv.Get(ctx, o.counterName(), kvstore.Quorum)
 	if errors.Is(err, kvstore.ErrNotFound) {
 		return kvstore.Item{}, nil
@@ -88,7 +88,7 @@ func (o *overflow) readCounter(ctx context.Context) (kvstore.Item, error) {
 	return counter, err
 }
 
-func (o *overflow) updateCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
+func (o *overflowQueue) updateCounter(ctx context.Context, change func(next int64) int64) (kvstore.Item, error) {
 	counter, err := o.lock.kv.Update(ctx, o.counterName(), func(it kvstore.Item) ([]byte, error) {
 		next, err := decodeCounter(it)
 		if err != nil {
@@ -97,14 +97,14 @@ func (o *overflow) updateCounter(ctx context.Context, change func(next int64) in
 		return fmt.Appendf(nil, counterFormat, change(next)), nil
 	}, kvstore.Strong, kvstore.TTL(counterTTL))
 	if err == nil {
-		o.renewed = run.Now()
+		o.counterRenewedAt = run.Now()
 	}
 	return counter, err
 }
 
 // deleteCounterIfIdle deletes the counter if no segment has a waiter, which sends newcomers to the front queue again.
 // It reports false if it has found waiters.
-func (o *overflow) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
+func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
 		return true
@@ -122,7 +122,7 @@ func (o *overflow) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item
 
 // findLastQueue returns the existing queue with the highest index in [low, high]. The item is not Found if there is
 // none.
-func (o *overflow) findLastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
+func (o *overflowQueue) findLastQueue(ctx context.Context, low, high int64) (int64, kvstore.Item, error) {
 	low = max(low, high-maxSegments)
 	// The first key usually exists, so the batches start small.
 	for batch := int64(1); high >= low; batch *= 16 {

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// maxWithdrawalLead limits how long before its deadline a waiter may withdraw from an overloaded queue.
-	maxWithdrawalLead = 2 * time.Second
+	// maxEarlyWithdrawal limits how long before its deadline a waiter may withdraw from an overloaded queue.
+	maxEarlyWithdrawal = 2 * time.Second
 	// protectedWaiters is the number of waiters at the head of a queue that never withdraw.
 	protectedWaiters = 4
 )
@@ -24,29 +24,29 @@ func (c *contender) withdrawalTime(ctx context.Context) (time.Time, bool) {
 	if !ok {
 		return time.Time{}, false
 	}
-	longest := min(deadline.Sub(c.began)/2, maxWithdrawalLead)
+	longest := min(deadline.Sub(c.began)/2, maxEarlyWithdrawal)
 	share := 0.25 + 0.75*float64(crc32.ChecksumIEEE([]byte(c.contenderID())))/math.MaxUint32
 	return deadline.Add(-time.Duration(share * float64(longest))), true
 }
 
 // shouldWithdraw reports whether the waiter should give up its place now.
 func (c *contender) shouldWithdraw(ctx context.Context) bool {
-	if !c.queue.overloaded || c.queue.ahead < protectedWaiters {
+	if !c.queue.overloaded || c.queue.waitersAhead < protectedWaiters {
 		return false
 	}
 	at, ok := c.withdrawalTime(ctx)
 	return ok && !run.Now().Before(at)
 }
 
-// withdraw leaves the queue and waits for ctx to end, so that the caller sees an ordinary timeout.
-func (c *contender) withdraw(ctx context.Context) {
+// withdrawFromQueue leaves the queue and waits for ctx to end, so that the caller sees an ordinary timeout.
+func (c *contender) withdrawFromQueue(ctx context.Context) {
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	c.leave(cleanup)
 	<-ctx.Done()
 }
 
-// shouldCopyOverload reports whether a segment's first waiter has yet to mark it as overloaded like its predecessor.
-func (c *contender) shouldCopyOverload() bool {
+// shouldInheritOverloadFlag reports whether a segment's first waiter has yet to mark it as overloaded like its predecessor.
+func (c *contender) shouldInheritOverloadFlag() bool {
 	return c.predecessor.overloaded && !c.queue.overloaded
 }

@@ -12,7 +12,7 @@ import (
 // A queuePosition records where a contender waits: in the front queue, or in a segment of the overflow.
 type queuePosition struct {
 	front    *queue
-	overflow overflow
+	overflow overflowQueue
 	queue    *queue // either front or a segment
 	// joined is set once the waiter has been listed in a queue or sent to the overflow.
 	joined bool
@@ -20,14 +20,14 @@ type queuePosition struct {
 
 func newQueuePosition(k *lockKey) queuePosition {
 	front := newFrontQueue(k)
-	return queuePosition{front: front, overflow: overflow{lock: k}, queue: front}
+	return queuePosition{front: front, overflow: overflowQueue{lock: k}, queue: front}
 }
 
-func (p *queuePosition) inSegment() bool { return p.queue != p.front }
+func (p *queuePosition) isInOverflowSegment() bool { return p.queue != p.front }
 
-// findEndOfLine determines how many waiters are ahead of a newcomer, and sets front.full if it must go to the
+// findEndOfQueue determines how many waiters are ahead of a newcomer, and sets front.full if it must go to the
 // overflow. A key that cannot be read counts as absent.
-func (p *queuePosition) findEndOfLine(ctx context.Context) {
+func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	exists := p.front.readPosition(ctx)
 	if !exists || p.front.full || p.front.listed {
 		return
@@ -56,12 +56,12 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	p.leave(ctx) // A write with an unknown outcome may have listed the waiter after all.
 	p.queue = p.front
 	p.joined = true
-	segment, counter, err := p.overflow.drawNumber(ctx)
+	segment, counter, err := p.overflow.takeSequenceNumber(ctx)
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
 		// The waiter renews the front queue only as often as its segment.
-		p.front.lease = segment.lease
+		p.front.ttl = segment.ttl
 		// This ticket puts the waiter behind everybody who is in the front queue now.
 		p.front.self.ticket = fencingToken(counter.Version)
 		return
@@ -71,12 +71,12 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 		return
 	}
 	// Thousands of callers may have failed together, so their retries are spread widely.
-	jitter := time.Duration(run.Mix(uint64(run.Now().UnixNano())) % uint64(maxLease/2))
+	jitter := time.Duration(run.Mix(uint64(run.Now().UnixNano())) % uint64(maxQueueTTL/2))
 	if run.Pause(ctx, maxBackoff+jitter) != nil {
 		return
 	}
 	if kvstore.Retryable(err) || kvstore.OutcomeOf(err) == kvstore.Unknown {
-		p.findEndOfLine(ctx)
+		p.findEndOfQueue(ctx)
 	} else {
 		p.front.readPosition(ctx)
 	}
@@ -85,28 +85,28 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 // enterOrRenew lists the waiter in its queue, or renews the keys that the first waiter of a queue is responsible for.
 func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	renewal := p.queue.listed
-	congested := p.queue.enter(ctx)
+	congested := p.queue.addOrRenewEntry(ctx)
 	if congested && !p.joined {
 		// Many callers have arrived at once. Go to the overflow, since a retry would delay the hand-overs further.
 		p.front.full = true
 	}
 	p.joined = p.joined || p.queue.listed
-	if !p.inSegment() || !renewal || p.queue.ahead > 0 {
+	if !p.isInOverflowSegment() || !renewal || p.queue.waitersAhead > 0 {
 		return
 	}
 	p.overflow.renewCounterIfDue(ctx)
 	if p.queue.serving {
 		// Contenders up to version 0.6.0 see only the front queue, and could win every race for the lock.
-		p.front.ahead = 0
+		p.front.waitersAhead = 0
 		p.front.mayBeListed = true
-		p.front.enter(ctx)
+		p.front.addOrRenewEntry(ctx)
 	}
 }
 
 // leave removes the waiter's entries. The last waiter of a backlog also deletes the counter and the marker.
 func (p *queuePosition) leave(ctx context.Context) {
 	emptied := p.front.leave(ctx)
-	if p.inSegment() {
+	if p.isInOverflowSegment() {
 		emptied = p.queue.leave(ctx)
 	}
 	if emptied && p.front.mayHaveOverflow {
@@ -116,12 +116,12 @@ func (p *queuePosition) leave(ctx context.Context) {
 		}
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		if idle {
-			p.front.deleteMarker(ctx)
+			p.front.deleteOverflowMarker(ctx)
 			return
 		}
 	}
-	if p.inSegment() && p.queue.serving && p.queue.ahead == 0 {
-		p.front.renewMarkerIfDue(ctx)
+	if p.isInOverflowSegment() && p.queue.serving && p.queue.waitersAhead == 0 {
+		p.front.renewOverflowMarkerIfDue(ctx)
 	}
 }
 

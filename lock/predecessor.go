@@ -9,11 +9,11 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// rebuildTime is how long the live waiters of an expired queue get to enter it again before they are overtaken.
-const rebuildTime = 2 * maxBackoff
+// reentryGracePeriod is how long the live waiters of an expired queue get to enter it again before they are overtaken.
+const reentryGracePeriod = 2 * maxBackoff
 
-// A predecessor is the nearest queue before a segment, as the first waiter of that segment last saw it.
-type predecessor struct {
+// A precedingQueue is the nearest queue before a segment, as the first waiter of that segment last saw it.
+type precedingQueue struct {
 	queueFlags
 	index   int64
 	waiters int // how many of its waiters are ahead of the segment
@@ -34,7 +34,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	interrupted := c.orderFailures > 0
 	c.orderFailures = 0
 	if !exists {
-		c.predecessor = predecessor{}
+		c.predecessor = precedingQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && !q.overloaded {
 				// The predecessor may be rebuilt and served during the pause below, so its flag would go unseen.
@@ -42,7 +42,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 				q.rebuild(ctx)
 			}
 			// The queue has probably expired rather than drained, so give its live waiters time to enter again.
-			_ = run.Pause(ctx, rebuildTime) // The caller checks ctx.
+			_ = run.Pause(ctx, reentryGracePeriod) // The caller checks ctx.
 			return false
 		}
 		q.serving = true
@@ -52,7 +52,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		q.rebuild(ctx)
 		return false
 	}
-	if c.shouldCopyOverload() {
+	if c.shouldInheritOverloadFlag() {
 		q.overloaded = true
 		c.enterOrRenew(ctx)
 		return false
@@ -68,7 +68,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 
 // findPredecessor reports whether any queue with an index of at least low has waiters ahead of this contender.
 func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, maxLease/2)
+	ctx, cancel := context.WithTimeout(ctx, maxQueueTTL/2)
 	defer cancel()
 	index, it, err := c.overflow.findLastQueue(ctx, low, c.overflow.segmentIndex()-1)
 	return c.observePredecessor(index, it), err
@@ -76,7 +76,7 @@ func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error
 
 // observePredecessor reports whether a queue has waiters ahead of this contender, and if so records its state.
 func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
-	p := predecessor{queueFlags: decodeFlags(it), index: index}
+	p := precedingQueue{queueFlags: decodeFlags(it), index: index}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
 	if index == frontIndex {
@@ -93,13 +93,13 @@ func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 // watchPredecessor waits until the predecessor ends or the waiter has to write. Without a watch it pauses once. It
 // reports whether the predecessor was served down to its last waiter.
 func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
-	ctx, cancel := context.WithTimeout(ctx, c.queue.untilRenewal())
+	ctx, cancel := context.WithTimeout(ctx, c.queue.timeUntilRenewal())
 	defer cancel()
 	index := c.predecessor.index
 	exists := true
 	seen := c.watchWhile(ctx, c.overflow.queueName(index), func(it kvstore.Item) bool {
 		exists = c.observePredecessor(index, it)
-		return exists && !c.suspectsDeadWaiters() && !c.shouldCopyOverload()
+		return exists && !c.suspectsDeadWaiters() && !c.shouldInheritOverloadFlag()
 	})
 	if seen == conditionUnknown {
 		if c.predecessor.serving && c.predecessor.waiters > 1 {
@@ -114,7 +114,7 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 // dead process may have waiters in every segment. Unless they are dropped in advance, each segment leaves the lock
 // idle until the segment expires.
 func (c *contender) suspectsDeadWaiters() bool {
-	waitedLong := run.Since(c.began) > minLease
+	waitedLong := run.Since(c.began) > minQueueTTL
 	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong
 }
 
@@ -122,6 +122,6 @@ func (c *contender) suspectsDeadWaiters() bool {
 // for the lock regardless. The lock must stay usable if only the keys of its queues are unavailable.
 func (c *contender) pauseAfterQueueError(ctx context.Context) bool {
 	c.orderFailures++
-	_ = run.Pause(ctx, max(c.queue.untilRenewal(), time.Millisecond)) // The caller checks ctx.
+	_ = run.Pause(ctx, max(c.queue.timeUntilRenewal(), time.Millisecond)) // The caller checks ctx.
 	return c.orderFailures > 1
 }

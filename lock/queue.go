@@ -18,13 +18,13 @@ import (
 const (
 	// maxQueued limits the number of entries in a queue. Later waiters go to the overflow.
 	maxQueued = 128
-	// nearlyFull is the length of the front queue at which its waiters assume that an overflow may exist. It is
+	// nearlyFullLength is the length of the front queue at which its waiters assume that an overflow may exist. It is
 	// below maxQueued because they may not see every state of the queue, and above segmentSize so that no segment
 	// reaches it.
-	nearlyFull = maxQueued * 3 / 4
-	// minLease and maxLease limit the TTL of a queue, which is how long dead waiters delay the others.
-	minLease = time.Second
-	maxLease = 5 * time.Second
+	nearlyFullLength = maxQueued * 3 / 4
+	// minQueueTTL and maxQueueTTL limit the TTL of a queue, which is how long dead waiters delay the others.
+	minQueueTTL = time.Second
+	maxQueueTTL = 5 * time.Second
 	// queueHeader starts every queue's value, so that a user's value under the same key is recognized and left
 	// alone.
 	queueHeader = "queue for "
@@ -55,22 +55,22 @@ var (
 // The queue only decides whose turn it is. Mutual exclusion depends on the lock's key alone, so a contender that
 // cannot use the queue proceeds without it, as version 0.3.0 does.
 type queue struct {
-	lock  *lockKey
-	name  string
-	self  queueEntry
-	lease time.Duration // the TTL that this waiter gives to the queue
+	lock *lockKey
+	name string
+	self queueEntry
+	ttl  time.Duration // the TTL that this waiter gives to the queue
 
 	queueFlags
 	// full is set if this waiter must go to the overflow instead of entering the queue.
 	full bool
-	// ahead is the number of waiters before this one.
-	ahead int
+	// waitersAhead is the number of waiters before this one.
+	waitersAhead int
 	// listed is set while the queue is known to contain this waiter's entry.
 	listed bool
 	// mayBeListed is set once a write may have added this waiter's entry, which leave must then remove.
 	mayBeListed bool
-	// renewed is when the queue's TTL was last renewed by or for this waiter. A failed attempt counts too.
-	renewed time.Time
+	// renewedAt is when the queue's TTL was last renewed by or for this waiter. A failed attempt counts too.
+	renewedAt time.Time
 
 	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has gone to the overflow.
 	// The waiter then leaves the emptied queue in place as a marker.
@@ -100,13 +100,13 @@ func newFrontQueue(k *lockKey) *queue {
 		lock:       k,
 		name:       k.nameWithSuffix(queueSuffix),
 		self:       queueEntry{contender: k.contenderID()},
-		lease:      min(max(k.ttl/2, minLease), maxLease),
+		ttl:        min(max(k.ttl/2, minQueueTTL), maxQueueTTL),
 		queueFlags: queueFlags{serving: true},
 	}
 }
 
-// untilRenewal returns the time until the first waiter must renew the queue's TTL.
-func (q *queue) untilRenewal() time.Duration { return q.lease/3 - run.Since(q.renewed) }
+// timeUntilRenewal returns the time until the first waiter must renew the queue's TTL.
+func (q *queue) timeUntilRenewal() time.Duration { return q.ttl/3 - run.Since(q.renewedAt) }
 
 // assignTicket derives the waiter's ticket from blocker, the item that makes it wait. An existing ticket is kept.
 func (q *queue) assignTicket(blocker kvstore.Item) {
@@ -117,8 +117,8 @@ func (q *queue) assignTicket(blocker kvstore.Item) {
 
 // needsWrite reports whether the waiter has to enter the queue, or to renew it.
 func (q *queue) needsWrite() bool {
-	if q.ahead == 0 {
-		return q.untilRenewal() <= 0
+	if q.waitersAhead == 0 {
+		return q.timeUntilRenewal() <= 0
 	}
 	return !q.listed
 }
@@ -133,18 +133,18 @@ func (q *queue) updatePosition(it kvstore.Item) {
 	if len(it.Value) > 0 {
 		offset = bytes.Index(it.Value, q.self.appendLine(nil))
 	}
-	q.mayHaveOverflow = q.mayHaveOverflow || bytes.Count(it.Value, newline) >= nearlyFull
+	q.mayHaveOverflow = q.mayHaveOverflow || bytes.Count(it.Value, newline) >= nearlyFullLength
 	flags := decodeFlags(it)
 	q.serving = q.serving || flags.serving
 	q.rebuilt = q.rebuilt || flags.rebuilt || (q.listed && offset < 0)
 	q.overloaded = q.overloaded || flags.overloaded
 	q.listed = offset >= 0
 	if q.listed {
-		wasBehind := q.ahead > 0
-		q.ahead = bytes.Count(it.Value[:offset], newline)
+		wasBehind := q.waitersAhead > 0
+		q.waitersAhead = bytes.Count(it.Value[:offset], newline)
 		q.full = false
-		if wasBehind && q.ahead == 0 {
-			q.renewed = run.Now() // The waiter that has just left has renewed the queue for this one.
+		if wasBehind && q.waitersAhead == 0 {
+			q.renewedAt = run.Now() // The waiter that has just left has renewed the queue for this one.
 		}
 		return
 	}
@@ -152,10 +152,10 @@ func (q *queue) updatePosition(it kvstore.Item) {
 	if len(entries) > 0 {
 		q.assignTicket(it)
 	}
-	q.ahead = countEntriesAhead(entries, q.self.ticket)
+	q.waitersAhead = countEntriesAhead(entries, q.self.ticket)
 	// Only a waiter that re-enters at its old position may push the last entry out of a full queue.
-	q.full = q.ahead >= maxQueued || (len(entries) >= maxQueued && !q.mayBeListed)
-	q.renewed = time.Time{}
+	q.full = q.waitersAhead >= maxQueued || (len(entries) >= maxQueued && !q.mayBeListed)
+	q.renewedAt = time.Time{}
 }
 
 // countEntriesAhead returns how many entries come before a new entry with the given ticket.
@@ -180,26 +180,26 @@ func (q *queue) readPosition(ctx context.Context) (exists bool) {
 	return isQueue(it)
 }
 
-// enter adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first. After an
+// addOrRenewEntry adds the waiter to the queue if necessary, and renews the queue's TTL if the waiter is first. After an
 // error, the waiter acts as if it were first until the next renewal is due. congested is true if the error was a
 // timeout or an overload.
-func (q *queue) enter(ctx context.Context) (congested bool) {
-	ctx, cancel := context.WithTimeout(ctx, q.lease)
+func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
+	ctx, cancel := context.WithTimeout(ctx, q.ttl)
 	defer cancel()
-	first := q.ahead == 0
+	first := q.waitersAhead == 0
 	err := q.update(ctx, first, func(it kvstore.Item) ([]queueEntry, error) {
 		q.updatePosition(it)
 		entries, err := decodeQueue(it)
 		switch {
 		case err != nil:
 			return nil, err
-		case q.full, q.ahead > 0 && (q.listed || first):
+		case q.full, q.waitersAhead > 0 && (q.listed || first):
 			// There is no room, or nothing to add, or the waiter wrongly assumed that it was first. In the last
 			// case it must write again without renewing the TTL.
 			return nil, errUnchanged
 		}
 		if !q.listed {
-			entries = slices.Insert(entries, q.ahead, q.self)
+			entries = slices.Insert(entries, q.waitersAhead, q.self)
 		}
 		q.mayBeListed = true
 		return entries[:min(len(entries), maxQueued)], nil
@@ -207,23 +207,23 @@ func (q *queue) enter(ctx context.Context) (congested bool) {
 	if errors.Is(err, kvstore.ErrConflict) {
 		// The update keeps losing to faster waiters. An unconditional write cannot lose, and the waiters that it
 		// drops will enter again.
-		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]queueEntry{q.self}), kvstore.Strong, kvstore.TTL(q.lease))
-		q.ahead = 0
+		_, err = q.lock.kv.Put(ctx, q.name, q.encode([]queueEntry{q.self}), kvstore.Strong, kvstore.TTL(q.ttl))
+		q.waitersAhead = 0
 		q.full = false
 		q.mayBeListed = true
 	}
 	switch {
 	case errors.Is(err, errUnchanged):
 	case err != nil:
-		q.ahead = 0
+		q.waitersAhead = 0
 		q.listed = false
-		q.renewed = run.Now()
+		q.renewedAt = run.Now()
 	case first:
 		q.listed = true
-		q.renewed = run.Now()
+		q.renewedAt = run.Now()
 	default:
 		q.listed = true
-		q.renewed = time.Time{}
+		q.renewedAt = time.Time{}
 	}
 	return errs.Is(err, context.DeadlineExceeded, kvstore.ErrOverloaded)
 }
@@ -253,7 +253,7 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 	if !q.mayBeListed {
 		return false
 	}
-	_ = q.update(ctx, q.listed && q.ahead == 0, func(it kvstore.Item) ([]queueEntry, error) {
+	_ = q.update(ctx, q.listed && q.waitersAhead == 0, func(it kvstore.Item) ([]queueEntry, error) {
 		entries, _ := decodeQueue(it) // An invalid queue has no entry to remove.
 		i := slices.Index(entries, q.self)
 		if i < 0 {
@@ -271,7 +271,7 @@ func (q *queue) leave(ctx context.Context) (emptied bool) {
 // update replaces the queue's entries with the result of change, and keeps the expiry time unless renew is set. It
 // retries a write of unknown outcome, so change must be idempotent.
 func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item) ([]queueEntry, error)) error {
-	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.lease)}
+	opts := []kvstore.PutOption{kvstore.Strong, kvstore.TTL(q.ttl)}
 	if !renew {
 		opts = append(opts, kvstore.KeepTTL)
 	}
@@ -295,7 +295,7 @@ func (q *queue) update(ctx context.Context, renew bool, change func(kvstore.Item
 
 // encode returns the queue's value. The value is unique, since its header contains the writer's ID and write count.
 func (q *queue) encode(entries []queueEntry) []byte {
-	value := append([]byte(queueHeader), q.lock.nextUniqueLine(0)...)
+	value := append([]byte(queueHeader), q.lock.nextUniqueHeaderLine(0)...)
 	if q.serving {
 		value = append(value, servingFlag...)
 	}

@@ -22,8 +22,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 	}
 	for ctx.Err() == nil {
 		q := c.queue
-		if c.inSegment() || (!q.full && !q.needsWrite()) {
-			c.arrival.end() // The waiter's place in the order is settled.
+		if c.isInOverflowSegment() || (!q.full && !q.needsWrite()) {
+			c.arrival.leaveGate() // The waiter's place in the order is settled.
 		}
 		switch {
 		case q.full:
@@ -31,23 +31,23 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		case q.needsWrite():
 			c.enterOrRenew(ctx)
 		case c.shouldWithdraw(ctx):
-			c.withdraw(ctx)
-		case q.ahead > 0:
+			c.withdrawFromQueue(ctx)
+		case q.waitersAhead > 0:
 			c.awaitHeadOfQueue(ctx)
-			if q.ahead == 0 && q.listed && q.serving {
+			if q.waitersAhead == 0 && q.listed && q.serving {
 				// Try without watching the lock first. If the previous waiter held it only briefly, it is already free.
 				return nil
 			}
 		case !q.serving:
 			mayTry := c.awaitPredecessor(ctx)
 			if q.serving {
-				c.front.renewMarkerIfDue(ctx) // The front queue may have expired, or have a short TTL.
+				c.front.renewOverflowMarkerIfDue(ctx) // The front queue may have expired, or have a short TTL.
 			}
 			if mayTry {
 				return nil
 			}
 		default:
-			switch c.watchHolder(ctx, q.untilRenewal()) {
+			switch c.watchHolder(ctx, q.timeUntilRenewal()) {
 			case conditionEnded:
 				return nil
 			case conditionUnknown:
@@ -72,10 +72,10 @@ func (c *contender) backOff(ctx context.Context) error {
 // watch, it pauses and polls the queue once.
 func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
-	before := c.queue.ahead
-	stays := func() bool { return q.ahead > 0 && !q.needsWrite() && !c.shouldWithdraw(ctx) }
+	before := c.queue.waitersAhead
+	stays := func() bool { return q.waitersAhead > 0 && !q.needsWrite() && !c.shouldWithdraw(ctx) }
 	watching := ctx
-	if at, ok := c.withdrawalTime(ctx); ok && q.ahead >= protectedWaiters && run.Now().Before(at) {
+	if at, ok := c.withdrawalTime(ctx); ok && q.waitersAhead >= protectedWaiters && run.Now().Before(at) {
 		var cancel context.CancelFunc
 		watching, cancel = context.WithDeadline(ctx, at)
 		defer cancel()
@@ -89,9 +89,9 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 			q.readPosition(ctx)
 		}
 	}
-	if q.ahead < before {
+	if q.waitersAhead < before {
 		// The lock is idle while its next holder pauses, so waiters near the head poll more often.
-		c.pauses = q.ahead
+		c.pauses = q.waitersAhead
 	}
 }
 
