@@ -79,8 +79,8 @@ func (db *DB) runBackup(ctx context.Context, dir string, write func(context.Cont
 	})
 }
 
-// backupMetadata reports whether this node is ready and how many of its partitions lack data, including writes that
-// other nodes hold as hints.
+// backupMetadata reports whether this node is ready and how many of its partitions lack data. A partition also
+// counts as lacking data while another node has undelivered hints for it.
 func (db *DB) backupMetadata(ctx context.Context) store.BackupMetadata {
 	// The error can be ignored, because whatever makes Status fail also stops the backup.
 	s, _ := db.Status(ctx)
@@ -143,8 +143,8 @@ func (db *DB) BackupIncremental(ctx context.Context, dir string, keep int) (Back
 	return db.reportBackup(done), err
 }
 
-// PruneBackups deletes the old backups that BackupIncremental would have deleted, with this value of keep, when it
-// wrote backup (a BackupInfo.Dir).
+// PruneBackups deletes old incremental backups. The backup argument is a BackupInfo.Dir. The effect is the same as
+// if BackupIncremental had been given this value of keep when it wrote that backup.
 //
 // Use it to back up a whole cluster: call BackupIncremental on each member with keep set to math.MaxInt32, and
 // prune only after all have succeeded. Otherwise, repeated failures on one member would let the other members
@@ -189,11 +189,12 @@ type RestoreOptions struct {
 	// Strict rejects the sources unless backup.Check finds them complete. By default one replica of each partition
 	// is enough, although it may have missed acknowledged writes.
 	Strict bool
-	// ColdDir is the Options.ColdDir of sources that are stopped nodes. If they used different directories, combine
-	// the contents in one. Backups and checkpoints do not need it.
+	// ColdDir is needed if the sources are directories of stopped nodes that used Options.ColdDir. If the nodes
+	// used different cold directories, combine their contents in one. Backups and checkpoints do not need ColdDir.
 	ColdDir string
-	// Before selects, in each source, the newest backup that began before this second. If it is set, all sources
-	// must be directories written by DB.BackupIncremental. The default is the newest backup.
+	// Before selects, in each source, the newest backup that began before this time, with a precision of one
+	// second. If it is set, all sources must be directories written by DB.BackupIncremental. The default is the
+	// newest backup.
 	Before time.Time
 	// Logger receives a summary, and warnings about data that may be missing. If it is nil, nothing is logged.
 	Logger *slog.Logger
@@ -250,8 +251,8 @@ type Bucket interface {
 	// Put stores an object atomically and durably. Once it returns, Get and List must find the object. Put must not
 	// retain data. Names consist of letters, digits, dashes and dots.
 	Put(ctx context.Context, name string, data []byte) error
-	// Get reads length bytes from an offset, or fewer if the object ends before. If there is no such object, the error
-	// matches fs.ErrNotExist.
+	// Get reads length bytes of an object, starting at offset. It returns fewer bytes at the end of the object. If
+	// there is no such object, the error matches fs.ErrNotExist.
 	Get(ctx context.Context, name string, offset int64, length int) ([]byte, error)
 	// List returns a page of the names that sort after the given name, in ascending order. The page may have any
 	// size, but is empty only at the end. If the bucket cannot be read, List must return an error, not an empty
@@ -292,11 +293,12 @@ type Archive struct {
 // ErrCorrupt if a required object is missing or corrupt, and ErrDataLoss if the archive does not cover the
 // requested time. The message names the nearest time that can be restored.
 type RestoreFrom struct {
-	// Bucket and Keys identify the Archive to restore. The new cluster may continue the same archive, but then does
-	// not form while the old cluster is still writing to it.
+	// Bucket and Keys identify the Archive to restore. The new cluster may also archive to this bucket. In that
+	// case it does not form until the old cluster has stopped writing there.
 	Bucket Bucket
 	Keys   [][]byte
-	// Backups lists sources, as for Restore, to use instead of a Bucket. They must cover a whole cluster.
+	// Backups lists backup directories to restore instead of a Bucket; see Restore. They must cover a whole
+	// cluster.
 	Backups []string
 	// At is the point in time to restore. The default is the latest. With Backups, it acts as
 	// RestoreOptions.Before.
@@ -360,7 +362,8 @@ func (s ArchiveStatus) String() (lines string) {
 }
 
 func (db *DB) archiveStatus(ctx context.Context, v *cluster.View) ArchiveStatus {
-	// If the origin cannot be parsed, Restored stays zero.
+	// v.Origin describes the restore, if any, that created the cluster. If it cannot be parsed, Restored stays
+	// zero.
 	origin, _ := archive.ParseOrigin(v.Origin)
 	s := ArchiveStatus{Enabled: db.archiver != nil, ClusterID: archive.ClusterIDOf(v.Epoch), Restored: archive.TimeFromMillis(origin.Reached)}
 	if s.Enabled {
@@ -492,8 +495,8 @@ func (db *DB) isLowOnDiskSpace() bool {
 	})
 }
 
-// lastUploadTimeout is how long Close waits for the final archive upload, and the most that Shutdown reserves for
-// it.
+// lastUploadTimeout is how long Close waits for the final archive upload. Shutdown reserves at most this much of
+// its time for the upload.
 const lastUploadTimeout = 5 * time.Second
 
 // closeArchive makes the final upload. It waits for minTimeout or until the deadline of ctx, whichever is later.

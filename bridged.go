@@ -15,7 +15,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// This file implements everything that other packages reach through package bridge.
+// This file implements the hooks in package bridge, which give the project's other packages access to a DB's
+// unexported parts.
 
 func init() {
 	bridge.UnwrapDB = unwrapDB

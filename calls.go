@@ -34,8 +34,8 @@ const (
 	// LocalQuorum requires a majority of the owners in the coordinator's data centre. A read sees LocalQuorum
 	// writes from the same data centre, but may miss those from others.
 	LocalQuorum
-	// EachQuorum requires a majority of the owners in every data centre that has owners. It overlaps with every
-	// LocalQuorum.
+	// EachQuorum requires a majority of the owners in every data centre that has owners. A LocalQuorum read in any
+	// data centre therefore sees writes acknowledged at EachQuorum.
 	EachQuorum
 	// Strong is linearizable for each key: all calls at this level, through any nodes, take effect
 	// one at a time, each at some moment between its start and its end. Plain writes at Quorum that
@@ -50,7 +50,7 @@ const (
 // AtLeast returns the level that requires n owners. A call at this level fails if n is less than 1 or greater than
 // the number of replicas.
 func AtLeast(n int) Consistency {
-	// Clamping n is harmless, because calls reject levels this high anyway.
+	// Clamp n to fit in a Consistency. An invalid n stays invalid, because no key has 127 replicas.
 	return Consistency(coord.AtLeast) + Consistency(min(max(n, 0), 127))
 }
 
@@ -138,7 +138,7 @@ func ExpiresAt(t time.Time) PutOption {
 	if t.IsZero() {
 		return expiresOption(0)
 	}
-	// The deadlines 0 and 1 are reserved: they mean no expiry and a delete.
+	// Use at least 2, because an expiry time of 0 means "never" and 1 marks a deleted value.
 	return expiresOption(max(t.UnixMilli(), 2))
 }
 
@@ -252,7 +252,8 @@ func TTLIfNone(d time.Duration) ChangeOption { return ttlIfNoneOption(d) }
 func (ttlIfNoneOption) counterOption() {}
 func (ttlIfNoneOption) changeOption()  {}
 
-// TTL returns a PutOption that counters, sets and maps accept, so every PutOption must implement ChangeOption.
+// The methods below make every PutOption a ChangeOption. Counters, sets and maps must accept the result of TTL,
+// whose type is PutOption. buildMutation rejects the options that they do not support.
 
 func (ttlOption) counterOption()       {}
 func (ttlOption) changeOption()        {}
@@ -271,7 +272,8 @@ func (unchangedOption) changeOption()  {}
 func (clientOptions) counterOption()   {}
 func (clientOptions) changeOption()    {}
 
-// buildMutation returns m with its target and the call's options filled in, and the level that the options select.
+// buildMutation completes m with the CRDT kind and field from p and with the options in opts. It also returns the
+// consistency level that opts select.
 func buildMutation[Option any](p crdtLocation, m crdt.Mutation, opts []Option) (crdt.Mutation, Consistency, error) {
 	m.Kind = p.kind
 	m.Field = p.field

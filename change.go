@@ -191,8 +191,9 @@ type Plan struct {
 	// Moves lists the replicas that would move. An empty From means a new replica, and an empty To means a dropped
 	// replica.
 	Moves []ring.Move
-	// Compared is the number of replicas that stay in place but must fetch missing writes, because their partition
-	// will have fewer owners. Progress.Total is Compared plus the number of Moves with a To.
+	// Compared is the number of replicas that stay on their node but must be synchronized with the other owners,
+	// because their partition will have fewer owners. Progress.Total is Compared plus the number of Moves whose To
+	// is not empty.
 	Compared int
 	// Bytes estimates the uncompressed size of the data to transfer. The owners sample their records for up to a
 	// second to compute it.
@@ -212,7 +213,7 @@ type Plan struct {
 // A PlannedMember shows how many partitions a member owns before and after a change.
 type PlannedMember struct {
 	ID            string
-	Before, After int // partitions
+	Before, After int // numbers of partitions
 	Dead          bool
 }
 
@@ -346,7 +347,7 @@ func RepairWith(nodeID string) RepairOption { return repairWithOption(nodeID) }
 type Progress struct {
 	// Node is the node with which data was compared. It is empty for a Change.
 	Node string
-	// Partitions is the number of partitions compared so far, of the Total that both nodes own.
+	// Partitions is the number of partitions compared so far. Total is the number that both nodes own.
 	Partitions, Total int
 	// Differed is the number of keys, counted by hash, on which the two nodes differed.
 	Differed int

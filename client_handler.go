@@ -129,7 +129,7 @@ func (s clientHandler) apply(ctx context.Context, q *wire.Request) wire.Reply {
 			continue
 		}
 		options[i] = clientOptions{&e.Options}
-		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]}) // The value is a copy already.
+		b.add(batchOp{op: coord.OpPut, key: e.Key, value: e.Value, put: options[i : i+1]}) // Unlike Put, add does not copy the value again.
 	}
 	return wire.Reply{Results: resultsFromError(b.Len(), s.db.Apply(ctx, &b, Consistency(q.Level)))}
 }
@@ -144,9 +144,11 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	if q.KeysOnly {
 		query.Detail = owner.Keys
 	}
-	if q.Number == 0 { // Only the first request of a scan has no token.
+	if q.Number == 0 {
+		// q.Number is the token at which to resume. It is 0 only in the first request of a scan.
 		query.ShortStart = true
-		err := cursor.CheckGroup(q.Key, string(q.Value)) // Clients up to version 0.6.0 do not check it.
+		// Check that the cursor belongs to the scanned group, which clients up to version 0.6.0 do not do.
+		err := cursor.CheckGroup(q.Key, string(q.Value))
 		if err != nil {
 			return newReply(Item{}, err)
 		}
@@ -181,9 +183,11 @@ func (s clientHandler) scan(ctx context.Context, q *wire.Request) wire.Reply {
 	return page.Reply
 }
 
-// nextAuthorizedPage returns the items of the next page that the caller may see, and the token at which the page began. It
-// skips a first page with only hidden keys. Otherwise a client whose position was rounded down to hide a key could
-// get the same page forever.
+// nextAuthorizedPage returns the items of the next scan page that the caller may read, and the token at which the
+// page began.
+//
+// It reads on if the first page contains only forbidden keys. The position returned to the client is rounded down
+// so that it reveals no such key, and the client could otherwise request the same page forever.
 func (s clientHandler) nextAuthorizedPage(
 	ctx context.Context, scan *coord.Scan, caller *access.Caller,
 ) (results []wire.Result, from uint64, more bool, err error) {

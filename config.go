@@ -141,8 +141,8 @@ func trimInvalidPrefix(err error) string {
 	return strings.TrimPrefix(err.Error(), ErrInvalid.Error()+": ")
 }
 
-// checkOptionsMatchCluster rejects options that contradict the settings with which the cluster was formed. The
-// argument given contains the user's options before defaults were applied.
+// checkOptionsMatchCluster rejects options that contradict the settings with which the cluster was formed.
+// userOptions contains the options before defaults were applied.
 func (db *DB) checkOptionsMatchCluster(v *cluster.View, userOptions *Options) error {
 	if v == nil || v.Self < 0 {
 		return nil
@@ -216,7 +216,7 @@ func (o *Options) moveConfig(dir string, userOptions *Options) move.Config {
 // change.
 var sharedOptions = []struct {
 	name, wording string
-	// values returns nil if this node does not take part in comparing the option.
+	// values returns the option's values to compare with other members, or nil if this node skips the comparison.
 	values func(*Options) []string
 }{
 	{"MaxRequest", "{Options.MaxRequest|--max-request}", func(o *Options) []string { return []string{o.MaxRequest.String()} }},

@@ -12,8 +12,9 @@ import (
 // A Cursor is a position in the order of a Scan. As an option it resumes a Scan after that position, also in
 // another process. The zero Cursor is the beginning.
 //
-// A Cursor is a key, which may be binary, or the result of [Cursor.Text]. A field of this type survives JSON. A Scan
-// fails with ErrInvalid if it finds its cursor corrupted, or if the cursor does not belong to the scanned Group.
+// A Cursor is a key, which may be binary, or the result of [Cursor.Text]. It can be encoded as JSON without loss. A
+// Scan fails with ErrInvalid if it detects that the cursor is corrupt, or if the cursor does not belong to the
+// scanned Group.
 type Cursor string
 
 func (Cursor) scanOption() {}
@@ -26,7 +27,8 @@ func (it Item) Cursor() Cursor { return Cursor(cursor.FromKey(it.Key)) }
 func (c Cursor) Text() string {
 	key, err := cursor.Key(string(c))
 	if err != nil {
-		return cursor.Corrupted // A valid checksum would hide the damage.
+		// Return a text that is also invalid. Encoding the corrupt cursor would give it a valid checksum.
+		return cursor.Corrupted
 	}
 	return cursor.Encode(key)
 }
@@ -44,7 +46,7 @@ func (c Cursor) MarshalJSON() ([]byte, error) {
 }
 
 // UnmarshalText implements [encoding.TextUnmarshaler]. It accepts a key or the result of [Cursor.Text], and returns
-// ErrInvalid if that is corrupted.
+// ErrInvalid if the text is corrupt.
 func (c *Cursor) UnmarshalText(text []byte) error {
 	key, err := cursor.Key(string(text))
 	if err != nil {

@@ -218,7 +218,7 @@ type KeyError struct {
 type BatchError struct {
 	// Failed lists the failed keys in the order in which they were passed.
 	Failed []KeyError
-	// Of is the number of keys or operations of the call.
+	// Of is the total number of keys or operations in the call, including the successful ones.
 	Of int
 
 	// isRead is true for GetMany and false for Apply.

@@ -14,9 +14,9 @@ import (
 
 // itemFromReadAtLevel converts a record that was read at the given level to an Item.
 //
-// A Strong read has already deleted the value if it had expired. A value that has expired since then is still
-// returned. Otherwise this caller would miss a value that a later caller could find on a node with a slower clock
-// (rule: seal).
+// A Strong read deletes a value that it finds expired. If the value expired only after that read, it is still
+// stored, so it is returned as live. Otherwise this caller would see it as expired, and a later caller could still
+// read it on a node with a slower clock (rule: seal).
 func (db *DB) itemFromReadAtLevel(level Consistency, key string, rec replica.Record, clock func() time.Time) (Item, error) {
 	mayExpire := rec.Causal || rec.Deadline != 0
 	if level != Strong || !mayExpire {
@@ -38,8 +38,9 @@ func (db *DB) needsExpiryCheck(level Consistency, it *Item, rec *replica.Record)
 	return db.coord.HasJustExpired(it.Key, coord.Level(level), *rec)
 }
 
-// maxRereads limits how often a key is reread while its siblings keep expiring. The last result is still valid: it
-// shows the key at the start of that attempt, plus later causal writes, which are not linearizable anyway.
+// maxRereads limits how often a key is reread because another of its siblings expired during the read. Stopping is
+// safe: the last result shows the key as of the start of that read, plus later causal writes, which need not be
+// linearizable.
 const maxRereads = 4
 
 // maxConfirmations limits how often a read asks the owners to confirm an expiry before it falls back to Paxos.
@@ -62,8 +63,9 @@ func (db *DB) resolveExpiry(ctx context.Context, level Consistency, it Item, got
 	return r.items[0], r.failed[0]
 }
 
-// resolveExpiries finalizes the results at the unresolved indexes, whose values have just expired. Usually the
-// owners confirm all expiries at once. An unconfirmed key may have been written meanwhile, and is read again.
+// resolveExpiries completes the reads at the unresolved indexes, whose values have only just expired. It asks the
+// owners to confirm the expiries, so that no later read returns those values. A key whose expiry is not confirmed
+// may have been written meanwhile, and is read again.
 func (db *DB) resolveExpiries(ctx context.Context, r *expiringReads, unresolved []int, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()

@@ -26,11 +26,10 @@ type Explanation struct {
 	Epoch uint64
 	// Replicas lists the key's owners in order of preference.
 	Replicas []ReplicaState
-	// Fallbacks are the nodes that keep hints for owners that are away, in the order
-	// in which they are asked.
+	// Fallbacks lists the nodes that store hints for the key while an owner is down, in order of preference.
 	Fallbacks []string
-	// Promised and Horizon are the latest such times that any owner reported, or zero. Some owner rejects new
-	// writes with timestamps up to Promised, and some owner may have purged tombstones up to Horizon.
+	// Promised is the time up to which some owner rejects the timestamps of new writes. Horizon is the time up to
+	// which some owner may have purged tombstones. Each is zero if no owner has reported it.
 	Promised, Horizon time.Time
 	// Silent lists the members that did not report their hints, with the reasons.
 	Silent []ReplicaError
@@ -46,9 +45,11 @@ type ReplicaState struct {
 	Version Version
 	// Item is the replica's value, with all siblings. It is set by DB.Explain, but not by a client's Explain.
 	Item Item `json:"-"`
-	// Promised and Horizon are this owner's values of the same fields in Explanation, or zero if it reported none.
+	// Promised is the time up to which this owner rejects the timestamps of new writes. Horizon is the time up to
+	// which it may have purged tombstones. Each is zero if the owner has not reported it.
 	Promised, Horizon time.Time
-	// Hints are the members that keep a write of the key for this owner.
+	// Hints lists the members that store a hint for this owner, that is, a write of the key that the owner has
+	// missed.
 	Hints []string
 	// Marks lists the members that could not store hints for the key's partition, and noted instead that this owner
 	// needs anti-entropy repair. Once notified, the owner itself is listed until the repair is done.
@@ -108,7 +109,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	return e, nil
 }
 
-// replicaState describes an owner's answer.
+// replicaState converts the record or error that one owner returned to a ReplicaState.
 func (db *DB) replicaState(node, key string, rec replica.Record, err error) ReplicaState {
 	it, undecodable := KeepSiblings.itemFromRecord(key, rec, db.cluster.Time)
 	s := ReplicaState{Node: node, Version: it.Version, Item: it, Err: cmp.Or(err, undecodable)}
@@ -132,7 +133,8 @@ func (db *DB) replicaState(node, key string, rec replica.Record, err error) Repl
 	return s
 }
 
-// addHints adds keeper to s.Hints or s.Marks if it has a hint or a dirty mark for the owner with the given UID.
+// addHints records what the member holderID stores for the owner ownerUID. It adds holderID to s.Hints if that is a
+// hint, and to s.Marks if it is a note that the owner needs repair.
 func (s *ReplicaState) addHints(ownerUID uint64, holderID string, kept []replica.Missed) {
 	for _, m := range kept {
 		if m.Owner == ownerUID && m.Hint {

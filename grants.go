@@ -14,8 +14,8 @@ type Grant struct {
 	Name string
 	// Tokens lists the secrets that clients may present. Use several to rotate a token.
 	Tokens []string
-	// Subject matches verified client certificates with this URI, DNS name or common name. "*" matches those that
-	// no other grant names.
+	// Subject matches verified client certificates with this URI, DNS name or common name. The subject "*" matches
+	// all verified certificates that no other grant names.
 	Subject string
 	// Read and Write list the allowed prefixes of keys and group names. The prefix "" matches everything, and a
 	// prefix containing * is rejected. A key in a group is matched only by its group's name. Neither right implies
@@ -48,8 +48,8 @@ func toAccessGrants(grants []Grant) []access.Grant {
 	return all
 }
 
-// initAccessControl sets up authorization. Audit lines go to log unless Options.Audit is set. That logger must not
-// feed RecentLog, because denials name keys and the console shows RecentLog to users without access to keys.
+// initAccessControl sets up authorization. Audit lines go to log unless Options.Audit is set. They contain key
+// names, so log must not feed RecentLog, which the console shows to users who may not read keys.
 func (db *DB) initAccessControl(log *slog.Logger) error {
 	o := &db.opts
 	if o.Audit != nil {

@@ -86,8 +86,8 @@ func (db *DB) checkHealth(ctx context.Context) error {
 		}
 		return cmp.Or(db.checkSyncLatency(p, run.Since(p.began), 0), p.checkMissedWrites(), db.checkServingState())
 	}
-	// Check the state again: a member may have handed this node its record of missed writes just before the probe
-	// asked that member.
+	// Check the local state again. Just before answering the probe, a member may have told this node that it needs
+	// repair. That member then no longer reports the missed writes, and only the local state shows them.
 	return cmp.Or(p.err, db.checkServingState())
 }
 
@@ -135,9 +135,9 @@ func (db *DB) checkServingState() error {
 
 var errWaitingForOwner = errors.New("this node is new, and waits for an owner that is missing")
 
-// checkCanAffordToLoseOwner returns an error while the data centre cannot afford to lose another owner. That pauses a
-// deploy, because the platform stops an old instance as soon as a new one is healthy. Only new standbys use this
-// check, because otherwise all serving instances could become unhealthy at once.
+// checkCanAffordToLoseOwner returns an error while it is unsafe to stop another owner in this data centre. Failing
+// the health check pauses a rolling deploy, which stops an old instance as soon as a new instance is healthy. Only
+// newly started standbys run this check, because otherwise all serving instances could become unhealthy at once.
 func (db *DB) checkCanAffordToLoseOwner(v *cluster.View) error {
 	if err := db.checkCentreHasOwners(v); err != nil {
 		return notReadyf("%w", err)
@@ -151,9 +151,9 @@ func (db *DB) checkCanAffordToLoseOwner(v *cluster.View) error {
 	return nil
 }
 
-// checkCentreHasOwners returns an error if this node is a new standby without a persistent volume in a data centre
-// without owners. Such a node cannot replace any owner, so a deploy that renamed the data centre must not stop the
-// old instances. The view may be nil.
+// checkCentreHasOwners returns an error if this node's data centre has no owners, as happens when a deploy renames
+// the data centre. The node could not take over any data, so the deploy must not stop the old instances. The check
+// applies only to newly started standbys without persistent volumes. v may be nil.
 func (db *DB) checkCentreHasOwners(v *cluster.View) error {
 	isNewStandby := v != nil && v.Self >= 0 && v.Standing(int(v.Self)).Standby && !db.wasHealthy.Load()
 	if !isNewStandby || db.opts.Proxy || v.Policy.Owners == 0 || v.Policy.Persistent {
@@ -193,14 +193,13 @@ func checkOwnersReachable(v *cluster.View, level Consistency) error {
 
 // A healthProbe is one test sync of the write-ahead log, together with one query to the other members.
 type healthProbe struct {
-	began        time.Time
-	syncsAtStart uint64
-	// previousSyncDuration is how long the previous probe's sync took.
+	began                time.Time
+	syncsAtStart         uint64
 	previousSyncDuration time.Duration
 	peerReports
 
 	done         chan struct{} // closed when the fields below are set
-	syncDuration time.Duration // duration of the sync
+	syncDuration time.Duration
 	ended        time.Time
 	err          error
 }
@@ -387,8 +386,8 @@ func formatAdvice(ctx context.Context, err error) string {
 	return strings.TrimPrefix(wording.For(ctx).Tell(err), "kvstore: ")
 }
 
-// fieldWarnings describes the problems that also have their own Status field. It omits the "indexes" limit,
-// which large nodes reach permanently and which only costs extra reads.
+// fieldWarnings returns the warnings for Status.Advice that are derived from other fields of s. It omits the
+// "indexes" limit, which large nodes reach permanently and which only costs extra reads.
 func (s Status) fieldWarnings() []string {
 	all := s.warnings()
 	for _, l := range s.Limits {
@@ -402,8 +401,8 @@ func (s Status) fieldWarnings() []string {
 	return all
 }
 
-// adviceWithoutFieldWarnings returns s.Advice without the problems that have their own Status field, for callers that
-// display those fields separately.
+// adviceWithoutFieldWarnings returns s.Advice without the text from fieldWarnings. It is for callers that display
+// the underlying Status fields themselves.
 func (s Status) adviceWithoutFieldWarnings() string {
 	return strings.TrimSuffix(strings.TrimSuffix(s.Advice, strings.Join(s.fieldWarnings(), adviceSeparator)), adviceSeparator)
 }

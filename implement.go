@@ -25,20 +25,20 @@ type Call struct {
 	IfAbsent    bool
 	IfUnchanged *Version
 	KeepTTL     bool
-	// Prefix, Cursor and KeysOnly are the options of a Scan. A Group is represented by the Prefix that only its
-	// keys have.
+	// Prefix, Cursor and KeysOnly are the options of a Scan. For a Group, Prefix is the binary prefix that all keys
+	// of the group share.
 	Prefix   string
 	Cursor   Cursor // always a key, even if the option came from Cursor.Text
 	KeysOnly bool
-	// NamePrefix is the argument of a Prefix option that was combined with a Group. The field Prefix is then the
-	// group's prefix followed by NamePrefix. Check each key's name against NamePrefix too, because the padding
-	// after a shorter name may happen to match Prefix.
+	// NamePrefix is set if a Scan has both a Group and a Prefix option, and is the argument of that option. The
+	// field Prefix is then the group's prefix followed by NamePrefix. Implementations must also check each key's
+	// name against NamePrefix: names are padded within keys, so a shorter name may happen to match Prefix.
 	NamePrefix string
 	// Key, WatchCursor and Heartbeat are the options of a Watch, which may have a Prefix instead of a Key.
 	Key         string
 	WatchCursor WatchCursor
 	Heartbeat   bool
-	// RepairWith are the nodes that a Repair is limited to.
+	// RepairWith lists the IDs of the nodes to which a Repair is limited.
 	RepairWith []string
 }
 
@@ -138,8 +138,8 @@ func (it Item) Resolved() Item {
 	return it
 }
 
-// NewVersion returns a version for the n-th write of a fake store. It is After the versions with lower n, and is
-// meaningless to a real cluster.
+// NewVersion returns a version for the n-th write of a fake store. [Version.After] orders such versions by n. They
+// are meaningless to a real cluster.
 func NewVersion(n uint64) Version { return Version{coord.PlainVersion(vclock.Dot{Stamp: n, Actor: 1})} }
 
 // VersionOf converts a vector clock to a Version. It is the inverse of [Version.Clock].

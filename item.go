@@ -126,7 +126,8 @@ func MergeFunc(merge func(a, b []byte) []byte) Resolver {
 // needs Replaces to supersede anything.
 func (db *DB) KeepsSiblings() bool { return db.opts.Conflicts.keepsSiblings() }
 
-// keepsSiblings reports whether r is KeepSiblings or a MergeFunc, which make every write causal.
+// keepsSiblings reports whether r is KeepSiblings or a MergeFunc. With either, a write supersedes only the values
+// that its writer has seen.
 func (r Resolver) keepsSiblings() bool { return r.name != "" }
 
 func (r Resolver) isNilMergeFunc() bool { return r.name == mergeResolverName && r.merge == nil }

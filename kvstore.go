@@ -132,7 +132,7 @@ func startNode(dir string, o *Options) (*DB, error) {
 	}
 	db.store.Start()
 	db.clients.Start()
-	// The cluster must start before any component dials, because only then do handshakes carry the node's identity.
+	// Start the cluster before any component dials a peer. An earlier handshake would lack the node's identity.
 	db.cluster.Start()
 	db.coord.Owner().Start()
 	db.coord.Start()
@@ -235,8 +235,9 @@ func (db *DB) Close() error {
 	return db.drainAndClose(0, func() { db.lastUploadErr = db.closeArchive(context.Background(), lastUploadTimeout) })
 }
 
-// drainAndClose closes the node. It gives running calls up to drainTimeout before it announces the close to the
-// other members, because after that the node no longer learns of new epochs that the calls may need.
+// drainAndClose closes the node. It first gives running calls up to drainTimeout to finish, and then tells the
+// other members that it is closing. After that the node learns of no new epochs, so a call that needs one would
+// fail.
 func (db *DB) drainAndClose(drainTimeout time.Duration, lastUpload func()) error {
 	db.waitAndLogIfSlow("calls of clients", db.clients.Drain)
 	if db.life.Calls.Shut() {
@@ -334,7 +335,7 @@ func (db *DB) Shutdown(ctx context.Context) error {
 	}
 	var unsafe error
 	fullStop := false
-	// The error of Background is ignored because it only means that the node is already closed.
+	// RunUntilStop fails only if the node is already closed, so its error is ignored.
 	_ = db.life.RunUntilStop(ctx, func(ctx context.Context) error {
 		var v *cluster.View
 		v, unsafe = db.move.PrepareStop(ctx, db.checkSafeToStop)

@@ -27,7 +27,7 @@ type Mergeable interface {
 // record calls.
 type Mutator interface {
 	Get(ctx context.Context, key string, opts ...GetOption) (Item, error)
-	// Mutate applies m to the value at key, and creates it if there is none, unless m only removes.
+	// Mutate applies m to the value at key. If the key has no value, Mutate creates it, unless m is a pure removal.
 	Mutate(ctx context.Context, key string, m crdt.Mutation, level Consistency) error
 }
 
@@ -88,8 +88,8 @@ func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency
 	if err != nil {
 		return Item{Key: w.Key}, err
 	}
-	// Evaluate expiry at the earliest possible time, so that the value is returned even if it has just expired.
-	// Only Paxos deletes count as expired that early.
+	// Evaluate expiry as of Unix millisecond 1, so that the value is returned even if it has just expired. A delete
+	// made with Paxos is stored with that expiry time, so it still counts as absent.
 	it, err := db.opts.Conflicts.itemFromRecord(w.Key, written, func() time.Time { return time.UnixMilli(1) })
 	if err != nil || it.found {
 		return it, err

@@ -60,16 +60,17 @@ type Metrics struct {
 	// finish. ExchangeBytes is the size of their messages, and ExchangeTokens the number of key hashes that
 	// differed. ExchangedSent and ExchangedReceived count the records copied.
 	Exchanges, FailedExchanges, ExchangeBytes, ExchangeTokens, ExchangedSent, ExchangedReceived uint64
-	// Rounds counts how often the owners confirmed or advanced the time up to which this node may purge tombstones.
-	// FailedRounds counts this node's failed attempts to do so. Rereads counts writes that arrived so late that
-	// they had to be checked against the other owners.
+	// Rounds counts how often the tombstone GC horizon, the time up to which this node may purge tombstones, was
+	// confirmed or advanced. FailedRounds counts this node's failed attempts to advance it. Rereads counts writes
+	// that arrived so late that they had to be checked against the other owners.
 	Rounds, FailedRounds, Rereads uint64
 	// HorizonAge is the time since all owners of this node's partitions were last known to have every write. Keys
 	// deleted or expired since then cannot be purged yet. While all owners are up, it stays below about a minute,
 	// or 15 minutes in a large idle cluster.
 	HorizonAge time.Duration
-	// HintAge is how long this node has had undelivered hints. CatchUpAge is how long it has lacked data that it
-	// missed or lost. Both are measured from when the backlog was last empty, or from the node's start.
+	// HintAge is how long this node has had undelivered hints. CatchUpAge is how long it has been waiting to
+	// recover data that it missed or lost. Both are measured from when the backlog was last empty, or from the
+	// node's start.
 	HintAge, CatchUpAge time.Duration
 	// MoveAge is how long this node has had partitions left to copy for rebalancing.
 	MoveAge time.Duration
@@ -225,9 +226,10 @@ const (
 
 var (
 	callLabels = [...]string{"get", "get_many", "scan", "put", "delete", "update", "apply", "mutate"}
-	// levelLabels is indexed by level-One. All AtLeast levels share the last label.
+	// levelLabels contains the metric label of each consistency level, starting with One. All AtLeast levels share
+	// the last label.
 	levelLabels = [Strong + 1]string(append(levelNames("_"), "at_least"))
-	// latencyBounds go from 1 µs to 10 s.
+	// latencyBounds contains the upper bounds of the histogram buckets, from 1 µs to 10 s.
 	latencyBounds = [...]time.Duration{1e3, 5e3, 25e3, 1e5, 25e4, 5e5, 1e6, 25e5, 5e6, 1e7, 25e6, 5e7, 1e8, 25e7, 5e8, 1e9, 25e8, 5e9, 1e10}
 )
 

@@ -79,8 +79,8 @@ type Options struct {
 	Logger *slog.Logger
 
 	// Settings for services whose instances come and go; see docs/service.md. Owners, Persistent and ReplaceAfter
-	// take effect once all live members have the same values. That permanently upgrades an older cluster to format
-	// 4; see DB.Upgrade.
+	// take effect once all live members have the same values. A cluster created by an older version is then
+	// permanently upgraded to data format 4; see DB.Upgrade.
 
 	// Owners is the number of instances in each data centre that store data and vote on membership. It must be at
 	// least N, and N at least 3. The other instances are standbys, which only coordinate calls. A standby takes
@@ -101,7 +101,7 @@ type Options struct {
 	// 30 s. The "handover" Limit warns if an owner has too much data to hand over in that time.
 	StopWithin time.Duration
 
-	// Surviving the loss of all disks: see docs/backup.md.
+	// Continuous backup and restore; see docs/backup.md.
 
 	// Archive, if set, keeps an encrypted backup of the cluster in a bucket, about a second out of date. It uses a
 	// quarter of MemoryBytes, up to 64 MiB.
@@ -287,7 +287,8 @@ type Options struct {
 
 	// maxClusterFormat caps the supported cluster format, so that tests can imitate an older release.
 	maxClusterFormat int
-	// abandoned is set if the previous start ended with cluster.ErrAbandoned.
+	// abandoned is set when Open restarts the node after cluster.ErrAbandoned. The node then sets its old data
+	// aside.
 	abandoned bool
 	// envWarnings contains a warning for each environment variable that FromEnv ignored.
 	envWarnings []string

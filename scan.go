@@ -26,7 +26,8 @@ func Prefix(p string) ScanOption { return prefixOption(p) }
 // expiry, but their Value and their siblings' Values are nil.
 const KeysOnly detailOption = detailOption(owner.Keys)
 
-// crdtStatesOnly is the scan option exposed as bridge.StatesOnlyOption.
+// crdtStatesOnly is a scan option like KeysOnly, except that counters, sets and maps keep their values. Other
+// packages get it from bridge.StatesOnly.
 const crdtStatesOnly = detailOption(owner.States)
 
 type detailOption owner.ValueDetail
@@ -81,8 +82,8 @@ func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, erro
 	}
 }
 
-// fetchScanPage fetches a scan's next page, and uses set to store each item in a slice from alloc. Close waits for a
-// running fetchScanPage, but not for the user's loop.
+// fetchScanPage fetches a scan's next page. It allocates the result with alloc, and calls set to store each item in
+// it. DB.Close waits for a running fetch, but not for the user's loop between fetches.
 func fetchScanPage[T any](
 	ctx context.Context, db *DB, scan *coord.Scan, alloc func(n int) []T, set func(*T, *Item),
 ) (page []T, more bool, err error) {
@@ -118,7 +119,8 @@ func newItems(n int) []Item { return make([]Item, n) }
 func (db *DB) scannedItem(r *coord.Scanned, detail owner.ValueDetail) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
-		resolver.merge = func(newest, _ []byte) []byte { return newest } // The user's function needs whole values.
+		// Do not call the user's merge function, because the values have been truncated.
+		resolver.merge = func(newest, _ []byte) []byte { return newest }
 	}
 	it, err = resolver.itemFromRecord(r.Key, r.Record, db.cluster.Time)
 	if detail == owner.Keys {
@@ -142,8 +144,8 @@ type Page struct {
 }
 
 // Pages is like Scan, but iterates over pages, so that the caller can stop after a limited amount of work even if
-// no key has matched. It starts at the token from (see ring.Token), or at the Cursor in opts if that is later. A
-// page returned with an error has no items.
+// no key has matched. The from argument is the token at which to start (see ring.Token). A Cursor in opts takes
+// precedence if it is later. A page returned with an error has no items.
 func (db *DB) Pages(ctx context.Context, from uint64, opts ...ScanOption) iter.Seq2[Page, error] {
 	call, bad := CallOf(opts)
 	query := buildScanQuery(&call, opts)

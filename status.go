@@ -99,8 +99,8 @@ type MemberStatus struct {
 	Self                bool
 	// Joining reports that the member has not received its data yet. Leaving reports that it is being removed.
 	Joining, Leaving bool
-	// Standby reports that the member only coordinates calls: it owns no data and does not vote. In format 4, this
-	// includes every proxy.
+	// Standby reports that the member only coordinates calls: it owns no data and does not vote on membership. If
+	// Status.Format is 4, every proxy is a standby.
 	Standby bool
 	// Stopping reports that the member has called Shutdown and has not restarted since.
 	Stopping bool
@@ -215,11 +215,11 @@ func (db *DB) Status(ctx context.Context) (Status, error) {
 			s.OtherGrants = append(s.OtherGrants, n.ID)
 		}
 	}
-	// Skip the advice about other members if this node has just started or is being rejected, because they would
-	// all appear silent.
+	// Skip the advice about other members if this node has just started or the cluster is rejecting it. All members
+	// would wrongly appear unresponsive.
 	if db.cluster.Ready() || db.cluster.IsStrandedWithoutMajority() {
-		// The archive's status is reliable only if this node has been ready, and so has read the bucket, and if
-		// some owner has responded.
+		// Trust the archive's status only if this node is ready and some owner has responded. A node that is not
+		// ready may not have read the bucket yet.
 		ownerAnswers := slices.ContainsFunc(s.Members, func(m MemberStatus) bool { return m.Weight > 0 && !m.Silent })
 		archiveIsKnown := s.Archive.Enabled && db.cluster.Ready() && ownerAnswers
 		archiveInDoubt := archiveIsKnown && (s.Archive.RestorableUntil.IsZero() || s.Archive.Fault != "")
@@ -376,9 +376,9 @@ func (db *DB) Ring() *ring.Ring {
 	return nil
 }
 
-// AwaitSafeToStop returns nil when this node may be stopped, even if it comes back with an empty
-// disk: see [Status.CheckSafeToStop]. If ctx ends first, the error says what it was waiting for.
-// It reserves nothing, so stop one node at a time, or use Shutdown.
+// AwaitSafeToStop waits until this node can be stopped safely, even if it then returns with an empty disk; see
+// [Status.CheckSafeToStop]. If ctx ends first, the error says what it was waiting for. It does not keep other nodes
+// from stopping, so stop one node at a time, or use Shutdown.
 func (db *DB) AwaitSafeToStop(ctx context.Context) error {
 	return db.runUntilClose(ctx, func(ctx context.Context) error {
 		return run.Poll(ctx, func() (waiting, failed error) {
@@ -522,12 +522,13 @@ type Load struct {
 	// Err is set if the member could not be measured because it is down, restarted meanwhile, or runs version
 	// 0.1.0.
 	Err error
-	// RoundTrip is the shorter of the member's two response times. It is 0 for the local node.
+	// RoundTrip is the member's response time, the shorter of the two that Loads measures. It is 0 for the local
+	// node.
 	RoundTrip time.Duration
 }
 
-// Loads measures all members over the given time, which is at least 100ms, and returns them
-// sorted by ID. It takes up to 4 s longer if some do not answer.
+// Loads measures the load of all members for the given duration, which must be at least 100 ms. The results are
+// sorted by member ID. Loads takes up to 4 s longer if some members do not respond.
 func (db *DB) Loads(ctx context.Context, over time.Duration) (loads []Load, err error) {
 	if over < 100*time.Millisecond {
 		return nil, errs.Invalidf("the interval for Loads is %v; use at least 100ms", over)

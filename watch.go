@@ -82,7 +82,7 @@ type Event struct {
 	// AsOf is the time up to which the watch is known to be current. It is set for CaughtUp, and for Stale if the
 	// watch has caught up before. It uses this process's monotonic clock, so time.Since returns its age.
 	AsOf time.Time
-	// Cause is why the watch is Stale.
+	// Cause is the error that keeps the watch from being current. It is set only for Stale.
 	Cause error
 	// Position is the value that Cursor returns.
 	Position WatchCursor

@@ -13,9 +13,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// Concurrent writes through the same node share system calls, and share disk syncs on all owners. A busy client
-// therefore bundles writes: it sends up to maxBundleWrites to one owner before using the next. Each process ranks
-// the nodes randomly, so that the load of many processes is spread evenly.
+// A busy client bundles its writes: it sends up to maxBundleWrites concurrent writes to the same owner before it
+// uses another owner. Writes that go through one node share system calls and disk syncs. Each process prefers the
+// nodes in its own random order, so that the load of many processes is spread evenly.
 const (
 	// minWritesToBundle is the number of in-flight writes at which the client starts sending them to the same node.
 	// Fewer writes would gain little.
@@ -30,18 +30,19 @@ const (
 	assumedReplicationDelay = unresponsiveAfter
 )
 
-// processSeed determines the ranking of nodes for clients without Options.Seed.
+// processSeed seeds the random order in which clients prefer nodes for concurrent writes, unless Options.Seed is
+// set.
 var processSeed = run.Rand(0, "ranks", 0).Uint64()
 
 func nodeRank(node string, seed uint64) uint64 {
 	return run.Mix(cmp.Or(seed, processSeed) ^ ring.Token(node))
 }
 
-// bundlingState tracks whether the client may bundle writes. Calls below quorum usually see the caller's earlier
-// writes only because all calls for a key go to its first owner. Bundling would break that, so such calls turn it
-// off.
+// bundlingState tracks whether the client may bundle writes, that is, send them to one node rather than to each
+// key's first owner. Calls below quorum turn bundling off, because they usually see the caller's earlier writes
+// only if all calls for a key go to the same owner.
 type bundlingState struct {
-	// writes is the sum of nodeHealth.writes over all nodes.
+	// writes counts the client's in-flight writes that any owner could coordinate.
 	writes atomic.Int32
 	// weakReads is set permanently once the client has read below quorum.
 	weakReads atomic.Bool
@@ -50,8 +51,9 @@ type bundlingState struct {
 	resumeAt atomic.Int64
 }
 
-// mayBeBelowQuorum reports whether l may need fewer owners than a majority. Default counts as a quorum, because
-// nodes with another default do not set wire.Layout.Bundles.
+// mayBeBelowQuorum reports whether level l may need fewer owners than a majority. It treats Default as Quorum,
+// which is safe because a node with any other default level tells clients not to bundle writes
+// (wire.Layout.Bundles).
 func mayBeBelowQuorum(l coord.Level) bool {
 	return l != coord.Default && l != coord.Quorum && l != coord.All && l != coord.Strong
 }
@@ -76,8 +78,9 @@ func (b *bundlingState) isAllowed() bool {
 	return !b.weakReads.Load() && (resumes == 0 || monotonicNow() > resumes)
 }
 
-// canUseAnyOwner reports whether any owner can coordinate e equally well, outside a session. Conditional writes
-// should queue at the key's first owner, and writes below quorum are ordered only if they share a coordinator.
+// canUseAnyOwner reports whether every owner of the key is an equally good coordinator for e, assuming that there
+// is no session. That is false for conditional writes, which should queue at the key's first owner, and for writes
+// below quorum, which stay in order only if they share a coordinator.
 func canUseAnyOwner(e *wire.Entry) bool {
 	if e.HasMore() || e.Replaces || e.Sloppy {
 		return false
@@ -85,8 +88,8 @@ func canUseAnyOwner(e *wire.Entry) bool {
 	return e.Level == coord.Default || e.Level == coord.Quorum
 }
 
-// canBundleNow reports whether the client's read level and earlier calls allow it to use owners other than a key's
-// first.
+// canBundleNow reports whether the client may send a call to any owner of its key, rather than to the first owner.
+// That depends on the client's read level and on the levels of its earlier calls.
 func (c *Client) canBundleNow() bool {
 	return !mayBeBelowQuorum(coord.Level(c.opts.Read)) && c.bundling.isAllowed()
 }
@@ -104,7 +107,8 @@ func (c *Client) canBundleBatch(ctx context.Context, entries []wire.Entry) bool 
 	return true
 }
 
-// A bundledSubBatch identifies a sub-batch that accepts every key that its node owns.
+// A bundledSubBatch identifies the part of a batch that goes to one node. Any key that the node owns may be added
+// to it, even if the node is not the key's first owner.
 type bundledSubBatch struct {
 	index  int
 	member int32 // the node's index in the ring
@@ -135,8 +139,8 @@ func chooseBundleRoute(routes []*route, owners []int32, isEligible func(owner in
 	return best
 }
 
-// sendBundledWrite sends a write that any owner may coordinate. If many writes are in flight, it prefers the node that the
-// others use.
+// sendBundledWrite sends a write that any owner may coordinate. If many writes are in flight, it prefers to send
+// them all to the same node.
 func (t *task) sendBundledWrite(q *wire.Request, p *wire.Reply) error {
 	underWay := t.client.bundling.writes.Add(1)
 	defer t.client.bundling.writes.Add(-1)

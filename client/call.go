@@ -31,7 +31,7 @@ const (
 
 var errTooManyCalls = fmt.Errorf("%w: the client has %d calls in flight", errs.Overloaded, maxCalls)
 
-// An replyOrError is a node's reply, or the error that prevented receiving one.
+// A replyOrError is a node's reply, or the transport error that prevented receiving it.
 type replyOrError struct {
 	wire.Reply
 	transportErr error
@@ -49,7 +49,7 @@ func decodeReplyOrError(reply []byte, err error) (a replyOrError) {
 // any. Calls are pooled.
 type call struct {
 	wake run.Signal
-	// wakeAt is the instant from which the sweeper signals wake, or 0 for never.
+	// wakeAt is when the slowCallSweeper should wake the goroutine that waits for this call, or 0 for never.
 	wakeAt  atomic.Int64
 	message []byte
 	routes  [2]*route
@@ -62,7 +62,7 @@ type call struct {
 		generation uint64
 		pending    int
 		isDone     bool
-		answeredBy uint64 // index into call.to
+		answeredBy uint64 // index into call.routes
 		answer     replyOrError
 	}
 }
@@ -82,8 +82,8 @@ func (k *call) Complete(tag uint64, reply []byte, err error) {
 	k.mu.answeredBy = tag & 1
 	k.mu.isDone = k.mu.pending == 0 || (a.transportErr == nil && a.Err == nil)
 	if k.mu.isDone {
-		// Briefly delay socket writes, because the woken caller will probably send another request that can share
-		// one.
+		// Briefly delay writes to the socket. The woken caller will probably send another request, which can then
+		// go out in the same system call.
 		k.routes[k.mu.answeredBy].mux.Hold()
 		k.wake.Set()
 	}
@@ -136,7 +136,7 @@ func (c *Client) recycleCall(k *call) {
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) {
-		// A node without watches runs version 0.2.0, and would reject this request as malformed.
+		// Only nodes newer than version 0.2.0 set r.Watches. An older node would reject this request as malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
 			errs.NotReady, r.Node)
 	}
@@ -144,8 +144,9 @@ func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
 	if !q.Op.IsWrite() {
 		return t.roundTrip(r, q, p)
 	}
-	// If the node rejects a write as late while the client is still waiting, the estimate of the node's clock was
-	// poor. The rejection includes a fresh clock reading, so retry once.
+	// A write's deadline is expressed in the node's clock. If the node rejects the write as late while the client
+	// is still waiting, the client has misjudged that clock. The rejection includes a fresh clock reading, so retry
+	// once.
 	for again := false; ; again = true {
 		q.Deadline = r.clock.toNodeDeadline(t.deadline)
 		err := t.roundTrip(r, q, p)

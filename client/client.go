@@ -49,7 +49,7 @@ type Client struct {
 
 	retries, hedges retryBudget
 	bundling        bundlingState
-	// lastOperationID generates the IDs of multi-step requests and watches.
+	// lastOperationID generates the IDs of watches and of operations that take several requests, such as Update.
 	lastOperationID atomic.Uint64
 	random          atomic.Uint64
 	count           struct{ calls, indirect, retries, redirects, hedges atomic.Uint64 }

@@ -88,7 +88,7 @@ func itemFromWire(key string, w *wire.Item) (it kvstore.Item) {
 	return it
 }
 
-// withoutValues takes the values out of an item and its siblings.
+// withoutValues returns the item with its value and its siblings' values set to nil.
 func withoutValues(it kvstore.Item) kvstore.Item {
 	it.Value = nil
 	for i := range it.Siblings() {

@@ -47,7 +47,8 @@ type nodeHealth struct {
 
 	lastReplyAt, lastMeasuredAt, lastSentAt atomic.Int64 // instants from monotonicNow
 
-	// rank orders the nodes for bundled writes. The lowest rank is used first.
+	// rank is the node's position in the random order in which a busy client fills nodes with concurrent writes.
+	// The lowest rank is used first.
 	rank uint64
 	// writes counts the in-flight writes to this node that any owner could have coordinated.
 	writes atomic.Int32
@@ -96,9 +97,9 @@ func (h *nodeHealth) noteLatency(now instant, took time.Duration) {
 // A retryBudget allows retries or hedged reads in proportion to the number of calls, so that they cannot multiply
 // the load on a struggling cluster.
 type retryBudget struct {
-	// callsPerRequest is the number of calls that earn one extra request.
+	// callsPerRequest is the number of calls that earn one retry or hedged read.
 	callsPerRequest int64
-	// credit is the unspent credit, in calls.
+	// credit is the number of calls that have not yet been spent on a retry or hedged read.
 	credit atomic.Int64
 }
 

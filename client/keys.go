@@ -101,7 +101,7 @@ func (c *Client) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, 
 	return itemFromWire(key, &p.Item), err
 }
 
-// mutate sends the encoded mutation, prefixed with head. If a node is too old to decode the request, mutate tries
+// mutate sends prefix followed by the encoded mutation. If a node is too old to decode the request, mutate tries
 // another node.
 func (c *Client) mutate(ctx context.Context, key, prefix string, m *crdt.Mutation, level kvstore.Consistency, p *wire.Reply) error {
 	if err := m.Check(); err != nil {

@@ -25,8 +25,8 @@ const (
 )
 
 // A link maintains one connection to one address. It always has an AwaitLayout long poll pending, through which the
-// node reports cluster changes. It carries calls only after the first reply, because only then will the node wait
-// for this client before closing.
+// node reports cluster changes. Calls use the link only after the node's first reply. Before that, a closing node
+// would not wait for this client's calls.
 type link struct {
 	*memberTracker
 	addr string
@@ -98,7 +98,7 @@ func (l *link) pollLayout(peer *transport.Peer) error {
 	}
 }
 
-// An replyChan receives the answer to one request. It has capacity 1.
+// A replyChan receives the reply to one request. It has capacity 1.
 type replyChan chan replyOrError
 
 func (m replyChan) Complete(_ uint64, reply []byte, err error) { m <- decodeReplyOrError(reply, err) }

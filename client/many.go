@@ -113,7 +113,7 @@ func (b *batch) run(ctx context.Context, c *Client, name string, level kvstore.C
 		t.key = b.entries[subBatch[0]].Key
 		t.token = ring.Token(t.key)
 		t.hasKey = true
-		// last is the error of the last attempt, which has already set the per-key errors.
+		// lastErr is the error of the last attempt. sendSubBatch has already recorded it for the affected keys.
 		var lastErr error
 		if err == nil {
 			err = t.runWithRetries(func(r *route) error {
@@ -167,8 +167,8 @@ func (b *batch) splitByNode(t *routingTable, local, bundled bool) (subBatches []
 	return subBatches
 }
 
-// sendSubBatch sends a sub-batch to one node. It returns the entries that are safe to retry, and one of their
-// errors.
+// sendSubBatch sends part of a batch to one node. It returns the indexes of the failed entries that are safe to
+// retry, and the error of one such entry.
 func (b *batch) sendSubBatch(t *task, r *route, subBatch []int) (retry []int, err error) {
 	for rest, maxEntries := subBatch, len(subBatch); len(rest) > 0; {
 		q := wire.Request{Op: b.op, Entry: wire.Entry{Options: coord.Options{Level: t.level}}}
@@ -265,7 +265,8 @@ func (c *Client) Scan(ctx context.Context, opts ...kvstore.ScanOption) iter.Seq2
 			for i := range p.Results {
 				sent := &p.Results[i].Item
 				if !group.NameHasPrefix(sent.Key, call.NamePrefix) {
-					continue // An older node sends the whole group.
+					// Filter by name here too, because an older node ignores NamePrefix and sends the whole group.
+					continue
 				}
 				it := itemFromWire(sent.Key, sent)
 				if call.KeysOnly {

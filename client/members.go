@@ -33,7 +33,8 @@ type memberTracker struct {
 	life   *run.Lifecycle
 	opts   *Options
 	jitter func(time.Duration) time.Duration
-	// lanes has one Mux for each of the Options.Connections. Each lane serves an equal range of tokens.
+	// lanes contains Options.Connections multiplexers, each with its own connection to every node. Keys are divided
+	// evenly among them by hash.
 	lanes []*transport.Mux
 	table atomic.Pointer[routingTable]
 
@@ -43,7 +44,7 @@ type memberTracker struct {
 		// memberAddrs contains the member addresses that nodes have most recently reported.
 		memberAddrs []string
 		links       []*link
-		// first is the layout reported by the first seed to respond.
+		// first is the cluster layout reported by the first seed to respond.
 		first *wire.Layout
 		// defaultNode is the ID of the seed that Dial chose for status requests.
 		defaultNode string

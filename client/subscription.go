@@ -17,20 +17,21 @@ const maxSubscribeKeyBytes = 256 << 10
 
 // subscriptions holds one subscription for each of the client's connections that carries watches.
 type subscriptions struct {
-	sync.Mutex // also guards each subscription's watches and steps
+	sync.Mutex // also guards each subscription's watches and commands
 	byPeer     map[*transport.Peer]*subscription
 }
 
-// A subscription multiplexes all watches on one connection. Its goroutine keeps a Listen long poll pending for
-// updates. It also sends steps, which start, continue or end a watch, one Subscribe request at a time to keep them
-// in order.
+// A subscription multiplexes all watches on one connection. Its goroutine keeps a Listen long poll pending to
+// receive updates. It also sends the commands (wire.WatchStep) that start, continue or end a watch. Only one
+// Subscribe request is in flight at a time, so the commands stay in order.
 type subscription struct {
 	client        *Client
 	route         *route
 	number        uint64
 	commandQueued run.Signal
 
-	// watches maps watch IDs to their inboxes. Capacity 1 is enough, because the node sends one update per request.
+	// watches maps each watch's ID to the channel for its updates. Capacity 1 is enough, because the node sends an
+	// update only when the watch has asked for it.
 	watches  map[uint64]chan<- watchUpdate
 	commands []wire.WatchStep
 
@@ -98,7 +99,7 @@ func (s *subscription) newSubscribeRequest(first bool, steps []wire.WatchStep) *
 	return &wire.Request{Op: wire.Subscribe, Number: s.number, Entry: wire.Entry{Value: wire.AppendSteps(nil, first, steps)}}
 }
 
-// pollLoop sends queued steps and receives updates until a request fails or no watches remain.
+// pollLoop sends queued watch commands and receives updates until a request fails or no watches remain.
 func (s *subscription) pollLoop() (err error) {
 	// Each channel is nil unless its request is in flight.
 	var subscribeReply, listenReply <-chan replyOrError
@@ -146,7 +147,7 @@ func (s *subscription) sendAsync(q *wire.Request) (<-chan replyOrError, error) {
 	}
 }
 
-// takeWatchCommands dequeues the steps for the next Subscribe request. If no watches remain, it unregisters the
+// takeWatchCommands dequeues the commands for the next Subscribe request. If no watches remain, it unregisters the
 // subscription so that no new watch can join it.
 func (s *subscription) takeWatchCommands() (steps []wire.WatchStep, hasWatches bool) {
 	s.client.subscriptions.Lock()

@@ -109,7 +109,8 @@ type routeCriteria struct {
 	hasKey bool
 	// local restricts the request to the client's data centre.
 	local bool
-	// measuresLatency is set for a Get, which can serve as a trial of a slow node.
+	// measuresLatency is set for a Get. Such a request is occasionally sent to a slow node, to see whether the node
+	// has recovered.
 	measuresLatency bool
 	// bundled asks for the same owner that other in-flight writes use. See bundle.go.
 	bundled bool
@@ -233,8 +234,8 @@ func (t *routingTable) routeTo(node string) *route {
 	return nil
 }
 
-// newUnreachableError returns the error for a call that found no route. The argument ended is the reason why the
-// call stopped waiting, or nil.
+// newUnreachableError returns the error for a call that found no route to a node. waitErr is the reason why the
+// call stopped waiting for a route, or nil.
 func (t *routingTable) newUnreachableError(summary string, waitErr error) error {
 	if waitErr == errs.Closed {
 		return waitErr

@@ -22,8 +22,8 @@ const (
 	// The delay before a retry starts at firstBackoff and is multiplied by backoffFactor each time.
 	firstBackoff  = 4 * time.Millisecond
 	backoffFactor = 3
-	// outageGracePeriod is how long after losing the last ready node calls still wait for one. Later calls fail
-	// immediately.
+	// outageGracePeriod is how long calls keep waiting for a ready node after the client has lost its last one.
+	// Once the outage has lasted longer, calls fail immediately.
 	outageGracePeriod = 5 * time.Second
 )
 
@@ -130,8 +130,9 @@ func isSafeToRetry(err error) bool {
 	return isTransient(err) && !errors.Is(err, errs.Timeout) && kvstore.OutcomeOf(err) == kvstore.NotApplied
 }
 
-// awaitRoute chooses a node, waiting for one at the start of an outage. As a last resort it returns a node that is
-// not ready, which can explain why and may still serve reads at One.
+// awaitRoute chooses the node for the next attempt. If no node is ready, it waits until the outage has lasted
+// outageGracePeriod. As a last resort it returns a node that is not ready, which can explain the outage and may
+// still serve reads at One.
 func (t *task) awaitRoute() (*route, error) {
 	for {
 		last := t.client.members.table.Load()
@@ -166,8 +167,8 @@ func (t *task) awaitRoute() (*route, error) {
 	}
 }
 
-// noReplyError returns the error for a request that got no reply over r, which may be nil. Set unknown if the
-// request may have taken effect.
+// noReplyError returns the error for a request that got no reply over r, which may be nil. If mayHaveApplied is
+// true, the error's outcome is Unknown.
 func (t *task) noReplyError(r *route, cause error, mayHaveApplied bool) error {
 	kind := errs.Unavailable
 	switch remote, refused := errors.AsType[*transport.RemoteError](cause); {

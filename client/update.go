@@ -53,8 +53,8 @@ type updateTask struct {
 	stopwatch coord.Stopwatch
 }
 
-// annotateErrorIfFuncWasSlow rewrites err to say that the Update function was too slow, if that used up the time. The error need
-// not be a timeout, because the node gives up slightly before the deadline.
+// annotateErrorIfFuncWasSlow adds an explanation to err if the user's Update function used up the call's time. It
+// does so even if err is not a timeout, because the node gives up slightly before the deadline.
 func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
 	q, ok := err.(*kvstore.QuorumError)
 	slow := u.stopwatch.SlowFunctionError(u.deadline)
@@ -75,13 +75,15 @@ func (u *updateTask) attempt(r *route) error {
 		return u.noReplyError(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
-		// Shorten the deadline for retries too, because no other node would wait longer for fn.
+		// The node waits at most MaxRequest for fn. Keep the shorter deadline for retries, since all nodes have
+		// that limit.
 		u.deadline = end
 	}
 	u.firstRequest.Number = u.client.lastOperationID.Add(1)
 	next := wire.Request{Op: wire.Next, Number: u.firstRequest.Number}
 	finished := false
-	// Release the key on the node even if fn panics.
+	// Cancel an unfinished Update even if fn panics, so that the node does not keep other Updates of the key
+	// waiting.
 	defer func() {
 		if !finished {
 			cancelRemoteOperation(r, next.Number)
@@ -131,10 +133,12 @@ func (u *updateTask) attempt(r *route) error {
 }
 
 // reportFuncError tells the node that the Update function returned an error. The function may have seen an
-// uncommitted write, so the node first verifies the value. If the key holds something else, p requests another run.
+// uncommitted write, so the node verifies the value before it aborts. If the key has a different value, the reply
+// in p asks the client to run the function again.
 func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *wire.Reply) error {
 	q := wire.Request{Op: wire.Stop, Number: u.firstRequest.Number}
-	// Ask for verification only from nodes newer than 0.2.0, which would reject the flag as malformed.
+	// IfUnchanged asks the node to verify the value. Version 0.2.0, which lacks r.Watches, would reject it as
+	// malformed.
 	q.IfUnchanged = r.Watches
 	err := u.sendAndReceive(r, &q, p)
 	switch last, isAbort := err.(coord.Abort); {
@@ -144,7 +148,7 @@ func (u *updateTask) reportFuncError(r *route, reason error, sentValue bool, p *
 	case err != nil && sentValue && p.Number != q.Number:
 		return u.noReplyError(r, err, true)
 	case errors.Is(err, context.Canceled) && p.Number == q.Number:
-		// Versions up to 0.3.0 cancel the call on any Stop.
+		// Nodes up to version 0.3.0 respond to every Stop request by cancelling the Update.
 		u.aborted = coord.Abort{Err: reason, Unknown: sentValue}
 	default:
 		return err

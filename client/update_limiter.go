@@ -9,9 +9,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// An updateLimiter limits the Updates that are queued for their key on a node. Otherwise they could fill the
-// connection and block the running Update that they are waiting for. One key gets at most half of the slots, so
-// that its backlog does not delay most other keys.
+// An updateLimiter limits how many Updates may be waiting on the nodes for their turn at a key. Without it, waiting
+// Updates could use all of a connection's request slots, and the running Update could not send its value. One key
+// gets at most half of the limiter's slots, so that its backlog does not delay most other keys.
 type updateLimiter struct {
 	total   deadlineSemaphore
 	stripes [32]deadlineSemaphore // indexed by key hash
@@ -51,7 +51,8 @@ func (l *updateLimiter) release(key string) {
 // FIFO order, every call of an overloaded client would reach its node too late to finish.
 type deadlineSemaphore struct {
 	slots run.Semaphore
-	// lateWaiterGate lets only one of the waiters that have used half of their timeout rejoin the queue at a time.
+	// lateWaiterGate holds back the waiters that have used half of their timeout. Only one of them at a time
+	// competes for a slot.
 	lateWaiterGate run.Semaphore
 }
 

@@ -58,7 +58,8 @@ type watcher struct {
 	differ       *watch.Differ[*wire.Item]
 
 	asOf time.Time
-	// reportedCaughtUp is set if the last status event sent to the caller was CaughtUp, and stale if it was Stale.
+	// reportedCaughtUp and reportedStale record whether the last status event sent to the caller was CaughtUp or
+	// Stale.
 	reportedCaughtUp, reportedStale bool
 	// staleNeedsOperator is set if the last Stale event had a cause that only an operator can fix.
 	staleNeedsOperator bool
@@ -228,8 +229,9 @@ func (w *watcher) markUnconfirmed(since time.Time) {
 func (w *watcher) applyUpdate(n *watchUpdate, states []*watch.State[*wire.Item], began time.Time) watch.Update[*wire.Item] {
 	report := watch.Update[*wire.Item]{States: slices.Values(states), Whole: n.Whole}
 	if n.CaughtUp {
-		// n.AsOf is relative to the arrival of the Listen request, so adding it to the send time gives a safe lower
-		// bound. The start of the watch on this node is another lower bound.
+		// Advance asOf to the latest time at which the watch is known to have been current. n.AsOf counts from when
+		// the node received the Listen request, so counting from when it was sent errs on the safe side. The watch
+		// is also current as of its start on this node.
 		w.asOf = laterTime(w.asOf, laterTime(n.requestedAt.Add(n.AsOf), began))
 		report.CaughtUp = !w.reportedCaughtUp || w.startRequest.Heartbeat
 		w.reportedCaughtUp = true
@@ -272,10 +274,13 @@ func (w *watcher) yieldEvents(n watch.Update[*wire.Item]) error {
 	return nil
 }
 
-// awaitUpdate returns the next update from inbox, or ok = false when the subscription or the pause ends. While
-// waiting, it yields Stale if the watch has been unconfirmed for too long, and again if the cause turns out to need
-// an operator.
-func (w *watcher) awaitUpdate(inbox <-chan watchUpdate, subscriptionDone <-chan struct{}, pause <-chan time.Time) (n watchUpdate, ok bool, err error) {
+// awaitUpdate returns the next update from inbox. It returns ok = false if subscriptionDone or pause fires first.
+//
+// While waiting, it yields a Stale event if no node has confirmed the watch for too long. It yields a second Stale
+// event if the cause changes to one that only an operator can fix.
+func (w *watcher) awaitUpdate(
+	inbox <-chan watchUpdate, subscriptionDone <-chan struct{}, pause <-chan time.Time,
+) (n watchUpdate, ok bool, err error) {
 	for err == nil {
 		if w.client.life.Stopped() {
 			return n, false, errs.Closed

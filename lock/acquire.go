@@ -68,7 +68,8 @@ func AcquireWithNote(ctx context.Context, kv kvstore.KV, name string, ttl time.D
 		case ctx.Err() == nil:
 			lastErr = err
 		}
-		// After any other error the caller has not queued yet, so its next attempt must check for waiters again.
+		// Skip the check for earlier waiters from now on if the caller is about to queue or may already hold the
+		// lock. After any other error, it has no place in the queue yet and must not overtake them.
 		if errors.Is(err, ErrHeld) || c.mayHoldLock {
 			attempt = c.tryLock
 		}
@@ -110,19 +111,21 @@ type contender struct {
 	arrival arrival
 
 	predecessor precedingQueue
-	// orderFailures counts consecutive failures to find out whether the waiter's overflow segment is next.
+	// orderFailures counts the consecutive failed attempts to learn whether any earlier queue still has waiters.
 	orderFailures int
 
-	// pauses determines the length of the next backoff. It grows with each pause.
+	// pauses is the exponent of the next backoff delay. It grows with each pause, and is reset when the waiter
+	// advances.
 	pauses int
-	// retriedWithoutPause is set once the contender has used its one immediate retry after an inconclusive watch.
+	// retriedWithoutPause is set once the contender has retried without a backoff because it could not watch the
+	// lock's holder. Only one such retry is allowed.
 	retriedWithoutPause bool
 	// conditionsChecked is set once the KV is known to respect write conditions.
 	conditionsChecked bool
 	// mayHoldLock is set once a write has taken the lock, or may have.
 	mayHoldLock bool
-	// writeInFlight is set if a write was cancelled on its way to a node, which may still start it until its
-	// deadline.
+	// writeInFlight is set if a write was cancelled on its way to a node. The node may still apply the write until
+	// the write's deadline.
 	writeInFlight bool
 }
 
@@ -155,8 +158,8 @@ func checkArguments(ctx context.Context, kv kvstore.KV, name string) error {
 // errHasWaiters is the ErrHeld returned when a contender has found waiters and has not read the lock itself.
 var errHasWaiters error = heldError{kvstore.ErrConflict}
 
-// tryLockIfNoWaiters makes a contender's first attempt. It leaves the lock to any waiters, because a holder that
-// asks again right after Release would otherwise always beat them.
+// tryLockIfNoWaiters tries to take the lock unless others are waiting for it. Without that check, a holder that
+// asks again right after Release would always beat the waiters.
 func (c *contender) tryLockIfNoWaiters(ctx context.Context) (*Lock, error) {
 	if err := c.checkReady(ctx); err != nil {
 		return nil, err
@@ -178,8 +181,8 @@ func (c *contender) readHeldError(ctx context.Context) error {
 }
 
 // tryLock tries to take the lock now. After a write of unknown outcome it writes again, which either takes the lock
-// or reveals the earlier write. A write counts only if it was acknowledged within half the TTL, because the TTL may
-// have been running since the write was sent.
+// or shows that the earlier write succeeded. It also repeats a write that took half the TTL or more, because too
+// little of the TTL may remain.
 func (c *contender) tryLock(ctx context.Context) (*Lock, error) {
 	var condition kvstore.PutOption = kvstore.IfAbsent
 	for attempt := 0; ; attempt++ {
@@ -250,7 +253,8 @@ func (c *contender) didWriteReachNode(err error) bool {
 // call.
 func (c *contender) giveUp(ctx context.Context, err error) error {
 	if ctx.Err() == context.DeadlineExceeded {
-		c.queue.overloaded = true // The write that leaves the queue stores the flag.
+		// Tell the other waiters that this one has timed out. The call of leave below writes the flag to the queue.
+		c.queue.overloaded = true
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/internal/bridge"
 )
 
-// maxArriving limits how many callers of one KV look for a place in the queue of one lock at a time. In a burst all
-// callers would otherwise see room in the front queue, and the holder's write to it would wait behind all of theirs.
+// maxArriving limits how many callers of one KV may be joining a lock's queue at a time. Without it, all callers in
+// a burst would write to the queue's key at once, and delay the write that hands the lock to the next waiter.
 const maxArriving = 32
 
 // arrivals contains a gate for each lock that callers in this process are about to take or queue for.

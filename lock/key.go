@@ -56,7 +56,7 @@ func newLockKey(kv kvstore.KV, name string, ttl time.Duration, note []byte) *loc
 // contenderID returns the contender's random ID.
 func (k *lockKey) contenderID() string { return k.valuePrefix[len("lock ") : len(k.valuePrefix)-1] }
 
-// nextUniqueHeaderLine returns the first line for a new value. No two writes have the same line.
+// nextUniqueHeaderLine returns the first line for a new value of a lock or queue. No two writes have the same line.
 func (k *lockKey) nextUniqueHeaderLine(token uint64) []byte {
 	return fmt.Appendf(nil, "%s%d %d", k.valuePrefix, token, k.writes.Add(1))
 }
@@ -93,9 +93,8 @@ func (k *lockKey) isOwnRenewal(it kvstore.Item, token uint64) bool {
 	return bytes.HasPrefix(it.Value, fmt.Appendf(nil, "%s%d ", k.valuePrefix, token))
 }
 
-// deleteIfOwned deletes the key if it contains a write of this contender. condition describes the key's expected
-// state. alreadyLost is true if the key was absent or another contender's, and none of this call's deletes can have
-// taken effect.
+// deleteIfOwned deletes the lock's key if this contender wrote its value. condition describes the key's expected
+// state. alreadyLost reports that the lock was certainly gone before this call could delete it.
 func (k *lockKey) deleteIfOwned(ctx context.Context, condition kvstore.DeleteOption) (alreadyLost bool, err error) {
 	unanswered := 0
 	for attempt := 0; ; attempt++ {

@@ -34,7 +34,7 @@ type Lock struct {
 	version kvstore.Version
 	// lastWriteSentAt is when the last successful write was sent.
 	lastWriteSentAt clockReading
-	// renewalErr is the last renewal error since that write.
+	// renewalErr is the latest renewal error since the last successful write, or nil.
 	renewalErr error
 	renewal    *time.Timer
 	deadline   *time.Timer
@@ -114,8 +114,9 @@ func (l *Lock) lostError(why string) error {
 
 const reasonKeyChanged = "its key has expired, or was deleted or overwritten"
 
-// renew makes one attempt to renew the lock, if a renewal is due. It schedules the next attempt first, because this
-// one may hang on a frozen node. If attempts overlap, only one takes effect, and the others see it as a conflict.
+// renew makes one attempt to renew the lock, if a renewal is due. It schedules the next attempt before it writes,
+// because the write may hang on a frozen node. If attempts overlap, one succeeds and the others fail their write
+// condition.
 func (l *Lock) renew() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,15 +8,16 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// isOverflowMarker reports whether an item is a front queue without entries. Such a marker tells newcomers to look for waiters
-// in the overflow. Without it they would take the lock between two of those waiters. Versions up to 0.6.0 read a marker
-// as an empty queue.
+// isOverflowMarker reports whether an item is a front queue without entries. The empty queue is kept as a marker
+// that tells new callers to look for waiters in the overflow segments. Without it, new callers would overtake those
+// waiters. Versions up to 0.6.0 treat the marker as an ordinary empty queue.
 func isOverflowMarker(it kvstore.Item) bool {
 	return isQueue(it) && !bytes.Contains(it.Value, newline)
 }
 
-// renewOverflowMarkerIfDue writes the marker if it is absent or a third of its TTL has passed. It never renews a queue with
-// entries, whose waiters may be dead. Errors are ignored, because the next waiter tries again.
+// renewOverflowMarkerIfDue writes an empty front queue, which signals that the overflow segments have waiters. It
+// writes only if that marker is absent or a third of its TTL has passed. It never renews a queue with entries,
+// whose waiters may be dead. Errors are ignored, because the next waiter tries again.
 func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -35,7 +36,8 @@ func (q *queue) renewOverflowMarkerIfDue(ctx context.Context) {
 	})
 }
 
-// deleteOverflowMarker deletes the front queue if it has no entries. After a failure the marker expires.
+// deleteOverflowMarker deletes the front queue if it has no entries. Errors are ignored, because the key expires
+// anyway.
 func (q *queue) deleteOverflowMarker(ctx context.Context) {
 	_ = q.update(ctx, false, func(it kvstore.Item) ([]queueEntry, error) {
 		if !isOverflowMarker(it) {

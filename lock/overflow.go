@@ -12,28 +12,32 @@ import (
 )
 
 const (
-	// segmentSize is how many consecutive numbers share a segment. Contenders of all versions must agree on it.
+	// segmentSize is the number of waiters in each segment of the overflow queue. It must be the same in all
+	// versions.
 	segmentSize = 64
-	// maxSegments limits how far back a waiter searches for earlier waiters. It may overtake those beyond that.
+	// maxSegments limits how many earlier segments a waiter searches for other waiters. It may overtake waiters
+	// that are further ahead.
 	maxSegments = 256
-	// frontIndex stands for the front queue among the indexes of segments.
+	// frontIndex is the segment index that denotes the front queue, which comes before segment 0.
 	frontIndex = -1
-	// counterTTL is how long the counter stays after its waiters have died.
+	// counterTTL is the TTL of the counter that numbers the waiters. It removes a counter whose waiters have all
+	// died.
 	counterTTL = time.Hour
-	// counterFormat is the counter's value, which contains the next number to be drawn.
+	// counterFormat is the format of the counter's value, which contains the next waiter's sequence number.
 	counterFormat = "next waiter %d"
 )
 
-// An overflowQueue is one waiter's handle on the keys that order the waiters for whom the front queue has no room.
-// Each of them draws a number from a counter, and waits in the segment for that number, which is a queue of its own:
+// An overflowQueue is one waiter's handle on the keys that order a lock's waiters once the front queue is full.
+// Each such waiter takes a sequence number from a shared counter. The number selects a segment, which is a queue in
+// its own key:
 //
 //	lock <- front queue <- segment 0 <- segment 1 <- ...
 //
 // A hand-over changes one queue and wakes only the waiters in it, so its cost does not depend on the backlog.
 type overflowQueue struct {
 	lock             *lockKey
-	sequenceNumber   int64     // the number that this waiter has drawn
-	counterRenewedAt time.Time // when this waiter last wrote the counter
+	sequenceNumber   int64
+	counterRenewedAt time.Time
 }
 
 func (o *overflowQueue) counterName() string { return o.lock.nameWithSuffix(queueSuffix + ".next") }
@@ -49,8 +53,8 @@ func (o *overflowQueue) queueName(index int64) string {
 // segmentIndex returns the index of the waiter's own segment.
 func (o *overflowQueue) segmentIndex() int64 { return o.sequenceNumber / segmentSize }
 
-// takeSequenceNumber takes the next number from the counter. It returns the segment that the waiter must now enter, and the
-// updated counter.
+// takeSequenceNumber increments the shared counter to get this waiter's sequence number. It returns the segment
+// that the waiter must now join, and the updated counter.
 func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore.Item, error) {
 	counter, err := o.updateCounter(ctx, func(next int64) int64 { return next + 1 })
 	if err != nil {
@@ -61,10 +65,11 @@ func (o *overflowQueue) takeSequenceNumber(ctx context.Context) (*queue, kvstore
 		return nil, counter, err
 	}
 	o.sequenceNumber = next - 1
-	// The ticket is unique until the counter starts again, so a part of the contender's ID is enough.
+	// Tickets repeat only if the counter is reset, so a prefix of the contender's ID is enough to make the entry
+	// unique.
 	self := queueEntry{ticket: uint64(next), contender: o.lock.contenderID()[:8]}
 	segment := &queue{lock: o.lock, name: o.queueName(o.segmentIndex()), self: self, ttl: maxQueueTTL}
-	segment.waitersAhead = int(o.sequenceNumber % segmentSize) // queue.enter corrects this estimate.
+	segment.waitersAhead = int(o.sequenceNumber % segmentSize) // This is an estimate until the waiter has read the segment.
 	return segment, counter, nil
 }
 
@@ -102,8 +107,8 @@ func (o *overflowQueue) updateCounter(ctx context.Context, change func(next int6
 	return counter, err
 }
 
-// deleteCounterIfIdle deletes the counter if no segment has a waiter, which sends newcomers to the front queue again.
-// It reports false if it has found waiters.
+// deleteCounterIfIdle deletes the sequence counter if no overflow segment has a waiter. New callers then join the
+// front queue again. It returns false if it finds waiters.
 func (o *overflowQueue) deleteCounterIfIdle(ctx context.Context, counter kvstore.Item) (idle bool) {
 	next, _ := decodeCounter(counter) // An invalid counter is treated as absent.
 	if next == 0 {
@@ -146,7 +151,7 @@ func (o *overflowQueue) findLastQueue(ctx context.Context, low, high int64) (int
 
 var errNotACounter = errors.New("lock: the key of the queue's counter has another value")
 
-// decodeCounter returns the next number to be drawn, which is 0 if there is no counter.
+// decodeCounter returns the next waiter's sequence number, which is 0 if there is no counter.
 func decodeCounter(it kvstore.Item) (int64, error) {
 	if !it.Found() {
 		return 0, nil

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// maxEarlyWithdrawal limits how long before its deadline a waiter may withdraw from an overloaded queue.
+	// maxEarlyWithdrawal limits how long before its deadline a waiter may leave an overloaded queue.
 	maxEarlyWithdrawal = 2 * time.Second
-	// protectedWaiters is the number of waiters at the head of a queue that never withdraw.
+	// protectedWaiters is the number of waiters at the head of a queue that keep their places even under overload.
 	protectedWaiters = 4
 )
 
-// withdrawalTime returns when the waiter gives up a place deep in an overloaded queue, and false if ctx has no
-// deadline. The time differs between waiters, so that the queue thins out gradually and the remaining waiters reach
-// its head with time to spare.
+// withdrawalTime returns the time, shortly before the deadline of ctx, at which the waiter leaves an overloaded
+// queue unless it is near the head. It returns false if ctx has no deadline. The time differs between waiters, so
+// that the queue shrinks gradually and the remaining waiters reach its head with time to spare.
 func (c *contender) withdrawalTime(ctx context.Context) (time.Time, bool) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
@@ -29,7 +29,8 @@ func (c *contender) withdrawalTime(ctx context.Context) (time.Time, bool) {
 	return deadline.Add(-time.Duration(share * float64(longest))), true
 }
 
-// shouldWithdraw reports whether the waiter should give up its place now.
+// shouldWithdraw reports whether the waiter should leave an overloaded queue now, because it is far from the head
+// and its deadline is near.
 func (c *contender) shouldWithdraw(ctx context.Context) bool {
 	if !c.queue.overloaded || c.queue.waitersAhead < protectedWaiters {
 		return false
@@ -46,7 +47,8 @@ func (c *contender) withdrawFromQueue(ctx context.Context) {
 	<-ctx.Done()
 }
 
-// shouldInheritOverloadFlag reports whether a segment's first waiter has yet to mark it as overloaded like its predecessor.
+// shouldInheritOverloadFlag reports whether the preceding queue is marked as overloaded and the waiter's own queue
+// is not yet.
 func (c *contender) shouldInheritOverloadFlag() bool {
 	return c.predecessor.overloaded && !c.queue.overloaded
 }

@@ -9,7 +9,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A queuePosition records where a contender waits: in the front queue, or in a segment of the overflow.
+// A queuePosition records where a contender waits: in the front queue, which holds the first maxQueued waiters, or
+// in a segment of the overflow queue behind it.
 type queuePosition struct {
 	front    *queue
 	overflow overflowQueue
@@ -25,8 +26,8 @@ func newQueuePosition(k *lockKey) queuePosition {
 
 func (p *queuePosition) isInOverflowSegment() bool { return p.queue != p.front }
 
-// findEndOfQueue determines how many waiters are ahead of a newcomer, and sets front.full if it must go to the
-// overflow. A key that cannot be read counts as absent.
+// findEndOfQueue determines how many waiters are ahead of a new caller, and sets front.full if the caller must join
+// the overflow queue. A key that cannot be read counts as absent.
 func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	exists := p.front.readPosition(ctx)
 	if !exists || p.front.full || p.front.listed {
@@ -42,7 +43,7 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	if next == 0 {
 		return
 	}
-	// While the overflow has waiters, a free place in the front queue is not for newcomers.
+	// Treat the front queue as full while the overflow queue has waiters, so that new callers do not overtake them.
 	p.front.full = true
 	if !p.front.mayHaveOverflow {
 		// The front queue is short, so the counter may be left over from waiters that have died.
@@ -51,16 +52,18 @@ func (p *queuePosition) findEndOfQueue(ctx context.Context) {
 	}
 }
 
-// moveToOverflow assigns the waiter to the last segment. After a failure it pauses and reads the front queue again.
+// moveToOverflow assigns the waiter to the last segment of the overflow queue. After a failure it pauses and reads
+// the front queue again.
 func (p *queuePosition) moveToOverflow(ctx context.Context) {
-	p.leave(ctx) // A write with an unknown outcome may have listed the waiter after all.
+	// Leave the current queue first, in case a write of unknown outcome has added the waiter to it.
+	p.leave(ctx)
 	p.queue = p.front
 	p.joined = true
 	segment, counter, err := p.overflow.takeSequenceNumber(ctx)
 	if err == nil {
 		p.queue = segment
 		p.front.mayHaveOverflow = true
-		// The waiter renews the front queue only as often as its segment.
+		// Give the front queue the segment's TTL, because the waiter will renew both at the segment's interval.
 		p.front.ttl = segment.ttl
 		// This ticket puts the waiter behind everybody who is in the front queue now.
 		p.front.self.ticket = fencingToken(counter.Version)
@@ -82,12 +85,14 @@ func (p *queuePosition) moveToOverflow(ctx context.Context) {
 	}
 }
 
-// enterOrRenew lists the waiter in its queue, or renews the keys that the first waiter of a queue is responsible for.
+// enterOrRenew adds the waiter to its queue if necessary. If the waiter is first, it also renews the TTLs of the
+// queue and its related keys.
 func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	renewal := p.queue.listed
 	congested := p.queue.addOrRenewEntry(ctx)
 	if congested && !p.joined {
-		// Many callers have arrived at once. Go to the overflow, since a retry would delay the hand-overs further.
+		// Many callers have arrived at once. Use the overflow queue, because retrying on the front queue's key
+		// would further delay the writes that hand the lock over.
 		p.front.full = true
 	}
 	p.joined = p.joined || p.queue.listed
@@ -96,14 +101,16 @@ func (p *queuePosition) enterOrRenew(ctx context.Context) {
 	}
 	p.overflow.renewCounterIfDue(ctx)
 	if p.queue.serving {
-		// Contenders up to version 0.6.0 see only the front queue, and could win every race for the lock.
+		// Join the front queue too. Contenders up to version 0.6.0 see only that queue, and could otherwise starve
+		// this waiter.
 		p.front.waitersAhead = 0
 		p.front.mayBeListed = true
 		p.front.addOrRenewEntry(ctx)
 	}
 }
 
-// leave removes the waiter's entries. The last waiter of a backlog also deletes the counter and the marker.
+// leave removes the waiter from its queues. The last waiter to leave also deletes the overflow queue's counter and
+// the empty front queue.
 func (p *queuePosition) leave(ctx context.Context) {
 	emptied := p.front.leave(ctx)
 	if p.isInOverflowSegment() {
@@ -112,7 +119,7 @@ func (p *queuePosition) leave(ctx context.Context) {
 	if emptied && p.front.mayHaveOverflow {
 		counter, err := p.overflow.readCounter(ctx)
 		if err != nil {
-			return // The counter and the marker expire by themselves.
+			return // The remaining keys expire by themselves.
 		}
 		idle := p.overflow.deleteCounterIfIdle(ctx, counter)
 		if idle {
@@ -125,8 +132,8 @@ func (p *queuePosition) leave(ctx context.Context) {
 	}
 }
 
-// leaveInBackground calls leave for a waiter that has got the lock, and need not wait for that. It returns a channel
-// that is closed when the waiter has left or has given that up, or nil if it has never entered a queue.
+// leaveInBackground removes the lock's new holder from its queues without blocking. It returns a channel that is
+// closed when the attempt has ended, or nil if the holder never joined a queue.
 func (p *queuePosition) leaveInBackground(ctx context.Context) <-chan struct{} {
 	if !p.queue.mayBeListed {
 		return nil

@@ -9,18 +9,21 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// reentryGracePeriod is how long the live waiters of an expired queue get to enter it again before they are overtaken.
+// reentryGracePeriod is how long the live waiters of an expired queue have to rejoin it before later waiters
+// overtake them.
 const reentryGracePeriod = 2 * maxBackoff
 
-// A precedingQueue is the nearest queue before a segment, as the first waiter of that segment last saw it.
+// A precedingQueue is the last observed state of the nearest non-empty queue ahead of a waiter's overflow segment.
 type precedingQueue struct {
 	queueFlags
-	index   int64
-	waiters int // how many of its waiters are ahead of the segment
+	index int64
+	// waiters is the number of that queue's waiters that must be served before the observing waiter.
+	waiters int
 }
 
-// awaitPredecessor makes a segment's first waiter wait for the earlier queues. It returns when one of them has
-// changed or the segment needs renewal, and reports whether the waiter should try for the lock.
+// awaitPredecessor is called by the first waiter of an overflow segment to wait for the queues ahead of it. It
+// returns when the preceding queue has changed or the segment's TTL needs renewal, and reports whether the waiter
+// should try to take the lock.
 func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	q := c.queue
 	last := c.predecessor
@@ -37,8 +40,10 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		c.predecessor = precedingQueue{}
 		if last.waiters > 1 || interrupted {
 			if last.serving && !q.rebuilt && !q.overloaded {
-				// The predecessor may be rebuilt and served during the pause below, so its flag would go unseen.
-				// Under overload it is more likely that its last waiters have left together.
+				// The preceding queue may have expired because of dead waiters, so drop this segment's dead waiters
+				// too. Waiting for its rebuilt flag is not enough, because it may be recreated and emptied during
+				// the pause below. Skip this under overload, where the likelier cause is that its last waiters
+				// timed out together.
 				q.rebuild(ctx)
 			}
 			// The queue has probably expired rather than drained, so give its live waiters time to enter again.
@@ -59,7 +64,8 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	}
 	drained := c.watchPredecessor(ctx)
 	if drained {
-		// No waiters are ahead of a queue that was being served, so only the segments after it need to be read.
+		// The drained queue was at the head of the line, so only the segments after it can still have earlier
+		// waiters.
 		exists, err = c.findPredecessor(ctx, c.predecessor.index+1)
 		q.serving = !exists && err == nil
 	}
@@ -81,7 +87,8 @@ func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 	p.waiters = len(entries)
 	if index == frontIndex {
 		p.serving = true
-		p.waiters = countEntriesAhead(entries, c.front.self.ticket) // Contenders of older versions may keep entering.
+		// Count only earlier tickets, because contenders of older versions keep joining the front queue.
+		p.waiters = countEntriesAhead(entries, c.front.self.ticket)
 	}
 	if p.waiters == 0 {
 		return false
@@ -90,8 +97,9 @@ func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
 	return true
 }
 
-// watchPredecessor waits until the predecessor ends or the waiter has to write. Without a watch it pauses once. It
-// reports whether the predecessor was served down to its last waiter.
+// watchPredecessor waits until the preceding queue is empty or the waiter must update its own segment. If no watch
+// is available, it only pauses once. It reports whether the preceding queue emptied normally, with its last waiter
+// having had its turn.
 func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.queue.timeUntilRenewal())
 	defer cancel()
@@ -110,9 +118,9 @@ func (c *contender) watchPredecessor(ctx context.Context) (drained bool) {
 	return seen == conditionEnded && !exists && c.predecessor.serving && c.predecessor.waiters == 1
 }
 
-// suspectsDeadWaiters reports whether the queue being served is just before this segment and had to be rebuilt. A
-// dead process may have waiters in every segment. Unless they are dropped in advance, each segment leaves the lock
-// idle until the segment expires.
+// suspectsDeadWaiters reports whether the waiter's segment should be cleared of dead waiters, because its turn is
+// next and the preceding queue had to be cleared. A crashed process may have left waiters in every segment. Unless
+// they are dropped in advance, the lock stays idle at each segment's turn until that segment expires.
 func (c *contender) suspectsDeadWaiters() bool {
 	waitedLong := run.Since(c.began) > minQueueTTL
 	return c.predecessor.serving && c.predecessor.rebuilt && !c.queue.rebuilt && waitedLong

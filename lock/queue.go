@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// maxQueued limits the number of entries in a queue. Later waiters go to the overflow.
+	// maxQueued limits the number of entries in a queue. Further waiters join the overflow queue.
 	maxQueued = 128
-	// nearlyFullLength is the length of the front queue at which its waiters assume that an overflow may exist. It is
-	// below maxQueued because they may not see every state of the queue, and above segmentSize so that no segment
-	// reaches it.
+	// nearlyFullLength is the length of the front queue at which its waiters assume that an overflow queue may
+	// exist. It is below maxQueued because a waiter may miss the moment when the queue is full. It is above
+	// segmentSize so that it never applies to a segment.
 	nearlyFullLength = maxQueued * 3 / 4
 	// minQueueTTL and maxQueueTTL limit the TTL of a queue, which is how long dead waiters delay the others.
 	minQueueTTL = time.Second
@@ -28,7 +28,7 @@ const (
 	// queueHeader starts every queue's value, so that a user's value under the same key is recognized and left
 	// alone.
 	queueHeader = "queue for "
-	// These words encode the queueFlags at the end of the header, where older versions ignore them.
+	// These suffixes of a queue's header line encode its queueFlags. Older versions ignore them.
 	servingFlag    = " serving"
 	rebuiltFlag    = " rebuilt"
 	overloadedFlag = " overloaded"
@@ -61,7 +61,7 @@ type queue struct {
 	ttl  time.Duration // the TTL that this waiter gives to the queue
 
 	queueFlags
-	// full is set if this waiter must go to the overflow instead of entering the queue.
+	// full is set if this waiter cannot join this queue and must use the overflow queue.
 	full bool
 	// waitersAhead is the number of waiters before this one.
 	waitersAhead int
@@ -69,27 +69,32 @@ type queue struct {
 	listed bool
 	// mayBeListed is set once a write may have added this waiter's entry, which leave must then remove.
 	mayBeListed bool
-	// renewedAt is when the queue's TTL was last renewed by or for this waiter. A failed attempt counts too.
+	// renewedAt is when this waiter last tried to renew the queue's TTL, or when the previous first waiter renewed
+	// it on leaving.
 	renewedAt time.Time
 
-	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has gone to the overflow.
-	// The waiter then leaves the emptied queue in place as a marker.
+	// mayHaveOverflow is set on the front queue once this waiter has seen it nearly full, or has joined the
+	// overflow queue. The waiter then keeps the front queue's key even when it is empty; see isOverflowMarker.
 	mayHaveOverflow bool
 }
 
-// queueFlags are stored in a queue's header, for its own waiters and the next segment. No flag is ever cleared.
+// queueFlags are stored in a queue's header line. They are read by the queue's waiters and by the first waiter of
+// the next segment. No flag is ever cleared.
 type queueFlags struct {
 	// serving means that no earlier queue has waiters, so this queue's first waiter may take the lock.
 	serving bool
-	// rebuilt means that the waiters have had to enter the queue again, which has dropped the dead ones.
+	// rebuilt means that the queue's entries were dropped and its live waiters had to rejoin, which removes dead
+	// waiters.
 	rebuilt bool
 	// overloaded means that a waiter has timed out in this queue or an earlier one.
 	overloaded bool
 }
 
-// A queueEntry represents one waiter. In the front queue, its ticket is the timestamp of the write that first made
-// it wait. Timestamps grow, so only a finite number of waiters can get ahead of it. In a segment, tickets come from
-// the overflow's counter.
+// A queueEntry represents one waiter. Entries are served in ticket order.
+//
+// In the front queue, the ticket is the timestamp of the lock or queue value that first blocked the waiter.
+// Timestamps grow, so later callers cannot starve it. In an overflow segment, the ticket comes from a shared
+// counter.
 type queueEntry struct {
 	ticket    uint64
 	contender string
@@ -108,7 +113,8 @@ func newFrontQueue(k *lockKey) *queue {
 // timeUntilRenewal returns the time until the first waiter must renew the queue's TTL.
 func (q *queue) timeUntilRenewal() time.Duration { return q.ttl/3 - run.Since(q.renewedAt) }
 
-// assignTicket derives the waiter's ticket from blocker, the item that makes it wait. An existing ticket is kept.
+// assignTicket sets the waiter's ticket, its sort key in the queue, to the timestamp of the item that blocks it. An
+// existing ticket is kept.
 func (q *queue) assignTicket(blocker kvstore.Item) {
 	if q.self.ticket == 0 {
 		q.self.ticket = blocker.Version.Clock().Max().Stamp
@@ -144,7 +150,8 @@ func (q *queue) updatePosition(it kvstore.Item) {
 		q.waitersAhead = bytes.Count(it.Value[:offset], newline)
 		q.full = false
 		if wasBehind && q.waitersAhead == 0 {
-			q.renewedAt = run.Now() // The waiter that has just left has renewed the queue for this one.
+			// The previous first waiter renewed the queue's TTL when it left.
+			q.renewedAt = run.Now()
 		}
 		return
 	}
@@ -194,8 +201,9 @@ func (q *queue) addOrRenewEntry(ctx context.Context) (congested bool) {
 		case err != nil:
 			return nil, err
 		case q.full, q.waitersAhead > 0 && (q.listed || first):
-			// There is no room, or nothing to add, or the waiter wrongly assumed that it was first. In the last
-			// case it must write again without renewing the TTL.
+			// Write nothing if the queue is full or already lists the waiter. Also write nothing if the waiter
+			// wrongly assumed that it was first: this update would renew the TTL, which only the first waiter may
+			// do.
 			return nil, errUnchanged
 		}
 		if !q.listed {
@@ -241,14 +249,15 @@ func (q *queue) rebuild(ctx context.Context) {
 		return []queueEntry{q.self}, nil
 	})
 	if err == nil {
-		// Concurrent updates share Paxos ballots, so all waiters re-enter in the time of a few writes.
+		// Wait for the live waiters to rejoin. Their concurrent updates are batched into shared Paxos rounds, so
+		// together they take only as long as a few writes.
 		const writesToReenter = 8
 		_ = run.Pause(ctx, writesToReenter*run.Since(began)) // The caller checks ctx.
 	}
 }
 
-// leave removes the waiter's entry, and reports whether it was the only one. An entry that stays after a failure
-// expires like that of a dead waiter.
+// leave removes the waiter's entry, and reports whether it was the queue's only entry. If the write fails, the
+// entry stays until the queue expires, as if the waiter had died.
 func (q *queue) leave(ctx context.Context) (emptied bool) {
 	if !q.mayBeListed {
 		return false

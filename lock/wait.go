@@ -23,7 +23,8 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 	for ctx.Err() == nil {
 		q := c.queue
 		if c.isInOverflowSegment() || (!q.full && !q.needsWrite()) {
-			c.arrival.leaveGate() // The waiter's place in the order is settled.
+			// The waiter's position is fixed, so let the next caller start joining the queue.
+			c.arrival.leaveGate()
 		}
 		switch {
 		case q.full:
@@ -51,7 +52,9 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 			case conditionEnded:
 				return nil
 			case conditionUnknown:
-				if !c.retriedWithoutPause { // The lock has often become free between the attempt and the watch.
+				if !c.retriedWithoutPause {
+					// Retry once immediately, because the lock has often become free between the failed attempt and the
+					// watch.
 					c.retriedWithoutPause = true
 					return nil
 				}
@@ -68,8 +71,8 @@ func (c *contender) backOff(ctx context.Context) error {
 	return run.Pause(ctx, c.retryDelay(c.pauses-1))
 }
 
-// awaitHeadOfQueue waits until the waiter is first, has to enter the queue again, or may have to withdraw. Without a
-// watch, it pauses and polls the queue once.
+// awaitHeadOfQueue waits until the waiter is first in its queue. It returns early if the waiter must rejoin the
+// queue, or may have to leave it because of overload. If no watch is available, it pauses and polls the queue once.
 func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.waitersAhead
@@ -90,7 +93,7 @@ func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 		}
 	}
 	if q.waitersAhead < before {
-		// The lock is idle while its next holder pauses, so waiters near the head poll more often.
+		// Shorten the backoff as the waiter nears the head. A free lock stays idle until the first waiter polls.
 		c.pauses = q.waitersAhead
 	}
 }
