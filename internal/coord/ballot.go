@@ -73,7 +73,7 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		holders := holdersNeeded(b.targets, Quorum, b.need, out.behindHorizon)
 		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
 		if invariants.Enabled {
-			c.checkFindsChosen(b.Key, &found)
+			c.checkPrepareFindsChosen(b.Key, &found)
 		}
 		return found, nil
 	}
@@ -95,10 +95,10 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	return paxos.PrepareResult{}, c.failureOrPreempted(ctx, f, deadline, err)
 }
 
-// mergeLowLevelWrites reads all live owners and merges their records into found, so that a no-op does not supersede
+// mergeMinorityWrites reads all live owners and merges their records into found, so that a no-op does not supersede
 // a write that only a minority holds. It does so only if a promise has pushed the ballot well above the record
 // (rule: low-seal).
-func (c *Coordinator) mergeLowLevelWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
+func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
 	if gap < hedgePrepareAfter || len(live) <= replica.Majority(len(b.targets)) {
@@ -191,7 +191,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 		return errTooManyWrites
 	}
 	if invariants.Enabled {
-		c.checkOneRecord(b)
+		c.checkOneRecordPerBallot(b)
 	}
 	q := replica.Request{Key: bytesOf(b.Key), Record: call.recordOf(set)}
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)

@@ -128,7 +128,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		return err
 	}
 	if b.isLowBallot && !b.found.Chosen {
-		p.coord.mergeLowLevelWrites(p.ctx, &b.ballot, &b.found, p.deadline)
+		p.coord.mergeMinorityWrites(p.ctx, &b.ballot, &b.found, p.deadline)
 	}
 	b.uncancellable = q.hadCancelledBatch
 	b.began = run.Now()
@@ -175,7 +175,7 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 			continue
 		}
 		// A call with a longer lease has a slow function, which would keep the others waiting.
-		slow := c.lease != initialLease || (c.leaseIn(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
+		slow := c.lease != initialLease || (c.leaseInQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
 		}

@@ -181,7 +181,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		switch {
 		case err != nil:
 			return callResult{}, f.Because(err)
-		case visible && step.renews:
+		case visible && step.renewsDot:
 			// Return the value as the caller's own change left it.
 			return callResult{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
@@ -255,11 +255,11 @@ type causalAttempt struct {
 	dot         vclock.Dot
 	version     vclock.Version
 	record      replica.Record
-	// tookOver is set if the attempt may have absorbed the counter totals of retired actors. That is valid only
+	// absorbedRetiredActors is set if the attempt may have absorbed the counter totals of retired actors. That is valid only
 	// until the partition's closed timestamp advances.
-	tookOver bool
-	// renews is set if the attempt only assigns a new dot to a mutation that has already taken effect.
-	renews bool
+	absorbedRetiredActors bool
+	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
+	renewsDot bool
 }
 
 // applyCausal assigns w a dot, merges it into the local copy, and waits for the sync. After an error nothing was
@@ -321,7 +321,7 @@ func (c *Coordinator) applyCausal(
 func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAttempt) bool {
 	h := c.store.Horizons.ForPartition(p)
 	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
-	takeOverLapsed := step.tookOver && h.Promised != step.horizon
+	takeOverLapsed := step.absorbedRetiredActors && h.Promised != step.horizon
 	if late || takeOverLapsed {
 		return false
 	}
@@ -447,7 +447,7 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 // record.
 func (c *Coordinator) resolveCausalWithBallot(
 	ctx context.Context, w *Write, step *causalAttempt, deadline time.Time,
-) (made callResult, again bool, err error) {
+) (result callResult, mustRetry bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp
@@ -458,21 +458,21 @@ func (c *Coordinator) resolveCausalWithBallot(
 		err = errOutcomeUnknown
 	}
 	if err != nil {
-		return made, false, call.failure.Because(err)
+		return result, false, call.failure.Because(err)
 	}
-	var standing bool // the write is part of what the key holds, and was not superseded unseen
+	var aboveFloor bool // the write is part of what the key holds, and was not superseded unseen
 	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
-		standing = f.Floor.Less(step.dot)
-		if standing && f.MayHaveReplaced(step.dot) {
+		aboveFloor = f.Floor.Less(step.dot)
+		if aboveFloor && f.MayHaveReplaced(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
-		if standing && f.HasLost(step.dot) {
-			again = true
+		if aboveFloor && f.HasLost(step.dot) {
+			mustRetry = true
 			return callDecision{}, nil
 		}
-		if standing {
+		if aboveFloor {
 			joined := f.MergeCausalWrite(own, w.Seen)
-			again = false
+			mustRetry = false
 			return callDecision{replace: &joined}, nil
 		}
 		// touched means that a Touch has preserved a value that this write meant to replace.
@@ -480,14 +480,14 @@ func (c *Coordinator) resolveCausalWithBallot(
 		if !touched && f.MayHaveSeen(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
-		again = !f.IsBuiltOn(step.dot) || touched
+		mustRetry = !f.IsBuiltOn(step.dot) || touched
 		return callDecision{}, nil
 	}
 	out, err := call.run()
-	made.version = step.version
-	made.Record = step.record
-	if again || standing {
-		made.Record = foundFromSet(out.chosen, 0).Record
+	result.version = step.version
+	result.Record = step.record
+	if mustRetry || aboveFloor {
+		result.Record = foundFromSet(out.chosen, 0).Record
 	}
-	return made, again, err
+	return result, mustRetry, err
 }

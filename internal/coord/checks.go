@@ -39,8 +39,8 @@ func (c *Coordinator) clusterKey(key string) clusterKey {
 	return clusterKey{c.store.Place().Cluster, strings.Clone(key)}
 }
 
-// checkOneRecord checks that a ballot has one record, whichever nodes have proposed it (I6).
-func (c *Coordinator) checkOneRecord(b *ballot) {
+// checkOneRecordPerBallot checks that a ballot has one record, whichever nodes have proposed it (I6).
+func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		_, again := ghost.LoadOrStore(ghostRecordSent{c.clusterKey(b.Key), b.Ballot}, nil)
 		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
@@ -61,10 +61,10 @@ func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
 	}
 }
 
-// checkFindsChosen asserts the central property of Paxos: a successful prepare finds every record chosen under a
+// checkPrepareFindsChosen asserts the central property of Paxos: a successful prepare finds every record chosen under a
 // lower ballot, or its successor (I11). It is skipped under an asynchronous sync policy, where a crash may lose the
 // record.
-func (c *Coordinator) checkFindsChosen(key string, found *paxos.PrepareResult) {
+func (c *Coordinator) checkPrepareFindsChosen(key string, found *paxos.PrepareResult) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil || c.store.SyncsAsynchronously() {
 		return
@@ -77,8 +77,8 @@ func (c *Coordinator) checkFindsChosen(key string, found *paxos.PrepareResult) {
 	}
 }
 
-// checkNotBuiltOn asserts that no chosen value was built on a Quorum write that is about to get a new timestamp.
-func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
+// checkNothingBuiltOnWrite asserts that no chosen value was built on a Quorum write that is about to get a new timestamp.
+func (c *Coordinator) checkNothingBuiltOnWrite(w *Write, newer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.failure().sloppy
 	if ghost != nil && atMajority && newer.Strong() {
@@ -91,7 +91,7 @@ func (c *Coordinator) checkNotBuiltOn(w *Write, newer vclock.Dot) {
 // checkOwnWriteAbsent asserts that found contains no write that the call considers lost. It compares dots, as an
 // independent check of the receipts.
 func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
-	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writtenUnder(s.Dot.Stamp) != nil }
+	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writeSentUnderBallot(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {
 		invariants.Check(false, "receipts", "a call decides anew on %v of %q, which has its own write", found.Max(), c.failure.Key)
 	}
@@ -110,8 +110,8 @@ func (b *batch) checkWritersLocked(q *keyQueue) {
 	}
 }
 
-// checkChosen checks that the write with which a call ends is in the history of the record that is chosen.
-func (c *strongCall) checkChosen(record vclock.Set) {
+// checkWriteWasChosen checks that the write with which a call ends is in the history of the record that is chosen.
+func (c *strongCall) checkWriteWasChosen(record vclock.Set) {
 	if wrote := c.out.wrote; wrote != nil && !record.Contains(wrote.Max()) {
 		invariants.Check(false, "receipts", "a call ends with the write %v of %q, but %v is chosen",
 			wrote.Max(), c.failure.Key, record.History)
@@ -120,7 +120,7 @@ func (c *strongCall) checkChosen(record vclock.Set) {
 
 // checkLastRun checks that the write with which an Update ends was made by the last run of its function.
 func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
-	if slices.Contains(u.ofEarlierRuns, wrote) {
+	if slices.Contains(u.earlierWrites, wrote) {
 		invariants.Check(false, "last-run", "an update of %q ends with the write of an earlier run", u.failure.Key)
 	}
 }

@@ -103,13 +103,13 @@ func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 		HasStampsForNoOp: b.found.HasStampsForNoOp(),
 		Expires:          b.expire,
 	}
-	var inDoubt, someLate, someAwait bool
+	var outcomeUnknown, someLate, someAwait bool
 	for _, call := range q.calls {
 		if call.decidedIn != b {
 			continue
 		}
 		facts.CanSkipAccept = facts.CanSkipAccept && call.proposal.CanSkipAccept(&b.found, call.absenceIsFinal)
-		inDoubt = inDoubt || call.proposal.HasSentWrite()
+		outcomeUnknown = outcomeUnknown || call.proposal.HasSentWrite()
 		if run.Since(call.deadline) > 0 {
 			someLate = true
 		} else {
@@ -118,7 +118,7 @@ func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 	}
 	// No write is sent after its call's deadline (rule: not-late), unless the batch is uncancellable.
 	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
-	facts.CanUseLowBallot = !inDoubt && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
+	facts.CanUseLowBallot = !outcomeUnknown && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
@@ -209,7 +209,7 @@ func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 			continue
 		}
 		if invariants.Enabled {
-			call.checkChosen(record)
+			call.checkWriteWasChosen(record)
 		}
 		call.ended = true
 		call.out.chosen = record

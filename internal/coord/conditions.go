@@ -146,7 +146,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 		return v.Max().IsZero()
 	}
 	newest := paxos.VisibleSibling(set.Siblings[0])
-	mayNameSeal := len(v.Past.V) > 0 && v.Max().Strong()
+	mayNameNoOp := len(v.Past.V) > 0 && v.Max().Strong()
 	endOfTime := time.UnixMilli(math.MaxInt64)
 	switch {
 	case len(alive) == 0 && !newest.Tombstone:
@@ -154,7 +154,7 @@ func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) 
 	case len(alive) == 0 && siblings.AllExpired(set, endOfTime):
 		// The key has an expired value as the sibling of a concurrent delete.
 		return false
-	case set.IsPlain() && !mayNameSeal:
+	case set.IsPlain() && !mayNameNoOp:
 		return v.Max() == newest.Dot
 	}
 	unseen := func(s vclock.Sibling) bool { return !v.Contains(s.Dot) }

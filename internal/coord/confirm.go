@@ -48,7 +48,7 @@ func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBe
 // ConfirmExpiries asks the owners to confirm that the records at the indexes in expired, for which HasJustExpired holds,
 // cannot come back (rule: read-expiry). It takes one round trip, and returns the indexes that no majority has confirmed.
 // attempt counts from 0, and each one waits twice as long for silent owners.
-func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (left []int) {
+func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
@@ -61,7 +61,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 		record := replica.Record{Dot: paxos.Fingerprint(&got[i].Record), Deadline: siblings.FinalDeadline(&got[i].Record)}
 		targets, need, err := chooseTargets(v, v.Partition(bytesOf(keys[i])), &Failure{Op: OpGet, Level: Quorum}, nil)
 		if err != nil || record.Deadline == 0 || record.Deadline > now {
-			left = append(left, i)
+			unconfirmed = append(unconfirmed, i)
 			continue
 		}
 		k := expiryConfirmation{index: i, targets: targets, need: need}
@@ -79,10 +79,10 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 	awaitConfirmations(ctx, confirmations, answered, run.Earlier(deadline, run.Now().Add(all.hedgeDelay()<<attempt)))
 	for _, k := range confirmations {
 		if !k.need.Met(k.confirmed) {
-			left = append(left, k.index)
+			unconfirmed = append(unconfirmed, k.index)
 		}
 	}
-	return left
+	return unconfirmed
 }
 
 // awaitConfirmations counts the owners' answers until all keys are decided or the deadline has passed.

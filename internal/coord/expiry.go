@@ -26,7 +26,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	if !mayExpire || level == Strong || !c.store.Place().Strong() || !defences.ReadExpiry {
 		return false
 	}
-	if !c.asksMajority(key, level) {
+	if !c.levelNeedsMajority(key, level) {
 		return false
 	}
 	if c.cluster.View().Alone() && !c.store.Ballots.HasPromiseAbove(ring.Token(key), rec.Dot) {
@@ -58,7 +58,7 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.LosesSiblingBetween(set, c.oldestCallStart(), c.cluster.Time()) && c.asksMajority(key, level)
+	return siblings.LosesSiblingBetween(set, c.oldestCallStart(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
 }
 
 // DeadlineAfter returns the deadline for the work that follows a read of one key.
@@ -83,7 +83,7 @@ func (c *Coordinator) oldestCallStart() time.Time {
 	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
 
-func (c *Coordinator) asksMajority(key string, level Level) bool {
+func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {
 	v := c.cluster.View()
 	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
 }

@@ -161,11 +161,11 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
 			// A read on the caller's goroutine is cheaper, but no deadline ends it.
-			var diskUntil *time.Time
+			var diskDeadline *time.Time
 			if len(targets) == 1 && ctx.Done() == nil && c.store.ReadsQuickly(start) {
-				diskUntil = &r.deadline
+				diskDeadline = &r.deadline
 			}
-			if got, ok := c.getLocal(ctx, key, diskUntil); ok {
+			if got, ok := c.getLocal(ctx, key, diskDeadline); ok {
 				return got, nil
 			}
 		}
@@ -322,11 +322,11 @@ func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Ta
 
 // pauseBeforePoll waits before a contested key is read again. The first two polls do not wait, because an accept is
 // quick. sameDoubt means that the attempt saw no other record, so asking other owners will not help.
-func (r *readProgress) pauseBeforePoll(ctx context.Context, sameDoubt bool) error {
+func (r *readProgress) pauseBeforePoll(ctx context.Context, sawNoOtherRecord bool) error {
 	r.polls++
 	r.search = notSearched
 	r.contestedOwners = nil
-	if sameDoubt {
+	if sawNoOtherRecord {
 		r.search = othersNoHelp
 	}
 	if r.polls <= 2 {
@@ -424,7 +424,7 @@ func (c *Coordinator) ServesStrandedRead(level Level) bool {
 
 // getLocal is the fast path for a read that needs only the local copy. It reads the disk, which may hang, only if
 // diskUntil is set. If ok is false, the caller should ask the owners.
-func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.Time) (got Found, ok bool) {
+func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *time.Time) (got Found, ok bool) {
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeContested() && room.Take(ctx, MemoryToRead(&own.Record))
 		if ok {
@@ -432,10 +432,10 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskUntil *time.
 		}
 	}
 	inMemory := c.store.VisitInMemory(bytesOf(key), take)
-	if inMemory || diskUntil == nil {
+	if inMemory || diskDeadline == nil {
 		return got, ok
 	}
-	err := c.store.VisitWithDeadline(bytesOf(key), *diskUntil, take)
+	err := c.store.VisitWithDeadline(bytesOf(key), *diskDeadline, take)
 	return got, ok && err == nil
 }
 

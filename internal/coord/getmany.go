@@ -139,12 +139,12 @@ func (g *readGroup) free() {
 	}
 }
 
-// askNext adds read n to the batch for its next owner, unless that batch is full. expected is the capacity of a new
+// addToNextOwnerBatch adds read n to the batch for its next owner, unless that batch is full. expected is the capacity of a new
 // batch.
-func (g *readGroup) askNext(n int, all *ownerBatches, expected int) {
+func (g *readGroup) addToNextOwnerBatch(n int, all *ownerBatches, capacity int) {
 	k := &g.reads[n]
 	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
-		s.reserveKeys(expected)
+		s.reserveKeys(capacity)
 		s.add(keySlot{n, k.asked}, key, replica.Record{})
 	}
 	k.asked++
@@ -174,7 +174,7 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 		}
 		g.reads = append(g.reads, keyRead{readPlan: plan, index: i})
 		for range plan.first {
-			g.askNext(len(g.reads)-1, &first, expected)
+			g.addToNextOwnerBatch(len(g.reads)-1, &first, expected)
 		}
 	}
 	if neededMemory := g.collectAnswers(ctx, first, deadline); neededMemory > 0 {
@@ -235,7 +235,7 @@ func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, dead
 		var spares ownerBatches
 		for n := range g.reads {
 			if k := &g.reads[n]; k.isPending() && k.asked < len(k.targets) {
-				g.askNext(n, &spares, 0)
+				g.addToNextOwnerBatch(n, &spares, 0)
 			}
 		}
 		g.coord.Counts.SpareReads.Add(uint64(len(spares)))

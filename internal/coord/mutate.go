@@ -22,11 +22,11 @@ import (
 )
 
 // Mutate changes the counter, set or map at a key. With w.Reports it returns the record as the change left it.
-func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record, err error) {
+func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.Deadline(ctx)
 	if err == nil {
-		made, err = c.mutate(ctx, &w, deadline)
+		result, err = c.mutate(ctx, &w, deadline)
 	} else {
 		err = w.failure().Because(err)
 	}
@@ -35,10 +35,10 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (made replica.Record,
 	if err != nil && !errs.Is(err, errs.WrongType, errs.Overflow, errs.ValueTooLarge) {
 		c.Counts.FailedWrites.Add(1)
 	}
-	return made, withOpName(OpUpdate, err)
+	return result, withOpName(OpUpdate, err)
 }
 
-func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (made replica.Record, err error) {
+func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
 	// A ballot reads only a majority. A preceding read repairs that majority with what the session or a higher read
@@ -56,7 +56,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	}
 	switch {
 	case err != nil:
-		return made, err
+		return result, err
 	case !proposes:
 		return c.MutateCausal(ctx, *w, w.priorRead)
 	}
@@ -158,16 +158,16 @@ func (c *Coordinator) buildMutationRecord(
 			return dot, nil, err
 		}
 		step.dot = dot
-		return dot, c.endedActors(v, v.Partition(bytesOf(w.Key)), &step), nil
+		return dot, c.retiredActorFilter(v, v.Partition(bytesOf(w.Key)), &step), nil
 	}
 	now := c.cluster.AgreedTime()
 	if !w.supersededDot.IsZero() {
-		step.renews, err = isIncludedInLaterChange(siblings.Alive(set, now), w.supersededDot)
+		step.renewsDot, err = isIncludedInLaterChange(siblings.Alive(set, now), w.supersededDot)
 	}
 	var next vclock.Sibling
 	switch {
 	case err != nil:
-	case step.renews:
+	case step.renewsDot:
 		next, err = renewMutationDot(w, set, now, issue)
 	default:
 		next, err = c.mutatedValue(nil, w, set, now, issue)
@@ -198,7 +198,7 @@ func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool
 }
 
 // A dotIssuer returns a dot above a timestamp for a mutation. It may also return a predicate for retired actors:
-// see endedActors.
+// see retiredActorFilter.
 type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
 // renewMutationDot assigns a new dot to a mutation whose superseded attempt survives in a later change. Applying it
@@ -336,12 +336,12 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
-// endedActors returns a predicate for the retired actors whose counter totals this attempt may absorb, or nil.
+// retiredActorFilter returns a predicate for the retired actors whose counter totals this attempt may absorb, or nil.
 // Absorbing them keeps counters from growing with every restart. See crdt/DESIGN.md.
 //
 // Only one owner may do so under each horizon. It is the first owner of one of the data
 // centres, since changes go through these.
-func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
+func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
 	if v.Moving(p) {
 		return nil
 	}
@@ -358,6 +358,6 @@ func (c *Coordinator) endedActors(v *cluster.View, p int, step *causalAttempt) f
 	if ended == nil || firsts[run.Mix(step.horizon)%uint64(len(firsts))] != v.Self {
 		return nil
 	}
-	step.tookOver = true
+	step.absorbedRetiredActors = true
 	return ended.Has
 }

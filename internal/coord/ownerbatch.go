@@ -122,7 +122,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all owner
 				s.deliver(op, answered)
 			})
 		case writes && !s.to.Near:
-			left = c.writeToCentre(s, left, answered, deadline)
+			left = c.multicastToCentre(s, left, answered, deadline)
 		case !s.to.Local():
 			err = c.sendOwnerBatch(s, op, deadline, remote)
 		default:
@@ -168,9 +168,9 @@ func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	answered <- s
 }
 
-// writeToCentre multicasts first together with the other batches that have the same keys and use the same link. It
+// multicastToCentre multicasts first together with the other batches that have the same keys and use the same link. It
 // returns the batches that it did not send.
-func (c *Coordinator) writeToCentre(
+func (c *Coordinator) multicastToCentre(
 	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
 ) (rest ownerBatches) {
 	same := ownerBatches{first}

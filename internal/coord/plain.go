@@ -18,9 +18,9 @@ import (
 
 // A plainWrite is what a plain write carries from one attempt to the next. paxos.WriteFacts.Next decides what it does.
 type plainWrite struct {
-	state   paxos.WriteState
-	tried   bool // some owners may already have the write
-	remakes int
+	state         paxos.WriteState
+	mayBeStored   bool // some owners may already have the write
+	ballotRetries int
 
 	// The following fields are reset for each new dot.
 	sent          replica.Record // zero until it is stamped
@@ -28,22 +28,22 @@ type plainWrite struct {
 	parentReports *parentReports // nil until an attempt has failed
 	held          vclock.Set     // what the key held at the last inquiry
 
-	// heard lists the UIDs of the owners that answered an earlier attempt in heardEpoch. The write is newer than,
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. The write is newer than,
 	// or concurrent with, everything that they held then. Any newer write there is therefore concurrent and needs
 	// no retry (rule: superseded).
-	heard      []uint64
-	heardEpoch uint64
+	responders      []uint64
+	respondersEpoch uint64
 }
 
 // putPlain sends a plain write until it is acknowledged under one dot.
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
 	f := w.failure()
 	v, deadline, err := c.beginCall(ctx)
-	if w.tried && errs.Is(err, errs.NotReady) {
+	if w.mayBeStored && errs.Is(err, errs.NotReady) {
 		// The write was already sent as part of a batch, so it may finish.
 		v, err = c.cluster.ViewForRunningCall()
 	}
-	for attempt := 0; attempt < MaxAttempts+2*len(w.heard); attempt++ {
+	for attempt := 0; attempt < MaxAttempts+2*len(w.responders); attempt++ {
 		if err != nil {
 			return none, f.Because(err)
 		}
@@ -90,8 +90,8 @@ func (c *Coordinator) sendPlain(
 		return out, err
 	}
 	var heard uint64
-	if w.heardEpoch == v.Number {
-		heard = maskOfUIDs(targets, w.heard)
+	if w.respondersEpoch == v.Number {
+		heard = maskOfUIDs(targets, w.responders)
 	}
 	if err := c.stampPlain(ctx, w, chooseRetryClass(respectsBallots(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.Because(err)
@@ -107,8 +107,8 @@ func (c *Coordinator) sendPlain(
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
 	}
-	call.heard = heard
-	call.earlier = w.parentReports
+	call.earlierResponders = heard
+	call.earlierReports = w.parentReports
 	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
 	out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, f, targets)
 	return out, nil
@@ -121,11 +121,11 @@ func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Tar
 }
 
 // stepAfterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
-func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, otherOwners bool) paxos.WriteStep {
+func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ownersChanged bool) paxos.WriteStep {
 	w.parentReports = out.parentReports
 	facts := w.facts()
 	facts.Verdict = out.Verdict
-	facts.OtherOwners = otherOwners
+	facts.OtherOwners = ownersChanged
 	facts.Preempted = out.preempted
 	facts.BallotAbove = out.ballotAbove
 	facts.InOrder = out.inOrder
@@ -134,9 +134,9 @@ func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ot
 	step := facts.Next()
 	switch step {
 	case paxos.WriteRestamp:
-		c.resetForNewTimestamp(w, out.newer, out.heard, epoch)
+		c.resetForNewTimestamp(w, out.newer, out.responders, epoch)
 	case paxos.WriteResend:
-		w.noteHeard(out.heard, epoch)
+		w.noteResponders(out.responders, epoch)
 	case paxos.WriteInquire:
 		w.metBallot = w.metBallot || out.preempted || out.ballotAbove
 	}
@@ -166,7 +166,7 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 
 // facts returns what the write knows from its attempts so far.
 func (w *plainWrite) facts() paxos.WriteFacts {
-	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.remakes}
+	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.ballotRetries}
 	if w.parentReports != nil {
 		facts.ParentStatus = w.parentReports.verdict
 	}
@@ -180,8 +180,8 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 		w.state = paxos.Sending
 	case paxos.WriteRemake:
 		w.state = paxos.Sending
-		w.remakes++
-		c.resetForNewTimestamp(w, w.held.Max(), nil, w.heardEpoch)
+		w.ballotRetries++
+		c.resetForNewTimestamp(w, w.held.Max(), nil, w.respondersEpoch)
 	case paxos.WriteInquire:
 		w.state = paxos.Inquiring
 	case paxos.WriteTrace:
@@ -249,12 +249,12 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.Retr
 
 // resetForNewTimestamp makes the next attempt use a timestamp above newer, which the owners in heard reported. Each
 // owner can force this only once per epoch, so the write cannot starve (rule: superseded).
-func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, heard []uint64, epoch uint64) {
+func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
 	if invariants.Enabled {
-		c.checkNotBuiltOn(w, newer)
+		c.checkNothingBuiltOnWrite(w, newer)
 	}
 	c.Counts.Restamps.Add(1)
-	w.noteHeard(heard, epoch)
+	w.noteResponders(responders, epoch)
 	w.above = newer
 	w.sent = replica.Record{}
 	w.metBallot = false
@@ -262,14 +262,14 @@ func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, heard []u
 	w.held = vclock.Set{}
 }
 
-func (w *plainWrite) noteHeard(heard []uint64, epoch uint64) {
-	if w.heardEpoch != epoch {
-		w.heard = nil
-		w.heardEpoch = epoch
+func (w *plainWrite) noteResponders(uids []uint64, epoch uint64) {
+	if w.respondersEpoch != epoch {
+		w.responders = nil
+		w.respondersEpoch = epoch
 	}
-	for _, uid := range heard {
-		if !slices.Contains(w.heard, uid) {
-			w.heard = append(w.heard, uid)
+	for _, uid := range uids {
+		if !slices.Contains(w.responders, uid) {
+			w.responders = append(w.responders, uid)
 		}
 	}
 }

@@ -66,8 +66,8 @@ type strongCall struct {
 	above uint64
 	// lease is how long the call may block other calls on the key.
 	lease time.Duration
-	// overran is how long the function took when it last outlasted its lease, or 0.
-	overran time.Duration
+	// overrunTime is how long the function took when it last outlasted its lease, or 0.
+	overrunTime time.Duration
 	// closed means that the node was closed while the caller's function ran, outside run.Lifecycle.Calls.
 	closed bool
 
@@ -189,10 +189,10 @@ func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 		c.writeMayResurface = c.proposal.HasSentWrite() && !c.proposal.IsResolvedBy(&b.found)
 		return c.decide(seen, b.now)
 	case writeOutcome == paxos.Applied && c.confirm != nil && defences.Renewal:
-		c.out.wrote = c.writtenUnder(ballot)
+		c.out.wrote = c.writeSentUnderBallot(ballot)
 		return c.confirm(seen, b.now)
 	case writeOutcome == paxos.Applied, writeOutcome == paxos.Overwritten && c.blind:
-		c.out.wrote = c.writtenUnder(ballot)
+		c.out.wrote = c.writeSentUnderBallot(ballot)
 		return callDecision{}, nil
 	}
 	c.failure.Replicas = nil
@@ -209,8 +209,8 @@ func (c *strongCall) noteSent(ballot uint64) {
 	c.written = append(c.written, sentWrite{ballot, c.out.wrote})
 }
 
-// writtenUnder returns the write that the call has sent under a ballot, or nil.
-func (c *strongCall) writtenUnder(ballot uint64) *vclock.Set {
+// writeSentUnderBallot returns the write that the call has sent under a ballot, or nil.
+func (c *strongCall) writeSentUnderBallot(ballot uint64) *vclock.Set {
 	for _, w := range slices.Backward(c.written) {
 		if w.ballot == ballot {
 			return w.Set

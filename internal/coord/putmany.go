@@ -158,8 +158,8 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 			continue
 		}
 		k.fillFailure(&k.failure, k.targets)
-		k.noteSilent(k.targets)
-		w.tried = k.failure.Unknown
+		k.markSilentOwnersSlow(k.targets)
+		w.mayBeStored = k.failure.Unknown
 		out := k.result(k.targets)
 		out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets)
 		newerEpoch := k.isDecided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
@@ -172,7 +172,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		}
 		left = append(left, k.index)
 	}
-	b.keepHints(deadline)
+	b.storeHintsAndFree(deadline)
 	return left
 }
 
@@ -223,9 +223,9 @@ func (b *writeGroup) awaitNextAnswer(ctx context.Context, until time.Time) bool 
 	return true
 }
 
-// keepHints stores hints for the owners that missed an acknowledged write, and frees the group. A worker waits for
+// storeHintsAndFree stores hints for the owners that missed an acknowledged write, and frees the group. A worker waits for
 // late answers first.
-func (b *writeGroup) keepHints(deadline time.Time) {
+func (b *writeGroup) storeHintsAndFree(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
 		b.free()
 		return

@@ -56,11 +56,11 @@ func (c *strongCall) joinQueueLocked() error {
 		q = &keyQueue{key: c.failure.Key, active: c}
 		q.calls = q.oneCall[:0]
 		c.coord.queues.byKey[c.failure.Key] = q
-	case len(q.calls) > keylock.MaxWaiters && c.overran == 0:
+	case len(q.calls) > keylock.MaxWaiters && c.overrunTime == 0:
 		return errQueueFull
 	}
-	if c.overran > 0 {
-		q.runTime.observe(c.overran)
+	if c.overrunTime > 0 {
+		q.runTime.observe(c.overrunTime)
 		q.hasRejoined = true
 	}
 	q.calls = append(q.calls, c)
@@ -176,7 +176,7 @@ func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
-	lease := c.leaseIn(q)
+	lease := c.leaseInQueue(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() { // The function is unlikely to finish in time, so it must not hold up the others.
 		lease = initialLease
@@ -194,7 +194,7 @@ func (c *strongCall) runUserFunction(function func()) {
 			q.runTime.observe(took)
 		} else {
 			<-left
-			c.overran = took
+			c.overrunTime = took
 		}
 		// The function has returned, so allow enough time for a second run.
 		c.lease = max(c.lease, 2*took)

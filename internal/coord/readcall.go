@@ -151,7 +151,7 @@ func (c *readCall) read(
 	s := &c.state
 	// A hedged prepare has succeeded, so the silent owners are slow rather than waiting for another ballot's lease.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
-		c.noteSilentLocked(run.Now())
+		c.recordSilentLatenciesLocked(run.Now())
 	}
 	isClear := s.Settle()
 	out := readResult{
@@ -179,7 +179,7 @@ func (c *readCall) read(
 	joined := s.Joined()
 	horizon := s.Horizon()
 	if !out.agreed && isClear && paxos.HasNoOp(&joined) {
-		joined = c.withoutReplacedLocked(joined, &out)
+		joined = c.withoutReplacedNoOpsLocked(joined, &out)
 	}
 	if joined.Found() {
 		horizon = max(horizon, c.horizon)
@@ -194,9 +194,9 @@ func (c *readCall) read(
 	return out
 }
 
-// withoutReplacedLocked removes from the merged record the no-op copies of values that some owner has replaced
+// withoutReplacedNoOpsLocked removes from the merged record the no-op copies of values that some owner has replaced
 // (rule: missed-seal). If it removes any, it clears out.holders, because no owner holds the result.
-func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult) replica.Record {
+func (c *readCall) withoutReplacedNoOpsLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
 		if dropped {
@@ -209,12 +209,12 @@ func (c *readCall) withoutReplacedLocked(joined replica.Record, out *readResult)
 
 // encodeRequests writes one equally sized request per target into c.head. With digests, only the first request and
 // hedged requests ask for the full record.
-func (c *readCall) encodeRequests(first int, digests, firm bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key, Firm: firm, Repair: c.requestFlags.Repair}
+func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
+	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key, Firm: strong, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID
-		q.Digest = digests && i > 0 && i < first
+		q.Digest = digests && i > 0 && i < initialTargets
 		c.head = q.AppendRead(c.head)
 		if c.prepare != nil {
 			c.head = c.prepare.Append(c.head)
@@ -252,9 +252,9 @@ func (c *readCall) claimNextTarget() int {
 	return c.asked - 1
 }
 
-// askMore asks the next target. During a partition move it asks all remaining targets, because the next might not
+// askMoreTargets asks the next target. During a partition move it asks all remaining targets, because the next might not
 // count towards the quorum that is short.
-func (c *readCall) askMore() {
+func (c *readCall) askMoreTargets() {
 	for i := c.claimNextTarget(); i >= 0; i = c.claimNextTarget() {
 		c.askTarget(i)
 		if !c.moving {
@@ -381,7 +381,7 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	c.mu.Unlock()
 	if err != nil {
-		c.askMore()
+		c.askMoreTargets()
 	}
 	c.release()
 }
@@ -415,7 +415,7 @@ func (c *readCall) checkTimeouts(now time.Time) {
 		// A slow prepare does not count against an owner, because it may be waiting for a lease.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
-		c.noteSilentLocked(now)
+		c.recordSilentLatenciesLocked(now)
 	}
 	var awaited []*cluster.Node
 	if !c.state.Possible() || (c.optional && now.After(c.hedgeAt)) {
@@ -423,15 +423,15 @@ func (c *readCall) checkTimeouts(now time.Time) {
 	}
 	c.mu.Unlock()
 	if hedge {
-		c.askMore()
+		c.askMoreTargets()
 	}
-	c.endIfSilent(awaited)
+	c.endIfOwnerUnresponsive(awaited)
 }
 
-// endIfSilent ends the read if an awaited owner ignores a probe. It is for reads that are optional, or that have
+// endIfOwnerUnresponsive ends the read if an awaited owner ignores a probe. It is for reads that are optional, or that have
 // failed and only wait to learn whether any copy is intact. A slow disk is worth that wait, but a frozen node may
 // never answer.
-func (c *readCall) endIfSilent(awaited []*cluster.Node) {
+func (c *readCall) endIfOwnerUnresponsive(awaited []*cluster.Node) {
 	for _, n := range awaited {
 		overdue := n.ProbeOverdue()
 		if overdue {
@@ -452,8 +452,8 @@ func (c *readCall) unansweredLocked() (owners []*cluster.Node) {
 	return owners
 }
 
-// noteSilentLocked records the elapsed time as a latency sample for each initial target that has not answered.
-func (c *readCall) noteSilentLocked(now time.Time) {
+// recordSilentLatenciesLocked records the elapsed time as a latency sample for each initial target that has not answered.
+func (c *readCall) recordSilentLatenciesLocked(now time.Time) {
 	for i := range min(c.first, c.asked) {
 		if !c.answers[i].Done {
 			c.targets[i].NoteRead(now, now.Sub(c.start))

@@ -25,7 +25,7 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // replace the record, and errOverwritten if a newer write arrived first.
 func (c *Coordinator) readRepair(
 	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time,
-) (again bool, err error) {
+) (mustReread bool, err error) {
 	nobodyLacksIt := read.agreed && holders.Met(read.holders)
 	if !read.Record.Found() || nobodyLacksIt || !defences.WriteBack {
 		return false, nil
@@ -38,8 +38,8 @@ func (c *Coordinator) readRepair(
 	asked := uint64(0)
 	for i, t := range targets {
 		holds := read.holders>>i&1 == 1
-		willPullIt := t.Incoming && read.behindHorizon
-		if !holds && !willPullIt && !t.Down {
+		willStreamIt := t.Incoming && read.behindHorizon
+		if !holds && !willStreamIt && !t.Down {
 			behind = append(behind, t)
 			asked |= 1 << i
 		}
@@ -64,12 +64,12 @@ func (c *Coordinator) readRepair(
 	c.Counts.WriteBacks.Add(1)
 	if read.needsBallot {
 		// A ballot follows, so the owners only need to store the record, not vote for it.
-		call.heard = math.MaxUint64
+		call.earlierResponders = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
 	f.Unknown = false // A read stores nothing new.
 	if out.Verdict == replica.Restamp && out.overwritten {
-		read.repairResponders = out.heard
+		read.repairResponders = out.responders
 		return false, errOverwritten
 	}
 	if out.Verdict == replica.Restamp {
@@ -97,7 +97,7 @@ type ownerUIDs []uint64
 //
 // again means that the holders are too few so far, and the read must be repeated without them. An error means that
 // no more can be found.
-func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (again bool, err error) {
+func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
 		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {

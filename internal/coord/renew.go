@@ -84,7 +84,7 @@ func (c *strongMutation) confirm(call *strongCall, f *paxos.PrepareResult, now t
 // renewDot rewrites a mutation whose receipt is in f under a new dot. applied is the dot of the record in which it
 // took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
 func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
-	if !c.leavesItem() {
+	if !c.addsTaggedItem() {
 		return callDecision{}, nil
 	}
 	alive := siblings.Alive(f.Set, now)
@@ -109,8 +109,8 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	return callDecision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 
-// leavesItem reports whether the mutation adds a count, element or value that is tagged with its dot.
-func (c *strongMutation) leavesItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
+// addsTaggedItem reports whether the mutation adds a count, element or value that is tagged with its dot.
+func (c *strongMutation) addsTaggedItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
 
 // addsItem reports whether a mutation adds a count, an element or a value. A removal does not.
 func addsItem(m *crdt.Mutation) bool {

@@ -38,9 +38,9 @@ type retryState struct {
 	above          uint64        // the next ballot must be above this timestamp
 	fastestPrepare time.Duration
 
-	// oneWay is the one-way latency to the owners, set after a lost race. It is added to the next ballot, or a
+	// oneWayLatency is the one-way latency to the owners, set after a lost race. It is added to the next ballot, or a
 	// distant proposer would always lose to nearby writers (TestSimDistantProposerGetsItsTurn).
-	oneWay time.Duration
+	oneWayLatency time.Duration
 
 	slowLosses int           // the accepts that took longer than slowAccept, and were preempted
 	yield      time.Duration // delay before the next ballot; see noteLostAccept
@@ -87,21 +87,21 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	q := p.queue
 	key := p.failure.Key
 	reads := true
-	inDoubt := false
+	outcomeUnknown := false
 	var above uint64
 	p.coord.queues.Lock()
 	for _, call := range b.calls {
 		reads = reads && call.readOnly
-		inDoubt = inDoubt || call.proposal.HasSentWrite()
+		outcomeUnknown = outcomeUnknown || call.proposal.HasSentWrite()
 		above = max(above, call.above)
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
-	lease := min(max(q.lease, b.calls[0].leaseIn(q)), paxos.MaxLease)
+	lease := min(max(q.lease, b.calls[0].leaseInQueue(q)), paxos.MaxLease)
 	p.coord.queues.Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.randomUint64(), Lease: lease}
 	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
 	b.readOnly = reads
-	writesNothing := (reads || q.onlyNoOp) && !inDoubt
+	writesNothing := (reads || q.onlyNoOp) && !outcomeUnknown
 	b.isLowBallot = writesNothing && q.lowBallots < maxLowBallots && defences.LowSeals
 
 	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
@@ -114,7 +114,7 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	default:
 		b.aheadOfClock = q.fastestPrepare > 0 || q.failed > 1
 		lead := min(time.Millisecond<<min(q.failed, 16)/4+2*q.fastestPrepare, maxBallotAhead, p.coord.life.MaxClockOffset/4)
-		lead = min(lead+q.oneWay, p.coord.life.MaxClockOffset/2)
+		lead = min(lead+q.oneWayLatency, p.coord.life.MaxClockOffset/2)
 		b.Ballot = paxos.BallotAbove(max(known, p.coord.store.Clock.StampAhead(lead)), p.coord.randomUint64()%8)
 	}
 }
@@ -142,10 +142,10 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 	case err == nil && writesAtPresentTime && b.foundRecentPlainWrite(q.fastestPrepare):
 		p.coord.releaseBallot(&b.ballot)
 		err = errPreempted
-		q.oneWay = furthest / 2
+		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
 		// Use the measured time if it is shorter, because a proposer with a nearby majority need not run ahead.
-		q.oneWay = max(q.oneWay, min(took, furthest)/2)
+		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
 	q.above = max(q.above, b.Ballot)
@@ -167,15 +167,15 @@ func (b *batch) foundRecentPlainWrite(trip time.Duration) bool {
 
 // noteRefusal records the timestamp of the promise or record that refused a prepare. by is 0 if there was no
 // refusal.
-func (r *retryState) noteRefusal(by uint64) {
-	r.above = max(r.above, by)
+func (r *retryState) noteRefusal(refusedBy uint64) {
+	r.above = max(r.above, refusedBy)
 	// Ignore a refusal caused by this queue's own ballot, whose release is still in flight.
-	if by != r.released {
-		r.lowAbove = max(r.lowAbove, by)
+	if refusedBy != r.released {
+		r.lowAbove = max(r.lowAbove, refusedBy)
 	}
 	// The key has changed since the calls decided to write nothing, and new calls may have joined. Let them decide
 	// again under a high ballot, or a distant proposer would lose all its low ballots to nearby proposers.
-	if r.onlyNoOp && by > r.released && !r.returnedToHigh {
+	if r.onlyNoOp && refusedBy > r.released && !r.returnedToHigh {
 		r.onlyNoOp = false
 		r.returnedToHigh = true
 	}

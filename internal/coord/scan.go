@@ -52,8 +52,8 @@ type Scan struct {
 	short   bool // the next page is to be short
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
 	strikes map[uint64]int
-	// older has the UIDs of the owners that do not know owner.OpScanKeys.
-	older map[uint64]bool
+	// olderVersion has the UIDs of the owners that do not know owner.OpScanKeys.
+	olderVersion map[uint64]bool
 }
 
 // A Query selects the keys that a scan returns.
@@ -79,7 +79,7 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s.prefix = q.Prefix + q.NamePrefix
 	s.name = q.NamePrefix
 	s.strikes = map[uint64]int{}
-	s.older = map[uint64]bool{}
+	s.olderVersion = map[uint64]bool{}
 	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
 	s.short = q.ShortStart && s.end-s.lo <= math.MaxUint32 // Only a group has so few tokens.
@@ -145,7 +145,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		case len(chosen) == 0:
 			return nil, false, tooFew
 		}
-		tr := s.rangeAt(v, s.lo, p+s.span, chosen, failed)
+		tr := s.longestRangeFrom(v, s.lo, p+s.span, chosen, failed)
 		start := run.Now()
 		until := deadline
 		if spare && defences.SpareReads {
@@ -210,7 +210,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 			waited = true
 			chosen[i].NoteListing(run.Now(), s.wait)
 		} else if a.Err == errs.Older {
-			s.older[chosen[i].UID] = true
+			s.olderVersion[chosen[i].UID] = true
 			continue
 		} else if a.Err != nil {
 			failed[chosen[i].UID] = a.Err
@@ -231,7 +231,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 //
 // If corruption leaves too few owners, it returns them along with the error, so that the caller can check whether
 // any copy is intact.
-func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, spare bool, err error) {
+func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *Failure) (chosen []cluster.Target, hasSpareOwners bool, err error) {
 	f.stranded = s.coord.ServesStrandedRead(f.Level)
 	targets, need, err := chooseTargets(v, p, f, nil)
 	if err != nil {
@@ -266,7 +266,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	for _, i := range slices.Backward(order) {
 		if out>>i&1 == 0 && need.Possible(out|1<<i, len(targets)) {
 			out |= 1 << i
-			spare = true
+			hasSpareOwners = true
 		}
 	}
 	for _, i := range order {
@@ -274,7 +274,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 			chosen = append(chosen, targets[i])
 		}
 	}
-	return chosen, spare, err
+	return chosen, hasSpareOwners, err
 }
 
 // scanRank is like Target.Rank, but ranks an owner with a full volume after the other nearby owners. It may lack
@@ -287,9 +287,9 @@ func scanRank(t *cluster.Target) int {
 	return 2 * t.Rank()
 }
 
-// rangeAt returns the longest token range from lo that the chosen owners can serve. It stops before the partition
+// longestRangeFrom returns the longest token range from lo that the chosen owners can serve. It stops before the partition
 // numbered end.
-func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
+func (s *Scan) longestRangeFrom(v *cluster.View, lo uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	first := v.Ring.Partition(lo)
 	hasSameChoice := func(p int) bool {
 		f := Failure{Op: OpScan, Level: s.level}
@@ -298,9 +298,9 @@ func (s *Scan) rangeAt(v *cluster.View, lo uint64, end int, chosen []cluster.Tar
 			return a.UID == b.UID && a.Incoming == b.Incoming
 		})
 	}
-	end = min(end, v.Ring.Partition(s.end)+1)
+	endPartition = min(endPartition, v.Ring.Partition(s.end)+1)
 	next := first + 1
-	for next < end && (sameOwners(v, first, next) || hasSameChoice(next)) {
+	for next < endPartition && (sameOwners(v, first, next) || hasSameChoice(next)) {
 		next++
 	}
 	_, hi := v.Ring.Range(next - 1)
@@ -369,21 +369,21 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 }
 
 // planReadAhead returns the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
-func (s *Scan) planReadAhead(v *cluster.View, end int, reach float64) (wave []*tokenRange) {
-	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < end; {
+func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float64) (ranges []*tokenRange) {
+	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < endPartition; {
 		f := Failure{Op: OpScan, Level: s.level}
 		chosen, _, err := s.chooseOwners(v, v.Ring.Partition(lo), nil, &f)
 		if err != nil {
 			break
 		}
-		tr := s.rangeAt(v, lo, end, chosen, nil)
-		if float64(tr.hi-s.lo) > reach {
+		tr := s.longestRangeFrom(v, lo, endPartition, chosen, nil)
+		if float64(tr.hi-s.lo) > maxTokens {
 			break
 		}
-		wave = append(wave, tr)
+		ranges = append(ranges, tr)
 		lo = tr.hi + 1
 	}
-	return wave
+	return ranges
 }
 
 // pageFraction returns the fraction of a page that the owners' replies for one range fill.

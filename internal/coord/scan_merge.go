@@ -22,7 +22,7 @@ func FreePage(records []Scanned) { scannedSlices.Put(records) }
 
 // mergePages merges the owners' records key by key, up to last, or to the end if last is nil. differ lists the
 // indexes of the records on which the owners disagree.
-func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ []int) {
+func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, mismatches []int) {
 	// Incoming owners may lack records behind this horizon. See holdersNeeded.
 	var horizon uint64
 	for _, p := range pages {
@@ -49,14 +49,14 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, differ 
 		} else {
 			key = firstKey(pages)
 			if key == nil || (last != nil && store.CompareKeys(key, last) > 0) {
-				return records, differ
+				return records, mismatches
 			}
 			agreed = s.popAndMergeKey(&r, key, pages, horizon)
 			joined = r.Joined()
 			rec = &joined
 		}
 		if !agreed || s.coord.store.Clock.ObserveRecord(rec) != nil {
-			differ = append(differ, len(records))
+			mismatches = append(mismatches, len(records))
 		}
 		records = append(records, Scanned{Record: *rec})
 		added := &records[len(records)-1]
@@ -102,8 +102,8 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon
 	}
 	agreed = r.Verdict() == replica.Done
 	for i := range pages {
-		willPullIt := pages[i].incoming && r.Joined().Dot.Stamp <= horizon
-		agreed = agreed && (r.Holds(i) || willPullIt)
+		willStreamIt := pages[i].incoming && r.Joined().Dot.Stamp <= horizon
+		agreed = agreed && (r.Holds(i) || willStreamIt)
 	}
 	return agreed
 }

@@ -92,7 +92,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 				tr.replies <- pageReply{i, p, err}
 			}
 			if !t.Local() {
-				s.send(memory, t.Node, &q, form, deadline, done)
+				s.sendPageRequest(memory, t.Node, &q, form, deadline, done)
 				continue
 			}
 			local = append(local, func(refused bool) {
@@ -134,7 +134,7 @@ func pageMemory(ranges int) *owner.Arena {
 // it returns 0, because the shortest page limits how much of the others is used.
 func (s *Scan) pageSizeStep(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
-		if s.older[t.UID] || s.coord.ServesStrandedRead(s.level) {
+		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {
 			return 0
 		}
 		step = max(step, t.Health.Allowances.Pages.Next())
@@ -151,9 +151,9 @@ func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
 	return !s.coord.ServesStrandedRead(s.level)
 }
 
-// send requests a page from another node and decodes it into m. Only a scan of all keys is bulk traffic, because
+// sendPageRequest requests a page from another node and decodes it into m. Only a scan of all keys is bulk traffic, because
 // listing a group is latency-sensitive.
-func (s *Scan) send(
+func (s *Scan) sendPageRequest(
 	m *owner.Arena, to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions, deadline time.Time, done func(replica.ScanReply, error),
 ) {
 	op, msg := s.encodeRequest(to, q, form)
@@ -182,7 +182,7 @@ func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owne
 	switch {
 	case s.coord.ServesStrandedRead(s.level):
 		return replica.OpScanStranded, q.Append(nil)
-	case form == owner.PageOptions{} || s.older[to.UID]:
+	case form == owner.PageOptions{} || s.olderVersion[to.UID]:
 		return replica.OpScan, q.Append(nil)
 	}
 	return owner.OpScanKeys, q.Append(form.Append(nil))
@@ -246,7 +246,7 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page)
 	for _, p := range pages {
 		p.memory.Free()
 	}
-	good, err := s.readAgain(ctx, records, differ)
+	good, err := s.rereadRecords(ctx, records, differ)
 	switch {
 	case errors.Is(err, errs.Timeout):
 		tr.shrinkPages(nil)
@@ -263,9 +263,9 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page)
 	return records, last, nil
 }
 
-// readAgain rereads the records at the given indexes, in parallel so that their repairs share syncs. It returns the
+// rereadRecords rereads the records at the given indexes, in parallel so that their repairs share syncs. It returns the
 // number of leading records that are now valid, and the first error.
-func (s *Scan) readAgain(ctx context.Context, records []Scanned, indexes []int) (good int, err error) {
+func (s *Scan) rereadRecords(ctx context.Context, records []Scanned, indexes []int) (validCount int, err error) {
 	if len(indexes) == 0 {
 		return len(records), nil
 	}

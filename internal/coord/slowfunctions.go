@@ -60,8 +60,8 @@ func (q *keyQueue) reorderLocked() {
 	})
 }
 
-// leaseIn returns how long the call may keep the other calls of its queue waiting.
-func (c *strongCall) leaseIn(q *keyQueue) time.Duration {
+// leaseInQueue returns how long the call may keep the other calls of its queue waiting.
+func (c *strongCall) leaseInQueue(q *keyQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}

@@ -84,8 +84,8 @@ type tally struct {
 	underBallot          bool // the record is a ballot's, and so is never retried with a new timestamp
 	isReadRepair         bool
 	ignoresRangePromises bool           // see Level.ignoresRangePromises
-	heard                uint64         // the owners that have answered an earlier attempt: see plainWrite.heard
-	earlier              *parentReports // what owners have told in earlier attempts under the same dot, or nil
+	earlierResponders    uint64         // the owners that have answered an earlier attempt: see plainWrite.heard
+	earlierReports       *parentReports // what owners have told in earlier attempts under the same dot, or nil
 
 	// The remaining fields summarize the answers.
 
@@ -129,7 +129,7 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 
 	rejects := a.err == errs.Superseded
 	byBallot := t.underBallot || (t.respectsBallots && a.newer.Strong())
-	heardBefore := t.heard>>i&1 == 1
+	heardBefore := t.earlierResponders>>i&1 == 1
 	switch {
 	case a.err == nil:
 		t.Ack(i)
@@ -197,7 +197,7 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 	if out.Verdict == replica.Done {
 		return out
 	}
-	out.heard = t.ownersThatStored(targets)
+	out.responders = t.ownersThatStored(targets)
 	out.parentReports = t.parentReports(targets)
 	out.supersededUnseen = t.need.Met(t.supersededUnseen)
 	out.preempted = t.preempted
@@ -232,7 +232,7 @@ func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 // shouldAwaitMoreAnswers reports whether the missing answers could change the outcome of a write that has not
 // succeeded.
 func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
-	if !t.isReadRepair && t.refusedSoFar() {
+	if !t.isReadRepair && t.allRefusedSoFar() {
 		return true
 	}
 	if !t.respectsBallots || t.overwritten {
@@ -273,8 +273,8 @@ func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 		return t.Verdict()
 	}
 	lacksAnswers := !t.need.Met(t.stored)
-	inDoubt := !t.isOrderedByMajority(targets) && t.mayHaveBeenRead(targets)
-	if !lacksAnswers || !inDoubt {
+	outcomeUnknown := !t.isOrderedByMajority(targets) && t.mayHaveBeenRead(targets)
+	if !lacksAnswers || !outcomeUnknown {
 		return replica.Restamp
 	}
 	hopeful := t.stored
@@ -292,9 +292,9 @@ func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 // wasRejected reports whether an owner holds, or has promised, something above the write.
 func (t *tally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
 
-// refusedSoFar reports whether the write has failed and all that answered refused it. The rest
+// allRefusedSoFar reports whether the write has failed and all that answered refused it. The rest
 // is worth a short wait: if they refuse too, the caller learns that nothing was stored.
-func (t *tally) refusedSoFar() bool {
+func (t *tally) allRefusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
 
@@ -309,9 +309,9 @@ func (t *tally) fillFailure(f *Failure, targets []cluster.Target) {
 	}
 }
 
-// noteSilent marks owners as slow if a rejected write waited for them in vain. Later rejected writes then do not
+// markSilentOwnersSlow marks owners as slow if a rejected write waited for them in vain. Later rejected writes then do not
 // wait for them, long before the failure detector reacts.
-func (t *tally) noteSilent(targets []cluster.Target) {
+func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 	waited := run.Since(t.start)
 	for i, a := range t.answers {
 		if !a.Done && t.wasRejected() && waited >= hedgeDelay(targets[i:i+1]) {
@@ -369,10 +369,10 @@ type parentReports struct {
 
 // parentStatusMasks merges the answers so far with those of earlier attempts.
 func (t *tally) parentStatusMasks(targets []cluster.Target) (used, unused uint64) {
-	if t.earlier == nil {
+	if t.earlierReports == nil {
 		return t.used, t.unused
 	}
-	return t.used | maskOfUIDs(targets, t.earlier.used), t.unused & maskOfUIDs(targets, t.earlier.unused)
+	return t.used | maskOfUIDs(targets, t.earlierReports.used), t.unused & maskOfUIDs(targets, t.earlierReports.unused)
 }
 
 // majorityParentStatus returns the status that a majority has reported, or Untraced.
@@ -394,7 +394,7 @@ func (t *tally) parentReports(targets []cluster.Target) *parentReports {
 		if used>>i&1 == 1 {
 			u.used = append(u.used, targets[i].UID)
 		}
-		refused := t.answers[i].Err == errs.Stale && (t.earlier == nil || slices.Contains(t.earlier.unused, targets[i].UID))
+		refused := t.answers[i].Err == errs.Stale && (t.earlierReports == nil || slices.Contains(t.earlierReports.unused, targets[i].UID))
 		if unused>>i&1 == 1 || refused {
 			u.unused = append(u.unused, targets[i].UID)
 		}
@@ -406,7 +406,7 @@ func (t *tally) parentReports(targets []cluster.Target) *parentReports {
 // because no majority has answered Used. If its answer is missed, that owner cannot count as Unused in later
 // attempts.
 func (t *tally) mayYetLearnParentStatus(targets []cluster.Target) bool {
-	metBallot := t.preempted || (t.earlier != nil && t.wasRejected())
+	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
 	if !metBallot || t.underBallot || t.stale || t.majorityParentStatus(targets) == paxos.Used {
 		return false
 	}
@@ -421,7 +421,7 @@ func (t *tally) mayYetLearnParentStatus(targets []cluster.Target) bool {
 // isMajority reports whether the bit mask set has a majority of the owners. During a move it needs a majority of
 // both the old and the new owners.
 func isMajority(targets []cluster.Target, set uint64) bool {
-	most := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(set&of) > bits.OnesCount64(of) }
+	hasMajorityOf := func(of uint64) bool { return of == 0 || 2*bits.OnesCount64(set&of) > bits.OnesCount64(of) }
 	before, after := oldAndNewOwners(targets)
-	return most(before) && most(after)
+	return hasMajorityOf(before) && hasMajorityOf(after)
 }

@@ -32,9 +32,9 @@ func (r *race) attempt(w Write, stamp uint64, number int) {
 	r.longest = max(r.longest, number)
 	var t tally
 	t.reset(replica.Need{Count: replica.Majority(len(r.targets))}, len(r.targets), time.Now())
-	t.heard = maskOfUIDs(r.targets, w.heard)
+	t.earlierResponders = maskOfUIDs(r.targets, w.responders)
 	if r.forgives && number > 1 {
-		t.heard = ^uint64(0)
+		t.earlierResponders = ^uint64(0)
 	}
 	r.answer(t, w, stamp, number)
 }
@@ -47,7 +47,7 @@ func (r *race) answer(t tally, w Write, stamp uint64, number int) {
 		}
 		return
 	case replica.Restamp:
-		w.heard = append([]uint64(nil), w.heard...)
+		w.responders = append([]uint64(nil), w.responders...)
 		new(Coordinator).resetForNewTimestamp(&w, t.Newer(), t.ownersThatStored(r.targets), 0)
 		r.attempt(w, w.above.Stamp+1, number+1)
 		return
@@ -153,7 +153,7 @@ func TestUsageNeedsAMajority(t *testing.T) {
 		for _, answers := range c.attempts {
 			var attempt tally
 			attempt.reset(replica.Need{Count: 2}, len(targets), time.Now())
-			attempt.respectsBallots, attempt.earlier = true, told
+			attempt.respectsBallots, attempt.earlierReports = true, told
 			for i, a := range answers {
 				attempt.noteAnswer(i, a)
 			}

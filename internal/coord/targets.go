@@ -202,9 +202,9 @@ func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
 
 func isIncoming(t cluster.Target) bool { return t.Incoming }
 
-// jointNeed returns the answers that the call f requires from both the old and the new owners of a moving
+// jointQuorum returns the answers that the call f requires from both the old and the new owners of a moving
 // partition.
-func jointNeed(f *Failure, targets []cluster.Target) (replica.Need, error) {
+func jointQuorum(f *Failure, targets []cluster.Target) (replica.Need, error) {
 	before, after := oldAndNewOwners(targets)
 	switch {
 	case f.isRead() && !defences.OldOwners:
@@ -213,8 +213,8 @@ func jointNeed(f *Failure, targets []cluster.Target) (replica.Need, error) {
 		after = before
 	}
 	old, err := f.Level.quorumGroups(targets, before)
-	next, decodeErr := f.Level.quorumGroups(targets, after)
-	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, decodeErr)
+	next, nextErr := f.Level.quorumGroups(targets, after)
+	return replica.Need{Groups: append(old, next...)}, cmp.Or(err, nextErr)
 }
 
 // chooseJointTargets moves a minimal sufficient set of targets to the front, and returns the required answers for
@@ -224,7 +224,7 @@ func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target,
 		targets = slices.DeleteFunc(targets, isInOtherCentre)
 	}
 	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(JointRank(&a), JointRank(&b)) })
-	need, err := jointNeed(f, targets)
+	need, err := jointQuorum(f, targets)
 	if err != nil {
 		return targets, need, err
 	}
@@ -237,7 +237,7 @@ func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target,
 			targets[end] = t
 		}
 	}
-	need, err = jointNeed(f, targets)
+	need, err = jointQuorum(f, targets)
 	return targets, need, err
 }
 
@@ -281,6 +281,6 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, beh
 // ReadNeed returns the owners that a read of partition p may ask, up or not, and which must answer.
 func ReadNeed(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
 	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherCentre(t) })
-	need, err := jointNeed(&Failure{Op: OpGet, Level: level}, targets)
+	need, err := jointQuorum(&Failure{Op: OpGet, Level: level}, targets)
 	return targets, need, err
 }

@@ -79,7 +79,7 @@ type strongUpdate struct {
 
 	added strongMutation // what a Step has added to a counter or set
 
-	ofEarlierRuns []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
+	earlierWrites []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
 }
 
 // updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
@@ -159,7 +159,7 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 		}
 		if invariants.Enabled {
 			for _, w := range u.written {
-				u.ofEarlierRuns = append(u.ofEarlierRuns, w.Set)
+				u.earlierWrites = append(u.earlierWrites, w.Set)
 			}
 		}
 		u.runs++

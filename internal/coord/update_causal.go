@@ -200,12 +200,12 @@ func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 		all := slices.Concat(set.Siblings, u.replaced)
 		slices.SortFunc(all, func(a, b vclock.Sibling) int { return b.Dot.Compare(a.Dot) })
 		all = slices.CompactFunc(all, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
-		set.Siblings = slices.DeleteFunc(all, u.isStored)
+		set.Siblings = slices.DeleteFunc(all, u.isOwnAttempt)
 	}
 	return set, err
 }
 
-func (u *causalUpdate) isStored(s vclock.Sibling) bool { return s.Dot == u.stored }
+func (u *causalUpdate) isOwnAttempt(s vclock.Sibling) bool { return s.Dot == u.stored }
 
 // write makes one attempt. It returns nil, nil after a conflict that calls for a rerun.
 func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*Updated, error) {
@@ -231,8 +231,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	u.stored = out.version.Max()
 	u.replaced = shown.Siblings
 	wrote := &Updated{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
-	others := slices.DeleteFunc(siblings.Alive(set, u.coord.cluster.AgreedTime()), u.isStored)
-	switch i := slices.IndexFunc(set.Siblings, u.isStored); {
+	others := slices.DeleteFunc(siblings.Alive(set, u.coord.cluster.AgreedTime()), u.isOwnAttempt)
+	switch i := slices.IndexFunc(set.Siblings, u.isOwnAttempt); {
 	case i >= 0 && len(others) > 0:
 		return nil, nil
 	case i >= 0:

@@ -42,7 +42,7 @@ type Write struct {
 }
 
 func (w *Write) failure() Failure {
-	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.tried, sloppy: w.Sloppy}
+	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.mayBeStored, sloppy: w.Sloppy}
 }
 
 // Put performs a put or a delete and returns its version.
@@ -70,7 +70,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 		version, err = c.putStrong(ctx, *w)
 	case path == causalPath:
 		version, err = c.putCausal(ctx, *w)
-	case !w.tried && c.mustForwardWrites():
+	case !w.mayBeStored && c.mustForwardWrites():
 		var out callResult
 		out, err = c.forwardOnClockSkew(ctx, *w)
 		version = out.version
@@ -190,7 +190,7 @@ func (o *Options) Deadline(now time.Time) int64 {
 // Conditional reports whether the write depends on what the key holds.
 func (o *Options) Conditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
 
-func (o *Options) moreFlags() [4]*bool {
+func (o *Options) extensionFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
@@ -202,7 +202,7 @@ func (o *Options) HasMore() bool { return o.Conditional() || o.KeepTTL }
 //	flags 1 | version as text, with IfUnchanged
 func (o *Options) AppendMore(b []byte) []byte {
 	var flags byte
-	for i, set := range o.moreFlags() {
+	for i, set := range o.extensionFlags() {
 		if *set {
 			flags |= 1 << i
 		}
@@ -220,7 +220,7 @@ var errNewerOption = errs.Invalidf("the write has an option that this node does 
 // DecodeMore decodes the output of AppendMore. It rejects unknown options, because ignoring them would change the
 // write's meaning.
 func (o *Options) DecodeMore(b []byte) error {
-	all := o.moreFlags()
+	all := o.extensionFlags()
 	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {
 		return errNewerOption
 	}

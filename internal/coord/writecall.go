@@ -21,11 +21,11 @@ import (
 // A writeCall is one record on its way to a set of owners, under one dot and in one epoch.
 type writeCall struct {
 	call
-	local          store.Write    // the write to this node's store
-	self           int            // this node's index among the targets, or -1
-	heard          uint64         // for the next send: see tally.heard
-	earlier        *parentReports // for the next send: see tally.earlier
-	localContested bool           // the local writeReply.contested for the next causal write
+	local             store.Write    // the write to this node's store
+	self              int            // this node's index among the targets, or -1
+	earlierResponders uint64         // for the next send: see tally.heard
+	earlierReports    *parentReports // for the next send: see tally.earlier
+	localContested    bool           // the local writeReply.contested for the next causal write
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
 	// value is the memory for the value of the hint, or for one that was encoded for this call.
@@ -41,7 +41,7 @@ type writeCall struct {
 type writeResult struct {
 	replica.Verdict
 	newer         vclock.Dot     // a retry must use a timestamp above this dot
-	heard         []uint64       // UIDs of the owners that hold nothing above newer
+	responders    []uint64       // UIDs of the owners that hold nothing above newer
 	parentReports *parentReports // matters only for a plain write
 	// supersededUnseen is set if a quorum answered paxos.SupersededUnseen.
 	supersededUnseen bool
@@ -87,14 +87,14 @@ func (c *writeCall) send(
 	c.tally.underBallot = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
 	c.tally.ignoresRangePromises = f.Level.ignoresRangePromises()
-	c.tally.heard = c.heard
-	c.heard = 0
-	c.tally.earlier = c.earlier
-	c.earlier = nil
+	c.tally.earlierResponders = c.earlierResponders
+	c.earlierResponders = 0
+	c.tally.earlierReports = c.earlierReports
+	c.earlierReports = nil
 	// A rejected repair matters only if a read's result depends on that repair.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
-		c.tally.heard = math.MaxUint64
+		c.tally.earlierResponders = math.MaxUint64
 	}
 	c.local.Began = c.tally.start
 	c.waiting = true
@@ -118,7 +118,7 @@ func (c *writeCall) send(
 	out.ownerReconnected = c.ownerReconnected
 	if out.Verdict != replica.Done {
 		c.tally.fillFailure(f, targets)
-		c.tally.noteSilent(targets)
+		c.tally.markSilentOwnersSlow(targets)
 	}
 	mayNeedHint := out.Verdict == replica.Done && c.tally.Acked() < len(targets) && !q.Repair
 	if mayNeedHint && !f.Level.NeedsMajority(len(targets)) {
@@ -152,7 +152,7 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		case t.Local():
 			c.self = i
 		case !t.Near:
-			relayed |= c.askCentre(i, relayed, op, q.Record.Value, deadline)
+			relayed |= c.multicastToCentre(i, relayed, op, q.Record.Value, deadline)
 		default:
 			replica.Redirect(c.head, t.UID)
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
@@ -180,9 +180,9 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// askCentre multicasts the write to target i and all later targets behind the same link, except those in skip. It
+// multicastToCentre multicasts the write to target i and all later targets behind the same link, except those in skip. It
 // returns a bit mask of the targets that it asked.
-func (c *writeCall) askCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
+func (c *writeCall) multicastToCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
 	var to []*cluster.Node
 	var tags []uint64
 	for j, t := range c.targets {

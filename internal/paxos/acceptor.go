@@ -146,7 +146,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 	case a.size.Load() >= MaxPromises:
 		decisions = []prepareDecision{{Prepare: p, status: replica.Overloaded}}
 	case e == nil:
-		e = a.addLocked(first, p.Token, p.Key)
+		e = a.addEntryLocked(first, p.Token, p.Key)
 		decisions = []prepareDecision{a.promiseLocked(now, e, p)}
 	case !e.leasedUntil.IsZero() && p.Ballot > e.ballot:
 		i, _ := slices.BinarySearchFunc(e.waiting, p, compareBallots)
@@ -165,7 +165,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 
 func compareBallots(p, q *Prepare) int { return Dot(p.Ballot).Compare(Dot(q.Ballot)) }
 
-func (a *Acceptor) addLocked(first *promiseEntry, token uint64, key string) *promiseEntry {
+func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string) *promiseEntry {
 	s := &a.shards[token>>(64-lockBits)]
 	e := &promiseEntry{key: key, next: first}
 	if s.entries == nil {
@@ -297,7 +297,7 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 func (a *Acceptor) Release(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
-		a.dropGhostPromisesLocked(p.Token, func(told ghostPromise, id uint64) bool { return told.key == p.Key && id == p.ID })
+		a.dropGhostPromisesLocked(p.Token, func(promise ghostPromise, id uint64) bool { return promise.key == p.Key && id == p.ID })
 	}
 	var decisions []prepareDecision
 	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
@@ -373,7 +373,7 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 //
 // Vote must be called after the write has become visible, because a ballot promised until then may not have seen
 // it.
-func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (higher uint64) {
+func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
 	if a.AllPromisesBelow(d.Stamp) {
 		return 0
 	}
@@ -382,7 +382,7 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 	if r.entries.Load() > 0 {
 		e, mu := a.lockShard(token)
 		for ; e != nil; e = e.next {
-			higher = max(higher, e.ballot)
+			conflictingPromise = max(conflictingPromise, e.ballot)
 			if d.Strong() && e.ballot <= d.Stamp {
 				decisions = append(decisions, a.endLeaseLocked(now(), e)...)
 			}
@@ -390,12 +390,12 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (highe
 		mu.Unlock()
 	}
 	// Read the range promise last, because an entry may be folded into it concurrently.
-	higher = max(higher, r.promise.Load())
-	if !d.Less(Dot(higher)) {
-		higher = 0
+	conflictingPromise = max(conflictingPromise, r.promise.Load())
+	if !d.Less(Dot(conflictingPromise)) {
+		conflictingPromise = 0
 	}
 	deliverDecisions(decisions)
-	return higher
+	return conflictingPromise
 }
 
 // LeaseEnd returns a channel that is closed when the key's lease ends, or nil if the key is not leased. Other
@@ -573,16 +573,16 @@ func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 		if e != nil && e.ballot == p.Ballot && len(e.waiting) == 0 {
 			storeMax(&a.ranges[rangeIndex(p.Token)].maxForgotten, e.ballot)
 			a.endLeaseLocked(now, e)
-			a.removeLocked(first, p.Token, e)
+			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot { // The promise is obsolete.
-				a.dropGhostPromisesLocked(p.Token, func(told ghostPromise, _ uint64) bool { return told.key == p.Key })
+				a.dropGhostPromisesLocked(p.Token, func(promise ghostPromise, _ uint64) bool { return promise.key == p.Key })
 			}
 		}
 		mu.Unlock()
 	}
 }
 
-func (a *Acceptor) removeLocked(first *promiseEntry, token uint64, e *promiseEntry) {
+func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promiseEntry) {
 	entries := a.shards[token>>(64-lockBits)].entries
 	switch {
 	case first != e:

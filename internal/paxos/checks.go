@@ -12,27 +12,27 @@ import (
 
 // A ghostWriteKey records in the ghost state that a write was added to a writeHistory or to recentVotes.
 type ghostWriteKey struct {
-	in    any
-	token uint64
-	dot   vclock.Dot
+	container any
+	token     uint64
+	dot       vclock.Dot
 }
 
-func noteGhostWrite(in any, token uint64, d vclock.Dot) {
+func noteGhostWrite(container any, token uint64, d vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		ghost.Note(ghostWriteKey{in, token, d})
+		ghost.Note(ghostWriteKey{container, token, d})
 	}
 }
 
 // checkLookup asserts that a lookup result other than Untraced is correct.
-func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, told ParentStatus) {
-	if ghost := invariants.CurrentGhostState(); ghost != nil && told != Untraced {
+func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status ParentStatus) {
+	if ghost := invariants.CurrentGhostState(); ghost != nil && status != Untraced {
 		noted := ghost.Has(ghostWriteKey{h, token, d})
-		invariants.Check(noted == (told == Used), "plain-once", "the traces tell the use %d of %v, but noted is %t", told, d, noted)
+		invariants.Check(noted == (status == Used), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
 	}
 }
 
-// checkRemembered asserts that the owner really cast a vote that it remembers.
-func (v *recentVotes) checkRemembered(token uint64, d vclock.Dot) {
+// checkVoteWasCast asserts that the owner really cast a vote that it remembers.
+func (v *recentVotes) checkVoteWasCast(token uint64, d vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		invariants.Check(ghost.Has(ghostWriteKey{v, token, d}), "plain-once", "remembers a vote for %v that it has not given", d)
 	}
@@ -56,38 +56,38 @@ func (a *Acceptor) ghostPromises(token uint64) map[ghostPromise]uint64 {
 	if ghost == nil {
 		return nil
 	}
-	told := map[ghostPromise]uint64{}
+	promises := map[ghostPromise]uint64{}
 	if kept, ok := ghost.Load(ghostPromisesKey{a, token}); ok {
-		maps.Copy(told, kept.(map[ghostPromise]uint64))
+		maps.Copy(promises, kept.(map[ghostPromise]uint64))
 	}
-	return told
+	return promises
 }
 
 // checkPromiseLocked checks that no other proposer has got the promise that p is about to get. The shard is locked.
 func (a *Acceptor) checkPromiseLocked(p *Prepare) {
-	told := a.ghostPromises(p.Token)
-	if told == nil {
+	promises := a.ghostPromises(p.Token)
+	if promises == nil {
 		return
 	}
-	id, taken := told[ghostPromise{p.Key, p.Ballot}]
+	id, taken := promises[ghostPromise{p.Key, p.Ballot}]
 	invariants.Check(!taken || id == p.ID, "prepare", "promises the ballot %d of %q to a second proposer", p.Ballot, p.Key)
-	told[ghostPromise{p.Key, p.Ballot}] = p.ID
-	invariants.CurrentGhostState().Store(ghostPromisesKey{a, p.Token}, told)
+	promises[ghostPromise{p.Key, p.Ballot}] = p.ID
+	invariants.CurrentGhostState().Store(ghostPromisesKey{a, p.Token}, promises)
 }
 
 // dropGhostPromisesLocked removes the promises for which ended returns true from the ghost state. The shard must be
 // locked.
-func (a *Acceptor) dropGhostPromisesLocked(token uint64, ended func(p ghostPromise, id uint64) bool) {
-	if told := a.ghostPromises(token); told != nil {
-		maps.DeleteFunc(told, ended)
-		invariants.CurrentGhostState().Store(ghostPromisesKey{a, token}, told)
+func (a *Acceptor) dropGhostPromisesLocked(token uint64, shouldDrop func(p ghostPromise, id uint64) bool) {
+	if promises := a.ghostPromises(token); promises != nil {
+		maps.DeleteFunc(promises, shouldDrop)
+		invariants.CurrentGhostState().Store(ghostPromisesKey{a, token}, promises)
 	}
 }
 
 // checkVote asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
 // released or forgotten.
-func checkVote(d vclock.Dot, told map[ghostPromise]uint64) {
-	for p := range told {
+func checkVote(d vclock.Dot, promises map[ghostPromise]uint64) {
+	for p := range promises {
 		invariants.Check(!d.Less(Dot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)
 	}
 }

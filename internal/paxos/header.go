@@ -27,8 +27,8 @@ const deleteDeadline = 1
 
 // DeleteKeeping returns a delete that retains some bytes until it is purged. VisibleSibling returns them as the
 // value of a tombstone, and a causal no-op preserves them.
-func DeleteKeeping(d vclock.Dot, kept []byte) vclock.Sibling {
-	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: kept}
+func DeleteKeeping(d vclock.Dot, payload []byte) vclock.Sibling {
+	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
 }
 
 // maxReceipts limits the receipts of one header.
@@ -148,14 +148,14 @@ func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 
 // distinctVersions returns a copy of siblings with each version only once. Duplicates arise because a value stays
 // next to its no-op copy until the no-op is chosen.
-func distinctVersions(siblings []vclock.Sibling) (once []vclock.Sibling) {
+func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 	for _, s := range siblings {
 		same := func(earlier vclock.Sibling) bool { return VisibleSibling(earlier).Dot == VisibleSibling(s).Dot }
-		if !slices.ContainsFunc(once, same) {
-			once = append(once, s)
+		if !slices.ContainsFunc(distinct, same) {
+			distinct = append(distinct, s)
 		}
 	}
-	return once
+	return distinct
 }
 
 // IsExpiry reports whether a sibling is the delete of a value that had expired.

@@ -88,11 +88,11 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	// Look for a visible sibling that no ballot wrote. A plain write that arrived too late for the ballot does not
 	// count, because nobody sees it or builds on it (see late.go). Among writes below a majority, only late deletes
 	// are ignored.
-	isSeenBeside := func(s vclock.Sibling) bool {
+	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
-	if slices.ContainsFunc(f.Siblings, isSeenBeside) {
+	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
 		// Such a sibling may descend from strong writes that the receipts do not list, so a missing receipt proves
 		// nothing.
 		h.Since = f.Max()
@@ -251,7 +251,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	// The floor of a history is the newest write that superseded everything below it.
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
-	standsLate := atFloor && lateWriteIndex(f.Set) >= 0
+	isLateSibling := atFloor && lateWriteIndex(f.Set) >= 0
 	// A later plain write below a ballot may have arrived too late to replace anything. So if there is a ballot,
 	// only the header can prove that a plain write replaced d.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
@@ -259,7 +259,7 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	case stillHeld, h.Since == d:
 		// d is still the key's value, or is the parent of the strong writes.
 		return Applied
-	case standsLate, i >= 0 && h.Since.Less(d):
+	case isLateSibling, i >= 0 && h.Since.Less(d):
 		// The strong writes in f were built on another record, so they have not seen d.
 		return Lost
 	case replacedByPlain:

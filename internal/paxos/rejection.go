@@ -39,14 +39,14 @@ const (
 )
 
 // rejectionWithStatus encodes a rejection as the first ballot at or above stamp, plus the status.
-func rejectionWithStatus(stamp uint64, use ParentStatus) vclock.Dot {
-	return Dot(BallotAbove(stamp-1, 0) + uint64(use))
+func rejectionWithStatus(stamp uint64, status ParentStatus) vclock.Dot {
+	return Dot(BallotAbove(stamp-1, 0) + uint64(status))
 }
 
 // ParentStatusOf extracts the status that is encoded in a rejection.
 func ParentStatusOf(rejection vclock.Dot) ParentStatus {
-	if use := ParentStatus(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= use && use <= SupersededUnseen {
-		return use
+	if status := ParentStatus(rejection.Stamp % stampsPerBallot); rejection.Strong() && Used <= status && status <= SupersededUnseen {
+		return status
 	}
 	return Unused
 }
@@ -89,17 +89,17 @@ func (h *writeHistory) add(token uint64, d vclock.Dot) {
 
 func (h *writeHistory) lookup(token uint64, d vclock.Dot) ParentStatus {
 	hash := hashWrite(token, d)
-	use := Unused
+	status := Unused
 	switch first, second := h.slots(hash); {
 	case first.hash.Load() == hash, second.hash.Load() == hash:
-		use = Used
+		status = Used
 	case min(first.stamp.Load(), second.stamp.Load()) >= d.Stamp:
-		use = Untraced
+		status = Untraced
 	}
 	if invariants.Enabled {
-		h.checkLookup(token, d, use)
+		h.checkLookup(token, d, status)
 	}
-	return use
+	return status
 }
 
 // recentVotes remembers the hashes of writes that the owner voted for. Unlike a writeHistory it cannot detect what
@@ -125,7 +125,7 @@ func (v *recentVotes) has(token uint64, d vclock.Dot) bool {
 	hash := hashWrite(token, d)
 	has := v.slot(hash).Load() == hash
 	if invariants.Enabled && has {
-		v.checkRemembered(token, d)
+		v.checkVoteWasCast(token, d)
 	}
 	return has
 }
@@ -189,10 +189,10 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 // if d is strong, or if a ballot above d was promised or stored. This holds even after a later plain write, since
 // the ballot may have seen d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
-	var told map[ghostPromise]uint64
+	var ghostPromises map[ghostPromise]uint64
 	if invariants.Enabled {
 		// Take the snapshot before Vote, which may promise the next ballot and show it the write.
-		told = a.ghostPromises(token)
+		ghostPromises = a.ghostPromises(token)
 	}
 	promise := a.Vote(token, d, now)
 	if !defences.Votes {
@@ -201,7 +201,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	unopposed := promise == 0 && newer.IsZero()
 	if unopposed {
 		if invariants.Enabled {
-			checkVote(d, told)
+			checkVote(d, ghostPromises)
 		}
 		a.votes.add(token, d)
 		return vclock.Dot{}
@@ -219,7 +219,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 		asParent:         a.parentWrites.lookup(token, d),
 		asRepair:         a.repairedWrites.lookup(token, d),
 	}
-	answer, use := facts.chooseResponse()
+	answer, status := facts.chooseResponse()
 	switch answer {
 	case repeatVote:
 		a.votes.add(token, d)
@@ -227,7 +227,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	case rejectWithWrite:
 		return newer
 	}
-	return rejectionWithStatus(max(promise, newer.Stamp), use)
+	return rejectionWithStatus(max(promise, newer.Stamp), status)
 }
 
 // rejectionFacts is what an owner knows about a write that conflicts with a promise or a newer write.
@@ -309,7 +309,7 @@ func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 
 // MayReject reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If final
 // is set, only rejections caused by a ballot count.
-func (a *Acceptor) MayReject(token uint64, d vclock.Dot, final bool) bool {
+func (a *Acceptor) MayReject(token uint64, d vclock.Dot, onlyByBallot bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
-	return (metBallot || !final) && !a.hasVoted(token, d)
+	return (metBallot || !onlyByBallot) && !a.hasVoted(token, d)
 }

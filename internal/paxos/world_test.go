@@ -132,10 +132,10 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 	a.maxRangePromise.Store(p.blanket)
 	a.ownRangePromise.Store(p.ownFloor)
 	if e := a.shards[0].entries[token]; e != nil {
-		a.removeLocked(e, token, e)
+		a.removeEntryLocked(e, token, e)
 	}
 	if p.has {
-		e := a.addLocked(nil, token, key)
+		e := a.addEntryLocked(nil, token, key)
 		e.ballot, e.prevBallot, e.prepareID, e.shown, e.hasShown = p.ballot, p.before, p.id, p.shown, p.hasShown
 		e.shownExpired = p.shownExpired
 	}
