@@ -87,8 +87,9 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	case out.allDamaged:
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
-		// After all nodes have crashed, their range promises are slightly ahead of the clock. Retry until the clock
-		// catches up.
+		// After a crash, an owner refuses ballots up to a timestamp slightly in the future, in place of the
+		// promises that it forgot. If all nodes have crashed, the ballot must be retried until the clock catches
+		// up.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
@@ -96,8 +97,8 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 }
 
 // mergeMinorityWrites reads all live owners and merges their records into found, so that a no-op does not supersede
-// a write that only a minority holds. It does so only if a promise has pushed the ballot well above the record
-// (rule: low-seal).
+// a write that only a minority holds. It does nothing unless the ballot is well above the record, leaving time for
+// such a write in between (rule: low-seal).
 func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
@@ -148,7 +149,9 @@ func (c *Coordinator) followEpochOrFail(
 		return c.cluster.AwaitEpochUntilClose(ctx, newest, deadline)
 	}
 	for _, r := range f.Replicas {
-		if r.Err == errs.Stale || r.Err == errs.Behind { // The owner is entering an epoch, or has closed the partition up to the ballot.
+		if r.Err == errs.Stale || r.Err == errs.Behind {
+			// The owner is changing its epoch, or no longer accepts timestamps as old as the ballot. A retry can
+			// succeed.
 			return nil
 		}
 	}

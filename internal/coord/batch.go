@@ -12,11 +12,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A batch stops taking calls after maxBatchTime, or once they have written maxBatchBytes, except for calls with a
-// write of unknown outcome. maxBatchTime must stay well below initialLease, or batches would outlast their lease
-// and be retried.
+// These constants limit a batch. A full batch takes only calls that have already sent a write.
 const (
-	maxBatchTime  = initialLease / 4
+	// maxBatchTime is how long a batch keeps taking calls. It must stay well below initialLease, or batches would
+	// outlast their lease and be retried.
+	maxBatchTime = initialLease / 4
+	// maxBatchBytes is the total size of written values above which a batch is full.
 	maxBatchBytes = 4 << 20
 )
 
@@ -45,12 +46,14 @@ type batch struct {
 	oneCall [1]*strongCall // inline storage for calls
 
 	// The following fields accumulate the calls' decisions.
-	pending   paxos.PendingRecord // what the next call sees
-	lastWrite *vclock.Set         // the record after the most recent write
-	bytes     int                 // total size of the written values
-	writers   int                 // number of calls that have written
-	expire    bool                // an expired value must be deleted
-	replace   *vclock.Set         // if not nil, proposed instead of found
+	// pending is the key's state as the next call will see it.
+	pending   paxos.PendingRecord
+	lastWrite *vclock.Set // the record after the most recent write
+	bytes     int         // total size of the written values
+	writers   int         // number of calls that have written
+	expire    bool        // an expired value must be deleted
+	// replace, if not nil, is proposed as a no-op instead of found.
+	replace *vclock.Set
 
 	// uncancellable means that the batch is sent even if one of its writers leaves. See leaveQueueLocked.
 	uncancellable bool
@@ -138,15 +141,17 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
-	// Start over if a sibling expired during the prepare, because a plain write may have replaced all siblings
-	// before that (rule: sibling-expiry). Reads check this themselves.
+	// Start over if a sibling expired during the prepare. The calls would see the remaining sibling as the key's
+	// value, although a plain write may have replaced both before the expiry (rule: sibling-expiry). Reads check
+	// this themselves.
 	if !b.readOnly && siblings.LosesSiblingBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
 	// Each call needs a timestamp for its version, between the record that was found and the ballot.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.BatchCapacity(), 1))]
-	// Older receipts are dropped, since their calls have ended, even those of a proposer with a slower clock.
+	// Receipts older than the longest request can be dropped, because no call still looks for them. Allow for
+	// proposers with slower clocks.
 	receiptsFrom := p.coord.store.Clock.StampFromNow(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
 	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.coord.queues.Lock()
@@ -168,7 +173,7 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.causalRecord == nil) != (first.causalRecord == nil) {
-			// See strongCall.causalRecord.
+			// Causal writes must be sent as a no-op, so they cannot share a batch with other calls.
 			continue
 		}
 		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
@@ -221,8 +226,8 @@ func (c *strongCall) decideInBatch(b *batch) error {
 	c.out.horizon = b.found.Horizon
 	c.out.at = b.now
 	c.out.answer = d.answer
-	// No call writes after one that was shown the delete of an expired value (rule: seal). The trap
-	// "a refusal beside a write" shows why:
+	// Once a call has been shown the delete of an expired value, later writes must wait for the next batch (rule:
+	// seal). The case "a refusal beside a write" of TestSimTraps shows why:
 	//
 	//  1. Call X finds the value expired. It is refused, with the version of a delete under ballot 20.
 	//  2. Call Y writes. Its value would be sent in the place of that delete, with the version 20 too.

@@ -9,7 +9,8 @@ import (
 // maxPooledValueBytes is the capacity of the largest buffer that is returned to largeValuePool.
 const maxPooledValueBytes = 1 << 20
 
-// largeValuePool has the memory for values above maxRetainedValueBytes. The garbage collector empties it after a burst.
+// largeValuePool holds buffers for values larger than maxRetainedValueBytes. The garbage collector empties it after
+// a burst.
 var largeValuePool = sync.Pool{New: func() any { return new([]byte) }}
 
 // A valueBuffer is the memory for one value that does not outlast its call. The heap of a node is small, so a new

@@ -28,8 +28,9 @@ type call struct {
 	ownerReconnected bool
 }
 
-// wakeIfOwnerReconnectedLocked ends the wait of an undecided call that began at start, if an owner that it could not reach is
-// connected again. The owners that it still waits for may hang, and the next attempt can do without them.
+// wakeIfOwnerReconnectedLocked ends the wait of an undecided call if an owner that it could not reach is connected
+// again. The owners that have not answered may hang, and a retry can use the reconnected owner instead. start is
+// when the call began.
 func (c *call) wakeIfOwnerReconnectedLocked(answers []Answer, start, now time.Time) {
 	for i, a := range answers {
 		t := &c.targets[i]

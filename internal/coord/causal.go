@@ -100,7 +100,8 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	}
 	who := w.from
 	if w.Mutation != nil {
-		// Use a separate name, or the mutation would cancel the precedence of an Update from the same node.
+		// Queue mutations under a separate name. Otherwise a finished mutation would give up the turn that an
+		// Update from the same node has reserved.
 		who += " mutation"
 	}
 	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
@@ -144,7 +145,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			case isConflict:
 				conflict.Unknown = f.Unknown
 			case errors.Is(err, errs.Behind) && attempt == 0:
-				continue // the horizon moved meanwhile, which is rare
+				continue // The tombstone GC horizon advanced during the attempt, which is rare.
 			case !isRefusal || f.Unknown:
 				err = f.Because(err)
 			}
@@ -191,8 +192,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			}
 			return callResult{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
-			// The clock has jumped. The floor may come from an owner that retired this actor, rather than from a
-			// plain write.
+			// The clock has jumped, and tombstone GC has passed the write's timestamp. GC also raises a record's
+			// floor, so the floor does not prove that a plain write superseded this write.
 			return callResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
 			// This attempt is newer than everything that the owners held at the first attempt. The write that hides
@@ -255,8 +256,8 @@ type causalAttempt struct {
 	dot         vclock.Dot
 	version     vclock.Version
 	record      replica.Record
-	// absorbedRetiredActors is set if the attempt may have absorbed the counter totals of retired actors. That is valid only
-	// until the partition's closed timestamp advances.
+	// absorbedRetiredActors is set if the attempt may have taken over the counter totals of actors that will never
+	// write again. The attempt then becomes invalid if the partition's closed timestamp advances.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -282,8 +283,8 @@ func (c *Coordinator) applyCausal(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Like a record from anti-entropy, this record derives from a complete owner's copy, so its old siblings need
-	// no confirmation. isAttemptStillValid checks the new dot against the closed timestamp.
+	// Store the record as if it came from anti-entropy. It derives from a complete owner's copy, so its old
+	// siblings cannot be purged values. isAttemptStillValid checks that the new dot is not too old.
 	local := &store.Write{
 		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -329,7 +330,7 @@ func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAt
 	return sameActor && v.Number == c.store.Place().Number
 }
 
-// buildCausalRecord makes the record of a causal write from the local copy. The key is locked.
+// buildCausalRecord builds the record of a causal write from the local copy. The key must be locked.
 func (c *Coordinator) buildCausalRecord(
 	ctx context.Context, v *cluster.View, w *Write, deadline time.Time,
 ) (step causalAttempt, err error) {
@@ -349,7 +350,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, err
 	}
 	if set.Floor.Stamp <= step.horizon {
-		// Drop a late plain write now, because it cannot be recognized after Retire raises the floor.
+		// Drop any plain write that a ballot missed. Such a write is recognized by the history's floor, which
+		// Retire is about to raise.
 		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
@@ -391,8 +393,9 @@ func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *
 	c.owner.AwaitLeaseBriefly(ctx, bytesOf(w.Key), deadline)
 }
 
-// newCausalDot issues the dot of a causal write. It must be called after the local copy was read:
-// a node that lost records replaces its actor before anybody can read what is left.
+// newCausalDot issues the dot of a causal write. It must be called after the local copy was read. A node that loses
+// records changes its actor before it serves reads again, so this order never pairs the old actor with an
+// incomplete copy.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
@@ -401,8 +404,8 @@ func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline t
 	return vclock.Dot{Stamp: stamp, Actor: c.store.Self.CausalActor()}, nil
 }
 
-// readLocalCopy reads the local copy, and waits for the disk no longer than the caller does. A
-// damaged copy is a refusal: another owner must coordinate.
+// readLocalCopy reads this node's record of the key, and waits for the disk until the deadline at most. If the copy
+// is corrupt it returns a refusal, so that another owner coordinates the write.
 func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline time.Time) (vclock.Set, error) {
 	if got, ok := c.getLocal(context.Background(), key, nil); ok {
 		return got.Set()
@@ -443,8 +446,8 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 // ballot. This defeats all lower ballots, which could supersede the write unseen or restore the values that it
 // replaced.
 //
-// again is true if a ballot has already superseded the write. The caller must then repeat it above the returned
-// record.
+// mustRetry is true if a ballot has already superseded the write. The caller must then repeat the write with a
+// timestamp above the returned record.
 func (c *Coordinator) resolveCausalWithBallot(
 	ctx context.Context, w *Write, step *causalAttempt, deadline time.Time,
 ) (result callResult, mustRetry bool, err error) {
@@ -460,7 +463,8 @@ func (c *Coordinator) resolveCausalWithBallot(
 	if err != nil {
 		return result, false, call.failure.Because(err)
 	}
-	var aboveFloor bool // the write is part of what the key holds, and was not superseded unseen
+	// aboveFloor is set if no write that replaces all older values has superseded the causal write.
+	var aboveFloor bool
 	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
 		aboveFloor = f.Floor.Less(step.dot)
 		if aboveFloor && f.MayHaveReplaced(step.dot) {

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Most of these assertions compare coordinators through ghost state, which only simulations keep. Callers test
-// invariants.Enabled first.
+// Most of these assertions compare different nodes through the ghost state, an exact global record that only
+// simulations keep. Callers test invariants.Enabled first.
 
 // A clusterKey qualifies a key with its cluster, because a simulation may restore a second cluster.
 type clusterKey struct {
@@ -39,7 +39,7 @@ func (c *Coordinator) clusterKey(key string) clusterKey {
 	return clusterKey{c.store.Place().Cluster, strings.Clone(key)}
 }
 
-// checkOneRecordPerBallot checks that a ballot has one record, whichever nodes have proposed it (I6).
+// checkOneRecordPerBallot asserts that no node has already sent a record under the ballot (invariant I6).
 func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		_, again := ghost.LoadOrStore(ghostRecordSent{c.clusterKey(b.Key), b.Ballot}, nil)
@@ -97,7 +97,8 @@ func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
 	}
 }
 
-// checkWritersLocked checks that no write goes out whose caller has been told that it was not applied.
+// checkWritersLocked asserts that the batch contains no write whose caller was already told that it was not
+// applied.
 func (b *batch) checkWritersLocked(q *keyQueue) {
 	waiting := 0
 	for _, call := range q.calls {
@@ -110,7 +111,7 @@ func (b *batch) checkWritersLocked(q *keyQueue) {
 	}
 }
 
-// checkWriteWasChosen checks that the write with which a call ends is in the history of the record that is chosen.
+// checkWriteWasChosen asserts that the chosen record's history contains the write that the call reports as applied.
 func (c *strongCall) checkWriteWasChosen(record vclock.Set) {
 	if wrote := c.out.wrote; wrote != nil && !record.Contains(wrote.Max()) {
 		invariants.Check(false, "receipts", "a call ends with the write %v of %q, but %v is chosen",
@@ -118,14 +119,14 @@ func (c *strongCall) checkWriteWasChosen(record vclock.Set) {
 	}
 }
 
-// checkLastRun checks that the write with which an Update ends was made by the last run of its function.
+// checkLastRun asserts that an Update's successful write came from the last run of its function.
 func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
 	if slices.Contains(u.earlierWrites, wrote) {
 		invariants.Check(false, "last-run", "an update of %q ends with the write of an earlier run", u.failure.Key)
 	}
 }
 
-// checkNotDigest checks that a read does not answer with a digest, which says only whether records are equal.
+// checkNotDigest asserts that a read returns a full record rather than a digest.
 func checkNotDigest(key string, got *Found) {
 	if got.Digest {
 		invariants.Check(false, "write-back", "a read of %q answers with a digest", key)

@@ -39,7 +39,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// The record that may have been stored need not contain this call's write.
+	// Restore Unknown, because the batch's record may not contain this call's write. noteNotChosenLocked has
+	// already marked the calls whose writes it contains.
 	failure.Unknown = p.failure.Unknown
 	return failure.Because(err)
 }

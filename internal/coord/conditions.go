@@ -16,7 +16,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// deletion is the value of a delete.
+// deletion is the value that a strong delete proposes.
 var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
 
 // putStrong performs a put, a delete or a Touch at the level Strong. If a condition does not hold the
@@ -93,7 +93,8 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	now := c.cluster.AgreedTime()
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
-	case siblings.AllExpired(set, now), siblings.LosesSiblingBetween(set, asked, now): // A value has expired meanwhile, so a ballot must decide.
+	case siblings.AllExpired(set, now), siblings.LosesSiblingBetween(set, asked, now):
+		// A value has expired during the read, so a ballot must decide.
 		return nil
 	case err == errs.Conflict:
 		return &Conflict{Key: w.Key, Held: got.Record, At: now}
@@ -125,7 +126,7 @@ func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error 
 	return err
 }
 
-// checkCondition returns why the condition of a write does not hold, or nil.
+// checkCondition returns errs.Conflict or errs.NotFound if the write's condition does not hold, and otherwise nil.
 func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	switch {
 	case w.Touch && len(alive) == 0:

@@ -13,13 +13,16 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// An expiryConfirmation counts the owners that have confirmed the expiry of one key. Its sets have a bit for each target.
+// An expiryConfirmation counts the owners that have confirmed the expiry of one key. Its masks have a bit for each
+// target.
 type expiryConfirmation struct {
 	index              int // the key's index in the call
 	targets            []cluster.Target
 	need               replica.Need
 	confirmed, refused uint64
-	answered           uint64 // the owners that have raised their watermark and looked at their copy
+	// answered marks the owners that have checked their copy and raised their expiry watermark, the time up to
+	// which they treat values as expired.
+	answered uint64
 }
 
 // noteAnswer counts the answer of target i.
@@ -28,8 +31,8 @@ func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
 	if answered {
 		k.answered |= 1 << i
 	}
-	// An incoming owner only has to raise its expiry watermark, since every write also needs a majority of the old
-	// owners.
+	// During a partition move, any answer of a new owner counts, whatever its copy holds. A write that renews the
+	// value would also need a majority of the old owners.
 	if status == replica.OK || (answered && k.targets[i].Incoming) {
 		k.confirmed |= 1 << i
 	} else {
@@ -45,16 +48,18 @@ func (k expiryConfirmation) isPending() bool {
 // CanConfirmExpiries reports whether all members run a version that supports ConfirmExpiries.
 func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
 
-// ConfirmExpiries asks the owners to confirm that the records at the indexes in expired, for which HasJustExpired holds,
-// cannot come back (rule: read-expiry). It takes one round trip, and returns the indexes that no majority has confirmed.
-// attempt counts from 0, and each one waits twice as long for silent owners.
+// ConfirmExpiries asks the owners to confirm that expired values cannot reappear (rule: read-expiry). expired lists
+// the indexes in keys and got for which HasJustExpired is true. It takes one round trip, and returns the indexes
+// that no majority has confirmed. attempt counts from 0, and each attempt waits twice as long for silent owners.
 func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []Found, expired []int, attempt int) (unconfirmed []int) {
 	deadline, ended := c.life.Deadline(ctx)
 	v, err := c.ViewForRead(ctx, Quorum, deadline)
 	if ended != nil || err != nil {
 		return expired
 	}
-	now := c.cluster.AgreedTime().UnixMilli() // One wrong clock must not raise the watermark (rule: agreed-expiry).
+	// Use the cluster's agreed time, so that one fast clock cannot make the owners expire values early (rule:
+	// agreed-expiry).
+	now := c.cluster.AgreedTime().UnixMilli()
 	confirmations := make([]expiryConfirmation, 0, len(expired))
 	var all ownerBatches
 	for _, i := range expired {
@@ -91,7 +96,8 @@ func awaitConfirmations(ctx context.Context, confirmations []expiryConfirmation,
 	lacksAnswers := func(k expiryConfirmation) bool { return k.isPending() && !k.need.Met(k.answered) }
 	for slices.ContainsFunc(confirmations, expiryConfirmation.isPending) {
 		if !slices.ContainsFunc(confirmations, lacksAnswers) {
-			// A majority has answered and disagrees. The other owners may hang, and the read can do without them.
+			// A majority has answered, but not all of them confirmed. Wait only briefly for the other owners,
+			// because they may hang and the read has a fallback.
 			deadline = run.Earlier(deadline, run.Now().Add(hedgePrepareAfter+run.Since(began)))
 		}
 		s, err := run.Wait(ctx, deadline, answered)

@@ -33,7 +33,7 @@ var (
 	errTooManyWrites = fmt.Errorf("%w: %d writes are in flight", errs.Overloaded, MaxInFlight)
 )
 
-// A Config has the options that concern calls, as in kvstore.Options.
+// A Config holds the fields of kvstore.Options that the coordinator needs.
 type Config struct {
 	Read, Write   Level
 	MaxValueBytes int
@@ -64,8 +64,8 @@ type Coordinator struct {
 	// forwarded runs the calls that other nodes have forwarded. They wait for the network, so they must not occupy
 	// the workers that reads need.
 	forwarded *run.Workers
-	// updating is held by a causal Update from its read to its write, and applying by a causal write
-	// from its local read to its sync. updating is taken first.
+	// updating and applying are per-key locks. A causal Update holds updating from its read to its write. A causal
+	// write holds applying from its local read to its sync. updating is acquired first.
 	updating, applying keylock.Locks
 	queues             keyQueues
 	randomCounter      atomic.Uint64
@@ -84,10 +84,10 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	return c
 }
 
-// Start begins to watch the deadlines of calls.
+// Start starts the watchdog goroutine, which enforces the deadlines of calls.
 func (c *Coordinator) Start() { c.life.Go(c.runWatchdog) }
 
-// Close waits for the forwarded calls. No more requests may arrive.
+// Close waits for the calls that other nodes have forwarded. The node must have stopped accepting requests.
 func (c *Coordinator) Close() { c.forwarded.Wait() }
 
 // Owner returns the local replica's request handler.

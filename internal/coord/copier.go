@@ -7,7 +7,7 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// A Packing says how the keys and values of a result for many keys lie in memory.
+// A Packing says whether the keys and values of a multi-key result share allocations.
 type Packing bool
 
 const (
@@ -21,7 +21,7 @@ const (
 type resultCopier struct {
 	packing Packing
 	keys    strings.Builder
-	values  owner.Arena // is never freed
+	values  owner.Arena // never freed, because the caller keeps the values
 }
 
 func (c *resultCopier) reserveKeyBytes(keyBytes int) {

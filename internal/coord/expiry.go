@@ -19,8 +19,8 @@ import (
 // that read it before it expired. A read at a majority therefore asks the owners to confirm the expiry before it
 // answers. If they cannot, it deletes the value with a ballot (rule: read-expiry).
 
-// HasJustExpired reports whether a read at the level, which has found no value in rec, must call ConfirmExpiries
-// or DeleteExpired.
+// HasJustExpired reports whether rec, which has no live value, expired so recently that its value could still
+// reappear. If so, a read at the given level must call ConfirmExpiries or DeleteExpired before it answers.
 func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record) bool {
 	mayExpire := rec.Causal || rec.Deadline > 0
 	if !mayExpire || level == Strong || !c.store.Place().Strong() || !defences.ReadExpiry {
@@ -42,8 +42,8 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 	return len(siblings.Alive(set, c.oldestCallStart())) > 0
 }
 
-// HasSiblingJustExpired reports whether a read at the level, which has found a value in rec, must call ReadAgain (rule:
-// sibling-expiry). TestSimSiblingExpiresDuringACall shows why:
+// HasSiblingJustExpired reports whether one of rec's siblings may have expired during a read at the given level. If
+// so, the caller must use ReadAgain (rule: sibling-expiry). TestSimSiblingExpiresDuringACall shows why:
 //
 //  1. The owners answer with the siblings a and b, of which b is the key's value.
 //  2. While their answers are on their way, a put of c is acknowledged.
@@ -69,7 +69,7 @@ func (c *Coordinator) DeadlineAfter(read *Found) time.Time {
 	return read.deadline
 }
 
-// ReadAgain repeats a read.
+// ReadAgain repeats a read that the metrics have already counted. It counts only a failure.
 func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (Found, error) {
 	got, err := c.Read(ctx, key, level)
 	if err != nil && !room.Of(ctx).Short() { // A call that is short of memory is retried.
@@ -102,7 +102,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 		// A plain value can be deleted under a low ballot, like a no-op. Deleting a causal value takes a real
 		// write.
 		call.readOnly = !read.Causal
-		call.blind = true // The caller learns nothing of the expired value, so a later write may overtake the delete.
+		// The caller learns nothing about the expired value, so the call succeeds even if a later write overwrites
+		// the delete.
+		call.blind = true
 		call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return deleteIfExpired(f, now), nil }
 		return call
 	})
@@ -114,9 +116,9 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	return got, nil
 }
 
-// deleteIfExpired is like decideWithoutWrite, but uses a causal delete for a causal value, which spares concurrent
-// writes. The exception is a value that hides siblings it has absorbed: they would reappear next to the tombstone
-// until it is chosen (rule: replace-when-chosen).
+// deleteIfExpired returns a decision that deletes the key's value if it has expired. A causal value gets a causal
+// delete, which lets concurrent writes survive. The exception is a value whose already merged siblings are still
+// stored: they would reappear next to a causal tombstone until it is chosen (rule: replace-when-chosen).
 func deleteIfExpired(f *paxos.PrepareResult, now time.Time) callDecision {
 	d := decideWithoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HasMergedSiblings(f.Set) {

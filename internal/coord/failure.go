@@ -15,7 +15,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// The names of calls in errors.
+// These constants name the operations in error messages.
 const (
 	OpGet    = "get"
 	OpPut    = "put"
@@ -24,8 +24,8 @@ const (
 	OpScan   = "scan"
 )
 
-// A Failure describes a call and, once Kind is set, why it did not reach its level. The root
-// package makes a QuorumError of it, which documents the fields.
+// A Failure describes a call and, once Kind is set, why it did not reach its consistency level. The root package
+// converts it to a kvstore.QuorumError, which documents the fields.
 type Failure struct {
 	Op, Key                   string
 	Level                     Level
@@ -150,7 +150,7 @@ func (e *Failure) commonReplicaError() error {
 	return nil
 }
 
-// downReplicas names the targets that are down.
+// downReplicas returns an errs.Down entry for each target that is down.
 func downReplicas(targets []cluster.Target) []ReplicaError {
 	var out []ReplicaError
 	for _, t := range targets {
@@ -181,10 +181,11 @@ func withOpName(op string, err error) error {
 	return err
 }
 
-// A Conflict is the error of an Update that met values which it had not seen.
+// A Conflict is the error of an Update that met values which it had not seen, or of a write whose condition did not
+// hold.
 type Conflict struct {
 	Key     string
-	Held    replica.Record // the record of the owner that refused
+	Held    replica.Record // the record that caused the conflict
 	Unknown bool           // the write may have been stored
 	At      time.Time      // when a strong call checked Held for expiry; otherwise zero
 }

@@ -35,8 +35,8 @@ func (c *Coordinator) mustForwardWrites() bool {
 	return c.cluster.CheckStamps() != nil && defences.HandOver
 }
 
-// forwardOnClockSkew has another member coordinate a plain write or, with OpGet, a read. It prefers near
-// members, and among them the key's owners. At a local level it asks no others.
+// forwardOnClockSkew asks another member to coordinate a plain write or, with OpGet, a read. It prefers members in
+// this data centre, and among them the key's owners. At a local level it never asks another data centre.
 func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResult, error) {
 	f := w.failure()
 	v, deadline, err := c.beginCall(ctx)
@@ -67,8 +67,8 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResu
 // tryCoordinators offers a call to the candidates in turn until one takes it. If none does it returns
 // errAllRefused, with their reasons in f, and the newest epoch that they named.
 //
-// A write stays with one coordinator while its outcome is open, or it could be applied twice.
-// So candidates that hang come last (rule: one-coordinator).
+// A write cannot move to another coordinator while its outcome is unknown, or it could be applied twice. Candidates
+// that seem to hang are therefore tried last (rule: one-coordinator).
 func (c *Coordinator) tryCoordinators(
 	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time,
 ) (out callResult, epoch uint64, err error) {
@@ -159,7 +159,8 @@ func (c *Coordinator) forward(
 		f.Unknown = !f.isRead()
 		f.Replicas = []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
 		return callResult{}, f.Because(cmp.Or(err, a.Err))
-	case a.Err == errs.Timeout: // The time was over before the call was sent.
+	case a.Err == errs.Timeout:
+		// The deadline passed before the call was sent.
 		return callResult{}, f.Because(a.Err)
 	case a.Err != nil:
 		return callResult{}, refusal{a.Err}
@@ -255,7 +256,7 @@ func writeFromRequest(q *replica.ForwardRequest) (w Write, err error) {
 	return w, err
 }
 
-// serveForward coordinates a call for another node. It never forwards it again.
+// serveForward coordinates a call that another node has forwarded. The call is never forwarded a second time.
 func (c *Coordinator) serveForward(r cluster.Request) {
 	q, malformed := replica.DecodeForward(bytes.Clone(r.Body))
 	w, err := writeFromRequest(&q)
@@ -347,5 +348,6 @@ func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error
 		p = replica.ForwardReply{Reply: p.Reply, Fault: replica.FaultInvalid, Unknown: true, Text: err.Error()}
 		head, _ = p.AppendHead(nil)
 	}
-	r.Reply(r.WithWatermark(nil, head), p.Held.Value) // The sender checks the expiry of the record.
+	// Attach this node's expiry watermark, because the sender decides whether the record has expired.
+	r.Reply(r.WithWatermark(nil, head), p.Held.Value)
 }

@@ -24,7 +24,8 @@ type unrepairableCopies struct {
 	needed  bool      // an attempt without the holders has failed
 }
 
-// tryExcludeHolders notes the owners that hold a refused record, and reports whether another attempt can do without them.
+// tryExcludeHolders records the owners that hold a record whose read repair was refused. It reports whether the
+// read can be retried without these owners.
 func (l *unrepairableCopies) tryExcludeHolders(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holders)
@@ -136,7 +137,7 @@ func requireAllLiveTargets(need replica.Need, targets []cluster.Target) replica.
 	return replica.Need{Groups: append(groups, replica.Group{Of: up, Count: bits.OnesCount64(up)})}
 }
 
-// includesRecord reports whether a record adds nothing to a set.
+// includesRecord reports whether merging record into set would leave set unchanged.
 func includesRecord(set vclock.Set, record replica.Record) bool {
 	other, err := record.Set()
 	return err == nil && vclock.Join(set, other).Equal(set)

@@ -30,7 +30,7 @@ func (c *Coordinator) checkFreeSpace(targets []cluster.Target, need replica.Need
 	return failure.Because(errs.Partial)
 }
 
-// predictPutError returns the error that a value would meet at a target, as far as this node knows.
+// predictPutError returns the error that a put is expected to get from the target, or nil.
 func (c *Coordinator) predictPutError(t cluster.Target) error {
 	switch {
 	case t.StandIn != nil:

@@ -57,8 +57,8 @@ func MemoryToRead(rec *replica.Record) int {
 	return len(rec.Value)
 }
 
-// Get reads a key. A key without a record is no error. The value counts towards the room.Claim of
-// ctx, if there is one.
+// Get reads a key. An absent key is not an error. The value is charged to the memory budget (room.Claim) of ctx, if
+// it has one.
 func (c *Coordinator) Get(ctx context.Context, key string, level Level) (Found, error) {
 	c.Counts.Gets.Add(1)
 	got, err := c.getInSession(ctx, key, level)
@@ -73,7 +73,7 @@ func (c *Coordinator) Read(ctx context.Context, key string, level Level) (Found,
 	return c.getInSession(ctx, key, level)
 }
 
-// GetFrom reads the copy of one owner and repairs nothing. The error is that owner's.
+// GetFromOwner reads the key from the owner n alone, without read repair. On failure it returns that owner's error.
 func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
 	call := c.reads.Get()
 	f := Failure{Key: key}
@@ -109,14 +109,15 @@ type readProgress struct {
 	// disputedHolders returned a value that may have been purged. contestedOwners returned an answer that a ballot
 	// may undo.
 	disputedHolders, contestedOwners ownerUIDs
-	knownHorizon                     uint64 // a horizon that was recorded before this attempt began
-	noDigests                        bool   // request full records from all owners
-	polls                            int
-	overwritten                      int // number of attempts whose read repair met a newer write
-	lastOverwritten                  vclock.Dot
-	search                           uncontestedSearch
-	unrepairable                     unrepairableCopies
-	bypass                           fullOwnerBypass
+	// knownHorizon is the highest tombstone GC horizon that an earlier attempt saw.
+	knownHorizon    uint64
+	noDigests       bool // request full records from all owners
+	polls           int
+	overwritten     int // number of attempts whose read repair met a newer write
+	lastOverwritten vclock.Dot
+	search          uncontestedSearch
+	unrepairable    unrepairableCopies
+	bypass          fullOwnerBypass
 }
 
 // coordinateRead coordinates a read on this node.
@@ -160,7 +161,8 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 		}
 		ownCopySuffices := f.Required == 1 && targets[0].Local() && level != Strong
 		if ownCopySuffices {
-			// A read on the caller's goroutine is cheaper, but no deadline ends it.
+			// Reading the disk on the caller's goroutine is cheaper, but cannot be interrupted. Do so only if there
+			// is no other owner, the context cannot be cancelled, and the disk has been fast.
 			var diskDeadline *time.Time
 			if len(targets) == 1 && ctx.Done() == nil && c.store.ReadsQuickly(start) {
 				diskDeadline = &r.deadline
@@ -320,8 +322,8 @@ func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Ta
 	return WaitError(ctx, replica.Pending)
 }
 
-// pauseBeforePoll waits before a contested key is read again. The first two polls do not wait, because an accept is
-// quick. sameDoubt means that the attempt saw no other record, so asking other owners will not help.
+// pauseBeforePoll waits before a contested key is read again. The first two polls do not wait, because a Paxos
+// accept is quick. If sawNoOtherRecord is set, the read stops trying other owners.
 func (r *readProgress) pauseBeforePoll(ctx context.Context, sawNoOtherRecord bool) error {
 	r.polls++
 	r.search = notSearched
@@ -376,9 +378,9 @@ func (c *Coordinator) collectReadFacts(
 	return facts, err
 }
 
-// isChosen reports whether a majority holds the record that was read, uncontested by any ballot. Answers of
-// incoming owners may be contested, because every ballot needs a majority of the old owners. A very slow read
-// proves nothing: an owner may have lost the record and recovered without it meanwhile.
+// isChosen reports whether a majority holds the record that was read, and no open ballot can undo it. During a
+// partition move, open ballots at the new owners are ignored, because every ballot also needs a majority of the old
+// owners. A very slow read proves nothing: an owner may have lost the record and recovered without it meanwhile.
 func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, read *readResult) bool {
 	before, _ := oldAndNewOwners(targets)
 	uncontested := read.holders &^ (read.contested & before)
@@ -423,7 +425,7 @@ func (c *Coordinator) ServesStrandedRead(level Level) bool {
 }
 
 // getLocal is the fast path for a read that needs only the local copy. It reads the disk, which may hang, only if
-// diskUntil is set. If ok is false, the caller should ask the owners.
+// diskDeadline is not nil. If ok is false, the caller should ask the owners.
 func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *time.Time) (got Found, ok bool) {
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeContested() && room.Take(ctx, MemoryToRead(&own.Record))
@@ -452,8 +454,8 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 	return level
 }
 
-// getInSession reads at the level, and then at higher ones while the answer lacks what the
-// context's session has seen.
+// getInSession reads the key at the given level. If the result is older than what the context's session has seen,
+// it retries at Quorum and then at All.
 func (c *Coordinator) getInSession(ctx context.Context, key string, level Level) (Found, error) {
 	s := session.FromContext(ctx)
 	if s == nil {
@@ -468,8 +470,8 @@ func (c *Coordinator) getInSession(ctx context.Context, key string, level Level)
 		if err != nil {
 			return Found{}, err
 		}
-		// A write that the session saw may have been purged, and is then missing from newer causal histories. So
-		// the horizon counts too.
+		// A write that the session saw may have been deleted and purged, and is then missing from the record's
+		// history. So treat all writes up to the tombstone GC horizon as included.
 		purged := vclock.History{Floor: store.HorizonDot(got.horizon)}
 		if s.IsCoveredBy(key, vclock.Version{Past: set.History.Join(purged)}) {
 			session.NoteRecord(ctx, key, got.Record)

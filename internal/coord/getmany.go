@@ -14,7 +14,7 @@ import (
 )
 
 // GetMany reads each keys[i] for which failed[i] is nil. It stores the result in got[i], which must be zero, or the
-// error in failed[i]. If the room.Claim of ctx becomes Short, the whole result is invalid.
+// error in failed[i]. If the memory budget of ctx runs out (room.Claim.Short), the whole result is invalid.
 func (c *Coordinator) GetMany(ctx context.Context, keys []string, level Level, packing Packing, got []Found, failed []error) {
 	c.Counts.Gets.Add(uint64(len(keys)))
 	todo := make([]int, 0, len(keys))
@@ -55,7 +55,7 @@ type readPlan struct {
 	space         [3]cluster.Target
 }
 
-// planRead returns nil if the keys of partition p must be read one by one.
+// planRead returns the plan for a batched read of partition p, or nil if its keys must be read one by one.
 func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 	plan := &readPlan{partition: p}
 	targets, need, err := chooseTargets(v, p, &Failure{Op: OpGet, Level: level}, plan.space[:0])
@@ -139,8 +139,8 @@ func (g *readGroup) free() {
 	}
 }
 
-// addToNextOwnerBatch adds read n to the batch for its next owner, unless that batch is full. expected is the capacity of a new
-// batch.
+// addToNextOwnerBatch adds read n to the batch for its next owner, unless that batch is full. A new batch is
+// preallocated for capacity keys.
 func (g *readGroup) addToNextOwnerBatch(n int, all *ownerBatches, capacity int) {
 	k := &g.reads[n]
 	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {

@@ -10,7 +10,8 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A Level is a kvstore.Consistency: the numbers are the same, here and in messages.
+// A Level is a consistency level. It has the same numeric values as kvstore.Consistency, which are also sent in
+// messages.
 type Level uint8
 
 // These are the consistency levels. AtLeast+n requires n owners.
@@ -69,7 +70,7 @@ func (c Level) Required(owners int) (int, error) {
 	return need, nil
 }
 
-// requiredAnswers says which of the targets must answer.
+// requiredAnswers returns the quorum that the level requires among the targets.
 func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err error) {
 	if !c.countsPerDataCentre() {
 		need.Count, err = c.Required(len(targets))
@@ -117,11 +118,12 @@ func (c Level) NeedsMajority(owners int) bool {
 	return c == Quorum || c == All || c == EachQuorum || c == Strong
 }
 
-// isLocal reports whether only owners in the own data centre count.
+// isLocal reports whether the level counts only the owners in this node's data centre.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
 // ignoresRangePromises reports whether a read at this level ignores Paxos promises that an owner may have
-// forgotten. A local read must, or after a crash it would need a ballot and thus the other data centres.
+// forgotten. Local levels ignore them. Otherwise a read after a crash would need a ballot, and thus the other data
+// centres.
 func (c Level) ignoresRangePromises() bool { return c.isLocal() }
 
 // countsPerDataCentre reports whether owners are counted within data centres.

@@ -21,7 +21,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Mutate changes the counter, set or map at a key. With w.Reports it returns the record as the change left it.
+// Mutate changes the counter, set or map at a key. If w.ReturnsValue is set, it returns the record as the change
+// left it.
 func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Record, err error) {
 	c.Counts.Updates.Add(1)
 	deadline, err := c.life.Deadline(ctx)
@@ -41,8 +42,8 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
-	// A ballot reads only a majority. A preceding read repairs that majority with what the session or a higher read
-	// level would see.
+	// A ballot reads only a majority of the owners. If the session or the node's read level could see more, read
+	// the key first, so that read repair copies those writes to a majority.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
@@ -71,7 +72,8 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	change := strongMutation{Mutation: w.Mutation}
 	call.confirm = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return change.confirm(call, f, now) }
 	defer change.value.release()
-	strictType := w.StrictType // The function does not refer to w, which can then stay on its caller's stack.
+	// Copy the field, so that the closure does not capture w and force it onto the heap.
+	strictType := w.StrictType
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
 		memory := change.value.memoryFor(totalValueBytes(f.Siblings))
@@ -218,9 +220,9 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 		// The node has lost data and changed its actor, so the old actor's total is no longer reliable.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// The new dot implies all superseded attempts of this actor. That is true if the state descends from an attempt
-	// above the floor. Otherwise add the floor to the state, so that those attempts get an unknown outcome rather
-	// than a false success.
+	// A CRDT context that has the new dot also claims all earlier attempts of this actor. The claim is true if the
+	// state descends from an attempt newer than the plain write (set.Floor). Otherwise add the floor to the
+	// context, so that those attempts get an unknown outcome rather than a false success.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -242,7 +244,8 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		return next, err
 	}
 	if next.Tombstone {
-		// A second removal must not lose what the first has removed. A ballot writes nothing in that case.
+		// The delete of an emptied collection remembers which items were removed. A second causal removal must keep
+		// that state. Under a ballot, a second removal writes nothing.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -295,7 +298,7 @@ func applyMutation(dst []byte, w *Write, alive []vclock.Sibling, seen vclock.His
 	return vclock.Sibling{Dot: dot, Value: after.Append(dst), Tombstone: mayEmpty && siblings.IsEmptyCollection(after)}, nil
 }
 
-// applyToEncodedSet is applyMutation for a set that has nothing to merge with, and so need not be decoded.
+// applyToEncodedSet is the fast path of applyMutation for a set without siblings. It avoids decoding the set.
 func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	dot, _, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
@@ -310,7 +313,8 @@ func applyToEncodedSet(dst []byte, w *Write, before crdt.EncodedSet, seen vclock
 	return vclock.Sibling{Dot: dot, Value: value, Tombstone: isEmpty}, nil
 }
 
-// applyToEncodedCounter is applyMutation for a counter that has nothing to merge with, and so need not be decoded.
+// applyToEncodedCounter is the fast path of applyMutation for a counter without siblings. It avoids decoding the
+// counter.
 func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, seen vclock.History, issue dotIssuer) (vclock.Sibling, error) {
 	dot, ended, err := issue(max(seen.Max().Stamp, before.Context().Max().Stamp))
 	if err != nil {
@@ -336,11 +340,11 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
-// retiredActorFilter returns a predicate for the retired actors whose counter totals this attempt may absorb, or nil.
-// Absorbing them keeps counters from growing with every restart. See crdt/DESIGN.md.
+// retiredActorFilter returns a predicate for the retired actors whose counter totals this attempt may absorb, or
+// nil. Absorbing them keeps counters from growing with every restart. See crdt/DESIGN.md.
 //
-// Only one owner may do so under each horizon. It is the first owner of one of the data
-// centres, since changes go through these.
+// Only one owner may absorb totals under each tombstone GC horizon. It is picked among the first owners of the data
+// centres, because mutations are routed to them.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
 	if v.Moving(p) {
 		return nil

@@ -20,7 +20,7 @@ type ownerBatch struct {
 	to       *cluster.Node
 	owners   uint64 // see remoteOwnersID
 	request  replica.ManyRequest
-	slots    []keySlot // by record
+	slots    []keySlot // one for each record of the request
 	keyBytes int
 	sent     time.Time
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
@@ -168,8 +168,8 @@ func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	answered <- s
 }
 
-// multicastToCentre multicasts first together with the other batches that have the same keys and use the same link. It
-// returns the batches that it did not send.
+// multicastToCentre sends the batch first to a remote data centre, in one message with the other batches that have
+// the same keys and use the same link. It returns the batches that it did not send.
 func (c *Coordinator) multicastToCentre(
 	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
 ) (rest ownerBatches) {
@@ -190,7 +190,7 @@ func (c *Coordinator) multicastToCentre(
 	return rest
 }
 
-// setAnswer fills in the answer of another node.
+// setAnswer decodes a remote owner's answer into the batch, and returns the batch.
 func (s *ownerBatch) setAnswer(a cluster.Answer) *ownerBatch {
 	s.failed = writeReply{err: a.Err, unsure: a.Unsure || a.Err == nil, epoch: a.Epoch}
 	if a.Err == nil {

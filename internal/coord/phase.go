@@ -11,11 +11,12 @@ import (
 
 // A ballotPhase is the prepare or the accept of a batch, while it waits for the owners.
 //
-// A batch belongs to none of its calls (rule: shared-batch). TestSimBusyKeyRecoversFromAPause shows why:
+// A phase that several calls share does not use the oldest call's context or deadline (rule: shared-batch).
+// TestSimBusyKeyRecoversFromAPause shows what would happen otherwise:
 //
 //  1. Owners B and C are frozen for a while, and the calls at A queue up.
-//  2. When they go on, the oldest call has less than a round trip left. A prepare under its deadline is given up.
-//  3. By then the next call is as old. So every prepare is given up, and the queue never gets shorter.
+//  2. When they resume, the oldest call has less than a round trip left, so its prepare times out.
+//  3. By then the next call is just as old. Every prepare times out, and the queue never gets shorter.
 type ballotPhase struct {
 	coord    *Coordinator
 	queue    *keyQueue

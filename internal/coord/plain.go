@@ -16,17 +16,19 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A plainWrite is what a plain write carries from one attempt to the next. paxos.WriteFacts.Next decides what it does.
+// A plainWrite is the state that a plain write keeps between attempts. paxos.WriteFacts.NextStep chooses each step.
 type plainWrite struct {
 	state         paxos.WriteState
 	mayBeStored   bool // some owners may already have the write
 	ballotRetries int
 
 	// The following fields are reset for each new dot.
-	sent          replica.Record // zero until it is stamped
+	// sent is the record that is sent to the owners. It is zero until the write has a timestamp.
+	sent          replica.Record
 	metBallot     bool           // a ballot has conflicted with the write
 	parentReports *parentReports // nil until an attempt has failed
-	held          vclock.Set     // what the key held at the last inquiry
+	// held is the key's record as readWriteOutcome last read it.
+	held vclock.Set
 
 	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. The write is newer than,
 	// or concurrent with, everything that they held then. Any newer write there is therefore concurrent and needs
@@ -102,7 +104,8 @@ func (c *Coordinator) sendPlain(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// Tracing needs every owner's rejection, so none may count as a vote.
+		// This attempt asks the owners whether the write was ever visible. Their rejections carry the answer, so no
+		// rejection may be counted as a vote.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -120,7 +123,8 @@ func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Tar
 	return respectsBallots(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
-// stepAfterSend decides what follows an attempt in an epoch, alone or in a batch, and prepares the next attempt.
+// stepAfterSend chooses the next step of a plain write from the owners' answers, and updates w for that step.
+// Single and batched writes both use it.
 func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ownersChanged bool) paxos.WriteStep {
 	w.parentReports = out.parentReports
 	facts := w.facts()
@@ -164,7 +168,7 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 	return facts.Next(), nil
 }
 
-// facts returns what the write knows from its attempts so far.
+// facts summarizes the write's attempts so far.
 func (w *plainWrite) facts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.ballotRetries}
 	if w.parentReports != nil {
@@ -189,7 +193,7 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 	}
 }
 
-// finishPlainWrite ends a call whose write has been acknowledged, or has met a ballot.
+// finishPlainWrite performs the final step of a plain write, and returns the call's result.
 func (c *Coordinator) finishPlainWrite(
 	ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time,
 ) (vclock.Version, error) {
@@ -247,8 +251,8 @@ func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.Retr
 	return err
 }
 
-// resetForNewTimestamp makes the next attempt use a timestamp above newer, which the owners in heard reported. Each
-// owner can force this only once per epoch, so the write cannot starve (rule: superseded).
+// resetForNewTimestamp makes the next attempt use a timestamp above newer, the highest dot that responders
+// reported. Each owner can force this only once per epoch, so the write cannot starve (rule: superseded).
 func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
 	if invariants.Enabled {
 		c.checkNothingBuiltOnWrite(w, newer)

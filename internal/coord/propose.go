@@ -27,7 +27,7 @@ type callDecision struct {
 	replace *vclock.Set
 	// expire deletes an expired value. This does not count as a write by the caller.
 	expire bool
-	// answer is the error of the call once the decision is chosen.
+	// answer is the error that the call returns once its batch is chosen, such as a failed condition.
 	answer error
 	// postpone defers the decision to a later batch. Once this batch is chosen, the call's earlier writes can no
 	// longer take effect.
@@ -47,8 +47,8 @@ type strongCall struct {
 	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// confirm, if not nil, is called instead of decide when an earlier write of the call took effect.
 	confirm func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
-	// runsFunction means that decide runs a function of the caller's. Otherwise decide and confirm must not
-	// block, and may run on the goroutine of another call.
+	// runsFunction means that decide runs user code. Otherwise decide and confirm must not block, and may run on
+	// the goroutine of another call.
 	runsFunction bool
 	// blind means that the caller learns nothing about the old value. If a plain write erases the call's receipt,
 	// the call can then count as applied just before that write.
@@ -58,9 +58,11 @@ type strongCall struct {
 	// causalRecord, if not nil, is a causal write that decide may merge into a no-op. Such calls share batches only
 	// with each other, because the batch must send a no-op.
 	causalRecord *vclock.Set
-	// absenceIsFinal means that a write which the call does not find must never appear, as a Strong get promises.
+	// absenceIsFinal means that an earlier write which the call does not find must never appear later. A Strong get
+	// guarantees this.
 	absenceIsFinal bool
-	// waitsForAll means that every owner that is up has to promise, since a majority may lack what the call must find.
+	// waitsForAll requires a promise from every live owner, because the call must find a record that only a
+	// minority may hold.
 	waitsForAll bool
 	// above is a timestamp that the call's ballots must exceed.
 	above uint64
@@ -88,8 +90,8 @@ type strongCall struct {
 	decideErr error     // decideWithoutWaking failed
 	decidedIn *batch    // the last batch in which the call decided
 	out       callOutcome
-	// writeMayResurface means that an earlier write of the call is not in what the batch has found, but that a higher
-	// ballot may still find it and have it chosen.
+	// writeMayResurface means that the prepare did not find the call's earlier write, but a higher ballot may still
+	// find that write and get it chosen.
 	writeMayResurface bool
 	ended             bool // out is final
 	proposal          paxos.Proposal
@@ -103,15 +105,15 @@ type sentWrite struct {
 	*vclock.Set
 }
 
-// A callOutcome is how a call ends if the batch in which it has decided is chosen.
+// A callOutcome is a call's provisional result. It becomes final when the call's batch is chosen.
 type callOutcome struct {
 	// held is the record that the call saw, and chosen is the key's record after the batch. The calls of a batch
 	// share their memory. horizon is the tombstone GC horizon that the prepare found.
 	held, chosen vclock.Set
 	horizon      uint64
-	// at is the time by which the call has checked expiry.
+	// at is the time against which the call checked expiry.
 	at time.Time
-	// wrote is the call's own write, or nil. Later ones may have followed it.
+	// wrote is the record that the call itself wrote, or nil. Later calls may already have replaced it.
 	wrote     *vclock.Set
 	answer    error
 	postponed bool
@@ -171,8 +173,8 @@ func (c *strongCall) runInQueue() error {
 // call took effect, it records that write in c.out instead of repeating it (rule: receipts).
 func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	c.out = callOutcome{}
-	// A causal record that adds anything could undo the decision of an earlier call in the batch, so only the first
-	// call may add one.
+	// Merging a new causal write could invalidate the decision of an earlier call in the batch. So only the first
+	// call may change the record, and the others wait for the next batch.
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
 		return callDecision{postpone: true}, nil
 	}

@@ -70,7 +70,7 @@ type keyWrite struct {
 	index   int // the write's index in the call
 	failure Failure
 	targets []cluster.Target
-	acked   replica.Record // what the caller was told is stored, if anything
+	acked   replica.Record // the record, once the write is acknowledged
 }
 
 // A writeGroup is the state of a batched write.
@@ -176,7 +176,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 	return left
 }
 
-// awaitVerdicts counts answers until every write is decided or the time is over.
+// awaitVerdicts counts answers until every write is decided or the deadline passes.
 func (b *writeGroup) awaitVerdicts(ctx context.Context, deadline time.Time) {
 	for {
 		var until time.Time

@@ -17,7 +17,7 @@ var errQueueFull = fmt.Errorf("%w: %d calls wait for the key", errs.Overloaded, 
 
 var errNoSharedBallotChosen = errors.New("no ballot that it has shared with other calls of the key was chosen")
 
-// keyQueues are the calls of this node that need a ballot, by key.
+// keyQueues holds a queue for each key on which this node's calls need a Paxos ballot.
 type keyQueues struct {
 	sync.Mutex
 	byKey map[string]*keyQueue
@@ -39,7 +39,7 @@ type keyQueue struct {
 
 	runTime runTimeEstimate // needs no lock
 
-	// The rest belongs to the active call.
+	// Only the holder of the turn may access the remaining fields.
 	lastPrepare time.Duration // includes waiting for other nodes' ballots
 	retryState
 	// hasPrepared means that the key has had a ballot since the queue began.
@@ -114,7 +114,7 @@ func (q *keyQueue) giveTurnLocked(to *strongCall) {
 	to.turn.Set()
 }
 
-// leaveQueue takes the call out of its queue, if it is in it.
+// leaveQueue removes the call from its queue, if it is queued. The last call to leave releases any promised ballot.
 func (c *strongCall) leaveQueue() {
 	c.leaveMu.Lock()
 	c.coord.queues.Lock()
@@ -169,9 +169,11 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	return b
 }
 
-// runUserFunction runs a caller's function while the call has the turn. The function may be slow, hang, call
-// the node for the same key, or close it. So it runs outside run.Lifecycle.Calls, and when the call's lease is
-// over the call leaves the queue, to join it again afterwards. No lease outlasts the call's deadline.
+// runUserFunction runs an Update's function while the call has the queue's turn.
+//
+// The function may close the node, so it runs outside run.Lifecycle.Calls. It may also be slow, hang, or write the
+// same key. So the call leaves the queue when its lease or deadline expires, and rejoins after the function
+// returns.
 func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})

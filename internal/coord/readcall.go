@@ -19,14 +19,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A readCall is one read at a set of owners in one epoch. It asks as many as the level needs,
-// and then one more for each that fails or keeps it waiting.
+// A readCall is one read request to a key's owners in one epoch. It asks as many owners as the level needs, and
+// then another for each owner that fails or is slow.
 type readCall struct {
 	call
-	op           replica.Op
-	key          []byte          // aliases a string, so it never changes
-	requestFlags replica.Request // select which doubts make an answer contested
-	moving       bool            // the partition is moving
+	op  replica.Op
+	key []byte // aliases a string, so it never changes
+	// requestFlags selects which paxos.Doubts make the local answer contested.
+	requestFlags replica.Request
+	moving       bool // the partition is moving
 	sentEpoch    uint64
 	until        time.Time // the deadline of the requests
 	// excluded lists the UIDs of owners that the read treats as failed without asking them.
@@ -38,14 +39,16 @@ type readCall struct {
 	// noteLocalPromise, to avoid an allocation.
 	self        int
 	notePromise owner.PrepareCallback
-	// asksAll has the next read ask all targets at once.
+	// asksAll makes the read ask all targets at once.
 	asksAll bool
 	// optional means that the caller can do without this read, so it does not wait for unresponsive owners.
 	optional bool
 
 	// Guarded by mu.
-	caller         context.Context // its room.Claim is charged for the values; nil after the wait
-	neededMemory   int             // see readResult
+	// caller carries the memory budget that is charged for the values. It is nil once the coordinator stops
+	// waiting.
+	caller         context.Context
+	neededMemory   int // see readResult
 	state          replica.Read
 	start, hedgeAt time.Time
 	first          int    // targets[:first] are asked at the start
@@ -62,16 +65,17 @@ type readCall struct {
 type readResult struct {
 	replica.Verdict
 	Found
-	start            time.Time
-	holders          uint64 // a bit for each target that is known to hold the record
-	contested        uint64 // a bit for each target whose answer a ballot may undo
-	promised         uint64 // the highest promise that refused a prepare
-	agreed           bool   // all answers were the same
-	possiblyPurged   bool   // see replica.Read.Disputed
-	spansRound       bool   // see replica.Read.SpansRound
-	digestMismatch   bool   // digests differed, so the record is not known
-	allDamaged       bool
-	behindHorizon    bool // the record lies behind an old owner's horizon
+	start          time.Time
+	holders        uint64 // a bit for each target that is known to hold the record
+	contested      uint64 // a bit for each target whose answer a ballot may undo
+	promised       uint64 // the highest promise that refused a prepare
+	agreed         bool   // all answers were the same
+	possiblyPurged bool   // see replica.Read.Disputed
+	spansRound     bool   // see replica.Read.SpansRound
+	digestMismatch bool   // digests differed, so the record is not known
+	allDamaged     bool
+	// behindHorizon is set if the record is no newer than an existing owner's tombstone GC horizon.
+	behindHorizon    bool
 	ownerReconnected bool
 	epoch            uint64
 	// needsBallot means that the record is not chosen, so that the read will end with a ballot.
@@ -207,8 +211,8 @@ func (c *readCall) withoutReplacedNoOpsLocked(joined replica.Record, out *readRe
 	return joined
 }
 
-// encodeRequests writes one equally sized request per target into c.head. With digests, only the first request and
-// hedged requests ask for the full record.
+// encodeRequests writes one equally sized request per target into c.head. If digests is set, only the first request
+// and hedged requests ask for the full record.
 func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
 	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key, Firm: strong, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
@@ -299,7 +303,8 @@ func (c *readCall) noteLocalPromise(status replica.Status, held store.LocalRecor
 	c.noteAnswer(c.self, held, c.coord.store.Place().Number, errs.FromStatus(status))
 }
 
-// readLocally reads the copy of this node, which is target i. It leaves the disk to a worker.
+// readLocally reads the copy of this node, which is target i. If the record is not in memory, a worker reads the
+// disk.
 func (c *readCall) readLocally(i int) {
 	inMemory := c.coord.store.VisitInMemory(c.key, func(own store.LocalRecord) { c.noteAnswer(i, own, 0, nil) })
 	if inMemory {
@@ -332,8 +337,8 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 	c.noteAnswer(int(tag), store.LocalRecord{Record: p.Record, Horizon: p.Dot, Doubts: paxos.Doubts{Contested: p.Open}}, p.Epoch, err)
 }
 
-// noteAnswer counts the answer of target i, asks another one if it failed, and drops its reference.
-// With Superseded, held.Horizon is the promise that conflicts with the prepare.
+// noteAnswer counts the answer of target i, and drops the reference that its request held. If the target failed, it
+// asks another target. If err is errs.Superseded, held.Horizon is the promise that conflicts with the prepare.
 func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err error) {
 	if err == nil {
 		err = c.coord.store.Clock.ObserveRecord(&held.Record)
@@ -356,7 +361,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		c.targets[i].NoteRead(c.start.Add(took), took)
 	}
 	switch {
-	case !c.waiting: // the coordinator may be using the merged value
+	case !c.waiting:
+		// Ignore a late answer, because the coordinator may be using the merged value.
 	case err == nil && !room.Take(c.caller, MemoryToRead(&held.Record)):
 		c.neededMemory = MemoryToRead(&held.Record)
 		c.wakeLocked()
@@ -386,8 +392,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	c.release()
 }
 
-// copyValueLocked copies the value that target i has lent. Owners that agree on a large value share one copy, since
-// its memory is not used again: see dropLargeValues.
+// copyValueLocked copies target i's value out of its temporary buffer. Equal large values share one copy. That is
+// safe because large buffers are never reused: see dropLargeValues.
 func (c *readCall) copyValueLocked(i int, value []byte) []byte {
 	if len(value) > maxRetainedValueBytes && bytes.Equal(value, c.state.Joined().Value) {
 		return c.state.Joined().Value

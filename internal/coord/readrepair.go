@@ -20,8 +20,8 @@ var errOverwritten = errors.New("newer writes have overtaken what was read")
 // readRepair writes a read's merged record to the stale targets, and waits until enough targets hold it. Otherwise
 // one read could see a partial write and the next read miss it (I4).
 //
-// again asks the caller to repeat the read. That happens if an owner has reconnected, or if the repair took so long
-// that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
+// mustReread asks the caller to repeat the read. That happens if an owner has reconnected, or if the repair took so
+// long that a holder may have lost the record and recovered without it. The error is errPreempted if a ballot may
 // replace the record, and errOverwritten if a newer write arrived first.
 func (c *Coordinator) readRepair(
 	ctx context.Context, v *cluster.View, targets []cluster.Target, holders replica.Need, read *readResult, f *Failure, deadline time.Time,
@@ -57,7 +57,7 @@ func (c *Coordinator) readRepair(
 	}
 	call := c.writes.Get()
 	if call == nil && need.None() {
-		return false, nil // the next read repairs
+		return false, nil // The repair is optional, so leave it to the next read.
 	} else if call == nil {
 		return false, errTooManyWrites
 	}
@@ -92,11 +92,11 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addDisputedHolders adds the holders of a value that another owner lacks behind its GC horizon. Repairing that
+// addDisputedHolders adds the holders of a value that another owner may have deleted and purged. Repairing that
 // value could resurrect a deleted key, so the read returns it only if a majority holds it (rule: disputed).
 //
-// again means that the holders are too few so far, and the read must be repeated without them. An error means that
-// no more can be found.
+// mustReread means that the holders are too few so far, and the read must be repeated without them. An error means
+// that no more holders can be found.
 func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {

@@ -1,7 +1,8 @@
 package coord
 
-// maxReadPolls limits how often a read polls disagreeing owners before it takes a ballot. Owners disagree briefly
-// during every accept, so a ballot by this read would disturb the next reads in turn.
+// maxReadPolls limits how often a read polls disagreeing owners before it takes a Paxos ballot. Polling comes first
+// because owners disagree briefly during every accept. If each read took a ballot at once, its accept would make
+// the next read take a ballot too.
 const maxReadPolls = 5
 
 // readFacts summarizes the attempts of a read so far.
@@ -18,7 +19,7 @@ type readFacts struct {
 	mustBeChosen bool // the record may be returned only if it is chosen
 	chosen       bool
 	expired      bool
-	agreed       bool // all answers were the same
+	agreed       bool // all answers were the same, but some were contested
 	canAskOthers bool // the level can be met without the contested owners
 
 	polls  int

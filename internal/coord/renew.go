@@ -22,13 +22,13 @@ import (
 //  3. Ballot 30 finds the record of ballot 10 at A, and is chosen. So the element has taken effect.
 //  4. A merge with C's change would take the element under the dot 10 for removed.
 type strongMutation struct {
-	*crdt.Mutation              // nil while a Step has added nothing
+	*crdt.Mutation              // nil if a Redis script has added no item
 	dots           []vclock.Dot // the dots of all attempts so far
 	value          valueBuffer  // scratch space for the new value
 }
 
-// lastUsableStamp is the highest timestamp above which a mutation can still get dots. No clock reaches it, but a
-// Put may store bytes that decode as a counter with any timestamp.
+// lastUsableStamp is the highest timestamp that a CRDT may contain if a mutation is to get a higher dot without
+// overflow. No clock reaches it, but a Put may store bytes that decode as a counter with any timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // issueDot returns and remembers the mutation's dot for this attempt: f's ballot, or above+1 if that is higher.
@@ -39,8 +39,9 @@ func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.D
 }
 
 // adoptScriptValue derives the mutation from the value that a Redis script produced, and returns the value to
-// write. The script knows no ballot, so it invents dots just above the key's version. A concurrent change may
-// already cover those dots through a no-op or a lost ballot, so they are replaced by this batch's dot.
+// write. The script does not know the ballot, so it tags new items with dots just above the key's version. These
+// dots are replaced by the batch's dot. Otherwise a concurrent change whose context covers them, through a no-op or
+// a lost ballot, would remove the items in a merge.
 func (c *strongMutation) adoptScriptValue(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
@@ -62,7 +63,8 @@ func (c *strongMutation) adoptScriptValue(f *paxos.PrepareResult, alive []vclock
 	return state.Append(nil)
 }
 
-// mergedContext merges the contexts of the values that are counters, sets or maps, also if these are of different kinds.
+// mergedContext merges the causal contexts of all values that are counters, sets or maps, even if their kinds
+// differ.
 func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
@@ -92,7 +94,8 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	old := c.dots
 	state, found := state.See(f.History).Renew(*c.Mutation, old, c.issueDot(f, state.Context().Max().Stamp))
 	switch {
-	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete): // A delete or an expiry ends all items.
+	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete):
+		// The key was deleted or has expired since, so there is no item to renew.
 		return callDecision{}, nil
 	case !found && f.HasMergedSince(applied):
 		return callDecision{}, errOutcomeUnknown

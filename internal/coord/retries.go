@@ -14,16 +14,17 @@ import (
 )
 
 const (
-	// initialLease is how long a ballot holds its key at the owners, and so the longest that others wait
-	// for a proposer that has died. It doubles each time that a queue turns out to need longer.
+	// initialLease is how long the owners make other ballots wait for a promised ballot, not counting round trips.
+	// It thus limits the delay that a crashed proposer causes. A queue doubles its lease whenever it proves too
+	// short.
 	initialLease = 100 * time.Millisecond
 	// maxBallotAhead limits how far a ballot is ahead of the time at which it reaches the owners. A queue that
 	// keeps losing to plain writes picks future timestamps, to get above the writes in flight.
 	maxBallotAhead = 50 * time.Millisecond
 	// maxBackoff limits the pause between the ballots of a queue that keeps failing.
 	maxBackoff = 50 * time.Millisecond
-	// maxLowBallots is how many ballots just above the record a queue tries before it uses the current time. Each
-	// refusal reveals a higher lower bound: the closed timestamp or an owner's promise.
+	// maxLowBallots is how many ballots just above the record a queue tries before it uses the current time.
+	// Several tries may be needed, because each refusal reveals only one timestamp that the ballot must exceed.
 	maxLowBallots = 6
 	// slowAccept is the duration above which an accept may outlast even the longest lease.
 	slowAccept = paxos.MaxLease / 2
@@ -31,7 +32,7 @@ const (
 
 // retryState is what a queue has learned since its last chosen ballot. It determines the next ballot's timestamp
 // and lease. Owners refuse ballots that are too low, so a mistake here can cost time or a write below a majority,
-// but never linearizability. paxos.BatchFacts.Next decides whether to retry at all.
+// but never linearizability. paxos.BatchFacts.NextStep decides whether to retry at all.
 type retryState struct {
 	failed         int           // number of preempted ballots, except low ballots
 	lease          time.Duration // minimum lease of the next ballot
@@ -42,20 +43,20 @@ type retryState struct {
 	// distant proposer would always lose to nearby writers (TestSimDistantProposerGetsItsTurn).
 	oneWayLatency time.Duration
 
-	slowLosses int           // the accepts that took longer than slowAccept, and were preempted
+	slowLosses int           // number of preempted accepts that took longer than slowAccept
 	yield      time.Duration // delay before the next ballot; see noteLostAccept
 
 	hadCancelledBatch bool // a call left or timed out before its batch was sent
 
 	onlyNoOp   bool   // the last batch had nothing to write
-	lowBallots int    // the low ballots so far
+	lowBallots int    // number of ballots tried just above the record
 	lowAbove   uint64 // the next low ballot must be above this timestamp
-	released   uint64 // the ballot that was given up for a low one
+	released   uint64 // the ballot that was released in favour of a lower ballot
 	// returnedToHigh is set once the queue has switched back from low ballots to the current time.
 	returnedToHigh bool
 }
 
-// backOff pauses a queue whose ballots keep failing. It fails if the call has no time for another one.
+// backOff pauses a queue whose ballots keep failing. It returns an error if no time is left for another ballot.
 func (p *ballotPhase) backOff() error {
 	if yield := p.queue.yield; yield > 0 {
 		p.queue.yield = 0
@@ -78,7 +79,7 @@ func (p *ballotPhase) backOff() error {
 // owners promise none twice. So a node whose own timestamps are wrong can propose too.
 //
 // The first ballot is the current time, and retries are slightly ahead of it. A batch that writes nothing takes the
-// lowest ballot that the owners allow (rule: low-seal). The trap "a strong read beside a lone write" shows why:
+// lowest ballot that the owners allow (rule: low-seal). The test case "a strong read beside a lone write" shows why:
 //
 //  1. Owners A and B hold a value with the timestamp 10, which a read must re-propose.
 //  2. A put at One with the timestamp 50 is acknowledged, and only C has it.
@@ -104,7 +105,7 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	writesNothing := (reads || q.onlyNoOp) && !outcomeUnknown
 	b.isLowBallot = writesNothing && q.lowBallots < maxLowBallots && defences.LowSeals
 
-	// The random skip keeps two proposers that were refused for the same ballot from meeting again.
+	// The random skip keeps two proposers that were refused by the same promise from picking the same ballot next.
 	switch known := max(p.coord.store.Clock.StampForMessage(), q.above, above); {
 	case b.isLowBallot:
 		q.lowBallots++
@@ -165,7 +166,7 @@ func (b *batch) foundRecentPlainWrite(trip time.Duration) bool {
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
 }
 
-// noteRefusal records the timestamp of the promise or record that refused a prepare. by is 0 if there was no
+// noteRefusal records the timestamp of the promise or record that refused a prepare. refusedBy is 0 if there was no
 // refusal.
 func (r *retryState) noteRefusal(refusedBy uint64) {
 	r.above = max(r.above, refusedBy)

@@ -49,10 +49,10 @@ type Scan struct {
 	end     uint64 // the last token that may have the prefix
 	span    int    // maximum number of partitions in the next page
 	wait    time.Duration
-	short   bool // the next page is to be short
+	short   bool // the next page is the short first page of a group
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
 	strikes map[uint64]int
-	// olderVersion has the UIDs of the owners that do not know owner.OpScanKeys.
+	// olderVersion holds the UIDs of the owners whose version does not support owner.OpScanKeys.
 	olderVersion map[uint64]bool
 }
 
@@ -226,8 +226,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 }
 
 // chooseOwners returns a minimal set of owners to ask for partition p. It prefers owners that have not failed,
-// stalled or filled up, and picks the same for all partitions with the same owners. spare reports whether other
-// owners are available.
+// stalled or run out of space, and makes the same choice for all partitions with the same owners.
 //
 // If corruption leaves too few owners, it returns them along with the error, so that the caller can check whether
 // any copy is intact.
@@ -287,8 +286,8 @@ func scanRank(t *cluster.Target) int {
 	return 2 * t.Rank()
 }
 
-// longestRangeFrom returns the longest token range from lo that the chosen owners can serve. It stops before the partition
-// numbered end.
+// longestRangeFrom returns the longest token range from lo that the chosen owners can serve. The range stops before
+// endPartition.
 func (s *Scan) longestRangeFrom(v *cluster.View, lo uint64, endPartition int, chosen []cluster.Target, failed map[uint64]error) *tokenRange {
 	first := v.Ring.Partition(lo)
 	hasSameChoice := func(p int) bool {
@@ -332,7 +331,8 @@ const (
 // readAhead appends further token ranges to a page. The tokens from first to s.lo have filled the given fraction of
 // it. It stops at the first error or delay, which the next page then handles.
 func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, filled float64, began, deadline time.Time) []Scanned {
-	// The first range has shown how long owners take. The page has to arrive well before its deadline.
+	// Scale the wait by how long the first range took. Use at most half of the time, so that the page reaches the
+	// caller well before its deadline.
 	wait := max(s.wait, pageWaitFactor*run.Since(began))
 	end := began.Add(deadline.Sub(began) / 2)
 	for s.lo <= s.end && filled < readAheadFill && run.Now().Before(end) {
@@ -344,7 +344,7 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 		}
 		budget := new(atomic.Int64)
 		budget.Store(readAheadBytes)
-		defer budget.Store(0) // local reads that have not begun are given up
+		defer budget.Store(0) // cancels the local reads that have not started
 		s.requestPages(v, wave, budget, deadline)
 		until := run.Earlier(end, run.Now().Add(wait))
 		for _, tr := range wave {
@@ -368,7 +368,7 @@ func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, f
 	return records
 }
 
-// planReadAhead returns the ranges that lie wholly within reach tokens of s.lo, and before the partition end.
+// planReadAhead returns the token ranges that lie wholly within maxTokens of s.lo, and before endPartition.
 func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float64) (ranges []*tokenRange) {
 	for lo := s.lo; lo <= s.end && v.Ring.Partition(lo) < endPartition; {
 		f := Failure{Op: OpScan, Level: s.level}

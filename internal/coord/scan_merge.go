@@ -17,13 +17,14 @@ type Scanned struct {
 
 var scannedSlices run.SlicePool[Scanned]
 
-// FreePage recycles a slice returned by Scan.Page. The keys and values remain valid.
+// FreePage recycles a slice returned by Scan.NextPage. The keys and values remain valid.
 func FreePage(records []Scanned) { scannedSlices.Put(records) }
 
-// mergePages merges the owners' records key by key, up to last, or to the end if last is nil. differ lists the
-// indexes of the records on which the owners disagree.
+// mergePages merges the owners' records key by key, up to the key last, or to the end if last is nil. mismatches
+// lists the indexes of the records on which the owners disagree.
 func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, mismatches []int) {
-	// Incoming owners may lack records behind this horizon. See holdersNeeded.
+	// During a partition move, new owners may lack records older than the old owners' tombstone GC horizon.
+	// Streaming will bring those records, so their absence is no mismatch.
 	var horizon uint64
 	for _, p := range pages {
 		if !p.incoming {
@@ -96,7 +97,8 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon
 			r.Answer(i, s.detail.TruncateValues(p.Records[0].Record)) // Some owners send full values.
 			p.Records = p.Records[1:]
 		} else {
-			// An absent record agrees with a delete behind the owner's horizon, but never with a value.
+			// An owner without a record agrees with a tombstone that is old enough to have been purged, but never
+			// with a value.
 			r.Absent(i, p.Dot.Stamp)
 		}
 	}
@@ -115,7 +117,7 @@ func firstKey(pages []page) (first []byte) {
 			continue
 		}
 		key := pages[i].Records[0].Key
-		// Most keys are equal, and telling that is cheaper than hashing them for their order.
+		// Most keys are equal, so test for equality first. CompareKeys has to hash both keys.
 		if first == nil || (!bytes.Equal(key, first) && store.CompareKeys(key, first) < 0) {
 			first = key
 		}

@@ -62,7 +62,8 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
 		tr.step = s.pageSizeStep(tr.owners)
-		// The shortest page decides how much of the others is used, so either all are short or none is.
+		// Pages are merged only up to the end of the shortest page. So request short pages only if all owners
+		// support them.
 		s.short = s.short && s.allSendShortPages(tr.owners)
 		form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
@@ -177,7 +178,9 @@ func (s *Scan) sendPageRequest(
 	}
 }
 
-// encodeRequest returns the message that asks a node for a page. Stranded and older nodes send full pages of whole values.
+// encodeRequest returns the message that asks a node for a page. It omits the page options if that node is too old
+// for them, or if this node has reached no majority since it started. The reply is then a full page of whole
+// values.
 func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions) (replica.Op, []byte) {
 	switch {
 	case s.coord.ServesStrandedRead(s.level):
@@ -188,7 +191,7 @@ func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owne
 	return owner.OpScanKeys, q.Append(form.Append(nil))
 }
 
-// awaitPages waits for the owners until the given time. It returns the pages that came, and what each owner did.
+// awaitPages waits for the owners until the given time. It returns the pages that arrived, and each owner's status.
 func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
 	answers = make([]Answer, len(tr.owners))
 	for range tr.owners {
@@ -218,7 +221,8 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 	}
 }
 
-// noteFullPage lets pages grow again, if this one was full and twice its size would come well within firstPageWait.
+// noteFullPage records the latency of a full page. The page size grows again if a page twice as large would arrive
+// well within firstPageWait.
 func (tr *tokenRange) noteFullPage() {
 	// Answered doubles the expected time with each step. The shift cancels that, because firstPageWait is fixed.
 	usual := 2 * firstPageWait >> tr.step

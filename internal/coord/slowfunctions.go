@@ -12,7 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease limits the lease that a function gets because earlier ones were slow.
+// maxSharedLease limits the lease that an Update gets because the functions of earlier Updates in its queue were
+// slow.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
@@ -20,7 +21,7 @@ type runTimeEstimate struct{ nanos atomic.Int64 }
 
 func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Load()) }
 
-// observe records the time of a function that has returned.
+// observe records the run time of a function that has returned.
 func (r *runTimeEstimate) observe(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
 
 // lease returns how long the next function is worth waiting for, before it is assumed to hang.
@@ -45,7 +46,8 @@ func (q *keyQueue) reorderLocked() {
 	needed := run.Now().Add(2 * (q.lastPrepare + took))
 	rank := func(c *strongCall) int {
 		switch {
-		case c.lease > initialLease: // Its function has run, and was slow.
+		case c.lease > initialLease:
+			// The call's function has already run once, and was slow.
 			return hasResult
 		case c.runsFunction && c.deadline.Before(needed):
 			return lacksTime

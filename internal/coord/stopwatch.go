@@ -14,7 +14,7 @@ type Stopwatch struct {
 	runs  int
 }
 
-// StartStopwatch is called when the Update begins.
+// StartStopwatch returns a Stopwatch for an Update that begins now.
 func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
 
 // NoteRun records a run of the function that began at since and has just ended.

@@ -83,9 +83,12 @@ type tally struct {
 	respectsBallots      bool
 	underBallot          bool // the record is a ballot's, and so is never retried with a new timestamp
 	isReadRepair         bool
-	ignoresRangePromises bool           // see Level.ignoresRangePromises
-	earlierResponders    uint64         // the owners that have answered an earlier attempt: see plainWrite.heard
-	earlierReports       *parentReports // what owners have told in earlier attempts under the same dot, or nil
+	ignoresRangePromises bool // see Level.ignoresRangePromises
+	// earlierResponders marks the owners whose rejections for a newer write count as votes. Usually these are the
+	// owners that answered an earlier attempt: see plainWrite.responders.
+	earlierResponders uint64
+	// earlierReports holds what the owners reported in earlier attempts under the same dot, or is nil.
+	earlierReports *parentReports
 
 	// The remaining fields summarize the answers.
 
@@ -103,7 +106,8 @@ type tally struct {
 	epoch         uint64 // the newest epoch reported in a refusal
 }
 
-// respectsBallots reports whether the write f is ordered with strong calls.
+// respectsBallots reports whether the write that f describes needs a majority, and is therefore ordered with strong
+// calls.
 func respectsBallots(f *Failure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
@@ -292,8 +296,8 @@ func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 // wasRejected reports whether an owner holds, or has promised, something above the write.
 func (t *tally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
 
-// allRefusedSoFar reports whether the write has failed and all that answered refused it. The rest
-// is worth a short wait: if they refuse too, the caller learns that nothing was stored.
+// allRefusedSoFar reports whether the write has failed, and every owner that has answered refused to store it. The
+// remaining answers are worth a short wait: if they are refusals too, the caller learns that nothing was stored.
 func (t *tally) allRefusedSoFar() bool {
 	return t.Verdict() == replica.Impossible && t.Acked() == 0 && !t.unsure && t.pending > 0 && defences.Outcomes
 }
@@ -320,7 +324,8 @@ func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 	}
 }
 
-// ownersThatStored returns the owners that have stored the write, and told whether they hold a newer one.
+// ownersThatStored returns the UIDs of the owners that have stored the write, whether they voted for it or held a
+// newer write. It returns nil if a ballot has preempted the write.
 func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)

@@ -13,7 +13,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// targetBuffer holds the targets of a call on its stack, unless there are unusually many.
+// A targetBuffer lets a call list a typical number of targets without allocating.
 type targetBuffer [8]cluster.Target
 
 // chooseTargets returns the owners of partition p to ask, reusing dst, and the answers that f's level requires. It
@@ -98,9 +98,9 @@ func hedgeDelay(targets []cluster.Target) time.Duration {
 
 func isInOtherCentre(t cluster.Target) bool { return !t.Near }
 
-// findStandIns finds, for each owner that is down, a live member to keep a sloppy-quorum hint: the
-// next fallback, or else this node, in the owner's data centre if the level counts by centre.
-// Each stands in for one owner, so that there are as many copies as the level counts.
+// findStandIns assigns each owner that is down a live member that keeps a sloppy-quorum hint for it. It tries the
+// partition's fallback nodes, and then this node. If the level counts per data centre, the member must be in the
+// owner's data centre. A member stands in for only one owner, so that each acknowledgement is a separate copy.
 func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target) {
 	if !slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Down }) {
 		return
@@ -183,9 +183,9 @@ func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline t
 	return max(hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// While a partition moves, a call needs its level among the old owners and among the new ones
-// (rule: joint-quorum). A new owner answers reads with what it has so far, like any owner that
-// is behind: the old ones have the value, and its answer proves that the move has not ended.
+// While a partition moves, a call must meet its level among both the old and the new owners (rule: joint-quorum). A
+// new owner answers reads from the data that it has so far. That is safe because the old owners supply the value.
+// The new owner's answer only has to prove that the move has not ended.
 
 // oldAndNewOwners returns bit masks of the targets that own the partition before and after its move.
 func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
@@ -255,9 +255,11 @@ func JointRank(t *cluster.Target) int {
 	return 0
 }
 
-// holdersNeeded returns which targets must hold a record before a read returns it: a majority if the read needs
-// one, and otherwise none (rule: write-back). During a move this applies to both the old and the new owners. New
-// owners are exempt for a record behind the horizon, which all old owners have and will stream to them.
+// holdersNeeded returns which targets must hold a record before a read returns it: a majority if the level needs a
+// majority, and otherwise none (rule: write-back).
+//
+// During a partition move this applies to both the old and the new owners. New owners are exempt if the record is
+// older than the tombstone GC horizon, because all old owners have it and will stream it to them.
 func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, behindHorizon bool) (holders replica.Need) {
 	if len(need.Groups) == 0 {
 		if majority := replica.Majority(len(targets)); need.Count >= majority {
@@ -278,7 +280,8 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, beh
 	return holders
 }
 
-// ReadNeed returns the owners that a read of partition p may ask, up or not, and which must answer.
+// ReadQuorum returns the owners that a read of partition p may ask, including owners that are down, and the answers
+// that the level requires.
 func ReadNeed(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
 	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherCentre(t) })
 	need, err := jointQuorum(&Failure{Op: OpGet, Level: level}, targets)

@@ -19,23 +19,23 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// MaxReruns is how often Update runs its function again.
+// MaxReruns limits how often Update reruns its function after a conflict.
 const MaxReruns = 8
 
 var errQueuedTooLong = errors.New("earlier calls of the key through this node were not over")
 
-// A Change is the function of an Update. It returns the write that replaces the siblings in held, and checks their
-// expiry against now. It may close the node.
+// An UpdateFunc computes the write of an Update. It returns the write that replaces the siblings in held, and
+// checks their expiry against now. It may close the node.
 type Change func(held vclock.Set, now time.Time) (Write, error)
 
-// Updated is what an Update has written.
+// An UpdateResult is the value that an Update has written, and its version.
 type Updated struct {
 	vclock.Sibling
 	Version vclock.Version
 }
 
-// Update replaces the value of w's key with the result of change, at w's level. It enters run.Lifecycle.Calls
-// itself, and leaves while change runs.
+// Update replaces the value of w's key with the result of change, at w's level. Unlike other calls, it registers
+// with run.Lifecycle.Calls itself. It unregisters while change runs, so that change may close the node.
 func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrote Updated, err error) {
 	path := c.writePathOf(w)
 	if w.Step != nil && path != ballotPath {
@@ -77,7 +77,7 @@ type strongUpdate struct {
 	write Write            // the result of the last run
 	abort error            // the error of the last run
 
-	added strongMutation // what a Step has added to a counter or set
+	added strongMutation // the items that a Redis script has added to a counter or set
 
 	earlierWrites []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
 }
@@ -102,7 +102,9 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 			c.life.Calls.Leave()
 		}
 	}()
-	if session.HasSeen(ctx, w.Key) { // the read brings the session's earlier writes to a majority
+	if session.HasSeen(ctx, w.Key) {
+		// Read first, so that read repair copies the session's earlier writes to a majority, where the ballot will find
+		// them.
 		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
 			return Updated{}, u.failure.Because(failureKind(err))
 		}
@@ -196,11 +198,11 @@ func cloneValues(set vclock.Set) vclock.Set {
 	return set
 }
 
-// A Step adapts an Update for Redis scripts. The Update takes a ballot under any resolver, or fails with
-// ErrNoBallot. Its function chooses the expiry. A delete is written even if no value was found, because an owner
-// that was not asked may have one.
+// A Step holds the extra settings of an Update that runs a Redis script. Such an Update always uses Paxos, whatever
+// the node's conflict resolver, or fails with ErrNoBallot. Its delete is written even if no value was found,
+// because an owner that was not asked may have a value.
 type Step struct {
-	// Expires is set by the function, for the value that it returns. Zero is never.
+	// Expires is the expiry time of the new value, or zero for none. The Update's function sets it.
 	Expires time.Time
 	// SparesUnseen is set by the function to make its delete causal, so that changes which the ballot did not find
 	// survive.

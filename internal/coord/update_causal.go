@@ -18,7 +18,7 @@ import (
 // initialLockLease is how long the first run of a causal Update's function may block other Updates of the key.
 const initialLockLease = 500 * time.Millisecond
 
-// An Abort is the error of an Update that its function has ended.
+// An Abort wraps the error with which an Update's function ended the Update.
 type Abort struct {
 	Err     error
 	Unknown bool // an earlier attempt was stored and not taken back
@@ -133,7 +133,8 @@ func (u *causalUpdate) runChange(ctx context.Context, change Change, shown vcloc
 	return change(shown, u.coord.cluster.AgreedTime())
 }
 
-// probeFirstOwner probes the owner that will get the write while the key is read, to spare that round trip later.
+// probeFirstOwner starts a liveness probe of the owner that will coordinate a causal write. The probe overlaps with
+// the preceding read, which saves a round trip.
 func (c *Coordinator) probeFirstOwner(key string) {
 	if v := c.cluster.View(); v != nil {
 		for _, i := range v.Ring.Owners(v.Partition(bytesOf(key))) {
@@ -188,7 +189,7 @@ func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) ti
 	if v := c.cluster.View(); v != nil {
 		targets = v.Targets(targets, v.Partition(bytesOf(key)))
 	}
-	deadline, _ := c.life.Deadline(ctx) // the read tells if it has passed
+	deadline, _ := c.life.Deadline(ctx) // The read itself reports an expired deadline.
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
@@ -207,7 +208,8 @@ func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 
 func (u *causalUpdate) isOwnAttempt(s vclock.Sibling) bool { return s.Dot == u.stored }
 
-// write makes one attempt. It returns nil, nil after a conflict that calls for a rerun.
+// write stores the function's result as a causal write. It returns nil, nil if a conflict requires the function to
+// run again.
 func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*Updated, error) {
 	if !u.coord.life.Calls.Enter() {
 		return nil, errs.Closed

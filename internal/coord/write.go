@@ -13,18 +13,18 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Write is a put, a delete or an update on its way, here or forwarded by another node.
+// A Write is a put, delete or update in progress. It comes from a local caller, or was forwarded by another node.
 type Write struct {
 	Op, Key string
 	Value   []byte
 	Options
-	// A Causal write supersedes Seen and nothing else.
+	// Causal makes the write supersede only the values that Seen covers.
 	Causal bool
 	// Mutation, if not nil, is the change to apply to the key's counter, set or map.
 	Mutation *crdt.Mutation
 	// StrictType treats an empty value from a plain put as the wrong type for Mutation, rather than as absent.
 	StrictType bool
-	// Reports means that the caller is given the value that the Mutation has made.
+	// ReturnsValue means that the caller wants the value that results from Mutation.
 	Reports bool
 	// Step is nil except for an Update of the Redis protocol.
 	Step *Step
@@ -35,10 +35,11 @@ type Write struct {
 
 	// The remaining fields are used only by causal writes.
 	failOnUnseen  bool           // a value that Seen does not cover is a Conflict
-	priorRead     replica.Record // what was read for a Mutation
+	priorRead     replica.Record // the record that was read before applying Mutation
 	supersededDot vclock.Dot     // an earlier attempt of Mutation that a plain write superseded
-	from          string         // the address of the node that forwarded it, or ""
-	onOwnerHang   func()         // if not nil it is called when the owner that has the write hangs
+	from          string         // the address of the forwarding node, or ""
+	// onOwnerHang, if not nil, is called when the owner to which the write was forwarded stops responding.
+	onOwnerHang func()
 }
 
 func (w *Write) failure() Failure {
@@ -87,7 +88,8 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 	return version, nil
 }
 
-// isConditionFailure reports whether a write has ended because its condition does not hold, which is no failure.
+// isConditionFailure reports whether err only means that a write's condition did not hold. The metrics do not count
+// that as a failed write.
 func isConditionFailure(err error) bool {
 	if conflict, ok := err.(*Conflict); ok {
 		return !conflict.Unknown
@@ -108,7 +110,8 @@ func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline t
 	return stamp, err
 }
 
-// expiryDeadline returns the deadline of a value that is stamped now. It reads the clock only if it must.
+// expiryDeadline returns the expiry time of a value written now, in Unix milliseconds, or 0 for none. It reads the
+// clock only if o has a TTL.
 func (c *Coordinator) expiryDeadline(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
@@ -116,15 +119,15 @@ func (c *Coordinator) expiryDeadline(o *Options) int64 {
 	return o.Deadline(c.cluster.AgreedTime())
 }
 
-// A writePath is how a write is ordered with the others of its key.
+// A writePath is the mechanism that orders a write with the other writes of its key.
 type writePath uint8
 
 const (
-	// plainPath supersedes whatever was stamped before it: plain.go.
+	// plainPath supersedes all writes with lower timestamps. See plain.go.
 	plainPath writePath = iota
-	// causalPath supersedes what its author has seen: causal.go.
+	// causalPath supersedes the values that the write's author has seen. See causal.go.
 	causalPath
-	// ballotPath makes the write linearizable by Paxos: propose.go.
+	// ballotPath makes the write linearizable by Paxos. See propose.go.
 	ballotPath
 )
 
@@ -142,7 +145,8 @@ func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	case !mayPropose:
 		return causalPath
 	case w.Mutation != nil, w.Step != nil:
-		// A causal change carries the whole value, and would bring back a counter that a delete had missed.
+		// A causal mutation carries the whole value. If it raced with a delete, it would resurrect the deleted
+		// counter.
 		return ballotPath
 	case w.Causal: // the node's resolver wants to see concurrent values
 		return causalPath
@@ -150,7 +154,7 @@ func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	return ballotPath
 }
 
-// writePathOf is chooseWritePath in the current epoch.
+// writePathOf returns the path that w takes with the cluster's current owners and data format.
 func (c *Coordinator) writePathOf(w *Write) writePath {
 	v := c.cluster.View()
 	if v == nil || w.Op != OpUpdate {
@@ -175,11 +179,12 @@ type Options struct {
 
 	// IfAbsent requires that the key has no value. IfUnchanged requires that its version is still Seen.
 	IfAbsent, IfUnchanged bool
-	// KeepTTL keeps the deadline of the value that is replaced. Touch keeps all but the deadline.
+	// KeepTTL keeps the expiry time of the value that is replaced. Touch keeps the value and changes only its
+	// expiry time.
 	KeepTTL, Touch bool
 }
 
-// Deadline returns when a value expires that is written now, in Unix milliseconds; 0 is never.
+// ExpiryMillis returns the expiry time of a value written at now, in Unix milliseconds, or 0 if it never expires.
 func (o *Options) Deadline(now time.Time) int64 {
 	if o.Expires != 0 || o.TTL == 0 {
 		return o.Expires
@@ -194,12 +199,11 @@ func (o *Options) extensionFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
-// HasMore reports whether AppendMore has anything to add.
+// HasExtensions reports whether any option that AppendExtensions encodes is set.
 func (o *Options) HasMore() bool { return o.Conditional() || o.KeepTTL }
 
-// AppendMore encodes the options that version 0.2.0 does not have.
-//
-//	flags 1 | version as text, with IfUnchanged
+// AppendExtensions appends the options that were added after version 0.2.0. The encoding is one byte of flags,
+// followed by Seen as text if IfUnchanged is set.
 func (o *Options) AppendMore(b []byte) []byte {
 	var flags byte
 	for i, set := range o.extensionFlags() {

@@ -18,17 +18,18 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A writeCall is one record on its way to a set of owners, under one dot and in one epoch.
+// A writeCall sends one record to a set of owners and collects their answers. Each retry uses a new writeCall.
 type writeCall struct {
 	call
 	local             store.Write    // the write to this node's store
 	self              int            // this node's index among the targets, or -1
-	earlierResponders uint64         // for the next send: see tally.heard
-	earlierReports    *parentReports // for the next send: see tally.earlier
-	localContested    bool           // the local writeReply.contested for the next causal write
+	earlierResponders uint64         // copied to the tally by the next send
+	earlierReports    *parentReports // copied to the tally by the next send
+	// localContested is set if this node stored the causal write while a Paxos ballot was open.
+	localContested bool
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
-	// value is the memory for the value of the hint, or for one that was encoded for this call.
+	// value backs the hint's value, or a value that recordOf has encoded.
 	value valueBuffer
 
 	// Guarded by mu.
@@ -46,7 +47,7 @@ type writeResult struct {
 	// supersededUnseen is set if a quorum answered paxos.SupersededUnseen.
 	supersededUnseen bool
 	preempted        bool // see tally.preempted
-	ballotAbove      bool // see Coordinator.hasBallotAbove; only a plain write asks
+	ballotAbove      bool // see Coordinator.hasBallotAbove; set only for plain writes
 	inOrder          bool // see tally.isOrderedByMajority
 	mayHaveBeenRead  bool // see tally.mayHaveBeenRead
 	overwritten      bool // see tally.overwritten
@@ -264,7 +265,7 @@ func (c *writeCall) localDone(logErr error) {
 	c.noteAnswer(c.self, a)
 }
 
-// noteAnswer counts the answer of target i and drops its reference.
+// noteAnswer counts the answer of target i, and drops the reference that its request held.
 func (c *writeCall) noteAnswer(i int, a writeReply) {
 	c.mu.Lock()
 	c.tally.noteAnswer(i, a)

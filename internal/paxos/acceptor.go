@@ -19,10 +19,10 @@ import (
 const (
 	// MaxPromises limits the total number of promised keys and waiting prepares at one owner.
 	MaxPromises = 1 << 18
-	// The token space is divided into 1<<rangeBits ranges, each with a range promise, and into 1<<lockBits lock
-	// shards.
+	// rangeBits divides the token space into 1<<rangeBits ranges, each with its own range promise.
 	rangeBits = 12
-	lockBits  = 6
+	// lockBits divides the token space into 1<<lockBits shards, each with its own lock.
+	lockBits = 6
 )
 
 // An Acceptor holds the Paxos promises of one owner, in memory only. The zero value is ready to use.
@@ -70,8 +70,9 @@ type promiseEntry struct {
 	// ballot is the promised ballot. If it is released, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// If hasShown is set, shown is the answerFingerprint of a record. The proposer of every open ballot was shown
-	// that record, or will be shown a newer one.
+	// shown is the answerFingerprint of the record that this owner returned with its promises. The proposer of
+	// every open ballot has received that record, or will receive a newer record. shown is valid only if hasShown
+	// is set.
 	shown    vclock.Dot
 	hasShown bool
 	// shownExpired is set if all proposers that were shown the record consider it expired.
@@ -217,8 +218,9 @@ func (a *Acceptor) removeWaitingLocked(e *promiseEntry, i int) {
 	a.waiters.Add(-1)
 }
 
-// NoteRecordShown records that r was read for the promised prepare p. horizon must have been loaded before the
-// read. It reports whether r is safe from replacement by earlier ballots.
+// NoteRecordShown notes that the owner returns the record r with its promise for p. It reports whether r is safe
+// from replacement by earlier ballots. horizon is the tombstone GC horizon, and must have been loaded before r was
+// read.
 func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
@@ -250,9 +252,9 @@ func (e *promiseEntry) allBallotsHaveSeen(r *replica.Record, horizon uint64) boo
 	return e != nil && e.hasShown && e.shown == answerFingerprint(r, horizon)
 }
 
-// answerFingerprint identifies an owner's answer for a key. An absent record is identified by the horizon, because
-// a delete may have been written and purged under a higher horizon. Causal records with the same dot can differ, so
-// their structure is hashed.
+// answerFingerprint identifies an owner's answer for a key, usually by the record's dot. An absent record is
+// identified by the tombstone GC horizon, because a delete may have been written and purged between two answers
+// with different horizons. Causal records with the same dot can differ, so their structure is hashed.
 func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	switch {
 	case !r.Found() && defences.ShownHorizon:
@@ -264,11 +266,11 @@ func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete is like isPromiseObsolete for a range promise.
+// isRangePromiseObsolete reports whether a range promise no longer matters for the record r. See isPromiseObsolete.
 //
-// A newer causal record that has never met a ballot is exempt. Otherwise every causal write after a recovery or
-// move would need a ballot. A causal delete is not exempt, because a forgotten no-op could resurrect the deleted
-// value.
+// The range promise is also ignored for a newer causal record whose history has no ballot. Otherwise every causal
+// write after a recovery or partition move would need a ballot. This exception excludes causal deletes, because the
+// no-op of a forgotten ballot could resurrect the deleted value.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -280,8 +282,9 @@ func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint
 	return err == nil && (exempt || set.Contains(Dot(rangePromise)))
 }
 
-// isPromiseObsolete reports whether r or the horizon already covers anything written under the ballot. For a causal
-// record a higher timestamp is not enough, because the ballot's value could become its sibling.
+// isPromiseObsolete reports whether nothing written under the ballot can change the key any more, because r or the
+// tombstone GC horizon covers the ballot. For a causal record a higher timestamp is not enough, because the
+// ballot's value could become its sibling.
 func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	switch {
 	case ballot <= horizon:
@@ -326,8 +329,9 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 	}
 }
 
-// NoteOwnRangePromise records that range promises up to stamp may stand in for ballots that this owner promised
-// itself. Higher range promises follow a copy of all owners' data, which included the records of those ballots.
+// NoteOwnRangePromise records that this owner may have promised and forgotten ballots up to stamp. Higher range
+// promises stand in only for other owners' promises. They are raised after this owner has copied the other owners'
+// data, including the records of those ballots.
 func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.ownRangePromise, stamp) }
 
 // OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
@@ -344,13 +348,14 @@ func (a *Acceptor) MayHaveMissed(token uint64, r *replica.Record, horizon uint64
 	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
-		// No ballot has missed a record behind the horizon (rule: missed-record).
+		// A record older than the tombstone GC horizon has reached all owners, and no open ballot has missed it
+		// (rule: missed-record).
 		return false
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// A plain write below a majority is not ordered with ballots, and re-proposing it would only endanger other
-		// writes.
+		// A plain write that needed no majority has no ordering guarantee relative to ballots. Re-proposing it
+		// would gain nothing, and could supersede other such writes.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.OwnRangePromise()), r, horizon)
@@ -368,11 +373,12 @@ func (a *Acceptor) AllPromisesBelow(stamp uint64) bool {
 	return a.size.Load() == 0 && a.maxRangePromise.Load() < stamp
 }
 
-// Vote returns the promise that forbids a vote for the client write d, or 0. The key is not available here, so all
-// keys with the token count.
+// Vote returns 0 if the owner may vote for the client write d, and otherwise the higher promise that forbids the
+// vote. The key is not available here, so the promises of all keys with the token count. If d is the record of a
+// promised ballot, Vote also ends that ballot's lease.
 //
-// Vote must be called after the write has become visible, because a ballot promised until then may not have seen
-// it.
+// Vote must be called after the write has become visible to reads. Otherwise a ballot could be promised after the
+// vote and still miss the write.
 func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (conflictingPromise uint64) {
 	if a.AllPromisesBelow(d.Stamp) {
 		return 0
@@ -417,8 +423,8 @@ func (a *Acceptor) LeaseEnd(token uint64, key []byte, now func() time.Time) <-ch
 	return e.leaseEnded
 }
 
-// ForgetCount returns how often Forget was called. Load it before reading a record, and pass it to
-// DoubtsAboutRecord.
+// ForgetCount returns how often ForgetPromises was called. Load it before reading a record, and pass it to
+// DoubtsAboutRecord, which then detects promises that were dropped during the read.
 func (a *Acceptor) ForgetCount() uint64 { return a.forgetCount.Load() }
 
 // Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
@@ -428,7 +434,7 @@ type Doubts struct {
 	Contested bool
 	// UnderRangePromise means that a conflicting ballot may have been promised and forgotten.
 	UnderRangePromise bool
-	// Missed means that a forgotten ballot may not have seen the record. See MayHaveMissed.
+	// Missed means that a forgotten ballot may not have seen the record. See ForgottenBallotMayUndo.
 	Missed bool
 	// LeaseExpired means that an open ballot has seen the record, but has lost its lease. Its call may have failed
 	// and left a write at other owners, which could appear later.
@@ -441,7 +447,8 @@ type Doubts struct {
 // Any reports whether at least one doubt is set.
 func (d Doubts) Any() bool { return d != Doubts{} }
 
-// DoubtsAboutRecord returns the reasons why a ballot might undo r, which was just read together with horizon.
+// DoubtsAboutRecord returns the reasons why a ballot might undo r, the record that was just read for key. horizon
+// is the tombstone GC horizon of that read, and forgetCount is the result of ForgetCount before the read.
 func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
 	if a.AllPromisesBelow(horizon + 1) {
 		return Doubts{PromiseDropped: forgetCount != a.forgetCount.Load()}
@@ -490,10 +497,11 @@ func (a *Acceptor) IsLeased(token uint64, key string) bool {
 // Size returns the number of keys with a promise, and of prepares that wait.
 func (a *Acceptor) Size() int { return int(a.size.Load()) }
 
-// HasWaiters reports whether anybody waits for the end of a lease. EndLeases must then be called soon.
+// HasWaiters reports whether any prepare or write waits for the end of a lease. If so, EndExpiredLeases must be
+// called soon.
 func (a *Acceptor) HasWaiters() bool { return a.waiters.Load() > 0 }
 
-// forEachEntry calls visit for every entry, with the lock of its shard.
+// forEachEntry calls visit for every promise entry, while holding the lock of the entry's shard.
 func (a *Acceptor) forEachEntry(visit func(token uint64, e *promiseEntry)) {
 	for i := range a.shards {
 		s := &a.shards[i]
@@ -561,10 +569,12 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
 
-// Forget drops the given promises, unless they have changed. Each must be obsolete or covered by a range promise.
+// ForgetPromises drops the given promises, unless they have changed. Each must be obsolete or covered by a range
+// promise.
 //
-// Vote must already have run for all writes that were visible when the promises were found obsolete. Afterwards
-// only the stored record can reject a lower write, and only if that write arrives later.
+// The caller must first wait until Vote has run for all writes that were visible when the promises were found
+// obsolete. Otherwise such a write could get a vote that its promise forbids. Lower writes that arrive later are
+// rejected because of the stored record.
 func (a *Acceptor) Forget(now time.Time, promises []Promise) {
 	a.forgetCount.Add(1)
 	for _, p := range promises {

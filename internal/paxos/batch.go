@@ -12,7 +12,8 @@ package paxos
 //	 |  v                 v released                    v preempted
 //	 +--+-----------------+-----------------------------+
 type BatchFacts struct {
-	// Cancelled is set if a call whose write is in the batch has left, or if nobody waits for the batch.
+	// Cancelled is set if a call whose write is in the batch has given up, if a call's deadline forbids sending the
+	// batch, or if no call waits for it any more.
 	Cancelled bool
 	// Writes is set if any call has written.
 	Writes bool
@@ -35,22 +36,28 @@ type BatchFacts struct {
 type BatchStep uint8
 
 const (
-	// The first four steps release the ballot and start another batch.
-	BatchAbandon     BatchStep = iota
-	BatchRetryHigh             // with a ballot at the current time
-	BatchRetryLonger           // with a longer lease
-	BatchRetryLow              // with a ballot just above the record
+	// BatchAbandon drops a cancelled batch. Like the three retry steps, it releases the ballot and starts another
+	// batch.
+	BatchAbandon BatchStep = iota
+	// BatchRetryHigh retries with a ballot at the current time.
+	BatchRetryHigh
+	// BatchRetryLonger retries with a longer lease.
+	BatchRetryLonger
+	// BatchRetryLow retries with a ballot just above the key's record.
+	BatchRetryLow
 
-	// BatchAnswer releases the ballot, and ends the calls with what was found.
+	// BatchAnswer releases the ballot, and answers the calls from the record that the prepare found.
 	BatchAnswer
 
-	// The remaining steps ask the owners to accept a record.
+	// BatchSendWrites asks the owners to accept the last value that the calls wrote.
 	BatchSendWrites
+	// BatchSendExpiry asks the owners to accept the delete of an expired value.
 	BatchSendExpiry
-	BatchSendNoOp // re-proposes the values that were found
+	// BatchSendNoOp asks the owners to accept the unchanged values that the prepare found.
+	BatchSendNoOp
 )
 
-// Retries reports whether the batch's calls must decide again in another one.
+// NeedsNewBallot reports whether the batch's calls must decide again under another ballot.
 func (s BatchStep) Retries() bool { return s < BatchAnswer }
 
 // Sends reports whether a record goes out under the batch's ballot.
@@ -72,7 +79,8 @@ func (f BatchFacts) Next() BatchStep {
 		return BatchAnswer
 	case !f.HasStampsForNoOp:
 		return BatchRetryLow
-	case !f.Low && f.CanUseLowBallot: // A high no-op would supersede writes that it has not seen (rule: low-seal).
+	case !f.Low && f.CanUseLowBallot:
+		// A no-op at the current time would supersede recent writes that the prepare did not find (rule: low-seal).
 		return BatchRetryLow
 	case f.Expires:
 		return BatchSendExpiry

@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These checks compare an owner's lossy memory with exact ghost state, which only simulations keep. Callers test
-// invariants.Enabled first.
+// An owner remembers votes and promises only approximately. These assertions compare what it remembers with the
+// ghost state, an exact record that only simulations keep. Callers test invariants.Enabled first.
 
 // A ghostWriteKey records in the ghost state that a write was added to a writeHistory or to recentVotes.
 type ghostWriteKey struct {
@@ -63,7 +63,8 @@ func (a *Acceptor) ghostPromises(token uint64) map[ghostPromise]uint64 {
 	return promises
 }
 
-// checkPromiseLocked checks that no other proposer has got the promise that p is about to get. The shard is locked.
+// checkPromiseLocked asserts that p's ballot was not already promised to another proposer. The shard must be
+// locked.
 func (a *Acceptor) checkPromiseLocked(p *Prepare) {
 	promises := a.ghostPromises(p.Token)
 	if promises == nil {
@@ -75,8 +76,8 @@ func (a *Acceptor) checkPromiseLocked(p *Prepare) {
 	invariants.CurrentGhostState().Store(ghostPromisesKey{a, p.Token}, promises)
 }
 
-// dropGhostPromisesLocked removes the promises for which ended returns true from the ghost state. The shard must be
-// locked.
+// dropGhostPromisesLocked removes the promises for which shouldDrop returns true from the ghost state. The shard
+// must be locked.
 func (a *Acceptor) dropGhostPromisesLocked(token uint64, shouldDrop func(p ghostPromise, id uint64) bool) {
 	if promises := a.ghostPromises(token); promises != nil {
 		maps.DeleteFunc(promises, shouldDrop)

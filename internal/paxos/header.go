@@ -12,8 +12,9 @@ import (
 // Dot returns the dot of a ballot. All proposers can share one actor, because no timestamp is promised twice.
 func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vclock.StrongActor} }
 
-// stampsPerBallot is how many timestamps a ballot owns: its own and those just below. A no-op needs one for each
-// sibling, and this is more than the number of siblings that a causal write may leave.
+// stampsPerBallot is the number of timestamps reserved for a ballot: the ballot itself and the timestamps just
+// below it. A no-op needs a timestamp for each sibling, so this exceeds the number of siblings that a causal write
+// may leave.
 const stampsPerBallot = 128
 
 // BallotAbove returns the lowest ballot above stamp, advanced by skip further ballots.
@@ -25,8 +26,8 @@ func BallotAbove(stamp, skip uint64) uint64 {
 // value that expired long ago.
 const deleteDeadline = 1
 
-// DeleteKeeping returns a delete that retains some bytes until it is purged. VisibleSibling returns them as the
-// value of a tombstone, and a causal no-op preserves them.
+// DeleteWithPayload returns a delete that retains payload until it is purged. VisibleSibling returns the payload as
+// the value of a tombstone, and a causal no-op preserves it.
 func DeleteKeeping(d vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
 }
@@ -34,7 +35,8 @@ func DeleteKeeping(d vclock.Dot, payload []byte) vclock.Sibling {
 // maxReceipts limits the receipts of one header.
 const maxReceipts = 64
 
-// A Header begins the value of every sibling with a strong dot.
+// A Header precedes the value of every sibling that was written under a ballot. It is encoded as follows, with
+// sizes in bytes:
 //
 //	flags 1 | version 8+8 | since 8+8 | count 1 | (node 8 | ballot 8)*
 //
@@ -51,13 +53,13 @@ type Header struct {
 	Since vclock.Dot
 	// SincePlain is set if Since is the dot of a plain write, called the parent write.
 	SincePlain bool
-	// Expiry marks the delete of an expired value. Its version is a low ballot, which does not reflect the time of
-	// the delete.
+	// Expiry marks the delete of an expired value. The version of such a delete may be a ballot just above the old
+	// value, so it does not show when the delete happened.
 	Expiry bool
 }
 
-// A Receipt proves to a proposer that its write under a ballot took effect. A receipt with Node 0 belongs to
-// nobody. It only keeps a ballot in the version of a causal no-op.
+// A Receipt proves to a proposer that its write under a ballot took effect. A receipt with Node 0 is a placeholder,
+// which keeps a no-op from changing the version of a causal record.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (
@@ -65,7 +67,7 @@ const (
 	receiptBytes = 16
 )
 
-// encode returns the header with the value behind it.
+// encode returns the encoded header followed by value.
 func (h *Header) encode(value []byte) []byte {
 	b := make([]byte, 1, headerBytes+receiptBytes*len(h.Receipts)+len(value))
 	if h.SincePlain {
@@ -103,7 +105,7 @@ func decodeDot(b []byte) vclock.Dot {
 // decodeHeader returns the header of s. If s has none, the result has the dot of s as its version, and no receipts.
 func decodeHeader(s *vclock.Sibling) Header { return decodeHeaderInto(nil, s) }
 
-// receiptBuffer holds the receipts of a header on a stack, unless there are unusually many.
+// A receiptBuffer lets the caller decode a typical header's receipts without allocating.
 type receiptBuffer [8]Receipt
 
 // decodeHeaderInto is like decodeHeader, but stores the receipts in buf if they fit.
@@ -201,7 +203,7 @@ func strongSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
 
-// hasHeader reports whether a set has strong siblings, and these have their headers.
+// hasHeader reports whether set has a sibling that was written under a ballot and carries a Header.
 func hasHeader(set vclock.Set) bool {
 	i := strongSiblingIndex(set)
 	return i >= 0 && headerLen(&set.Siblings[i]) > 0

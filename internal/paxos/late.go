@@ -17,7 +17,7 @@ import (
 //  3. The changed counter arrives under ballot 20, and stands beside the put.
 //  4. The put's coordinator finds that the ballot was not built on it, and retries it with a new timestamp.
 //
-// Between steps 3 and 4 the key holds only the counter. The trap "a put is too late for a counter" tests this.
+// Between steps 3 and 4 the key holds only the counter. The test case "a put is too late for a counter" tests this.
 
 // isLateWrite reports whether s is a plain write at a majority that a higher ballot has missed. A ballot that had
 // seen s would have replaced it or given it a new dot. Any ballot in h.V is higher than s, because V lies above the
@@ -27,13 +27,14 @@ func isLateWrite(h vclock.History, s vclock.Sibling) bool {
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
 }
 
-// lateWriteIndex returns the index of the sibling that is late, or -1. There is one at most.
+// lateWriteIndex returns the index of the sibling for which isLateWrite is true, or -1. A set has at most one such
+// sibling.
 func lateWriteIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
 }
 
-// WithoutLateWrite returns a set without the plain write that has come too late for a ballot. The history still contains
-// that write, so a merge with the result takes it away at other owners too.
+// WithoutLateWrite returns set without the plain write that a higher ballot has missed. The history still contains
+// that write, so other owners also drop the write when they merge the result.
 func WithoutLateWrite(set vclock.Set) vclock.Set {
 	if i := lateWriteIndex(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])

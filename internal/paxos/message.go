@@ -8,15 +8,16 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// OpPrepare is answered like a read, or with Superseded and the promise as the reply's dot.
-// OpRelease takes a prepare back. Both have the form of a read request, followed by
+// OpPrepare asks an owner to promise a ballot, and OpRelease withdraws that request. The owner answers a prepare
+// like a read, or with Superseded and the conflicting promise as the reply's dot. Both messages consist of a read
+// request, followed by
 //
 //	ballot 8 | id 8 | lease 8
 //
-// in little-endian order, the lease in nanoseconds.
+// The integers are little-endian, and the lease is in nanoseconds.
 const OpPrepare, OpRelease replica.Op = 27, 28
 
-// MaxLease is the longest that a ballot holds its key.
+// MaxLease is the longest time for which an owner makes other ballots of a key wait for a promised ballot.
 const MaxLease = time.Second
 
 const prepareBytes = 3 * 8

@@ -11,7 +11,7 @@ import (
 //
 // First, which record does the proposer send after its prepare? There are three kinds:
 //
-//   - A write (Proposal.Write, PendingRecord.Finish) has a new value and adds a receipt.
+//   - A write (PendingRecord.Finish) has a new value and adds a receipt.
 //   - A no-op (NoOpRecord) re-proposes the values that were found, with their versions, to make sure that they are
 //     chosen.
 //   - An expiry (ExpiryRecord) deletes a value whose TTL has passed.
@@ -36,12 +36,14 @@ import (
 //   - The receipts name each node's last write above Since from which the value descends. Code that cannot
 //     guarantee this must raise Since and clear SincePlain. Too high a Since causes unknown outcomes, but too low a
 //     Since applies a write twice.
-//   - A no-op changes no value or version that callers see, and adds no receipt for its own ballot.
-//   - Any record may be stored at some owners and then lose. Merging it with the winner must not destroy a causal
-//     write.
+//   - No receipt names a write that was superseded unseen. Its proposer would report a success that never happened.
+//   - A no-op keeps the values and versions in its PrepareResult, and adds no receipt for its own ballot.
+//   - Any record may be stored at some owners and then lose. If it is a causal record, merging it with the winner
+//     must not destroy a causal write. A record that is not causal supersedes everything below its ballot.
 //
-// TestSearch runs this code through all interleavings of a few calls and faults. The switches of package defences
-// are true in production. Tests disable them to prove that each rule is needed.
+// TestSearch runs this code through interleavings of a few calls and faults: a sample by default, and all of them
+// at the higher test efforts. The switches of package defences are true in production. Tests disable them to prove
+// that each rule is needed.
 
 // A PrepareResult is what a majority of the owners returned when they promised a ballot.
 type PrepareResult struct {
@@ -60,8 +62,8 @@ type PrepareResult struct {
 // ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
 func (f *PrepareResult) ReplaceSet(set vclock.Set) {
 	// Keep the receipts, because the author of a strong value that a causal write replaced may still look for its
-	// receipt. If set has a higher ballot or floor, that may have superseded the value unseen, and the receipts
-	// would wrongly prove success.
+	// receipt. Drop them if set has a higher ballot or floor. The write behind that ballot or floor may have
+	// superseded the strong value unseen, and the receipts would then wrongly prove success.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -78,23 +80,24 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	i := strongSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
-		// The key has no record. Earlier writes may have been purged, so nothing is known up to the horizon.
+		// The key has no record. Writes up to the tombstone GC horizon may have been deleted and purged, so the
+		// lack of their receipts proves nothing.
 		return Header{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
 		// The key holds only plain or causal writes. A new list of receipts starts at the newest of them.
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a visible sibling that no ballot wrote. A plain write that arrived too late for the ballot does not
-	// count, because nobody sees it or builds on it (see late.go). Among writes below a majority, only late deletes
-	// are ignored.
+	// Look for a visible sibling that no ballot wrote. Two kinds of plain writes that the ballot missed do not
+	// count, because nobody sees them or builds on them: a write at a majority (see late.go), and a delete at any
+	// level.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// Such a sibling may descend from strong writes that the receipts do not list, so a missing receipt proves
-		// nothing.
+		// A sibling that no ballot wrote may descend from strong writes that the receipts do not list. Raise Since,
+		// so that no proposer takes a missing receipt as proof that its write was lost.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -132,8 +135,8 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Causal writes have replaced all strong values. A receipt without a node keeps their ballot in the result
-		// of VersionOf.
+		// Causal writes have replaced all strong values. VersionOf takes its ballot from the last receipt, so add a
+		// receipt without a node. Otherwise the no-op would change the key's version.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
@@ -150,7 +153,7 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	return noOp
 }
 
-// WithCausalSiblings returns record, which was built from f, with the causal writes that it replaces added back as
+// WithCausalSiblings returns record, which was built from f, with the causal puts that it replaces added back as
 // siblings. The proposer sends this form, and removes those siblings once the record is chosen (rule:
 // replace-when-chosen).
 //
@@ -163,8 +166,8 @@ func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// A sibling at or below the floor was either replaced on purpose, or is behind the horizon and thus at all
-		// owners.
+		// Skip siblings at or below the record's floor. They were either replaced on purpose, or are older than the
+		// tombstone GC horizon, in which case all owners have them.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -199,18 +202,19 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// IsBuiltOn reports whether the plain or causal write d is the newest value in f, or the parent of the strong
-// writes in f.
+// IsBuiltOn reports whether the plain or causal write d is the newest value in f, or was the newest value that the
+// first of f's strong writes read.
 func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
-// MayHaveSeen reports whether a strong write may have read the causal write d, which lies below f's floor. The
-// answer cannot be exact: a header names only the newest sibling that was read, and any write without a ballot
-// erases the header.
+// MayHaveReadCausalWrite reports whether a strong write may have read the causal write d as one of several
+// siblings. d must lie below f's floor. The answer cannot be exact: a header names only the newest sibling that was
+// read, and any write without a ballot erases the header. If the header names d itself, the result is false and
+// IsBuiltOn is true.
 func (f *PrepareResult) MayHaveSeen(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
 
-// HasMergedSince reports whether f may contain, or descend from, a plain or causal write newer than d.
+// MayIncludeWriteAfter reports whether f may contain, or descend from, a plain or causal write newer than d.
 func (f *PrepareResult) HasMergedSince(d vclock.Dot) bool { return d.Less(f.inheritedHeader().Since) }
 
 // MergeCausalWrite merges f with the record of a causal write. It omits the no-op copies of values that the write's
@@ -219,7 +223,8 @@ func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) 
 	return WithoutSeenNoOps(vclock.Join(f.Set, write), seen)
 }
 
-// HasLost reports whether the causal write d is in f's history, below a ballot, while its value is missing.
+// HasLostCausalWrite reports whether f's history contains the causal write d and a higher ballot, but no sibling
+// has the value of d.
 //
 // This can happen if a losing ballot re-proposed the write, and a higher ballot superseded that no-op unseen. The
 // write must then be repeated under a new dot, because callers may hold a version that covers d without having seen
@@ -230,8 +235,9 @@ func (f *PrepareResult) HasLost(d vclock.Dot) bool {
 	return f.Contains(d) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
 }
 
-// MayHaveReplaced reports whether the causal write d looks lost, but f has a later write whose author may have read
-// and replaced d. The two cases cannot be distinguished, so repeating d is unsafe.
+// MayHaveReplacedCausalWrite reports whether the value of the causal write d is missing, and f has a later write
+// whose author may have read and replaced it. A replaced write looks the same as a lost write, so repeating d is
+// unsafe.
 func (f *PrepareResult) MayHaveReplaced(d vclock.Dot) bool {
 	return f.HasLost(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
 }
@@ -252,8 +258,8 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && lateWriteIndex(f.Set) >= 0
-	// A later plain write below a ballot may have arrived too late to replace anything. So if there is a ballot,
-	// only the header can prove that a plain write replaced d.
+	// If the history has a ballot, a newer plain write may have missed that ballot and replaced nothing (see
+	// late.go). In that case only the header can prove that a plain write replaced d.
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
@@ -301,7 +307,8 @@ type Value struct {
 	Expiry bool
 }
 
-// Write returns the record that writes v under f's ballot, and marks the write as sent.
+// Write returns the record that writes v under f's ballot, and marks the write as sent. It is a shortcut for tests.
+// The coordinator uses a PendingRecord.
 func (p *Proposal) Write(f *PrepareResult, v Value) vclock.Set {
 	p.NoteSent(f.Ballot)
 	return p.buildRecord(f, v)
@@ -346,7 +353,7 @@ func (p *Proposal) NoteSent(ballot uint64) {
 // NoteSupersededUnseen records that nobody can have read or built on the record that was sent last. That is certain
 // if a majority already held a newer plain write when the record arrived, and had promised no higher ballot.
 func (p *Proposal) NoteSupersededUnseen() {
-	// If an earlier attempt may have been seen, that remains true.
+	// Clear firstMaybeSeen only if it names the last attempt. An earlier attempt may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
 		p.firstMaybeSeen = 0
 	}
@@ -371,13 +378,14 @@ func (p *Proposal) IsResolvedBy(f *PrepareResult) bool {
 	return f.Chosen && (!p.HasSentWrite() || f.Contains(Dot(p.sentBallots[len(p.sentBallots)-1])))
 }
 
-// CanSkipAccept reports whether a call that writes nothing may answer from f without proposing a no-op.
-// absenceIsFinal demands that a write which f lacks never appears later.
+// CanSkipAccept reports whether a call that writes nothing may answer from f without proposing a no-op. If
+// absenceIsFinal is set, the call must also guarantee that an earlier write which f lacks never appears later.
 func (p *Proposal) CanSkipAccept(f *PrepareResult, absenceIsFinal bool) bool {
 	foundNothing := len(f.Siblings) == 0 && !p.HasSentWrite()
 	if foundNothing && !absenceIsFinal {
-		// If a majority has no record, nothing was chosen, and a write that appears later is simply ordered later.
-		// A no-op would do harm: it would supersede writes that only a minority holds (rule: low-seal).
+		// If a majority has no record, the key has no chosen value, and a write that appears later is simply
+		// ordered later. A no-op would do harm: it would supersede writes that only a minority holds (rule:
+		// low-seal).
 		return true
 	}
 	return p.IsResolvedBy(f)
@@ -398,7 +406,8 @@ const (
 )
 
 // Outcome determines from the receipts in f whether one of the proposal's writes took effect (rule: receipts). With
-// Applied or Overwritten it also returns the ballot of that write.
+// Applied it also returns the ballot of that write. With Overwritten it returns the ballot of the first attempt
+// that may have been read.
 func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 	if !p.HasSentWrite() || !defences.Receipts {
 		return Lost, 0
@@ -407,8 +416,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 	// first is the earliest attempt that may have had an effect.
 	first := Dot(p.sentBallots[0])
 	if h.SincePlain {
-		// A plain write has erased the older receipts. Attempts that nobody can have seen before that do not
-		// matter.
+		// A plain write has erased the older receipts. Skip the attempts that are known to have been superseded
+		// before anybody could read them.
 		first = Dot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {

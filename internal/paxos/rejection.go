@@ -171,8 +171,9 @@ func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
 	}
 }
 
-// NoteRepairedWrite must be called when repair or a causal write has made the write d visible at this owner. For a
-// plain write this counts as a vote, which is repeated if the original write arrives later.
+// NoteRepairedWrite must be called when repair or a causal write has made the write d visible at this owner. Unless
+// a promise forbids it, this counts as a vote for a plain write. The owner repeats the vote if the coordinator's
+// own message arrives later.
 func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.repairedWrites.add(token, d)
@@ -230,7 +231,8 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	return rejectionWithStatus(max(promise, newer.Stamp), status)
 }
 
-// rejectionFacts is what an owner knows about a write that conflicts with a promise or a newer write.
+// rejectionFacts is what an owner knows about a write that conflicts with a promise or a newer write. The owner's
+// rejection names either a ballot, with a ParentStatus, or the newer write:
 //
 //	sent under a ballot? --yes--> name a ballot: SupersededUnseen, or Unused
 //	  | no
@@ -288,17 +290,19 @@ func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 		// The coordinator has resent the write to learn its status. A mere vote would not reveal the strong write.
 		return rejectWithBallot, Used
 	case f.voted, f.asRepair == Used:
-		// The write was in time when it first arrived, and the conflict arose later.
+		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, Unused
 	case !f.superseded:
 		// Only a promise conflicts. The write is the newest here, and reads will count it if the promise is released.
 		return rejectWithBallot, Used
 	case f.asParent == Used:
-		// A strong write built on this write arrived first, as in step 3.
+		// A strong write that was built on this write arrived before it.
 		return rejectWithBallot, Used
-	case f.mayHaveForgotten: // Any of the cases above may have held before a restart.
+	case f.mayHaveForgotten:
+		// The owner may have seen the write before it restarted.
 		return rejectWithBallot, Untraced
-	case !f.metBallot: // A newer plain write has come first, and the coordinator may stamp this one above it.
+	case !f.metBallot:
+		// Only a newer plain write conflicts, so the coordinator may retry with a higher timestamp.
 		return rejectWithWrite, Unused
 	case f.asRepair == Untraced: // A read may have seen the write here.
 		return rejectWithBallot, Untraced
@@ -307,8 +311,8 @@ func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 	return rejectWithBallot, f.asParent
 }
 
-// MayReject reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If final
-// is set, only rejections caused by a ballot count.
+// MayRejectWrite reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If
+// onlyByBallot is set, only rejections caused by a ballot count.
 func (a *Acceptor) MayReject(token uint64, d vclock.Dot, onlyByBallot bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !onlyByBallot) && !a.hasVoted(token, d)

@@ -19,8 +19,8 @@ func (a *Acceptor) MayRenew(forgetCount, token uint64, key []byte, r *replica.Re
 	if isOpen && !foundExpired {
 		return true
 	}
-	// Read the range promise last, because an entry may be folded into it concurrently. It counts as in
-	// MayHaveMissed.
+	// Read the range promise last, because an entry may be folded into it concurrently. For a record that no ballot
+	// wrote, only promises that this owner gave itself matter, as in ForgottenBallotMayUndo.
 	rangePromise := a.RangePromise(token)
 	if !HasProposedValue(r) {
 		rangePromise = min(rangePromise, a.OwnRangePromise())

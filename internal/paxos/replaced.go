@@ -100,7 +100,7 @@ func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.S
 	return replaced
 }
 
-// hasVersionUnderBallot reports whether a set has the value with the dot d under the dot of a ballot.
+// hasVersionUnderBallot reports whether set has a sibling that was sent under a ballot and has the version d.
 func hasVersionUnderBallot(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
 }
@@ -109,7 +109,8 @@ func hasVersionUnderBallot(set vclock.Set, d vclock.Dot) bool {
 // checks the history too, because a no-op may be gone at this owner and survive at others (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
-	if i := strongSiblingIndex(theirs); i >= 0 { // A history no longer names a ballot that is behind its floor.
+	if i := strongSiblingIndex(theirs); i >= 0 {
+		// The version vector omits ballots below its floor, so check the sibling's dot too.
 		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !own.Contains(Dot(ballot))

@@ -9,17 +9,20 @@ import "example.com/kvstore/replica"
 // reads the key (inquiring). If another plain write has erased the evidence, it resends the write to ask each owner
 // whether it was ever visible (tracing).
 //
+// In the diagram, "restamp" is a retry above a newer plain write, and "retry" is a retry above a ballot.
+//
 //	resend, restamp, follow epoch
 //	  +-----+
 //	  |     v        inquire                     trace
 //	  +--- sending -----------> inquiring ------------------> tracing
 //	        | ^ ^                 |   |                        |   |
 //	        | | +-----------------+   |                        |   |
-//	        | |   resend, remake      |                        |   |
+//	        | |   resend, retry       |                        |   |
 //	        | +-----------------------|------------------------+   |
-//	        |     restamp, remake     |                            |
+//	        |     restamp, retry      |                            |
 //	        v                         v                            v
-//	 acknowledge, fail replicate, propose, give up  acknowledge, replicate, propose, give up, fail
+//	   acknowledge,              replicate,            acknowledge, replicate,
+//	   fail                      propose, give up      propose, give up, fail
 type WriteState uint8
 
 const (
@@ -40,19 +43,21 @@ type WriteFacts struct {
 	State WriteState
 
 	// The following fields are set after the write was sent.
-	Verdict         replica.Verdict
-	Preempted       bool // an owner has promised or stored a higher ballot
-	BallotAbove     bool // this node has promised a higher ballot since it answered
+	Verdict   replica.Verdict
+	Preempted bool // an owner has promised or stored a higher ballot
+	// BallotAbove is set if this node has promised a higher ballot, possibly after it answered the write.
+	BallotAbove     bool
 	InOrder         bool // a majority voted for the write, so newer writes are concurrent
 	MayHaveBeenRead bool // too few owners rejected the write to rule out a read
 	OtherOwners     bool // an owner knows a newer epoch, or has reconnected
 
-	// Covered is set if an inquiry found the write's dot in the key's history. Only then is Outcome valid.
+	// InHistory is set if a read of the key found the write's dot in its history. Only then is Outcome valid.
 	Covered bool
 	Outcome Outcome
 
-	ParentStatus ParentStatus // reported by a majority for the current dot
-	MetBallot    bool         // a ballot conflicted with the current dot in an earlier attempt
+	// ParentStatus is what a majority of the owners has reported for the write's current dot.
+	ParentStatus ParentStatus
+	MetBallot    bool // a ballot conflicted with the current dot in an earlier attempt
 	Remakes      int
 }
 
@@ -60,19 +65,28 @@ type WriteFacts struct {
 type WriteStep uint8
 
 const (
-	// These steps lead to another attempt.
-	WriteResend      WriteStep = iota // under the same dot
-	WriteFollowEpoch                  // under the same dot, to the current owners
-	WriteRestamp                      // above the newer write that owners hold
-	WriteRemake                       // above the strong write that has superseded it unseen
+	// WriteResend sends the write again under the same dot.
+	WriteResend WriteStep = iota
+	// WriteFollowEpoch sends the write under the same dot to the key's current owners.
+	WriteFollowEpoch
+	// WriteRestamp retries with a timestamp above the newer write that owners hold.
+	WriteRestamp
+	// WriteRetryAboveBallot retries with a timestamp above the strong write that superseded the write unseen.
+	WriteRemake
+	// WriteInquire reads the key to learn whether the write took effect.
 	WriteInquire
+	// WriteTrace resends the write to ask each owner whether it was ever visible.
 	WriteTrace
 
-	// These steps end the call.
+	// WriteAcknowledge reports success. This step and all following steps end the call.
 	WriteAcknowledge
-	WriteReplicate // the write took effect; copy the key's record to enough owners
-	WritePropose   // repeat the write under a ballot of its own
-	WriteGiveUp    // the outcome is unknown
+	// WriteReplicate copies the key's record to enough owners for the level, because the write has taken effect.
+	WriteReplicate
+	// WritePropose repeats the write under a Paxos ballot of its own.
+	WritePropose
+	// WriteGiveUp fails the call with an unknown outcome.
+	WriteGiveUp
+	// WriteFail fails the call because too few owners acknowledged the write.
 	WriteFail
 )
 
@@ -92,7 +106,8 @@ func (f WriteFacts) Next() WriteStep {
 		return f.stepAfterTracing()
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
-	case f.InOrder: // The newer write is concurrent, so the dot may stay.
+	case f.InOrder:
+		// A majority voted for the write, so the newer write is concurrent and no new timestamp is needed.
 		return WriteResend
 	case f.MayHaveBeenRead:
 		return WriteInquire
