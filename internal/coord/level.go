@@ -64,7 +64,8 @@ func (c Level) Required(owners int) (int, error) {
 		return 0, errs.Invalidf("unknown level %q; use One, Quorum, All, AtLeast(n) with n from 1, LocalOne, LocalQuorum, EachQuorum or Strong",
 			c)
 	case need > owners:
-		return 0, errs.Invalidf("level %q needs more owners than a key has, which is %d; lower the level, or give the cluster at least %d nodes and as many replicas{ (N)|}",
+		return 0, errs.Invalidf(
+			"level %q needs more owners than a key has, which is %d; lower the level, or give the cluster at least %d nodes and as many replicas{ (N)|}",
 			c, owners, need)
 	}
 	return need, nil

@@ -214,7 +214,8 @@ func (c *readCall) withoutReplacedNoOpsLocked(joined replica.Record, out *readRe
 // encodeRequests writes one equally sized request per target into c.head. If digests is set, only the first request
 // and hedged requests ask for the full record.
 func (c *readCall) encodeRequests(initialTargets int, digests, strong bool, start time.Time) {
-	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key, Firm: strong, Repair: c.requestFlags.Repair}
+	q := replica.Request{Epoch: c.sentEpoch, Stamp: c.coord.store.Clock.NowFromReading(start), Key: c.key,
+		Firm: strong, Repair: c.requestFlags.Repair}
 	c.head = c.head[:0]
 	for i := range c.targets {
 		q.To = c.targets[i].UID

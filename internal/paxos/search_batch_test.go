@@ -196,7 +196,8 @@ func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	if r.replace != nil {
 		r.found.ReplaceSet(*r.replace)
 	}
-	facts := BatchFacts{Writes: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil, HasStampsForNoOp: r.found.HasStampsForNoOp(), Expires: r.expire}
+	facts := BatchFacts{Writes: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
+		HasStampsForNoOp: r.found.HasStampsForNoOp(), Expires: r.expire}
 	for _, out := range r.outcomes {
 		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}
