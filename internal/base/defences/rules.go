@@ -310,7 +310,7 @@ const (
 	WatchMissing = true
 	// WatchRelist makes a watch list an owner's keys again after reconnecting to that owner.
 	WatchRelist = true
-	// WatchEpoch drops a watch's links to owners when the epoch changes.
+	// WatchEpoch drops a watch's links when an epoch changes the owners of any partition.
 	WatchEpoch = true
 	// WatchResend makes an owner resend change reports until the watching node confirms them.
 	WatchResend = true
