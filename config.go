@@ -88,10 +88,10 @@ func (o *Options) validate() error {
 		// Other data centres may add replicas, so a level above N can be valid.
 		owners = replica.MaxOwners
 	}
-	if _, err := coord.Level(o.Read).Required(owners); err != nil {
+	if _, err := coord.Level(o.Read).RequiredCount(owners); err != nil {
 		return errs.Invalidf("{Options.Read|--read}: %v", trimInvalidPrefix(err))
 	}
-	if _, err := coord.Level(o.Write).Required(owners); err != nil {
+	if _, err := coord.Level(o.Write).RequiredCount(owners); err != nil {
 		return errs.Invalidf("{Options.Write|--write}: %v", trimInvalidPrefix(err))
 	}
 	config := o.clusterConfig(nil)

@@ -59,7 +59,7 @@ type expiringReads struct {
 // resolveExpiry calls resolveExpiries for a single key.
 func (db *DB) resolveExpiry(ctx context.Context, level Consistency, it Item, got coord.Found) (Item, error) {
 	r := expiringReads{level, []string{it.Key}, []coord.Found{got}, []Item{it}, []error{nil}}
-	db.resolveExpiries(ctx, &r, []int{0}, db.coord.DeadlineAfter(&got))
+	db.resolveExpiries(ctx, &r, []int{0}, db.coord.FollowUpDeadline(&got))
 	return r.items[0], r.failed[0]
 }
 
@@ -95,7 +95,7 @@ func (db *DB) rereadKeys(ctx context.Context, r *expiringReads, indexes []int) (
 		r.records[i] = coord.Found{}
 		r.items[i] = Item{Key: r.keys[i]}
 	}
-	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Apart, indexes, r.records, r.failed)
+	db.coord.ReadMany(ctx, r.keys, coord.Level(r.level), coord.Unpacked, indexes, r.records, r.failed)
 	for _, i := range indexes {
 		if r.failed[i] != nil {
 			r.failed[i] = db.toPublicError(r.failed[i])

@@ -84,7 +84,7 @@ func (db *DB) Explain(ctx context.Context, key string) (Explanation, error) {
 	var reads sync.WaitGroup
 	for n, i := range owners {
 		reads.Go(func() {
-			got, err := db.coord.GetFrom(ctx, v, &v.Nodes[i], key, deadline)
+			got, err := db.coord.GetFromOwner(ctx, v, &v.Nodes[i], key, deadline)
 			e.Replicas[n] = db.replicaState(v.Nodes[i].ID, key, got.Record, err)
 		})
 	}

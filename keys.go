@@ -114,7 +114,7 @@ func (db *DB) write(ctx context.Context, call callKind, w *coord.Write) (Version
 	version, err := db.coord.Put(ctx, w)
 	err = db.toPublicError(err)
 	if e, ok := err.(*ConflictError); ok {
-		e.Refused = w.Conditional()
+		e.Refused = w.IsConditional()
 	}
 	return Version{version}, err
 }
@@ -204,7 +204,7 @@ func (db *DB) update(ctx context.Context, w coord.Write, fn func(Item) ([]byte, 
 		return Item{Key: key}, errs.Invalidf("Update's function is nil")
 	case w.Replaces:
 		return Item{Key: key}, errs.Invalidf("Update replaces what it has read; leave Replaces out")
-	case w.Conditional():
+	case w.IsConditional():
 		return Item{Key: key}, errs.Invalidf("Update takes no condition; let its function look at the item")
 	case w.Level == coord.Strong:
 		if err := db.enableStrongCalls(ctx); err != nil {
@@ -301,7 +301,7 @@ func (db *DB) Touch(ctx context.Context, key string, ttl time.Duration) error {
 // checkStrongOptions raises a conditional write to the level Strong, and rejects options that are incompatible with
 // Strong.
 func checkStrongOptions(w *coord.Write) error {
-	if w.Conditional() {
+	if w.IsConditional() {
 		w.Level = coord.Strong
 	}
 	switch {

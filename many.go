@@ -25,7 +25,7 @@ const (
 //
 // If some keys cannot be read, GetMany returns a *[BatchError] that lists them. The other items are still valid.
 func (db *DB) GetMany(ctx context.Context, keys []string, opts ...GetOption) ([]Item, error) {
-	return db.getMany(ctx, keys, levelFromOptions(opts, Default), coord.Apart, newItems)
+	return db.getMany(ctx, keys, levelFromOptions(opts, Default), coord.Unpacked, newItems)
 }
 
 var (

@@ -83,7 +83,7 @@ func (db *DB) MutateAndGet(ctx context.Context, key string, m crdt.Mutation, lev
 }
 
 func (db *DB) mutateAndGet(ctx context.Context, w coord.Write, level Consistency) (Item, error) {
-	w.Reports = true
+	w.ReturnsValue = true
 	written, err := db.mutate(ctx, w, level)
 	if err != nil {
 		return Item{Key: w.Key}, err

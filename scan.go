@@ -58,7 +58,7 @@ func buildScanQuery(call *Call, opts []ScanOption) coord.Query {
 func (db *DB) Scan(ctx context.Context, opts ...ScanOption) iter.Seq2[Item, error] {
 	call, bad := CallOf(opts)
 	query := buildScanQuery(&call, opts)
-	query.ShortStart = true
+	query.ShortFirstPage = true
 	return func(yield func(Item, error) bool) {
 		level, err := nonStrongLevel("scans", call.Level, db.opts.Read)
 		if err = cmp.Or(bad, err); err != nil {
@@ -91,7 +91,7 @@ func fetchScanPage[T any](
 		return nil, false, err
 	}
 	defer db.life.Calls.Leave()
-	records, more, err := scan.Page(ctx)
+	records, more, err := scan.NextPage(ctx)
 	defer coord.FreePage(records)
 	if len(records) > 0 {
 		page = alloc(len(records))[:0]
@@ -116,7 +116,7 @@ func setItem(dst, it *Item) { *dst = *it }
 func newItems(n int) []Item { return make([]Item, n) }
 
 // scannedItem converts a scanned record, whose values may have been omitted, to an Item.
-func (db *DB) scannedItem(r *coord.Scanned, detail owner.ValueDetail) (it Item, err error) {
+func (db *DB) scannedItem(r *coord.ScannedRecord, detail owner.ValueDetail) (it Item, err error) {
 	resolver := db.opts.Conflicts
 	if detail != owner.Values && resolver.merge != nil {
 		// Do not call the user's merge function, because the values have been truncated.

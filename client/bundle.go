@@ -82,7 +82,7 @@ func (b *bundlingState) isAllowed() bool {
 // is no session. That is false for conditional writes, which should queue at the key's first owner, and for writes
 // below quorum, which stay in order only if they share a coordinator.
 func canUseAnyOwner(e *wire.Entry) bool {
-	if e.HasMore() || e.Replaces || e.Sloppy {
+	if e.HasExtensions() || e.Replaces || e.Sloppy {
 		return false
 	}
 	return e.Level == coord.Default || e.Level == coord.Quorum

@@ -135,7 +135,7 @@ func (c *Client) recycleCall(k *call) {
 // sendAndReceive sends q over r and stores the reply in p. It returns the error in the reply, or the reason why no reply
 // arrived.
 func (t *task) sendAndReceive(r *route, q *wire.Request, p *wire.Reply) error {
-	if !r.Watches && (q.Level == coord.Strong || q.HasMore()) {
+	if !r.Watches && (q.Level == coord.Strong || q.HasExtensions()) {
 		// Only nodes newer than version 0.2.0 set r.Watches. An older node would reject this request as malformed.
 		return fmt.Errorf("%w: the call needs a version later than 0.2.0; upgrade %s, and any other member that is older",
 			errs.NotReady, r.Node)

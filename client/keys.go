@@ -78,7 +78,7 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration) error
 func (c *Client) write(ctx context.Context, op string, q *wire.Request, p *wire.Reply) error {
 	err := c.do(ctx, op, q, p)
 	if e, ok := err.(*kvstore.ConflictError); ok {
-		e.Refused = q.Conditional()
+		e.Refused = q.IsConditional()
 	}
 	return err
 }

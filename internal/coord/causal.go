@@ -439,7 +439,7 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 		return true
 	}
 	hidden := step.dot.Less(theirs.Floor)
-	return hidden && c.store.Ballots.MayReject(ring.Token(key), step.dot, true)
+	return hidden && c.store.Ballots.MayRejectWrite(ring.Token(key), step.dot, true)
 }
 
 // resolveCausalWithBallot gets a causal write chosen under a ballot of its own, after a conflict with another
@@ -467,10 +467,10 @@ func (c *Coordinator) resolveCausalWithBallot(
 	var aboveFloor bool
 	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
 		aboveFloor = f.Floor.Less(step.dot)
-		if aboveFloor && f.MayHaveReplaced(step.dot) {
+		if aboveFloor && f.MayHaveReplacedCausalWrite(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
-		if aboveFloor && f.HasLost(step.dot) {
+		if aboveFloor && f.HasLostCausalWrite(step.dot) {
 			mustRetry = true
 			return callDecision{}, nil
 		}
@@ -481,7 +481,7 @@ func (c *Coordinator) resolveCausalWithBallot(
 		}
 		// touched means that a Touch has preserved a value that this write meant to replace.
 		touched := len(paxos.WithoutSeenNoOps(f.Set, w.Seen).Siblings) < len(f.Siblings)
-		if !touched && f.MayHaveSeen(step.dot) {
+		if !touched && f.MayHaveReadCausalWrite(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)
 		}
 		mustRetry = !f.IsBuiltOn(step.dot) || touched

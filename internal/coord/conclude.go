@@ -18,7 +18,7 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	// From here on, Unknown says whether an owner may have this batch's record.
 	failure.Unknown = false
 	var err error
-	if step.Sends() {
+	if step.SendsRecord() {
 		err = p.sendRecord(b, record, &failure)
 	} else {
 		p.coord.releaseBallot(&b.ballot)
@@ -28,7 +28,7 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	defer p.coord.queues.Unlock()
 	q.batch = nil
 	switch {
-	case step.Retries():
+	case step.NeedsNewBallot():
 		return nil
 	case err == nil:
 		q.retryState = retryState{}
@@ -74,7 +74,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	found := b.found
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
-	step = b.factsLocked(q).Next()
+	step = b.factsLocked(q).NextStep()
 	q.noteStep(b, step)
 	switch step {
 	case paxos.BatchAnswer:
@@ -97,12 +97,12 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 // factsLocked summarizes a batch, and the calls of the queue that have decided in it.
 func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
-		Writes:           b.pending.HasWrite(),
-		Low:              b.isLowBallot,
-		LeaseExpired:     run.Since(b.began) > b.Lease,
-		CanSkipAccept:    !b.expire && b.replace == nil,
-		HasStampsForNoOp: b.found.HasStampsForNoOp(),
-		Expires:          b.expire,
+		HasWrites:         b.pending.HasWrite(),
+		IsLowBallot:       b.isLowBallot,
+		LeaseExpired:      run.Since(b.began) > b.Lease,
+		CanSkipAccept:     !b.expire && b.replace == nil,
+		HasStampsForNoOp:  b.found.HasStampsForNoOp(),
+		MustDeleteExpired: b.expire,
 	}
 	var outcomeUnknown, someLate, someAwait bool
 	for _, call := range q.calls {

@@ -110,7 +110,7 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 		return nil
 	}
 	_, err := c.Read(ctx, w.Key, Quorum)
-	if err != nil && w.Conditional() {
+	if err != nil && w.IsConditional() {
 		return w.failure().Because(failureKind(err))
 	}
 	return nil
@@ -167,7 +167,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	if err := checkCondition(w, set, alive); err != nil {
 		return decideWithoutWrite(set, now, err)
 	}
-	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.Deadline(now)}}
+	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
 	switch {
 	case w.Touch:
 		// A Touch keeps the version, so that a causal delete based on an earlier read still removes the value.

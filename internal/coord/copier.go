@@ -11,8 +11,8 @@ import (
 type Packing bool
 
 const (
-	// Apart allocates each key and value separately, so that retaining one does not keep the others alive.
-	Apart Packing = false
+	// Unpacked allocates each key and value separately, so that retaining one does not keep the others alive.
+	Unpacked Packing = false
 	// Packed lets small keys and values share an allocation. It suits callers that drop them all at once.
 	Packed Packing = true
 )
@@ -31,7 +31,7 @@ func (c *resultCopier) reserveKeyBytes(keyBytes int) {
 }
 
 func (c *resultCopier) copyKey(key []byte) string {
-	if c.packing == Apart {
+	if c.packing == Unpacked {
 		return string(key)
 	}
 	from := c.keys.Len()
@@ -40,7 +40,7 @@ func (c *resultCopier) copyKey(key []byte) string {
 }
 
 func (c *resultCopier) copyValue(value []byte) []byte {
-	if c.packing == Apart {
+	if c.packing == Unpacked {
 		return store.CloneValue(value)
 	}
 	return c.values.Clone(value)

@@ -61,8 +61,8 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 	return siblings.LosesSiblingBetween(set, c.oldestCallStart(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
 }
 
-// DeadlineAfter returns the deadline for the work that follows a read of one key.
-func (c *Coordinator) DeadlineAfter(read *Found) time.Time {
+// FollowUpDeadline returns the deadline for the work that follows a read of one key.
+func (c *Coordinator) FollowUpDeadline(read *Found) time.Time {
 	if read.deadline.IsZero() {
 		return run.Now().Add(c.life.MaxRequest)
 	}

@@ -74,7 +74,7 @@ func (c *Coordinator) Read(ctx context.Context, key string, level Level) (Found,
 }
 
 // GetFromOwner reads the key from the owner n alone, without read repair. On failure it returns that owner's error.
-func (c *Coordinator) GetFrom(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
+func (c *Coordinator) GetFromOwner(ctx context.Context, v *cluster.View, n *cluster.Node, key string, deadline time.Time) (Found, error) {
 	call := c.reads.Get()
 	f := Failure{Key: key}
 	if call == nil {
@@ -448,7 +448,7 @@ func (c *Coordinator) levelForSession(s *session.Session, key string, level Leve
 		return level
 	}
 	owners := len(v.Ring.Owners(v.Partition(bytesOf(key))))
-	if need, err := level.Required(owners); err == nil && need < replica.Majority(owners) && level != EachQuorum {
+	if need, err := level.RequiredCount(owners); err == nil && need < replica.Majority(owners) && level != EachQuorum {
 		return Quorum
 	}
 	return level

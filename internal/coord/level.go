@@ -43,9 +43,9 @@ func (c Level) String() string {
 	return fmt.Sprintf("level %d", uint8(c))
 }
 
-// Required returns the minimum number of answers for a key with the given number of owners. It fails if they can
+// RequiredCount returns the minimum number of answers for a key with the given number of owners. It fails if they can
 // never meet the level.
-func (c Level) Required(owners int) (int, error) {
+func (c Level) RequiredCount(owners int) (int, error) {
 	need := 0
 	switch {
 	case c == One:
@@ -74,7 +74,7 @@ func (c Level) Required(owners int) (int, error) {
 // requiredAnswers returns the quorum that the level requires among the targets.
 func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err error) {
 	if !c.countsPerDataCentre() {
-		need.Count, err = c.Required(len(targets))
+		need.Count, err = c.RequiredCount(len(targets))
 		return need, err
 	}
 	need.Groups, err = c.quorumGroups(targets, 1<<len(targets)-1)
@@ -84,7 +84,7 @@ func (c Level) requiredAnswers(targets []cluster.Target) (need replica.Need, err
 // quorumGroups is like requiredAnswers, but counts only the targets in the bit mask owners.
 func (c Level) quorumGroups(targets []cluster.Target, owners uint64) (groups []replica.Group, err error) {
 	if !c.countsPerDataCentre() {
-		n, err := c.Required(bits.OnesCount64(owners))
+		n, err := c.RequiredCount(bits.OnesCount64(owners))
 		return []replica.Group{{Of: owners, Count: n}}, err
 	}
 	var centres []string

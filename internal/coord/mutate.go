@@ -52,7 +52,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 		c.probeFirstOwner(w.Key)
 		w.priorRead, err = c.ReadBeforeWrite(ctx, w.Key, &w.Options)
 	}
-	if err == nil && proposes && w.Reports {
+	if err == nil && proposes && w.ReturnsValue {
 		err = c.readRepairIfLevelAll(ctx, w)
 	}
 	switch {
@@ -68,7 +68,7 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 // majority merge with it.
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
-	call.blind = !w.Reports
+	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}
 	call.confirm = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return change.confirm(call, f, now) }
 	defer change.value.release()
@@ -107,7 +107,7 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 		return noteReadInSession(ctx, w.Key, out.held), nil
 	}
 	session.FromContext(ctx).NoteVersion(w.Key, vclock.Version{Past: out.wrote.History})
-	if !w.Reports {
+	if !w.ReturnsValue {
 		return replica.Record{}, nil
 	}
 	return replica.FromSet(*out.wrote), nil
@@ -251,7 +251,7 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		case len(alive) == 0 && !keepsEarlier:
 			return vclock.Sibling{Dot: next.Dot, Tombstone: true}, nil
 		case len(alive) == 0, !c.cluster.View().AnyBeforeWatermarks:
-			return paxos.DeleteKeeping(next.Dot, next.Value), nil
+			return paxos.DeleteWithPayload(next.Dot, next.Value), nil
 		}
 		next.Tombstone = false // An older member would not merge the state that a delete keeps.
 	}

@@ -54,7 +54,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			if failed != nil {
 				return none, failed
 			}
-			if step.Ends() {
+			if step.IsFinal() {
 				return c.finishPlainWrite(ctx, w, step, &f, deadline)
 			}
 			c.applyWriteStep(w, step)
@@ -68,7 +68,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 		switch {
 		case step == paxos.WriteFail:
 			return none, f.Because(WaitError(ctx, out.Verdict))
-		case step.Ends():
+		case step.IsFinal():
 			return c.finishPlainWrite(ctx, w, step, &f, deadline)
 		case step == paxos.WriteFollowEpoch:
 			v, err = c.viewAtEpoch(ctx, out.epoch, deadline)
@@ -129,13 +129,13 @@ func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ow
 	w.parentReports = out.parentReports
 	facts := w.facts()
 	facts.Verdict = out.Verdict
-	facts.OtherOwners = ownersChanged
+	facts.OwnersChanged = ownersChanged
 	facts.Preempted = out.preempted
 	facts.BallotAbove = out.ballotAbove
-	facts.InOrder = out.inOrder
+	facts.OrderedByMajority = out.inOrder
 	facts.MayHaveBeenRead = out.mayHaveBeenRead
 
-	step := facts.Next()
+	step := facts.NextStep()
 	switch step {
 	case paxos.WriteRestamp:
 		c.resetForNewTimestamp(w, out.newer, out.responders, epoch)
@@ -161,16 +161,16 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 		return paxos.WriteFail, f.Because(err)
 	}
 	facts := w.facts()
-	facts.Covered = w.held.Contains(w.sent.Dot)
-	if facts.Covered {
+	facts.InHistory = w.held.Contains(w.sent.Dot)
+	if facts.InHistory {
 		facts.Outcome = (&paxos.PrepareResult{Set: w.held}).OutcomeOfPlainWrite(w.sent.Dot)
 	}
-	return facts.Next(), nil
+	return facts.NextStep(), nil
 }
 
 // facts summarizes the write's attempts so far.
 func (w *plainWrite) facts() paxos.WriteFacts {
-	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, Remakes: w.ballotRetries}
+	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
 	if w.parentReports != nil {
 		facts.ParentStatus = w.parentReports.verdict
 	}
@@ -182,7 +182,7 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 	switch step {
 	case paxos.WriteResend, paxos.WriteRestamp:
 		w.state = paxos.Sending
-	case paxos.WriteRemake:
+	case paxos.WriteRetryAboveBallot:
 		w.state = paxos.Sending
 		w.ballotRetries++
 		c.resetForNewTimestamp(w, w.held.Max(), nil, w.respondersEpoch)

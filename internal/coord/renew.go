@@ -97,7 +97,7 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	case len(alive) == 0 && !slices.ContainsFunc(f.Siblings, siblings.IsEmptyCollectionDelete):
 		// The key was deleted or has expired since, so there is no item to renew.
 		return callDecision{}, nil
-	case !found && f.HasMergedSince(applied):
+	case !found && f.MayIncludeWriteAfter(applied):
 		return callDecision{}, errOutcomeUnknown
 	case wrongType != nil, state.Kind() == 0:
 		// A value of another type has replaced the mutated value.

@@ -55,7 +55,7 @@ func TestRenewedChange(t *testing.T) {
 				merged := vclock.Join(sealed, onLost)
 				removal := crdt.Mutation{Kind: crdt.MapKind, Field: other.Field, Remove: true}
 				empty := changed(merged, removal, vclock.Dot{Stamp: seal + 1, Actor: 1})
-				_, err = renew(merged.Write(merged.History, paxos.DeleteKeeping(empty.Dot, empty.Value)))
+				_, err = renew(merged.Write(merged.History, paxos.DeleteWithPayload(empty.Dot, empty.Value)))
 				require.Equal(t, errOutcomeUnknown, err, "the removal of another field has emptied the map after that merge")
 
 				lateDelete := vclock.Plain(vclock.Sibling{Dot: vclock.Dot{Stamp: first - 1, Actor: 2}, Tombstone: true})

@@ -69,8 +69,8 @@ type Query struct {
 	Detail owner.ValueDetail
 	// Packing says whether the keys and values of a page share memory.
 	Packing Packing
-	// ShortStart makes the first page of a group short, for a caller that may want only a few items.
-	ShortStart bool
+	// ShortFirstPage makes the first page of a group short, for a caller that may want only a few items.
+	ShortFirstPage bool
 }
 
 // NewScan begins a scan.
@@ -82,7 +82,7 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s.olderVersion = map[uint64]bool{}
 	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
-	s.short = q.ShortStart && s.end-s.lo <= math.MaxUint32 // Only a group has so few tokens.
+	s.short = q.ShortFirstPage && s.end-s.lo <= math.MaxUint32 // Only a group has so few tokens.
 	if q.After != "" {
 		s.lo = max(s.lo, ring.Token(q.After))
 	}
@@ -92,10 +92,10 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 // Detail returns the scan's Query.Detail.
 func (s *Scan) Detail() owner.ValueDetail { return s.detail }
 
-// Page returns the next records, including tombstones, and reports whether more follow. After errs.DataLoss the
+// NextPage returns the next records, including tombstones, and reports whether more follow. After errs.DataLoss the
 // scan can continue with the next partition. The caller owns the values, which replace the previous page in the
 // room.Claim of ctx, if any. Call FreePage when done.
-func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err error) {
+func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool, err error) {
 	f := Failure{Op: OpScan, Key: s.after, Level: s.level}
 	claim := room.Of(ctx)
 	deadline, err := s.coord.life.Deadline(ctx)
@@ -112,7 +112,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 	records, more, err = s.readPage(ctx, f, deadline)
 	s.short = false
 	if s.name != "" {
-		records = slices.DeleteFunc(records, func(r Scanned) bool { return !group.NameHasPrefix(r.Key, s.name) })
+		records = slices.DeleteFunc(records, func(r ScannedRecord) bool { return !group.NameHasPrefix(r.Key, s.name) })
 	}
 	size := 0
 	for i := range records {
@@ -122,7 +122,7 @@ func (s *Scan) Page(ctx context.Context) (records []Scanned, more bool, err erro
 	return records, more, err
 }
 
-func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (records []Scanned, more bool, err error) {
+func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (records []ScannedRecord, more bool, err error) {
 	failed := map[uint64]error{} // owners, by UID, that have failed for this page
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.coord.ViewForRead(ctx, s.level, deadline)
@@ -259,7 +259,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	slices.SortFunc(order, func(i, j int) int {
 		a := &targets[i]
 		b := &targets[j]
-		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(JointRank(a), JointRank(b)),
+		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(JointQuorumRank(a), JointQuorumRank(b)),
 			cmp.Compare(scanRank(a), scanRank(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
@@ -330,7 +330,7 @@ const (
 
 // readAhead appends further token ranges to a page. The tokens from first to s.lo have filled the given fraction of
 // it. It stops at the first error or delay, which the next page then handles.
-func (s *Scan) readAhead(ctx context.Context, records []Scanned, first uint64, filled float64, began, deadline time.Time) []Scanned {
+func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, first uint64, filled float64, began, deadline time.Time) []ScannedRecord {
 	// Scale the wait by how long the first range took. Use at most half of the time, so that the page reaches the
 	// caller well before its deadline.
 	wait := max(s.wait, pageWaitFactor*run.Since(began))

@@ -9,20 +9,20 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A Scanned is a record that a scan has found. It shares no memory with a page.
-type Scanned struct {
+// A ScannedRecord is a record that a scan has found. It shares no memory with a page.
+type ScannedRecord struct {
 	Key string
 	replica.Record
 }
 
-var scannedSlices run.SlicePool[Scanned]
+var scannedSlices run.SlicePool[ScannedRecord]
 
 // FreePage recycles a slice returned by Scan.NextPage. The keys and values remain valid.
-func FreePage(records []Scanned) { scannedSlices.Put(records) }
+func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 
 // mergePages merges the owners' records key by key, up to the key last, or to the end if last is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
-func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, mismatches []int) {
+func (s *Scan) mergePages(pages []page, last []byte) (records []ScannedRecord, mismatches []int) {
 	// During a partition move, new owners may lack records older than the old owners' tombstone GC horizon.
 	// Streaming will bring those records, so their absence is no mismatch.
 	var horizon uint64
@@ -59,7 +59,7 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []Scanned, mismatc
 		if !agreed || s.coord.store.Clock.ObserveRecord(rec) != nil {
 			mismatches = append(mismatches, len(records))
 		}
-		records = append(records, Scanned{Record: *rec})
+		records = append(records, ScannedRecord{Record: *rec})
 		added := &records[len(records)-1]
 		added.Key = copies.copyKey(key)
 		added.Value = copies.copyValue(rec.Value)

@@ -240,7 +240,7 @@ func pageMakesProgress(q *replica.ScanRequest, last []byte) bool {
 // mergeAndRepair merges the owners' pages up to last, the key at which the shortest page ends. last is nil if all
 // pages cover the whole range. Pages may hold truncated values, so a key on which the owners differ is repaired by
 // a normal read. If that read times out, the result ends before the key.
-func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page) (records []Scanned, last []byte, err error) {
+func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page) (records []ScannedRecord, last []byte, err error) {
 	for _, p := range pages {
 		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
 			last = bytes.Clone(p.Last)
@@ -269,7 +269,7 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page)
 
 // rereadRecords rereads the records at the given indexes, in parallel so that their repairs share syncs. It returns the
 // number of leading records that are now valid, and the first error.
-func (s *Scan) rereadRecords(ctx context.Context, records []Scanned, indexes []int) (validCount int, err error) {
+func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, indexes []int) (validCount int, err error) {
 	if len(indexes) == 0 {
 		return len(records), nil
 	}

@@ -223,7 +223,7 @@ func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target,
 	if f.Level.isLocal() && f.isRead() {
 		targets = slices.DeleteFunc(targets, isInOtherCentre)
 	}
-	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(JointRank(&a), JointRank(&b)) })
+	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(JointQuorumRank(&a), JointQuorumRank(&b)) })
 	need, err := jointQuorum(f, targets)
 	if err != nil {
 		return targets, need, err
@@ -241,9 +241,9 @@ func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target,
 	return targets, need, err
 }
 
-// JointRank returns the sort key for an owner of a moving partition. Owners in both the old and the new quorum come
+// JointQuorumRank returns the sort key for an owner of a moving partition. Owners in both the old and the new quorum come
 // first.
-func JointRank(t *cluster.Target) int {
+func JointQuorumRank(t *cluster.Target) int {
 	switch {
 	case t.Down || t.Slow:
 		return t.Rank()
@@ -282,7 +282,7 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, beh
 
 // ReadQuorum returns the owners that a read of partition p may ask, including owners that are down, and the answers
 // that the level requires.
-func ReadNeed(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
+func ReadQuorum(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
 	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherCentre(t) })
 	need, err := jointQuorum(&Failure{Op: OpGet, Level: level}, targets)
 	return targets, need, err

@@ -26,17 +26,17 @@ var errQueuedTooLong = errors.New("earlier calls of the key through this node we
 
 // An UpdateFunc computes the write of an Update. It returns the write that replaces the siblings in held, and
 // checks their expiry against now. It may close the node.
-type Change func(held vclock.Set, now time.Time) (Write, error)
+type UpdateFunc func(held vclock.Set, now time.Time) (Write, error)
 
 // An UpdateResult is the value that an Update has written, and its version.
-type Updated struct {
+type UpdateResult struct {
 	vclock.Sibling
 	Version vclock.Version
 }
 
 // Update replaces the value of w's key with the result of change, at w's level. Unlike other calls, it registers
 // with run.Lifecycle.Calls itself. It unregisters while change runs, so that change may close the node.
-func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrote Updated, err error) {
+func (c *Coordinator) Update(ctx context.Context, w *Write, change UpdateFunc) (wrote UpdateResult, err error) {
 	path := c.writePathOf(w)
 	if w.Step != nil && path != ballotPath {
 		return wrote, ErrNoBallot
@@ -70,7 +70,7 @@ func (c *Coordinator) Update(ctx context.Context, w *Write, change Change) (wrot
 // A strongUpdate is the state that an Update keeps between Paxos attempts.
 type strongUpdate struct {
 	*strongCall
-	change Change
+	change UpdateFunc
 
 	runs  int
 	shown []vclock.Sibling // the input of the last run of change
@@ -84,9 +84,9 @@ type strongUpdate struct {
 
 // updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
 // if the key has changed.
-func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change) (Updated, error) {
+func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateFunc) (UpdateResult, error) {
 	if !c.life.Calls.Enter() {
-		return Updated{}, errs.Closed
+		return UpdateResult{}, errs.Closed
 	}
 	deadline, _ := ctx.Deadline()
 	u := strongUpdate{strongCall: c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline), change: change}
@@ -106,25 +106,25 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 		// Read first, so that read repair copies the session's earlier writes to a majority, where the ballot will find
 		// them.
 		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
-			return Updated{}, u.failure.Because(failureKind(err))
+			return UpdateResult{}, u.failure.Because(failureKind(err))
 		}
 	}
 	if err := c.readRepairIfLevelAll(ctx, w); err != nil {
-		return Updated{}, withOpName(OpUpdate, err)
+		return UpdateResult{}, withOpName(OpUpdate, err)
 	}
 	out, err := u.run()
 	switch {
 	case err != nil:
-		return Updated{}, err
+		return UpdateResult{}, err
 	case out.answer == errs.Conflict:
-		return Updated{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
+		return UpdateResult{}, &Conflict{Key: w.Key, Held: noteReadInSession(ctx, w.Key, out.held), At: out.at}
 	case out.answer != nil:
 		noteReadInSession(ctx, w.Key, out.held)
-		return Updated{}, Abort{Err: u.abort}
+		return UpdateResult{}, Abort{Err: u.abort}
 	case out.wrote == nil:
 		// The function deleted a key that was already absent.
 		noteReadInSession(ctx, w.Key, out.held)
-		return Updated{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
+		return UpdateResult{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
 		u.checkLastRun(out.wrote)
@@ -132,7 +132,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change Change)
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
 	wrote.Value = bytes.Clone(wrote.Value) // the other calls of the batch may still be reading it
-	return Updated{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
+	return UpdateResult{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
 
 // errAborted is a placeholder for the function's error until the batch is chosen.

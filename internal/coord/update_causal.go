@@ -52,17 +52,17 @@ type causalUpdate struct {
 
 // updateCausal reads a key, calls change, and stores the result as a causal write. It repeats this if the write
 // conflicts with values that change has not seen.
-func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, change Change) (Updated, error) {
+func (c *Coordinator) updateCausal(ctx context.Context, key string, o Options, change UpdateFunc) (UpdateResult, error) {
 	u := causalUpdate{coord: c, key: key, options: o, lockLease: initialLockLease}
 	wrote, err := u.run(ctx, change)
 	if err != nil {
-		return Updated{}, u.finalError(err)
+		return UpdateResult{}, u.finalError(err)
 	}
 	session.FromContext(ctx).NoteVersion(key, wrote.Version)
 	return *wrote, nil
 }
 
-func (u *causalUpdate) run(ctx context.Context, change Change) (*Updated, error) {
+func (u *causalUpdate) run(ctx context.Context, change UpdateFunc) (*UpdateResult, error) {
 	defer u.unlockKey()
 	for range 1 + MaxReruns {
 		if err := u.lockAndRead(ctx); err != nil {
@@ -120,7 +120,7 @@ func (u *causalUpdate) unlockKey() {
 
 // runChange runs the caller's function. Since the function may hang, the key's lock is released after lockLease or
 // at the call's deadline.
-func (u *causalUpdate) runChange(ctx context.Context, change Change, shown vclock.Set) (Write, error) {
+func (u *causalUpdate) runChange(ctx context.Context, change UpdateFunc, shown vclock.Set) (Write, error) {
 	began := run.Now()
 	deadline, _ := ctx.Deadline()
 	timer := time.AfterFunc(min(u.lockLease, deadline.Sub(began)), u.unlock)
@@ -210,7 +210,7 @@ func (u *causalUpdate) isOwnAttempt(s vclock.Sibling) bool { return s.Dot == u.s
 
 // write stores the function's result as a causal write. It returns nil, nil if a conflict requires the function to
 // run again.
-func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*Updated, error) {
+func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*UpdateResult, error) {
 	if !u.coord.life.Calls.Enter() {
 		return nil, errs.Closed
 	}
@@ -232,7 +232,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	u.held = out.Record
 	u.stored = out.version.Max()
 	u.replaced = shown.Siblings
-	wrote := &Updated{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
+	wrote := &UpdateResult{vclock.Sibling{Dot: u.stored, Tombstone: w.Op == OpDelete, Value: w.Value}, out.version}
 	others := slices.DeleteFunc(siblings.Alive(set, u.coord.cluster.AgreedTime()), u.isOwnAttempt)
 	switch i := slices.IndexFunc(set.Siblings, u.isOwnAttempt); {
 	case i >= 0 && len(others) > 0:

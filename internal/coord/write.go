@@ -25,7 +25,7 @@ type Write struct {
 	// StrictType treats an empty value from a plain put as the wrong type for Mutation, rather than as absent.
 	StrictType bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
-	Reports bool
+	ReturnsValue bool
 	// Step is nil except for an Update of the Redis protocol.
 	Step *Step
 
@@ -116,7 +116,7 @@ func (c *Coordinator) expiryDeadline(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
 	}
-	return o.Deadline(c.cluster.AgreedTime())
+	return o.ExpiryMillis(c.cluster.AgreedTime())
 }
 
 // A writePath is the mechanism that orders a write with the other writes of its key.
@@ -175,7 +175,7 @@ type Options struct {
 	Replaces bool
 	Seen     vclock.Version
 
-	// Messages carry the remaining fields as opaque bytes. See AppendMore.
+	// Messages carry the remaining fields as opaque bytes. See AppendExtensions.
 
 	// IfAbsent requires that the key has no value. IfUnchanged requires that its version is still Seen.
 	IfAbsent, IfUnchanged bool
@@ -185,26 +185,26 @@ type Options struct {
 }
 
 // ExpiryMillis returns the expiry time of a value written at now, in Unix milliseconds, or 0 if it never expires.
-func (o *Options) Deadline(now time.Time) int64 {
+func (o *Options) ExpiryMillis(now time.Time) int64 {
 	if o.Expires != 0 || o.TTL == 0 {
 		return o.Expires
 	}
 	return now.Add(o.TTL).UnixMilli()
 }
 
-// Conditional reports whether the write depends on what the key holds.
-func (o *Options) Conditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
+// IsConditional reports whether the write depends on what the key holds.
+func (o *Options) IsConditional() bool { return o.IfAbsent || o.IfUnchanged || o.Touch }
 
 func (o *Options) extensionFlags() [4]*bool {
 	return [...]*bool{&o.IfAbsent, &o.IfUnchanged, &o.KeepTTL, &o.Touch}
 }
 
 // HasExtensions reports whether any option that AppendExtensions encodes is set.
-func (o *Options) HasMore() bool { return o.Conditional() || o.KeepTTL }
+func (o *Options) HasExtensions() bool { return o.IsConditional() || o.KeepTTL }
 
 // AppendExtensions appends the options that were added after version 0.2.0. The encoding is one byte of flags,
 // followed by Seen as text if IfUnchanged is set.
-func (o *Options) AppendMore(b []byte) []byte {
+func (o *Options) AppendExtensions(b []byte) []byte {
 	var flags byte
 	for i, set := range o.extensionFlags() {
 		if *set {
@@ -221,9 +221,9 @@ func (o *Options) AppendMore(b []byte) []byte {
 
 var errNewerOption = errs.Invalidf("the write has an option that this node does not know; upgrade the node")
 
-// DecodeMore decodes the output of AppendMore. It rejects unknown options, because ignoring them would change the
+// DecodeExtensions decodes the output of AppendExtensions. It rejects unknown options, because ignoring them would change the
 // write's meaning.
-func (o *Options) DecodeMore(b []byte) error {
+func (o *Options) DecodeExtensions(b []byte) error {
 	all := o.extensionFlags()
 	if len(b) == 0 || b[0] == 0 || b[0]>>len(all) != 0 {
 		return errNewerOption

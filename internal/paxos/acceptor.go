@@ -296,8 +296,8 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	return err == nil && set.Contains(Dot(ballot))
 }
 
-// Release withdraws a prepare whose proposer will never send a record under its ballot.
-func (a *Acceptor) Release(now time.Time, p *Prepare) {
+// ReleasePrepare withdraws a prepare whose proposer will never send a record under its ballot.
+func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
 		a.dropGhostPromisesLocked(p.Token, func(promise ghostPromise, id uint64) bool { return promise.key == p.Key && id == p.ID })
@@ -337,14 +337,14 @@ func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.ownRangePromi
 // OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
 func (a *Acceptor) OwnRangePromise() uint64 { return a.ownRangePromise.Load() }
 
-// MayHaveMissed reports whether a forgotten ballot may have been promised before r arrived, and may replace r with
+// ForgottenBallotMayUndo reports whether a forgotten ballot may have been promised before r arrived, and may replace r with
 // an older value. See TestSimForgottenBallot:
 //
 //  1. A write fails, and only owner A has its record.
 //  2. B and C promise a higher ballot, and return the previous value. The ballot's record reaches only B.
 //  3. C gets A's record by repair. It crashes before or after that, and forgets its promise.
 //  4. A and C now agree, but a read must not return their record, because B's record wins the merge.
-func (a *Acceptor) MayHaveMissed(token uint64, r *replica.Record, horizon uint64) bool {
+func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horizon uint64) bool {
 	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
@@ -404,9 +404,9 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (confl
 	return conflictingPromise
 }
 
-// LeaseEnd returns a channel that is closed when the key's lease ends, or nil if the key is not leased. Other
+// LeaseEndSignal returns a channel that is closed when the key's lease ends, or nil if the key is not leased. Other
 // writes wait on the channel, because a stream of them would otherwise supersede every ballot.
-func (a *Acceptor) LeaseEnd(token uint64, key []byte, now func() time.Time) <-chan struct{} {
+func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time) <-chan struct{} {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return nil
 	}
@@ -465,7 +465,7 @@ func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *r
 		mu.Unlock()
 	}
 	d.UnderRangePromise = !isRangePromiseObsolete(a.RangePromise(token), r, horizon)
-	d.Missed = d.UnderRangePromise && a.MayHaveMissed(token, r, horizon)
+	d.Missed = d.UnderRangePromise && a.ForgottenBallotMayUndo(token, r, horizon)
 	d.PromiseDropped = forgetCount != a.forgetCount.Load()
 	return d
 }
@@ -515,12 +515,12 @@ func (a *Acceptor) forEachEntry(visit func(token uint64, e *promiseEntry)) {
 	}
 }
 
-// EndLeases ends all expired leases, such as those of crashed proposers.
-func (a *Acceptor) EndLeases(now time.Time) {
+// EndExpiredLeases ends all expired leases, such as those of crashed proposers.
+func (a *Acceptor) EndExpiredLeases(now time.Time) {
 	a.EndLeasesEarly(now, func(uint64) bool { return false })
 }
 
-// EndLeasesEarly is like EndLeases, but also ends the leases of tokens for which endsEarly returns true. The
+// EndLeasesEarly is like EndExpiredLeases, but also ends the leases of tokens for which endsEarly returns true. The
 // promises remain.
 func (a *Acceptor) EndLeasesEarly(now time.Time, endsEarly func(token uint64) bool) {
 	var decisions []prepareDecision
@@ -575,7 +575,7 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 // The caller must first wait until Vote has run for all writes that were visible when the promises were found
 // obsolete. Otherwise such a write could get a vote that its promise forbids. Lower writes that arrive later are
 // rejected because of the stored record.
-func (a *Acceptor) Forget(now time.Time, promises []Promise) {
+func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 	a.forgetCount.Add(1)
 	for _, p := range promises {
 		first, mu := a.lockShard(p.Token)

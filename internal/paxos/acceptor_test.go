@@ -32,16 +32,16 @@ func TestBallotsTakeTurns(t *testing.T) {
 	for _, ballot := range []uint64{20, 60, 10, 40, 30, 50} {
 		prepares[ballot] = ask(&a, &promised, key, ballot)
 	}
-	free := a.LeaseEnd(token, []byte(key), clock)
-	a.Release(now, prepares[50])
+	free := a.LeaseEndSignal(token, []byte(key), clock)
+	a.ReleasePrepare(now, prepares[50])
 	require.Equal(t, []uint64{20}, promised)
 	require.Equal(t, uint64(20), a.Vote(token, Dot(10), clock))
 	require.Zero(t, a.Vote(token, Dot(20), clock))
 	<-free
-	a.Release(now, prepares[30])
-	a.EndLeases(now.Add(time.Second - 1))
+	a.ReleasePrepare(now, prepares[30])
+	a.EndExpiredLeases(now.Add(time.Second - 1))
 	require.Equal(t, []uint64{20, 30, 40}, promised)
-	a.EndLeases(now.Add(time.Second))
+	a.EndExpiredLeases(now.Add(time.Second))
 	require.Equal(t, []uint64{20, 30, 40, 60}, promised)
 	require.False(t, a.HasWaiters())
 	require.Equal(t, 1, a.Size())
@@ -51,11 +51,11 @@ func TestReleaseGoesBackToTheEarlierPromise(t *testing.T) {
 	var a Acceptor
 	var promised []uint64
 	ask(&a, &promised, key, 10)
-	a.EndLeases(now.Add(time.Second))
+	a.EndExpiredLeases(now.Add(time.Second))
 	p := ask(&a, &promised, key, 20)
-	a.Release(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
+	a.ReleasePrepare(now, &Prepare{Key: key, Token: token, Ballot: 20, ID: 1}) // of another proposer, who was refused
 	require.Equal(t, uint64(20), a.Vote(token, Dot(5), clock))
-	a.Release(now, p)
+	a.ReleasePrepare(now, p)
 	require.Equal(t, uint64(10), a.Vote(token, Dot(5), clock))
 }
 
@@ -67,7 +67,7 @@ func TestKeysOfOneTokenAreForgottenSingly(t *testing.T) {
 			ask(&a, &promised, key, uint64(30-10*i))
 		}
 		all, mark := a.Promises(), a.ForgetCount()
-		a.Forget(now, all[forgotten:forgotten+1])
+		a.ForgetPromises(now, all[forgotten:forgotten+1])
 		require.Equal(t, 2, a.Size())
 		for i, p := range all {
 			doubts := a.DoubtsAboutRecord(mark, token, []byte(p.Key), &replica.Record{}, 0, clock)
@@ -101,7 +101,7 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	var a Acceptor
 	old, put := replica.Record{Dot: vclock.Dot{Stamp: 1, Actor: 4}}, replica.Record{Dot: vclock.Dot{Stamp: 15, Actor: 4}}
 	released := ask(&a, new([]uint64), key, 20)
-	a.Release(now, released)
+	a.ReleasePrepare(now, released)
 	second := *released
 	second.ID++
 	a.Prepare(now, &second)

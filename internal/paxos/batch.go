@@ -15,10 +15,10 @@ type BatchFacts struct {
 	// Cancelled is set if a call whose write is in the batch has given up, if a call's deadline forbids sending the
 	// batch, or if no call waits for it any more.
 	Cancelled bool
-	// Writes is set if any call has written.
-	Writes bool
-	// Low is set if the ballot is the lowest that the owners allow, rather than the current time.
-	Low          bool
+	// HasWrites is set if any call has written.
+	HasWrites bool
+	// IsLowBallot is set if the ballot is the lowest that the owners allow, rather than the current time.
+	IsLowBallot  bool
 	LeaseExpired bool
 
 	// CanSkipAccept is set if Proposal.CanSkipAccept holds for all calls.
@@ -28,8 +28,8 @@ type BatchFacts struct {
 	// CanUseLowBallot is set if a ballot just above the record would suffice, and not too many such ballots have
 	// failed.
 	CanUseLowBallot bool
-	// Expires is set if a call found an expired value that must be deleted.
-	Expires bool
+	// MustDeleteExpired is set if a call found an expired value that must be deleted.
+	MustDeleteExpired bool
 }
 
 // A BatchStep is the action that a batch takes after its calls have decided.
@@ -58,31 +58,31 @@ const (
 )
 
 // NeedsNewBallot reports whether the batch's calls must decide again under another ballot.
-func (s BatchStep) Retries() bool { return s < BatchAnswer }
+func (s BatchStep) NeedsNewBallot() bool { return s < BatchAnswer }
 
-// Sends reports whether a record goes out under the batch's ballot.
-func (s BatchStep) Sends() bool { return s > BatchAnswer }
+// SendsRecord reports whether a record goes out under the batch's ballot.
+func (s BatchStep) SendsRecord() bool { return s > BatchAnswer }
 
-// Next returns the step that the batch must take.
-func (f BatchFacts) Next() BatchStep {
+// NextStep returns the step that the batch must take.
+func (f BatchFacts) NextStep() BatchStep {
 	switch {
 	case f.Cancelled: // rule: not-late
 		return BatchAbandon
-	case f.Writes && f.Low:
+	case f.HasWrites && f.IsLowBallot:
 		return BatchRetryHigh
-	case f.Writes && f.LeaseExpired:
+	case f.HasWrites && f.LeaseExpired:
 		// Others may have written since the lease ended. Retrying before anything is sent avoids an unknown outcome.
 		return BatchRetryLonger
-	case f.Writes:
+	case f.HasWrites:
 		return BatchSendWrites
 	case f.CanSkipAccept:
 		return BatchAnswer
 	case !f.HasStampsForNoOp:
 		return BatchRetryLow
-	case !f.Low && f.CanUseLowBallot:
+	case !f.IsLowBallot && f.CanUseLowBallot:
 		// A no-op at the current time would supersede recent writes that the prepare did not find (rule: low-seal).
 		return BatchRetryLow
-	case f.Expires:
+	case f.MustDeleteExpired:
 		return BatchSendExpiry
 	}
 	return BatchSendNoOp

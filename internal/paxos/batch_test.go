@@ -11,17 +11,17 @@ func TestRoundDecision(t *testing.T) {
 		facts BatchFacts
 		want  BatchStep
 	}{
-		"a write":                         {BatchFacts{Writes: true, CanSkipAccept: true}, BatchSendWrites},
-		"whose caller has left":           {BatchFacts{Writes: true, Cancelled: true}, BatchAbandon},
-		"under a low ballot":              {BatchFacts{Writes: true, Low: true}, BatchRetryHigh},
-		"whose function was slow":         {BatchFacts{Writes: true, LeaseExpired: true}, BatchRetryLonger},
+		"a write":                         {BatchFacts{HasWrites: true, CanSkipAccept: true}, BatchSendWrites},
+		"whose caller has left":           {BatchFacts{HasWrites: true, Cancelled: true}, BatchAbandon},
+		"under a low ballot":              {BatchFacts{HasWrites: true, IsLowBallot: true}, BatchRetryHigh},
+		"whose function was slow":         {BatchFacts{HasWrites: true, LeaseExpired: true}, BatchRetryLonger},
 		"a read of what is chosen":        {BatchFacts{CanSkipAccept: true, LeaseExpired: true}, BatchAnswer},
-		"a read of what is not":           {BatchFacts{HasStampsForNoOp: true, Low: true, CanUseLowBallot: true}, BatchSendNoOp},
+		"a read of what is not":           {BatchFacts{HasStampsForNoOp: true, IsLowBallot: true, CanUseLowBallot: true}, BatchSendNoOp},
 		"under a high ballot":             {BatchFacts{HasStampsForNoOp: true, CanUseLowBallot: true}, BatchRetryLow},
 		"after too many low ones":         {BatchFacts{HasStampsForNoOp: true}, BatchSendNoOp},
-		"with too few stamps for a seal":  {BatchFacts{Low: true}, BatchRetryLow},
-		"a read of a value that has gone": {BatchFacts{HasStampsForNoOp: true, Low: true, Expires: true}, BatchSendExpiry},
+		"with too few stamps for a seal":  {BatchFacts{IsLowBallot: true}, BatchRetryLow},
+		"a read of a value that has gone": {BatchFacts{HasStampsForNoOp: true, IsLowBallot: true, MustDeleteExpired: true}, BatchSendExpiry},
 	} {
-		require.Equal(t, c.want, c.facts.Next(), name)
+		require.Equal(t, c.want, c.facts.NextStep(), name)
 	}
 }

@@ -128,7 +128,7 @@ func (s *search) decide(w *world, c int, f *PrepareResult, at time.Time) choice 
 			return choice{}
 		case WriteGiveUp:
 			return choice{unknown: true}
-		case WriteRemake:
+		case WriteRetryAboveBallot:
 			return choice{result: anew}
 		}
 	}
@@ -144,9 +144,9 @@ func unchanged(seen, set vclock.Set, at time.Time) bool {
 // decideCausal returns the choice for a causal write that conflicted with a ballot.
 func (s *search) decideCausal(write uint16, f PrepareResult) choice {
 	switch own := s.records[write].Dot; {
-	case f.Floor.Less(own) && f.MayHaveReplaced(own):
+	case f.Floor.Less(own) && f.MayHaveReplacedCausalWrite(own):
 		return choice{unknown: true}
-	case f.Floor.Less(own) && f.HasLost(own):
+	case f.Floor.Less(own) && f.HasLostCausalWrite(own):
 		return choice{result: anew}
 	case f.Floor.Less(own):
 		including := f.MergeCausalWrite(s.sets[write], VersionOf(s.first))
@@ -190,7 +190,7 @@ func (s *search) renew(w *world, c int, f *PrepareResult, at time.Time, applied 
 	switch {
 	case len(alive) == 0:
 		return choice{}
-	case !found && f.HasMergedSince(applied):
+	case !found && f.MayIncludeWriteAfter(applied):
 		return choice{unknown: true}
 	case wrongType != nil:
 		return choice{}

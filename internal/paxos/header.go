@@ -28,7 +28,7 @@ const deleteDeadline = 1
 
 // DeleteWithPayload returns a delete that retains payload until it is purged. VisibleSibling returns the payload as
 // the value of a tombstone, and a causal no-op preserves it.
-func DeleteKeeping(d vclock.Dot, payload []byte) vclock.Sibling {
+func DeleteWithPayload(d vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
 }
 
@@ -140,7 +140,7 @@ func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 		return vclock.Sibling{Dot: s.Dot, Tombstone: true, Value: s.Value}
 	case n == 0:
 		return s
-	case s.Deadline == deleteDeadline && len(s.Value) > n: // See DeleteKeeping.
+	case s.Deadline == deleteDeadline && len(s.Value) > n: // See DeleteWithPayload.
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true, Value: s.Value[n:]}
 	case s.Deadline == deleteDeadline:
 		return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Tombstone: true}

@@ -144,7 +144,7 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 		shown := VisibleSibling(noOp.Siblings[i])
 		if shown.Tombstone && len(shown.Value) > 0 {
 			// encodeSibling would drop the bytes that this delete retains.
-			shown = DeleteKeeping(shown.Dot, shown.Value)
+			shown = DeleteWithPayload(shown.Dot, shown.Value)
 		}
 		h.Version = shown.Dot
 		noOp.Siblings[i] = f.encodeSibling(&h, shown)
@@ -210,12 +210,14 @@ func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader(
 // siblings. d must lie below f's floor. The answer cannot be exact: a header names only the newest sibling that was
 // read, and any write without a ballot erases the header. If the header names d itself, the result is false and
 // IsBuiltOn is true.
-func (f *PrepareResult) MayHaveSeen(d vclock.Dot) bool {
+func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
 
 // MayIncludeWriteAfter reports whether f may contain, or descend from, a plain or causal write newer than d.
-func (f *PrepareResult) HasMergedSince(d vclock.Dot) bool { return d.Less(f.inheritedHeader().Since) }
+func (f *PrepareResult) MayIncludeWriteAfter(d vclock.Dot) bool {
+	return d.Less(f.inheritedHeader().Since)
+}
 
 // MergeCausalWrite merges f with the record of a causal write. It omits the no-op copies of values that the write's
 // author has seen, since the write replaces those. The caller must propose the result as a no-op.
@@ -229,7 +231,7 @@ func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) 
 // This can happen if a losing ballot re-proposed the write, and a higher ballot superseded that no-op unseen. The
 // write must then be repeated under a new dot, because callers may hold a version that covers d without having seen
 // its value.
-func (f *PrepareResult) HasLost(d vclock.Dot) bool {
+func (f *PrepareResult) HasLostCausalWrite(d vclock.Dot) bool {
 	isHigherBallot := func(v vclock.Dot) bool { return v.Strong() && d.Less(v) }
 	hasValue := func(s vclock.Sibling) bool { return VisibleSibling(s).Dot == d }
 	return f.Contains(d) && slices.ContainsFunc(f.V, isHigherBallot) && !slices.ContainsFunc(f.Siblings, hasValue)
@@ -238,8 +240,8 @@ func (f *PrepareResult) HasLost(d vclock.Dot) bool {
 // MayHaveReplacedCausalWrite reports whether the value of the causal write d is missing, and f has a later write
 // whose author may have read and replaced it. A replaced write looks the same as a lost write, so repeating d is
 // unsafe.
-func (f *PrepareResult) MayHaveReplaced(d vclock.Dot) bool {
-	return f.HasLost(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
+func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
+	return f.HasLostCausalWrite(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
 }
 
 // OutcomeOfPlainWrite returns whether the plain write d took effect. f must be chosen and have d in its history. If

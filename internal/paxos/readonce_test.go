@@ -44,7 +44,7 @@ func TestSearchReadOnce(t *testing.T) {
 				if above[m.owner].IsZero() {
 					a.NoteRepairedWrite(token, write)
 				}
-				if above[m.owner].IsZero() || !a.MayReject(token, write, false) {
+				if above[m.owner].IsZero() || !a.MayRejectWrite(token, write, false) {
 					holders++
 				}
 			}

@@ -313,7 +313,7 @@ func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 
 // MayRejectWrite reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If
 // onlyByBallot is set, only rejections caused by a ballot count.
-func (a *Acceptor) MayReject(token uint64, d vclock.Dot, onlyByBallot bool) bool {
+func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, onlyByBallot bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !onlyByBallot) && !a.hasVoted(token, d)
 }

@@ -8,9 +8,9 @@ import (
 // Fingerprint distinguishes a record from the other records of its key.
 func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) }
 
-// MayRenew reports whether an open ballot may have read the key before it expired, and could still replace the
+// BallotMayRenewExpired reports whether an open ballot may have read the key before it expired, and could still replace the
 // expired record r (rule: read-expiry). See DoubtsAboutRecord for the arguments.
-func (a *Acceptor) MayRenew(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
+func (a *Acceptor) BallotMayRenewExpired(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
 	isOpen := e != nil && !isPromiseObsolete(e.ballot, r, horizon)

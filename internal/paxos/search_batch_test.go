@@ -132,7 +132,7 @@ func (s *search) propose(w *world, c int) {
 		}
 	}
 	record, step := s.conclude(&r)
-	if step.Retries() {
+	if step.NeedsNewBallot() {
 		w.giveUpRound(c)
 		return
 	}
@@ -196,12 +196,12 @@ func (s *search) conclude(r *batch) (record vclock.Set, step BatchStep) {
 	if r.replace != nil {
 		r.found.ReplaceSet(*r.replace)
 	}
-	facts := BatchFacts{Writes: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
-		HasStampsForNoOp: r.found.HasStampsForNoOp(), Expires: r.expire}
+	facts := BatchFacts{HasWrites: r.draft.HasWrite(), CanSkipAccept: !r.expire && r.replace == nil,
+		HasStampsForNoOp: r.found.HasStampsForNoOp(), MustDeleteExpired: r.expire}
 	for _, out := range r.outcomes {
 		facts.CanSkipAccept = facts.CanSkipAccept && out.proposal.CanSkipAccept(&r.found, s.calls[out.call].kind == get)
 	}
-	switch step = facts.Next(); step {
+	switch step = facts.NextStep(); step {
 	case BatchSendWrites:
 		return r.draft.Finish(), step
 	case BatchSendExpiry:

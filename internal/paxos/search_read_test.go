@@ -162,7 +162,7 @@ func (s *search) confirms(w *world, o owner, record uint16) (ok bool) {
 	}
 	s.with(&o, func(a *Acceptor) {
 		overtaken := (newer.Strong() || a.HasPromiseAbove(token, r.Dot)) && defences.ContestedReads
-		ok = !overtaken && !a.MayHaveMissed(token, &replica.Record{Dot: r.Dot}, w.horizonIf(o.recorded))
+		ok = !overtaken && !a.ForgottenBallotMayUndo(token, &replica.Record{Dot: r.Dot}, w.horizonIf(o.recorded))
 	})
 	return ok
 }
@@ -192,7 +192,7 @@ func (s *search) confirmExpiry(w *world, c, i int) (ok bool) {
 	o := &w.owners[i]
 	o.watermark = true
 	s.with(o, func(a *Acceptor) {
-		mayRenew := a.MayRenew(a.ForgetCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
+		mayRenew := a.BallotMayRenewExpired(a.ForgetCount(), token, []byte(key), &s.records[o.record], w.horizonIf(o.recorded))
 		ok = o.record == w.calls[c].sending && !mayRenew
 	})
 	isIncoming := w.epoch == 1 && i > 2

@@ -110,17 +110,17 @@ func (s *search) stampCausal(w *world, c int, n uint8, i int) bool {
 func (s *search) stepOfPlain(w *world, c int, f *PrepareResult) WriteStep {
 	k := &w.calls[c]
 	own := s.records[k.own].Dot
-	facts := WriteFacts{State: Inquiring, Covered: f.Contains(own), ParentStatus: w.use(c), MetBallot: true, Remakes: MaxRemakes}
-	if facts.Covered {
+	facts := WriteFacts{State: Inquiring, InHistory: f.Contains(own), ParentStatus: w.use(c), MetBallot: true, BallotRetries: MaxBallotRetries}
+	if facts.InHistory {
 		facts.Outcome = f.OutcomeOfPlainWrite(own)
 	}
 	if s.remakes && k.tries <= 1 && !k.remade {
-		facts.Remakes = 0
+		facts.BallotRetries = 0
 	}
-	step := facts.Next()
+	step := facts.NextStep()
 	if step == WriteTrace {
 		facts.State, facts.Verdict = Tracing, replica.Restamp
-		step = facts.Next()
+		step = facts.NextStep()
 	}
 	return step
 }
@@ -139,7 +139,7 @@ func (s *search) endInquiry(w *world, c int, held vclock.Set) bool {
 		w.enter(c, answered)
 	case WriteGiveUp:
 		w.enter(c, unknown)
-	case WriteRemake:
+	case WriteRetryAboveBallot:
 		k.again, k.remade = true, true
 		w.enter(c, between)
 	case WritePropose:

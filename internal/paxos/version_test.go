@@ -53,10 +53,10 @@ func TestMayHaveReplaced(t *testing.T) {
 		}
 		return f
 	}
-	require.True(t, found(later).MayHaveReplaced(own))
-	require.False(t, found(older).MayHaveReplaced(own))
-	require.True(t, found(older).HasLost(own))
-	require.False(t, found(older, own).HasLost(own))
-	require.False(t, found(later, own).MayHaveReplaced(own))
-	require.False(t, found(later).MayHaveReplaced(vclock.Dot{Stamp: 300, Actor: 3}), "the history does not have it")
+	require.True(t, found(later).MayHaveReplacedCausalWrite(own))
+	require.False(t, found(older).MayHaveReplacedCausalWrite(own))
+	require.True(t, found(older).HasLostCausalWrite(own))
+	require.False(t, found(older, own).HasLostCausalWrite(own))
+	require.False(t, found(later, own).MayHaveReplacedCausalWrite(own))
+	require.False(t, found(later).MayHaveReplacedCausalWrite(vclock.Dot{Stamp: 300, Actor: 3}), "the history does not have it")
 }

@@ -294,7 +294,7 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 		if w.owners[i].answers[c].release {
 			try("owner %d gets the release of call %d", c, func(_ *world, o *owner) {
 				o.answers[c].release = false
-				s.with(o, func(a *Acceptor) { a.Release(now, prepareOf(c, w.calls[c].released)) })
+				s.with(o, func(a *Acceptor) { a.ReleasePrepare(now, prepareOf(c, w.calls[c].released)) })
 			})
 		}
 	}
@@ -314,7 +314,7 @@ func (s *search) stepsOfOwner(w *world, i int, yield step) {
 	if p := s.promises.values[w.owners[i].promises]; s.sweeps && p.has {
 		try("owner %d sweeps %d promise", 1, func(_ *world, o *owner) {
 			if promise := (Promise{key, token, p.ballot}); promise.IsObsolete(&s.records[o.record], w.horizonIf(o.recorded)) {
-				s.with(o, func(a *Acceptor) { a.Forget(now, []Promise{promise}) })
+				s.with(o, func(a *Acceptor) { a.ForgetPromises(now, []Promise{promise}) })
 			}
 		})
 	}

@@ -34,9 +34,9 @@ const (
 	Tracing
 )
 
-// MaxRemakes limits the retries of a plain write that ballots keep superseding. After that the write takes a ballot
+// MaxBallotRetries limits the retries of a plain write that ballots keep superseding. After that the write takes a ballot
 // of its own, so that it cannot starve.
-const MaxRemakes = 2
+const MaxBallotRetries = 2
 
 // WriteFacts summarizes the attempts of a plain write so far.
 type WriteFacts struct {
@@ -46,19 +46,19 @@ type WriteFacts struct {
 	Verdict   replica.Verdict
 	Preempted bool // an owner has promised or stored a higher ballot
 	// BallotAbove is set if this node has promised a higher ballot, possibly after it answered the write.
-	BallotAbove     bool
-	InOrder         bool // a majority voted for the write, so newer writes are concurrent
-	MayHaveBeenRead bool // too few owners rejected the write to rule out a read
-	OtherOwners     bool // an owner knows a newer epoch, or has reconnected
+	BallotAbove       bool
+	OrderedByMajority bool // a majority voted for the write, so newer writes are concurrent
+	MayHaveBeenRead   bool // too few owners rejected the write to rule out a read
+	OwnersChanged     bool // an owner knows a newer epoch, or has reconnected
 
 	// InHistory is set if a read of the key found the write's dot in its history. Only then is Outcome valid.
-	Covered bool
-	Outcome Outcome
+	InHistory bool
+	Outcome   Outcome
 
 	// ParentStatus is what a majority of the owners has reported for the write's current dot.
-	ParentStatus ParentStatus
-	MetBallot    bool // a ballot conflicted with the current dot in an earlier attempt
-	Remakes      int
+	ParentStatus  ParentStatus
+	MetBallot     bool // a ballot conflicted with the current dot in an earlier attempt
+	BallotRetries int
 }
 
 // A WriteStep is what a plain write does after an attempt.
@@ -72,7 +72,7 @@ const (
 	// WriteRestamp retries with a timestamp above the newer write that owners hold.
 	WriteRestamp
 	// WriteRetryAboveBallot retries with a timestamp above the strong write that superseded the write unseen.
-	WriteRemake
+	WriteRetryAboveBallot
 	// WriteInquire reads the key to learn whether the write took effect.
 	WriteInquire
 	// WriteTrace resends the write to ask each owner whether it was ever visible.
@@ -90,11 +90,11 @@ const (
 	WriteFail
 )
 
-// Ends reports whether no further attempt follows the step.
-func (s WriteStep) Ends() bool { return s >= WriteAcknowledge }
+// IsFinal reports whether no further attempt follows the step.
+func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 
-// Next returns the step that the plain write must take.
-func (f WriteFacts) Next() WriteStep {
+// NextStep returns the step that the plain write must take.
+func (f WriteFacts) NextStep() WriteStep {
 	if f.State == Inquiring {
 		return f.stepAfterInquiry()
 	}
@@ -106,14 +106,14 @@ func (f WriteFacts) Next() WriteStep {
 		return f.stepAfterTracing()
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
-	case f.InOrder:
+	case f.OrderedByMajority:
 		// A majority voted for the write, so the newer write is concurrent and no new timestamp is needed.
 		return WriteResend
 	case f.MayHaveBeenRead:
 		return WriteInquire
 	case superseded:
 		return WriteRestamp
-	case f.OtherOwners:
+	case f.OwnersChanged:
 		return WriteFollowEpoch
 	}
 	return WriteFail
@@ -121,7 +121,7 @@ func (f WriteFacts) Next() WriteStep {
 
 func (f WriteFacts) stepAfterInquiry() WriteStep {
 	switch {
-	case !f.Covered: // Only a promise has conflicted with the write.
+	case !f.InHistory: // Only a promise has conflicted with the write.
 		return WriteResend
 	case f.Outcome == Applied:
 		return WriteReplicate
@@ -150,8 +150,8 @@ func (f WriteFacts) stepAfterTracing() WriteStep {
 
 // retryOrPropose returns the next step for a write that certainly did not take effect.
 func (f WriteFacts) retryOrPropose() WriteStep {
-	if f.Remakes < MaxRemakes {
-		return WriteRemake
+	if f.BallotRetries < MaxBallotRetries {
+		return WriteRetryAboveBallot
 	}
 	return WritePropose
 }

@@ -219,7 +219,7 @@ func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	if newer.IsZero() || !mayBeStampedAgain || !defences.ReadOnce {
 		return vclock.Dot{}
 	}
-	if b.store.hasClientCallEnded(d) || !b.MayReject(token, d, finality == paxos.Final) {
+	if b.store.hasClientCallEnded(d) || !b.MayRejectWrite(token, d, finality == paxos.Final) {
 		return vclock.Dot{}
 	}
 	return newer
@@ -270,7 +270,7 @@ func (b *Ballots) sweepPromises(thorough bool) {
 	// Wait for the writes in flight, which must still be checked against the promises that are about to be
 	// discarded.
 	_ = s.tree.ApplySync(nil)
-	b.Forget(run.Now(), obsolete)
+	b.ForgetPromises(run.Now(), obsolete)
 }
 
 // prefetchPromisedKeys warms the CPU cache for looking up the keys of the first few promises.

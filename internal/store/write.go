@@ -139,7 +139,7 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 		}
 		freshPlainWrite := w.Source == replica.Fresh && !rec.Max.Strong()
 		if w.CanWait && freshPlainWrite {
-			w.Free = s.Ballots.LeaseEnd(rec.Token, rec.Key, run.Now)
+			w.Free = s.Ballots.LeaseEndSignal(rec.Token, rec.Key, run.Now)
 			if w.Free != nil {
 				return KeyLeased
 			}
@@ -313,7 +313,7 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	if s.ballotMaySupersede(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
 	}
-	if !d.Strong() && s.Ballots.MayHaveMissed(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
+	if !d.Strong() && s.Ballots.ForgottenBallotMayUndo(token, &replica.Record{Dot: d}, s.Horizons.horizonForToken(token)) {
 		return RangePromiseRejection(d)
 	}
 	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}

@@ -56,7 +56,7 @@ func newQuorumPlan(v *cluster.View, s planScope) *quorumPlan {
 	pl := &quorumPlan{planScope: s, local: true}
 	known := map[string]bool{}
 	for p := s.first; p <= s.last; p++ {
-		targets, need, err := coord.ReadNeed(v, p, s.level)
+		targets, need, err := coord.ReadQuorum(v, p, s.level)
 		if err != nil {
 			return &quorumPlan{planScope: s, err: err}
 		}

@@ -123,7 +123,7 @@ func (f *feed) readQueuedKeys() {
 		began := h.now()
 		at := h.cluster.AgreedTime()
 		got := make([]coord.Found, len(b.keys))
-		h.coord.GetMany(h.life.Context(), b.keys, f.level, coord.Apart, got, b.failed)
+		h.coord.GetMany(h.life.Context(), b.keys, f.level, coord.Unpacked, got, b.failed)
 		h.reading.Unlock()
 
 		h.mu.Lock()
@@ -330,7 +330,7 @@ func (f *feed) readFromAllOwners(entries []*entry) {
 		h.mu.Unlock()
 		ctx, cancel := context.WithTimeout(h.life.Context(), StaleAfter)
 		got := make([]coord.Found, len(b.keys))
-		h.coord.GetMany(ctx, b.keys, coord.All, coord.Apart, got, b.failed)
+		h.coord.GetMany(ctx, b.keys, coord.All, coord.Unpacked, got, b.failed)
 		cancel()
 		h.mu.Lock()
 		for i, e := range batch {

@@ -192,15 +192,15 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 }
 
 func (e *Entry) append(b []byte) []byte {
-	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasMore()), byte(e.Level))
+	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasExtensions()), byte(e.Level))
 	b = appendBytes(appendBytes(appendNumber(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
 		b = appendVersion(b, &e.Seen)
 	}
-	if e.HasMore() {
+	if e.HasExtensions() {
 		// Version 0.2.0 does not know these options and rejects the flag that announces them. An old node therefore
 		// cannot silently ignore a write's condition.
-		b = appendBytes(b, e.AppendMore(nil))
+		b = appendBytes(b, e.AppendExtensions(nil))
 	}
 	return b
 }
@@ -216,7 +216,7 @@ func (r *decoder) readEntry(e *Entry) {
 	if e.Replaces {
 		r.readVersion(&e.Seen)
 	}
-	if more && e.DecodeMore(r.readBytesNoCopy()) != nil {
+	if more && e.DecodeExtensions(r.readBytesNoCopy()) != nil {
 		r.fail()
 	}
 }

@@ -70,7 +70,7 @@ func crashBesideFirst(c *kvtest.Cluster) {
 	time.Sleep(10 * time.Second)
 }
 
-// forgottenBallot stages the race that paxos.Acceptor.MayHaveMissed tells. The failed write comes to node 2 in each of
+// forgottenBallot stages the race that paxos.Acceptor.ForgottenBallotMayUndo tells. The failed write comes to node 2 in each of
 // three ways, and is read in each of two.
 func forgottenBallot(fail failedWrite) func(*testing.T) error {
 	return func(t *testing.T) (err error) {

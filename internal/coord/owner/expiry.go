@@ -61,7 +61,7 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 		switch {
 		case paxos.Fingerprint(&c.Record) != expired.Dot:
 			status = replica.Behind
-		case o.store.Ballots.MayRenew(forgetCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
+		case o.store.Ballots.BallotMayRenewExpired(forgetCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
 			status = replica.Superseded
 		}
 	}

@@ -36,7 +36,7 @@ type PrepareCallback func(status replica.Status, c store.LocalRecord, higher uin
 func (o *Owner) Start() {
 	ballots := &o.store.Ballots
 	o.life.Go(func() {
-		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.HasWaiters, func() { ballots.EndLeases(run.Now()) })
+		o.repeatWhileNeeded(o.leaseAwaited, leaseCheckInterval, ballots.HasWaiters, func() { ballots.EndExpiredLeases(run.Now()) })
 	})
 	o.life.Go(func() {
 		o.repeatWhileNeeded(o.promiseMade, promiseSweepInterval, func() bool { return ballots.Size() > 0 }, ballots.SweepPromises)
@@ -162,7 +162,7 @@ func (p *pendingPrepare) submitToAcceptor() {
 	asked := p.Prepare
 	o.store.Ballots.Prepare(run.Now(), &p.Prepare)
 	if o.released.has(&asked) {
-		o.store.Ballots.Release(run.Now(), &asked)
+		o.store.Ballots.ReleasePrepare(run.Now(), &asked)
 	}
 	o.promiseMade.Set()
 	if o.store.Ballots.HasWaiters() {
@@ -222,19 +222,19 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 }
 
 func (p *pendingPrepare) refuse(status replica.Status, higher uint64) {
-	p.owner.store.Ballots.Release(run.Now(), &p.Prepare)
+	p.owner.store.Ballots.ReleasePrepare(run.Now(), &p.Prepare)
 	p.answer(status, store.LocalRecord{}, higher)
 }
 
 // AwaitLeaseBriefly waits up to maxLeaseWait while a Paxos ballot holds the lease on key. A write that did not wait
 // would preempt the ballot.
 func (o *Owner) AwaitLeaseBriefly(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEnd(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
+	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEndSignal(lsm.Token(key), key, run.Now), maxLeaseWait, deadline)
 }
 
 // AwaitLease is like AwaitLeaseBriefly, but waits for the full length of the lease.
 func (o *Owner) AwaitLease(ctx context.Context, key []byte, deadline time.Time) {
-	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEnd(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
+	o.awaitLeaseEnd(ctx, o.store.Ballots.LeaseEndSignal(lsm.Token(key), key, run.Now), paxos.MaxLease, deadline)
 }
 
 // awaitLeaseEnd waits until leaseEnded is closed, or returns immediately if leaseEnded is nil. It reports no

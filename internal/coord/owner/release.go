@@ -29,7 +29,7 @@ func (r *recentReleases) has(p *paxos.Prepare) bool { return r.slot(p).Load() ==
 // prepare has not arrived yet.
 func (o *Owner) Release(p *paxos.Prepare) {
 	o.released.add(p)
-	o.store.Ballots.Release(run.Now(), p)
+	o.store.Ballots.ReleasePrepare(run.Now(), p)
 }
 
 func (o *Owner) serveRelease(r cluster.Request) {

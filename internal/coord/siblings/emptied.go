@@ -10,7 +10,7 @@ import (
 
 // A change that empties a set or map deletes its key. A concurrent change at a low consistency level still contains
 // the removed elements, and a bare tombstone would not record which elements were removed. The tombstone therefore
-// keeps the empty CRDT state (see paxos.DeleteKeeping). That state counts as a value only while there is a live
+// keeps the empty CRDT state (see paxos.DeleteWithPayload). That state counts as a value only while there is a live
 // value to merge it with.
 
 // IsEmptyCollection reports whether s is a set without elements or a map without fields.
