@@ -46,7 +46,8 @@ type membership struct {
 	agentClock pace.DiskClock
 	// pending holds the topology agent's effects that could not be written to disk yet.
 	pending []topology.Effects
-	// unfence is set when the topology agent has asked to lower the join fence, which blocks writes during a join.
+	// unfence is set when the topology agent has asked to lower the join fence, which blocks reads and writes
+	// during a join.
 	unfence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time

@@ -128,8 +128,8 @@ func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, 
 	}
 }
 
-// readTries returns how often a read is tried. The number is low until the bucket has answered once, so that a
-// wrong address or credential is reported quickly.
+// readTries returns how often a read is tried. RetryReadsLonger raises the number only after the bucket has
+// answered once, so that a wrong address or credential is reported quickly.
 func (r *Remote) readTries() int {
 	if r.RetryReadsLonger && r.hasAnswered.Load() {
 		return manyTries

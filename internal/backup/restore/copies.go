@@ -63,7 +63,7 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 
 // open opens the backups, and fails if checkSources rejects them. Their hints are not stored in key order, so open
 // sorts them by copying them into hintStore, which must be empty. That store is then merged like any other source,
-// so that an old hint cannot resurrect a deleted key.
+// so that the backups' tombstone GC horizons apply to hints too, and an old hint cannot resurrect a deleted key.
 func (c *BackupSet) open(
 	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string,
 	checkSources func([]*store.DirSummary) error,
