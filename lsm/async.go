@@ -42,14 +42,14 @@ func (t *Tree) appendAsync(batch []Record) error {
 	m := t.beginMemtableWrite()
 	err := t.queue.Append(wal.Entry{Batch: batch, Applied: true})
 	if err == nil && len(batch) > 0 {
-		t.publishBatch(m, batch)
+		t.applyBatchToMemtable(m, batch)
 	}
 	t.endMemtableWrite(m)
 	return err
 }
 
-// publishBatch merges a batch into m and sets Record.Newer. The caller obtained m from beginMemtableWrite.
-func (t *Tree) publishBatch(m *memTable, batch []Record) {
+// applyBatchToMemtable merges a batch into m and sets Record.Newer. The caller obtained m from beginMemtableWrite.
+func (t *Tree) applyBatchToMemtable(m *memTable, batch []Record) {
 	slot := int(batch[0].Token % readSlots)
 	v := t.acquireVersion(slot)
 	if v == nil {
@@ -58,7 +58,7 @@ func (t *Tree) publishBatch(m *memTable, batch []Record) {
 	for i := range batch {
 		r := &batch[i]
 		inActive := m.Apply(r)
-		t.notifyPublished(r)
+		t.notifyCacheAndObserver(r)
 		r.Newer = v.findNewerDot(t, r, inActive)
 	}
 	t.releaseVersion(v, slot)
@@ -85,8 +85,8 @@ func (t *Tree) endMemtableWrite(m *memTable) {
 	}
 }
 
-// awaitAsyncGroup blocks until buffered batches should be written, or logLoop is signalled.
-func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
+// awaitAsyncCommitGroup blocks until buffered batches should be written, or logLoop is signalled.
+func (t *Tree) awaitAsyncCommitGroup(linger *time.Timer) {
 	if t.closing.Load() {
 		return
 	}
@@ -101,15 +101,16 @@ func (t *Tree) awaitAsyncGroup(linger *time.Timer) {
 	linger.Stop()
 }
 
-// commitAsync commits the next group under an asynchronous sync policy. It waits out shortages. Any other error
-// makes the tree read-only, since the group contains acknowledged writes.
+// commitAsync writes the next commit group to the WAL under an asynchronous sync policy. If disk space, descriptors
+// or memory run out, it waits and retries. Any other error makes the tree read-only, since the group contains
+// acknowledged writes.
 func (t *Tree) commitAsync() (committed bool) {
-	err := t.retryUntilSpace(&wal.Group{}, t.prepareAsyncGroup)
+	err := t.retryUntilSpace(&wal.Group{}, t.prepareAsyncCommit)
 	g := t.takeCommitGroup()
 	committed = len(g.Entries) > 0
 	attempted := err == nil
 	if attempted {
-		t.publishEntries(g, isFromSubmit)
+		t.applyEntriesToMemtable(g, isFromSubmit)
 		completeMatchingEntries(g, requestsNoSync, nil)
 		err = t.retryUntilSpace(&g, func() error { return t.persistGroup(g) })
 	}
@@ -117,11 +118,11 @@ func (t *Tree) commitAsync() (committed bool) {
 		err = t.failure() // Background work may have failed meanwhile.
 	}
 	if err == nil {
-		t.publishDurableEntries(g, requestsSync)
+		t.applyDurableEntriesToMemtable(g, requestsSync)
 	} else {
-		err = t.failGroup(err, attempted)
+		err = t.failCommitGroup(err, attempted)
 	}
-	t.completeGroup(g, err)
+	t.completeCommitGroup(g, err)
 	return committed
 }
 
@@ -129,24 +130,25 @@ func (t *Tree) commitAsync() (committed bool) {
 // for a sync.
 func isFromSubmit(e *wal.Entry) bool { return !e.Sync && !e.Applied }
 
-// prepareAsyncGroup prepares for a WAL write. It rotates the memtable if necessary, and reserves enough disk space
+// prepareAsyncCommit prepares for a WAL write. It rotates the memtable if necessary, and reserves enough disk space
 // to flush the largest memtable. The commit group needs no extra space, because asynchronous writers have already
 // inserted their records into a memtable.
-func (t *Tree) prepareAsyncGroup() error {
+func (t *Tree) prepareAsyncCommit() error {
 	err := t.prepareMemtable()
 	if err != nil || t.closing.Load() {
 		return err
 	}
 	// Reserve space for the largest memtable, which may be an immutable one that writers overfilled.
-	err = t.ensureReserveCovers(t.largestMemtableSize())
+	err = t.ensureFlushReserveFor(t.largestMemtableSize())
 	if err != nil && !t.space.refusingPuts.Load() {
-		// Check the free space again. On a nearly full volume, the check lowers the limit on buffered writes, so a
-		// smaller reservation may be enough.
+		// Measure the free disk space again and retry. On a nearly full volume, the measurement lowers the limit on
+		// buffered writes. Less space then has to be reserved for flushing them.
 		t.awaitSpaceCheck()
-		err = t.ensureReserveCovers(t.largestMemtableSize())
+		err = t.ensureFlushReserveFor(t.largestMemtableSize())
 	}
 	if t.space.refusingPuts.Load() {
-		// Ignore the shortage. Only writes such as deletes are still accepted, and they are needed to free space.
+		// Continue even if no disk space could be reserved. Puts are already refused, and the remaining writes,
+		// such as deletes, are needed to free space.
 		return nil
 	}
 	return err
@@ -173,9 +175,9 @@ func (t *Tree) syncIfDue(g wal.Group) error {
 	return nil
 }
 
-// retryUntilSpace retries step while it fails for lack of space, and refuses new writes meanwhile. g is the commit
-// group that step writes. After Close begins, step gets one last attempt, which may succeed because a closing tree
-// needs no new segment or larger reserve.
+// retryUntilSpace calls the step function until it no longer fails for lack of disk space, and refuses new writes
+// meanwhile. g is the commit group being written. Once Close has begun, only one more attempt is made. It may
+// succeed, because a closing tree allocates no new WAL segment and reserves no more space for flushes.
 func (t *Tree) retryUntilSpace(g *wal.Group, step func() error) error {
 	for {
 		lastTry := t.closing.Load()
@@ -234,9 +236,9 @@ func (t *Tree) syncBeforeWait() {
 // Invariant I5: a key is not purged, nor a range dropped, while the WAL may still hold copies of its flushed
 // records.
 
-// lastMemtableWithWALCopies returns the number of the last memtable whose WAL segments may hold records that are
-// now being flushed. An asynchronous WAL can lag behind the memtables, but writes its buffer before it rotates
-// twice.
+// lastMemtableWithWALCopies returns the number of the last memtable whose WAL segments may hold the records that
+// are now being flushed. With an asynchronous sync policy, a record can be logged after its memtable was frozen. At
+// the latest, it lands in a segment of the memtable after the active one.
 func (t *Tree) lastMemtableWithWALCopies() uint64 {
 	if !t.o.Sync.async || !defences.PurgeStrays {
 		return 0
@@ -244,15 +246,16 @@ func (t *Tree) lastMemtableWithWALCopies() uint64 {
 	return t.active.Load().number + 1
 }
 
-// mayHaveWALCopies reports whether the WAL may still hold copies of the table's records, which Open would replay.
-func (f *tableFile) mayHaveWALCopies() bool { return f.walCopiesUntil > f.t.flushed.Load() }
+// mayHaveRecordsInWAL reports whether the WAL may still hold copies of the table's records, which Open would replay.
+func (f *tableFile) mayHaveRecordsInWAL() bool { return f.walCopiesUntil > f.t.flushed.Load() }
 
-func (r *run) mayHaveWALCopies() bool {
-	return slices.ContainsFunc(r.files, (*tableFile).mayHaveWALCopies)
+func (r *run) mayHaveRecordsInWAL() bool {
+	return slices.ContainsFunc(r.files, (*tableFile).mayHaveRecordsInWAL)
 }
 
-// maxWALCopiesUntil returns the highest walCopiesUntil of the tables in runs.
-func maxWALCopiesUntil(runs []*run) (last uint64) {
+// lastMemtableWithWALCopiesOf returns the number of the last memtable whose WAL segments may still hold records of
+// the given runs.
+func lastMemtableWithWALCopiesOf(runs []*run) (last uint64) {
 	for _, r := range runs {
 		for _, f := range r.files {
 			last = max(last, f.walCopiesUntil)

@@ -40,26 +40,28 @@ func (t *Tree) writeThroughCache(r *Record) {
 	}
 }
 
-// staleTokens is the set of tokens whose cache entries a change of tables invalidates. The set is the union of its
+// cacheInvalidationSet is the set of tokens whose cache entries a change of tables invalidates. The set is the union of its
 // fields.
-type staleTokens struct {
+type cacheInvalidationSet struct {
 	lo, hi uint64 // inclusive range, empty if lo > hi
 	tokens []uint64
 	spans  base.Spans
 }
 
-// emptyStaleTokens returns an empty staleTokens set.
-func emptyStaleTokens() staleTokens { return staleTokens{lo: math.MaxUint64} }
+// emptyCacheInvalidationSet returns a set that contains no tokens.
+func emptyCacheInvalidationSet() cacheInvalidationSet {
+	return cacheInvalidationSet{lo: math.MaxUint64}
+}
 
-// maxStaleTokens limits the length of staleTokens.tokens. A longer list is replaced by one range.
-const maxStaleTokens = 1 << 16
+// maxInvalidatedTokens limits the length of cacheInvalidationSet.tokens. A longer list is replaced by one range.
+const maxInvalidatedTokens = 1 << 16
 
 // add adds token to the set. If the list is full, the set becomes the range from lo to hi, which must contain all
 // added tokens.
-func (s *staleTokens) add(token, lo, hi uint64) {
+func (s *cacheInvalidationSet) add(token, lo, hi uint64) {
 	switch {
 	case s.lo <= s.hi:
-	case len(s.tokens) < maxStaleTokens:
+	case len(s.tokens) < maxInvalidatedTokens:
 		s.tokens = append(s.tokens, token)
 	default:
 		s.lo = lo
@@ -68,7 +70,7 @@ func (s *staleTokens) add(token, lo, hi uint64) {
 	}
 }
 
-// sliceBounds returns the first and last token of the slice that contains token.
+// sliceBounds returns the first and last token of the keyspace slice that contains token.
 func (t *Tree) sliceBounds(token uint64) (lo, hi uint64) {
 	lo = token >> t.sliceShift << t.sliceShift
 	return lo, lo | (1<<t.sliceShift - 1)
@@ -77,7 +79,7 @@ func (t *Tree) sliceBounds(token uint64) (lo, hi uint64) {
 // editAndInvalidateCache runs an edit that changes what a lookup finds in tables: a purge, an ingest, a range drop
 // or a quarantine. It first evicts the tokens in s from the cache, and blocks cache fills until the edit is done.
 // Otherwise a reader could cache an old record after another reader has seen the new state.
-func (t *Tree) editAndInvalidateCache(s staleTokens, edit func() error) error {
+func (t *Tree) editAndInvalidateCache(s cacheInvalidationSet, edit func() error) error {
 	if s.lo > s.hi && len(s.tokens)+len(s.spans) == 0 {
 		return edit()
 	}
@@ -114,7 +116,8 @@ func (l *lookup) searchCache(t *Tree, v *version, token uint64, key []byte) bool
 		return false
 	}
 	if !sameMemory(r.Value, l.r.Value) {
-		// Keep the buffer for the next lookup, unless it is memory of a memtable or of the caller.
+		// Reuse the value's buffer in the next lookup. The condition above excludes memory that belongs to a
+		// memtable or to the caller.
 		l.copied = r.Value
 	}
 	l.mergeRecord(t, key, &r, false)
@@ -135,7 +138,7 @@ func (l *lookup) fillCache(t *Tree, ticket cache.FillTicket, token uint64, key [
 	t.cache.Fill(ticket, &r)
 }
 
-// maxDot returns the highest dot (write ID) in the tables of a slice, or false if the slice has no tables.
+// maxDot returns the highest dot (write ID) in the tables of a keyspace slice, or false if the slice has no tables.
 func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 	if len(v.slices[slice]) == 0 {
 		return vclock.Dot{}, false
@@ -150,7 +153,8 @@ func (v *version) maxDot(slice int) (vclock.Dot, bool) {
 //   - A flush caches the records that were read from its memtable. It caches all records if many were read and the
 //     tables fit.
 //
-// Both skip a record unless in-memory filters and dots prove that no other table can add to it.
+// Both cache a record only if the in-memory Bloom filters and timestamp bounds prove that no other table can change
+// it.
 
 const (
 	// Cache warming starts once a table has had minWarmingReads reads, and one read per recordsPerWarmingRead
@@ -160,8 +164,9 @@ const (
 	// One in warmEvery reads of a frequently read table also caches the neighbouring records. That costs about as
 	// much as the other reads together. Doing it on every read would occupy all cores for seconds.
 	warmEvery = 16
-	// warmLargeEvery is the lower limit of the cache warming interval. The interval shrinks for records larger than
-	// smallRecordBytes, because each warming read then caches fewer of them.
+	// warmLargeEvery replaces warmEvery for tables with very large records. Caching a record's neighbours adds
+	// fewer records the larger they are. Above smallRecordBytes it is therefore done more often, up to once every
+	// warmLargeEvery reads.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 
@@ -169,13 +174,13 @@ const (
 	// soon load the rest from tables, at a higher cost.
 	cacheAllDivisor = 4
 
-	// A memtable's bitmap of read tokens has one bit per bytesPerReadBit bytes of capacity, which is more than one
-	// bit per record.
+	// Each memtable has a bitmap that records which keys were read. The bitmap has one bit per bytesPerReadBit
+	// bytes of memtable capacity, which is more than one bit per record.
 	bytesPerReadBit = 32
 )
 
-// countReadForWarming counts a read of f and reports whether this read should also cache the neighbouring records.
-func (t *Tree) countReadForWarming(v *version, f *tableFile) bool {
+// countReadForCacheWarming counts a read of f and reports whether this read should also cache the neighbouring records.
+func (t *Tree) countReadForCacheWarming(v *version, f *tableFile) bool {
 	if !t.cache.CanHold(v.records, v.rawBytes) {
 		return false
 	}
@@ -212,7 +217,8 @@ func (t *Tree) cacheNearbyRecords(v *version, f *tableFile, o *openTable, slot i
 		}
 	}
 	if err := it.Close(); err != nil {
-		// The read that triggered the warming already has its record, so it need not fail.
+		// Do not return the error. Only cache warming has failed, and the caller already has the record that it
+		// asked for.
 		_ = f.noteReadError(err)
 	}
 }

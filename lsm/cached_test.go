@@ -378,15 +378,15 @@ func TestCacheOfDamage(t *testing.T) {
 
 // TestManyPurged purges more keys than are remembered one by one.
 func TestManyPurged(t *testing.T) {
-	s := emptyStaleTokens()
-	for i := range uint64(maxStaleTokens) {
+	s := emptyCacheInvalidationSet()
+	for i := range uint64(maxInvalidatedTokens) {
 		s.add(i, 5, 6)
 	}
-	require.Len(t, s.tokens, maxStaleTokens)
+	require.Len(t, s.tokens, maxInvalidatedTokens)
 	require.Greater(t, s.lo, s.hi)
 	s.add(1, 5, 6)
 	s.add(2, 5, 6)
-	require.Equal(t, staleTokens{lo: 5, hi: 6}, s)
+	require.Equal(t, cacheInvalidationSet{lo: 5, hi: 6}, s)
 }
 
 // TestChangeBelow forgets what is stale, and nothing else.
@@ -405,12 +405,12 @@ func TestChangeBelow(t *testing.T) {
 	}
 	const lo, hi = math.MaxUint64 / 4, math.MaxUint64 / 2
 	for name, c := range map[string]struct {
-		s     staleTokens
+		s     cacheInvalidationSet
 		stale func(i int) bool
 	}{
-		"nothing": {emptyStaleTokens(), func(int) bool { return false }},
-		"tokens":  {staleTokens{lo: 1, hi: 0, tokens: []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
-		"a range": {staleTokens{lo: lo, hi: hi, tokens: nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
+		"nothing": {emptyCacheInvalidationSet(), func(int) bool { return false }},
+		"tokens":  {cacheInvalidationSet{lo: 1, hi: 0, tokens: []uint64{Token(key(5)), Token(key(7))}}, func(i int) bool { return i == 5 || i == 7 }},
+		"a range": {cacheInvalidationSet{lo: lo, hi: hi, tokens: nil}, func(i int) bool { return lo <= Token(key(i)) && Token(key(i)) <= hi }},
 	} {
 		for i := range 100 {
 			requireGet(t, tree, key(i), "value")

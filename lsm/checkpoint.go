@@ -384,7 +384,8 @@ func (b *incrementalBackup) linkOrCopy(ctx context.Context, f *tableFile, name s
 			return nil
 		}
 		b.Unlinked = true
-		// Further links would fail too, so do not spend time verifying their targets.
+		// Copy all remaining tables. Further hard links would fail too, so verifying the earlier backup's files
+		// would be wasted work.
 		clear(b.tables)
 	}
 	b.Copied += int64(f.Bytes)
@@ -442,7 +443,7 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 	return c.report, slices.SortedFunc(maps.Values(found), func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }), nil
 }
 
-// systemRecords holds the newest record of each key at SystemToken.
+// systemRecords maps each system key, under which a node stores its own state, to its newest record.
 type systemRecords map[string]Record
 
 func (n systemRecords) add(r *Record) {

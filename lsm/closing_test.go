@@ -199,7 +199,7 @@ func TestCloseDuringShortage(t *testing.T) {
 		var tree *Tree
 		var full atomic.Bool
 		o := small(vfs.Faulty(disk, func(op vfs.Op) error {
-			if !full.Load() || op.Kind != vfs.OpAllocate || op.Name != tree.reserveName() {
+			if !full.Load() || op.Kind != vfs.OpAllocate || op.Name != tree.flushReservePath() {
 				return nil
 			}
 			<-tree.closeStarted

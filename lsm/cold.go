@@ -19,9 +19,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// The cold tier is a second directory, on a volume that is larger and slower. The
-// tables of a slice's bottom run move there one by one when nothing in them is
-// newer than ColdAfter:
+// The cold tier is a second directory, on a volume that is larger and slower. The tables of a keyspace slice's
+// bottom run move there one by one when nothing in them is newer than ColdAfter:
 //
 //	copy, verify, sync the copy and its directory -> edit the manifest -> delete
 //
@@ -50,7 +49,7 @@ func (t *Tree) moveColdTables() error {
 		if err := t.checkWritable(); err != nil {
 			return err
 		}
-		r, f := t.pickTableToMove()
+		r, f := t.pickTableForColdTier()
 		if f == nil {
 			return nil
 		}
@@ -65,9 +64,9 @@ func (t *Tree) moveColdTables() error {
 	}
 }
 
-// pickTableToMove chooses a bottom table to move to the cold directory, and marks its run busy to keep compactions
-// away. It returns nil if there is none.
-func (t *Tree) pickTableToMove() (*run, *tableFile) {
+// pickTableForColdTier chooses a bottom-level table to move to the cold directory, and marks its run busy to keep
+// compactions away. It returns nil if there is none.
+func (t *Tree) pickTableForColdTier() (*run, *tableFile) {
 	before := t.o.Now().Add(-t.o.ColdAfter).UnixMilli()
 	old := func(f *tableFile) bool {
 		return !f.Cold && !f.corrupt.Load() && (t.o.ColdBottom || int64(f.MaxDot.Stamp>>stampShift) <= before)
@@ -249,8 +248,8 @@ func (r *recovery) hasTableFile(m *manifest.Table) bool {
 	return ok
 }
 
-// With Options.ColdBottom, a compaction writes its bottom tables directly to the cold directory and syncs it before
-// the manifest edit. The next Open deletes files left there by a crash.
+// With Options.ColdBottom, a compaction writes its bottom-level tables directly to the cold directory and syncs it
+// before the manifest edit. The next Open deletes files left there by a crash.
 //
 // A failed write to the cold directory never makes the tree read-only. The compaction is abandoned and its inputs
 // stay. If the volume is still reachable, bottom tables go to the main directory for now, since only compactions
@@ -267,18 +266,19 @@ type coldVolumeState struct {
 // errColdGone means that the cold directory holds tables but cannot be listed.
 var errColdGone = errors.New("lsm: the cold directory cannot be read; is its volume mounted?")
 
-// writesBottomToCold reports whether a bottom compaction that starts now writes to the cold directory.
-func (t *Tree) writesBottomToCold() bool {
+// writesBottomLevelToColdDir reports whether a bottom-level compaction that starts now writes to the cold
+// directory.
+func (t *Tree) writesBottomLevelToColdDir() bool {
 	return t.o.ColdBottom && !t.coldState.writeFailed.Load() && !t.coldState.unreachable.Load()
 }
 
 // compactionPickOptions returns the compaction picker's options that depend on free space and on the state of the
 // cold volume.
 func (t *Tree) compactionPickOptions(availableBytes int64) compaction.PickOptions {
-	if t.writesBottomToCold() {
+	if t.writesBottomLevelToColdDir() {
 		return compaction.PickOptions{Cold: true}
 	}
-	return compaction.PickOptions{SlackBytes: t.upperRunAllowance(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
+	return compaction.PickOptions{SlackBytes: t.upperLevelAllowanceBytes(availableBytes), NoBottoms: t.coldState.unreachable.Load()}
 }
 
 // checkColdDir returns errColdGone and marks the volume unreachable if the cold directory cannot be listed.
@@ -305,7 +305,7 @@ func (t *Tree) handleColdWriteError(err error) error {
 		t.o.Logger.Warn("lsm: cannot write to the cold directory; using the main directory for now",
 			"directory", t.cold, "error", err)
 	}
-	// This error makes the picker retry the compaction, which then writes to the main directory.
+	// This error makes the compaction picker retry the compaction, which then writes to the main directory.
 	return errInputsChanged
 }
 

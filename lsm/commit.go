@@ -37,9 +37,9 @@ func (t *Tree) logLoop() {
 	var yields commitYielders
 	for {
 		if t.o.Sync.async {
-			t.awaitAsyncGroup(linger)
+			t.awaitAsyncCommitGroup(linger)
 		} else {
-			t.awaitSyncedGroup(&yields)
+			t.awaitSyncCommitGroup(&yields)
 		}
 		// Close closes the queue before it sets t.closing. If the queue is empty after the flag was seen, no write
 		// can follow.
@@ -57,16 +57,16 @@ func (t *Tree) logLoop() {
 // Yielding is suspended while it takes too long.
 type commitYielders struct{ goroutines, threads work.Courtesy }
 
-// awaitSyncedGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
-func (t *Tree) awaitSyncedGroup(yields *commitYielders) {
+// awaitSyncCommitGroup blocks until there is a group to commit under SyncAlways, or logLoop is signalled.
+func (t *Tree) awaitSyncCommitGroup(yields *commitYielders) {
 	if !t.closing.Load() {
 		t.queue.Wait(!t.severalWriters)
 	}
 	if !t.severalWriters {
 		return
 	}
-	// The writers that the last group woke are about to submit again. If they run first, one sync
-	// serves them all. Threads and processes that share the core often add to the group too.
+	// The writers that the last commit group woke are about to submit again. If they run first, one sync serves
+	// them all. Threads and processes that share the core often add to the group too.
 	yields.goroutines.Yield()
 	yields.goroutines.Yield()
 	if t.unauditedFS() == vfs.OS {
@@ -77,7 +77,7 @@ func (t *Tree) awaitSyncedGroup(yields *commitYielders) {
 // closeLog closes the WAL and fails all writes and rotation requests that still wait for logLoop.
 func (t *Tree) closeLog() {
 	if t.failure() == nil {
-		t.beginLastFlush()
+		t.beginFlushOnClose()
 	}
 	// Take the last entries from the queue, which Close or fail has already closed. It is empty unless the tree has
 	// failed.
@@ -118,12 +118,12 @@ func (t *Tree) commitSynced() (committed bool) {
 	err := t.prepareMemtable()
 	g := t.takeCommitGroup()
 	if err == nil {
-		err = t.growReserveForGroup(&g)
+		err = t.growFlushReserveForCommit(&g)
 	}
 	attempted := err == nil
 	if attempted {
 		if !defences.GroupVisible {
-			t.publishDurableEntries(g, matchAllEntries)
+			t.applyDurableEntriesToMemtable(g, matchAllEntries)
 		}
 		err = t.persistGroup(g)
 	}
@@ -132,13 +132,13 @@ func (t *Tree) commitSynced() (committed bool) {
 	}
 	switch {
 	case err == nil:
-		t.publishDurableEntries(g, matchAllEntries)
+		t.applyDurableEntriesToMemtable(g, matchAllEntries)
 	case t.isTemporaryShortage(err):
-		// The WAL is intact, so only this group fails and its writers may retry.
+		// The WAL is intact, so only this commit group fails and its writers may retry.
 	default:
-		err = t.failGroup(err, attempted)
+		err = t.failCommitGroup(err, attempted)
 	}
-	t.completeGroup(g, err)
+	t.completeCommitGroup(g, err)
 	return len(g.Entries) > 0
 }
 
@@ -146,25 +146,26 @@ func (t *Tree) commitSynced() (committed bool) {
 // written.
 func (t *Tree) prepareMemtable() error {
 	err := t.rotateIfDue()
-	if t.isReserveLow(t.activeMemtableSize()) {
+	if t.isFlushReserveLow(t.activeMemtableSize()) {
 		wake(t.prepareSignal)
 	}
 	return err
 }
 
-// takeCommitGroup takes all submitted batches from the queue. The group is valid until the next call.
+// takeCommitGroup takes all submitted batches from the queue. The commit group is valid until the next call.
 func (t *Tree) takeCommitGroup() wal.Group {
 	g := t.queue.TakeGroup()
 	t.severalWriters = len(g.Entries) > 1
 	return g
 }
 
-// growReserveForGroup grows the reserve file so that the memtable can still be flushed after g is added. If there
-// is no space, it still admits a group of only deletes and system records, since those are needed to free space.
-func (t *Tree) growReserveForGroup(g *wal.Group) error {
-	err := t.ensureReserveCovers(t.activeMemtableSize() + int64(len(g.Bytes)))
+// growFlushReserveForCommit reserves enough disk space to flush the memtable after commit group g is added to it. A
+// lack of space is not an error if g has only deletes and system records, since those are needed to free space.
+func (t *Tree) growFlushReserveForCommit(g *wal.Group) error {
+	err := t.ensureFlushReserveFor(t.activeMemtableSize() + int64(len(g.Bytes)))
 	if err == nil || t.space.refusingPuts.Load() {
-		// On a nearly full volume, checkHeadroom has already rejected the batches that must not be written.
+		// Ignore a failed reservation while puts are refused. checkHeadroom has already rejected the batches that a
+		// nearly full volume must not accept.
 		return nil
 	}
 	wake(t.space.checkSignal)
@@ -198,7 +199,7 @@ func (t *Tree) noteLogBytes() {
 	m.logBytes.Store(m.earlierLogBytes + t.log.Bytes())
 }
 
-// persistGroup writes the group, and syncs the log if the policy or one of the entries asks for that.
+// persistGroup writes the commit group, and syncs the log if the policy or one of the entries asks for that.
 func (t *Tree) persistGroup(g wal.Group) error {
 	if len(g.Bytes) > wal.GroupHeaderBytes {
 		if err := t.writeGroup(g); err != nil {
@@ -224,7 +225,7 @@ func (t *Tree) writeGroup(g wal.Group) error {
 	// Puts may use the space reserved for flushes only if they were already acknowledged, as under an asynchronous
 	// sync policy.
 	if errors.Is(err, ErrNoSpace) && (t.o.Sync.async || !storesUserValue(&g)) {
-		lent := t.shrinkReserveForWAL(int64(len(g.Bytes)))
+		lent := t.shrinkFlushReserveForWAL(int64(len(g.Bytes)))
 		if lent {
 			err = t.appendToLog(g.Bytes)
 		}
@@ -242,9 +243,9 @@ func (t *Tree) writeGroup(g wal.Group) error {
 	return nil
 }
 
-// appendToLog writes an encoded group to the WAL. It starts a new segment for the same memtable in two cases: the
-// group does not fit, since the first segments are small; or the volume is full and only the next segment has
-// preallocated space.
+// appendToLog writes an encoded commit group to the WAL. It starts a new segment for the same memtable in two
+// cases: the group does not fit, since the first segments are small; or the volume is full and only the next
+// segment has preallocated space.
 func (t *Tree) appendToLog(group []byte) error {
 	if t.log.Segment() == 0 {
 		return t.log.Write(group)
@@ -286,10 +287,10 @@ func (t *Tree) syncLog() error {
 // isTemporaryShortage reports whether err is a lack of space, descriptors or memory that has left the WAL intact.
 func (t *Tree) isTemporaryShortage(err error) bool { return vfs.Lacking(err) && t.log.Err() == nil }
 
-// failGroup makes the tree read-only and returns the error for the group's writers. No write may follow a failed
-// sync, since the kernel may have dropped the dirty pages. If the write was attempted, the group may be in the WAL,
-// so the error is ErrUncertain.
-func (t *Tree) failGroup(cause error, attempted bool) error {
+// failCommitGroup makes the tree read-only and returns the error for the commit group's writers. No write may
+// follow a failed sync, since the kernel may have dropped the dirty pages. If the write was attempted, the group
+// may be in the WAL, so the error is ErrUncertain.
+func (t *Tree) failCommitGroup(cause error, attempted bool) error {
 	if !defences.FailedSync {
 		return cause
 	}
@@ -302,21 +303,21 @@ func (t *Tree) failGroup(cause error, attempted bool) error {
 
 func matchAllEntries(*wal.Entry) bool { return true }
 
-// publishDurableEntries is publishEntries for entries that must already be durable. Builds with invariants check
-// that they are.
-func (t *Tree) publishDurableEntries(g wal.Group, chosen func(*wal.Entry) bool) {
+// applyDurableEntriesToMemtable is applyEntriesToMemtable for entries that must already be durable. Builds with
+// invariants check that they are.
+func (t *Tree) applyDurableEntriesToMemtable(g wal.Group, chosen func(*wal.Entry) bool) {
 	if invariants.Enabled {
 		t.checkDurable(g, chosen)
 	}
-	t.publishEntries(g, chosen)
+	t.applyEntriesToMemtable(g, chosen)
 }
 
-// publishEntries merges the records of the chosen entries into the active memtable, in order, and sets
+// applyEntriesToMemtable merges the records of the chosen entries into the active memtable, in order, and sets
 // Record.Newer. It reads keys and values from the WAL buffer, since a caller of Submit may have reused its own
 // buffers.
-func (t *Tree) publishEntries(g wal.Group, chosen func(*wal.Entry) bool) {
-	// Skip trailing entries that need no publishing, to avoid decoding them. Asynchronous writers usually insert
-	// their own records into the memtable.
+func (t *Tree) applyEntriesToMemtable(g wal.Group, chosen func(*wal.Entry) bool) {
+	// Skip the entries after the last chosen entry, to avoid decoding them. Asynchronous writers have usually
+	// inserted their records into the memtable already.
 	entries := g.Entries
 	for len(entries) > 0 && !chosen(&entries[len(entries)-1]) {
 		entries = entries[:len(entries)-1]
@@ -340,7 +341,7 @@ func (t *Tree) publishEntries(g wal.Group, chosen func(*wal.Entry) bool) {
 			if wanted {
 				r.Exact = e.Batch[j].Exact
 				inActive := m.Apply(&r)
-				t.notifyPublished(&r)
+				t.notifyCacheAndObserver(&r)
 				e.Batch[j].Newer = v.findNewerDot(t, &r, inActive)
 			}
 		}
@@ -358,9 +359,9 @@ func (t *Tree) prefetchEntries(v *version, entries []wal.Entry, chosen func(*wal
 	t.prefetch(v.mems[:1], tokens)
 }
 
-// completeGroup reports err to all writers of g that still wait. ApplySync callers come last, because that call
+// completeCommitGroup reports err to all writers of g that still wait. ApplySync callers come last, because that call
 // guarantees that all earlier batches have completed when it returns.
-func (t *Tree) completeGroup(g wal.Group, err error) {
+func (t *Tree) completeCommitGroup(g wal.Group, err error) {
 	completeMatchingEntries(g, requestsNoSync, err)
 	completeMatchingEntries(g, requestsSync, err)
 	if t.o.GroupDone != nil && len(g.Entries) > 0 {

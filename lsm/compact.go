@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// maxRuns is the number of sorted runs in one slice at which flushes stall.
+	// maxRuns is the number of sorted runs in one keyspace slice at which flushes stall.
 	maxRuns = 40
 	// maxCompactors limits the number of concurrent compactions.
 	maxCompactors = 4
@@ -26,7 +26,7 @@ const (
 	yieldRecords = 64
 )
 
-// numCompactors returns the number of compaction goroutines. There are at least two, so that a long bottom
+// numCompactors returns the number of compaction goroutines. There are at least two, so that a long bottom-level
 // compaction cannot block all others.
 func numCompactors() int { return min(max(runtime.GOMAXPROCS(0), 2), maxCompactors) }
 
@@ -37,7 +37,7 @@ func (t *Tree) HorizonMoved() {
 	wake(t.compactSignal)
 }
 
-// hasTooManyRuns reports whether a slice has so many runs that flushes must wait.
+// hasTooManyRuns reports whether a keyspace slice has so many runs that flushes must wait.
 func (t *Tree) hasTooManyRuns() bool {
 	v := t.acquireVersion(0)
 	defer t.releaseVersion(v, 0)
@@ -119,10 +119,10 @@ type compactionJob struct {
 	// targetRun is the ID of the existing run to which the output tables are added, when a large compaction is done
 	// in chunks. Zero means that they form a new run.
 	targetRun uint64
-	// coversAllRuns is set if the job reads every run of the slice.
+	// coversAllRuns is set if the job reads every run of the keyspace slice.
 	coversAllRuns bool
-	// group is set if the job compacts only one key group. See groups.go.
-	group bool
+	// keyGroupOnly is set if the job compacts only one key group, a set of keys that are stored next to each other.
+	keyGroupOnly bool
 	// cold is set if the output goes to the cold directory.
 	cold bool
 	// reclaimsSpace is set if the job's purpose is to free disk space. Such a job may use the space preallocated
@@ -172,7 +172,7 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	j, err := t.beginCompaction()
 	if j == nil {
-		// A pending Compact call may be finished, because its slices were already fully compacted.
+		// A pending Compact call may be finished, because its keyspace slices were already fully compacted.
 		t.completeManualCompactions()
 		return false, err
 	}
@@ -186,7 +186,8 @@ func (t *Tree) compactNext() (again bool, err error) {
 	}
 	err = t.handleCompactionError(do(j), j.runs...)
 	if vfs.Lacking(err) && len(j.v.slices[j.slice]) >= maxRuns {
-		// Flushes are stalled behind this compaction, so report its shortage to writers.
+		// Tell writers that this compaction ran out of space or descriptors, because flushes cannot continue until
+		// it succeeds.
 		t.reportFlushBlocked(err)
 		wake(t.flushSignal)
 	}
@@ -211,7 +212,7 @@ func (t *Tree) beginCompaction() (j *compactionJob, err error) {
 		c := t.compactionPickOptions(availableBytes)
 		t.mu.Lock()
 		if t.version.Load() != v {
-			// Retry, because t.mu.busy refers to the runs of the current version.
+			// The tree has changed, so start over. The runs in v may no longer match those that t.mu.busy tracks.
 			t.mu.Unlock()
 			t.releaseVersion(v, 0)
 			continue
@@ -248,16 +249,17 @@ func (t *Tree) updateCompactionBacklog(runsBySlice [][]compaction.Run, c compact
 // compactions may still need.
 func (t *Tree) spaceForCompaction() int64 {
 	free := t.freeBytes()
-	if t.isReserveAwaitingRetry() {
-		// The free space was released for a flush, so compactions must not use it.
+	if t.isFlushReserveAwaitingRecreation() {
+		// Report no space. The file that reserves space for flushes was just deleted, and a flush needs the freed
+		// bytes.
 		return 0
 	}
 	return free - t.pacing.reading.Load()
 }
 
-// upperRunAllowance returns how many bytes a small tree may hold above its bottom level before they are compacted
+// upperLevelAllowanceBytes returns how many bytes a small tree may hold above its bottom level before they are compacted
 // into it. The result is the size of two memtables, or less if disk space is short.
-func (t *Tree) upperRunAllowance(availableBytes int64) uint64 {
+func (t *Tree) upperLevelAllowanceBytes(availableBytes int64) uint64 {
 	return uint64(min(2*t.o.MemtableBytes, max(availableBytes/8, 0)))
 }
 
@@ -283,12 +285,13 @@ func (t *Tree) beginCompactionLocked(
 		case trim != nil && len(t.mu.busy) == 0 && (len(chosen.Runs) == 0 || t.space.refusingPuts.Load()):
 			j = trim
 		case trim != nil && t.space.refusingPuts.Load():
-			// Start nothing. The little free space is needed by the running job, and then for trimming a table.
+			// Start no compaction. The running job needs the little free space. After that, it is needed to rewrite
+			// a table without its dropped ranges.
 			return nil, nil
 		case err != nil:
 			return nil, err
 		case len(chosen.Runs) == 0:
-			j = t.takeKeyGroupJobLocked(v, availableBytes)
+			j = t.takeKeyGroupCompactionLocked(v, availableBytes)
 			if j == nil {
 				return nil, nil
 			}
@@ -301,11 +304,11 @@ func (t *Tree) beginCompactionLocked(
 	}
 	j.v = v
 	j.cold = c.Cold && j.level == compaction.Bottom
-	if !j.group {
+	if !j.keyGroupOnly {
 		j.span = base.AllTokens
 	}
-	if j.manual == nil && j.table == nil && !j.group && t.needsChunking(j.inputBytes()) {
-		t.narrowToChunkLocked(j)
+	if j.manual == nil && j.table == nil && !j.keyGroupOnly && t.needsChunking(j.inputBytes()) {
+		t.limitJobToNextChunkLocked(j)
 	}
 	j.coversAllRuns = len(j.runs) == len(v.slices[j.slice])
 	for i, r := range v.slices[j.slice] {
@@ -324,9 +327,10 @@ func (t *Tree) beginCompactionLocked(
 	return j, nil
 }
 
-// pickCompactionLocked asks the picker for a compaction that fits into the available bytes. If a bottom compaction
-// does not fit, it tries a smaller one. If none fits but flushes are stalled, it picks one anyway, since the output
-// is often much smaller than the input. A job without runs means that there is nothing to do.
+// pickCompactionLocked asks the compaction picker for a compaction that fits into the available bytes. If a
+// bottom-level compaction does not fit, it tries a smaller one. If none fits but flushes are stalled, it picks one
+// anyway, since the output is often much smaller than the input. A job without runs means that there is nothing to
+// do.
 func (t *Tree) pickCompactionLocked(
 	runsBySlice [][]compaction.Run, c compaction.PickOptions, availableBytes int64,
 ) (compaction.Job, error) {
@@ -334,8 +338,8 @@ func (t *Tree) pickCompactionLocked(
 	c.SkipSlice = t.awaitsManualCompactionLocked
 	j, ok := t.o.pick(runsBySlice, c)
 	if ok && j.Level == compaction.Bottom && t.needsChunking(sumRunBytes(runsBySlice[j.Slice], j.Runs)) {
-		// This bottom compaction will run as a long series of chunks. Let any due compaction of the upper levels go
-		// first, so that it is not starved.
+		// This bottom-level compaction will run as a long series of chunks. Let any due compaction of the upper
+		// levels go first, so that it is not starved.
 		others := func(s int) bool { return s != j.Slice }
 		if tier, due := t.o.pick(runsBySlice, compaction.PickOptions{NoBottoms: true, SkipSlice: others, Cold: c.Cold}); due {
 			j = tier
@@ -360,9 +364,9 @@ func (t *Tree) pickCompactionLocked(
 		errCompactionDeferred, availableBytes, j.Slice)
 }
 
-// mustDeferBottomCompactionLocked reports whether a new bottom compaction must wait for running ones. Normally one
-// goroutine is kept free for short compactions. A nearly full volume has headroom for only one bottom compaction:
-// two would each count on all of it and leave no space for the WAL.
+// mustDeferBottomCompactionLocked reports whether a new bottom-level compaction must wait for running ones.
+// Normally one goroutine is kept free for short compactions. A nearly full volume has headroom for only one bottom
+// compaction: two would each count on all of it and leave no space for the WAL.
 func (t *Tree) mustDeferBottomCompactionLocked(slice []compaction.Run, chosen []int) bool {
 	if t.space.refusingPuts.Load() {
 		return t.mu.bottoms > 0
@@ -382,8 +386,8 @@ func sumRunBytes(slice []compaction.Run, chosen []int) (n uint64) {
 	return n
 }
 
-// reclaimsSpace reports whether j is a bottom compaction of a slice in which sampling found much garbage. Such a
-// job may use the disk space preallocated for compactions.
+// reclaimsSpace reports whether j is a bottom-level compaction of a keyspace slice in which sampling found much
+// garbage. Such a job may use the disk space preallocated for compactions.
 func reclaimsSpace(runsBySlice [][]compaction.Run, j compaction.Job) bool {
 	return j.Level == compaction.Bottom && runsBySlice[j.Slice][0].HasMuchGarbage
 }
@@ -429,11 +433,11 @@ func (t *Tree) finishCompaction(j *compactionJob, err error) {
 	}
 }
 
-// inputs returns the runs that the job changes. A job for one key group skips runs that have no records of the
-// group. Each input gets a dropped range in the manifest, and those ranges would otherwise pile up on the bottom
-// run.
+// inputs returns the sorted runs that the job changes. When only one key group is compacted, runs without records
+// of that group are left out. The manifest records a dropped token range for each input, and needless ranges would
+// pile up on the bottom run.
 func (j *compactionJob) inputs() ([]*run, error) {
-	if !j.group {
+	if !j.keyGroupOnly {
 		return j.runs, nil
 	}
 	var inputs []*run
@@ -470,11 +474,11 @@ func (t *Tree) compact(j *compactionJob) error {
 	before := t.tableGCHorizons(j.runs)
 	m := t.newMerger(cursors)
 	out := runWriter{t: t, level: j.level, cold: j.cold, bytes: j.runBytes(), slice: j.slice, run: j.targetRun}
-	if j.group {
+	if j.keyGroupOnly {
 		out.bytes = j.inputBytes()
 	}
-	purged := emptyStaleTokens()
-	hasWALCopies := slices.ContainsFunc(j.runs, (*run).mayHaveWALCopies)
+	purged := emptyCacheInvalidationSet()
+	hasWALCopies := slices.ContainsFunc(j.runs, (*run).mayHaveRecordsInWAL)
 	p := t.newCompactionPacer(j.inputBytes())
 	p.yieldsToReaders = j.manual == nil && !j.reclaimsSpace
 	p.raw = j.rawBytes()
@@ -490,7 +494,7 @@ func (t *Tree) compact(j *compactionJob) error {
 	}
 	horizonsUnchanged := slices.Equal(before, t.tableGCHorizons(j.runs))
 	for _, f := range result {
-		f.walCopiesUntil = maxWALCopiesUntil(j.runs)
+		f.walCopiesUntil = lastMemtableWithWALCopiesOf(j.runs)
 		f.purged = j.coversAllRuns && horizonsUnchanged && !hasWALCopies && (t.o.Horizon == nil || !t.tableGCHorizon(&f.Table).Less(f.MaxDot))
 		drops.edit.Add = append(drops.edit.Add, f.Table)
 		t.stats.compactedBytes.Add(f.Bytes)
@@ -518,7 +522,7 @@ func (t *Tree) compact(j *compactionJob) error {
 
 // installCompaction atomically replaces the inputs of a compaction by its output tables, and evicts the purged
 // tokens from the cache. It returns errInputsChanged if an input run is no longer current.
-func (t *Tree) installCompaction(runs []*run, result []*tableFile, drops *dropPlan, purged staleTokens) error {
+func (t *Tree) installCompaction(runs []*run, result []*tableFile, drops *dropPlan, purged cacheInvalidationSet) error {
 	t.editLock <- struct{}{}
 	defer func() { <-t.editLock }()
 	if !t.areRunsCurrent(runs...) {
@@ -556,7 +560,7 @@ func (t *Tree) tableGCHorizons(runs []*run) (all []vclock.Dot) {
 
 // mergeInto writes the merged records to out. Unless keepAll is set, it purges dead records, strips expired values,
 // and adds the affected tokens to changed.
-func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bool, changed *staleTokens, p *compactionPacer) error {
+func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bool, changed *cacheInvalidationSet, p *compactionPacer) error {
 	expiredBefore := t.expiredBefore()
 	for n := 1; m.Next(); n++ {
 		if t.stopped.Load() {
@@ -586,7 +590,7 @@ func (t *Tree) mergeInto(out *runWriter, m *merger, j *compactionJob, keepAll bo
 
 // A large compaction is split into chunks. Each chunk is an independent compaction of one token range. It marks
 // that range as dropped in the input tables that extend beyond it, and adds its output to a run of the target
-// level. Then the picker chooses again.
+// level. Then the compaction picker chooses again.
 //
 // No state is kept between chunks. The next chunk starts at the oldest input table, which is where the previous
 // chunk ended, even after a restart. A bottom run is thus compacted in round-robin order.
@@ -598,13 +602,13 @@ const chunkBytes = 512 << 20
 // needsChunking reports whether a compaction with the given input size must be split into chunks.
 func (t *Tree) needsChunking(bytes uint64) bool { return bytes > 2*t.o.chunkBytes }
 
-// narrowToChunkLocked restricts a job to its next chunk. The output goes to the largest suitable run of the target
+// limitJobToNextChunkLocked restricts a job to its next chunk. The output goes to the largest suitable run of the target
 // level, or else to a new run.
-func (t *Tree) narrowToChunkLocked(j *compactionJob) {
+func (t *Tree) limitJobToNextChunkLocked(j *compactionJob) {
 	start := j.startOfOldestTable()
 	targets := slices.DeleteFunc(slices.Clone(j.v.slices[j.slice]), func(r *run) bool {
-		// A run that is not an input can receive the output only if none of its tables contains the start token.
-		// Otherwise those tables would have to be rewritten too, which increases write amplification.
+		// Rule out runs of other levels and busy runs. Also rule out a run that is not an input but has a table at
+		// the chunk's first token. That table would have to be rewritten too, which increases write amplification.
 		return r.level != j.level || t.mu.busy[r] || (!slices.Contains(j.runs, r) && r.findTable(start) != nil)
 	})
 	slices.SortStableFunc(targets, func(a, b *run) int { return cmp.Compare(b.bytes, a.bytes) })
@@ -614,14 +618,14 @@ func (t *Tree) narrowToChunkLocked(j *compactionJob) {
 		if !slices.Contains(inputs, target) {
 			j.runs = append(slices.Clip(inputs), target)
 		}
-		j.span = t.chunkContaining(j, start, target)
+		j.span = t.compactionChunkContaining(j, start, target)
 		if !t.needsChunking(j.inputBytes()) {
 			j.targetRun = target.files[0].Run
 			return
 		}
 	}
 	j.runs = inputs
-	j.span = t.chunkContaining(j, start, &run{})
+	j.span = t.compactionChunkContaining(j, start, &run{})
 }
 
 // startOfOldestTable returns the first token of the job's oldest input table, ignoring dropped ranges.
@@ -640,10 +644,10 @@ func (j *compactionJob) startOfOldestTable() uint64 {
 	return oldest.MinToken
 }
 
-// chunkContaining returns the token range for the next chunk of a large compaction. The range includes the start
+// compactionChunkContaining returns the token range for the next chunk of a large compaction. The range includes the start
 // token and splits no table of the target run. It is extended if only a little data would remain before or after
 // it.
-func (t *Tree) chunkContaining(j *compactionJob, start uint64, target *run) base.Span {
+func (t *Tree) compactionChunkContaining(j *compactionJob, start uint64, target *run) base.Span {
 	whole := t.sliceSpan(j.slice)
 	size := t.o.chunkBytes
 	lo := whole.Lo
@@ -677,7 +681,7 @@ func (t *Tree) chunkContaining(j *compactionJob, start uint64, target *run) base
 	return base.Span{Lo: lo, Hi: hi}
 }
 
-// sliceSpan returns the token range of a slice.
+// sliceSpan returns the token range of a keyspace slice.
 func (t *Tree) sliceSpan(slice int) base.Span {
 	lo := uint64(slice) << t.sliceShift
 	return base.Span{Lo: lo, Hi: lo | (1<<t.sliceShift - 1)}
@@ -702,8 +706,9 @@ func (m *manualCompaction) failLocked(err error) {
 	}
 }
 
-// Compact flushes the memtables and compacts each slice into one run. It is meant for tests and benchmarks. The
-// resulting tables do not depend on the order in which records arrived, unless records were purged along the way.
+// Compact flushes the memtables and compacts each keyspace slice into one run. It is meant for tests and
+// benchmarks. The resulting tables do not depend on the order in which records arrived, unless records were purged
+// along the way.
 func (t *Tree) Compact(ctx context.Context) error {
 	if err := t.Flush(); err != nil {
 		return err
@@ -732,8 +737,9 @@ func (t *Tree) Compact(ctx context.Context) error {
 	}
 }
 
-// nextManualJobLocked returns the next job requested by Compact, or nil. It skips slices with busy runs. On a
-// nearly full volume, it returns nil while another bottom compaction runs (see mustDeferBottomCompactionLocked).
+// nextManualJobLocked returns the next job requested by Compact, or nil. It skips keyspace slices with busy runs.
+// On a nearly full volume, it returns nil while another bottom-level compaction runs (see
+// mustDeferBottomCompactionLocked).
 func (t *Tree) nextManualJobLocked(v *version) *compactionJob {
 	if t.space.refusingPuts.Load() && t.mu.bottoms > 0 {
 		return nil
@@ -767,7 +773,7 @@ func (v *version) isFullyCompacted(runs []*run) bool {
 	})
 }
 
-// awaitsManualCompactionLocked reports whether Compact waits for a slice.
+// awaitsManualCompactionLocked reports whether Compact waits for a keyspace slice.
 func (t *Tree) awaitsManualCompactionLocked(slice int) bool {
 	return slices.ContainsFunc(t.mu.manualCompactions, func(m *manualCompaction) bool { return slices.Contains(m.todo, slice) })
 }

@@ -18,17 +18,18 @@ import (
 const maxQuarantined = 8
 
 // A Range is an inclusive token range whose data was lost with a quarantined file and has not been recovered yet.
-// Reads in the range return ErrCorrupt, unless they find a plain record newer than MaxDot.
+// Reads in the range return ErrCorrupt, unless they find a last-writer-wins record newer than MaxDot.
 type Range struct {
 	// File is the number of the corrupt table or of the first corrupt WAL segment. It is 0 for lost unsynced writes
 	// (see Doubt).
 	File   uint64
 	Lo, Hi uint64
-	// MaxDot is the highest dot that may be lost, or the maximum possible dot if that is unknown.
+	// MaxDot is the highest dot (write ID) that may be lost, or the maximum possible dot if that is unknown.
 	MaxDot vclock.Dot
 }
 
-// unknownDot is the maximum possible dot. It is used when the highest lost dot is unknown, as for a corrupt WAL.
+// unknownDot is the maximum possible dot (write ID). It is used when the highest lost dot is unknown, as for a
+// corrupt WAL.
 var unknownDot = vclock.Dot{Stamp: 1<<64 - 1, Actor: 1<<64 - 1}
 
 func (r Range) String() string {
@@ -107,7 +108,7 @@ func (t *Tree) Doubt(lo, hi uint64, unsynced bool) error {
 		part.File = t.allocFileNumber()
 	}
 	e := manifest.Edit{Damage: []manifest.DamagedSpan{{FileSpan: part, MaxDot: unknownDot}}}
-	return t.editAndInvalidateCache(staleTokens{lo: lo, hi: hi}, func() error { return t.commitEdit(e, nil) })
+	return t.editAndInvalidateCache(cacheInvalidationSet{lo: lo, hi: hi}, func() error { return t.commitEdit(e, nil) })
 }
 
 // checkWritable returns an error if the tree is closing or has failed.
@@ -260,7 +261,7 @@ func (t *Tree) quarantineCorruptTablesLocked(lost *[]Range) error {
 			continue // A compaction has already read and replaced the table.
 		}
 		e := manifest.Edit{Remove: []uint64{f.ID}, Damage: f.lostRanges(t.manifest.State().Dropped[f.ID])}
-		err := t.editAndInvalidateCache(staleTokens{lo: f.MinToken, hi: f.MaxToken}, func() error {
+		err := t.editAndInvalidateCache(cacheInvalidationSet{lo: f.MinToken, hi: f.MaxToken}, func() error {
 			return t.commitEditLocked(e, func(v *version) {
 				f.quarantined.Store(true)
 				v.replaceTable(r, f)
@@ -307,9 +308,9 @@ func (t *Tree) quarantineFile(name string) {
 	}
 }
 
-// checkNotLost returns an error if token lies in a damaged range and a lost record could change the lookup's
+// checkForLostRecords returns an error if token lies in a damaged range and a lost record could change the lookup's
 // result.
-func (v *version) checkNotLost(token uint64, l *lookup) error {
+func (v *version) checkForLostRecords(token uint64, l *lookup) error {
 	for i := range v.damaged {
 		if d := &v.damaged[i]; d.Lo <= token && token <= d.Hi && !l.supersedesDotsUpTo(d.MaxDot) {
 			return d.corruptionError()

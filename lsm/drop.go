@@ -52,7 +52,7 @@ func (t *Tree) DropRanges(spans iter.Seq2[uint64, uint64]) error {
 		return nil
 	}
 	defer wake(t.compactSignal)
-	gone := emptyStaleTokens()
+	gone := emptyCacheInvalidationSet()
 	gone.spans = set
 	return t.editAndInvalidateCache(gone, func() error { return t.commitEditLocked(d.edit, d.applyTo) })
 }
@@ -171,15 +171,15 @@ func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
 }
 
 // A trim rewrites one table without its dropped ranges. The output replaces the table within its run. This frees
-// space even if the volume is too full to compact the whole slice.
+// space even if the volume is too full to compact the whole keyspace slice.
 
 // minTrimFraction is the fraction of a table's bytes that must lie in dropped ranges before an idle tree rewrites
 // the table.
 const minTrimFraction = 0.01
 
-// pickTableToTrim returns a job that rewrites the table with the most dropped bytes, or nil. It prefers tables
-// whose full size fits into the free space. The size after trimming is only an estimate, and a job that keeps
-// running out of space would block all other trims.
+// pickTableToTrim returns a job that rewrites one table without its dropped token ranges, or nil. It picks the
+// table that frees the most bytes, preferring tables that would fit on disk even if they did not shrink. The output
+// size is only an estimate, and a job that keeps running out of space would block the other tables.
 func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
 	availableBytes += t.space.fileBytes.Load()
 	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })
@@ -203,7 +203,8 @@ func (t *Tree) bestTableToTrim(v *version, fits func(bytes, freedBytes int64) bo
 				share := v.droppedFraction(f)
 				due := share >= minTrimFraction
 				if refusingPuts {
-					// Rewriting a cold table would put its output on the nearly full main volume.
+					// Skip tables in the cold directory. They would be rewritten to the main volume, which is
+					// nearly full.
 					due = !f.Cold
 				}
 				if freedBytes := share * float64(f.Bytes); due && freedBytes > bestGain && fits(int64(f.Bytes), int64(freedBytes)) {

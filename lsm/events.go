@@ -119,8 +119,8 @@ func (t *Tree) Observe(observer func(Record)) {
 	t.observer.Store(&observer)
 }
 
-// notifyPublished passes a record that has become visible in a memtable to the cache and the observer.
-func (t *Tree) notifyPublished(r *Record) {
+// notifyCacheAndObserver passes a record that has become visible in a memtable to the cache and the observer.
+func (t *Tree) notifyCacheAndObserver(r *Record) {
 	t.writeThroughCache(r)
 	if see := t.observer.Load(); see != nil {
 		(*see)(*r)

@@ -16,19 +16,19 @@ type Blocks struct {
 	// Lo and Hi are the inclusive token range. The first and last block may contain records outside it, which are
 	// ignored.
 	Lo, Hi uint64
-	// Floor is an upper bound on the dots of all records in the blocks.
+	// Floor is an upper bound on the dots (write IDs) of all records in the blocks.
 	Floor vclock.Dot
 	// Encoded contains the blocks, in the format specified in FORMAT.md.
 	Encoded []byte
 }
 
-// maxLayers limits the number of runs whose blocks Export sends. Each becomes a separate run in the receiving tree.
-const maxLayers = 4
+// maxExportedRuns limits the number of runs whose blocks Export sends. Each becomes a separate run in the receiving tree.
+const maxExportedRuns = 4
 
 // Export reads a token range for an [Intake], returning as much as possible as compressed blocks. It appends about
-// limit bytes of blocks to want.Encoded, taken from tables with no dot above want.Floor. It lowers want.Hi to the
-// end of those blocks or of their slice. It then calls use with the blocks and with a scan of the range's remaining
-// data.
+// limit bytes of blocks to want.Encoded, taken from tables with no dot (write ID) above want.Floor. It lowers
+// want.Hi to the end of those blocks or of their keyspace slice. It then calls use with the blocks and with a scan
+// of the range's remaining data.
 //
 // The receiver needs both parts: a block may contain a value whose tombstone is in the scan or in another block.
 func (t *Tree) Export(want Blocks, limit int, use func(got Blocks, rest iter.Seq2[Record, error]) error) error {
@@ -53,7 +53,7 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 		return b, nil, nil
 	}
 	slice := t.sliceIndex(b.Lo)
-	// Stop at the end of the slice even if it yields no blocks, since the next slice may yield some.
+	// Stop at the end of the keyspace slice even if it yields no blocks, since the next slice may yield some.
 	b.Hi = min(b.Hi, t.sliceSpan(slice).Hi)
 	runs := slices.SortedStableFunc(slices.Values(v.slices[slice]), func(x, y *run) int { return cmp.Compare(y.bytes, x.bytes) })
 	var all uint64 // total size of the slice
@@ -66,15 +66,15 @@ func (t *Tree) appendBlocks(v *version, b Blocks, limit int) (_ Blocks, sent []*
 	for _, r := range runs {
 		hi := b.Hi
 		files := r.tablesBetween(b.Lo, hi)
-		if len(files) == 0 || len(sent) == maxLayers {
+		if len(files) == 0 || len(sent) == maxExportedRuns {
 			continue
 		}
 		f := files[0]
 		share := int(float64(limit) * float64(r.bytes) / float64(all))
 		switch {
 		case len(sent) > 0:
-			// The first table has fixed the token range, and blocks from this table are used only if they cover all
-			// of it. Allow extra bytes, or about half of the tables would fall short.
+			// Allow this table 50% more bytes. Its blocks are sent only if they span the same token range as the
+			// first table's blocks. Without the margin, about half of the tables would fall short.
 			share += share / 2
 		case len(files) > 1:
 			hi = files[1].MinToken - 1

@@ -91,13 +91,13 @@ func (t *Tree) flushLoop() {
 	defer retry.Stop()
 	for !t.stopped.Load() && t.failure() == nil {
 		if m, next := t.oldestImmutable(); m == nil || (!m.IsImmutable() && defences.SealWaits) || t.hasTooManyRuns() {
-			t.replenishReserve(retry)
+			t.replenishFlushReserve(retry)
 			select {
 			case <-t.flushSignal:
 			case <-t.stopping:
 			}
 		} else if err := t.flush(m, next); vfs.Lacking(err) && t.failure() == nil {
-			if errors.Is(err, ErrNoSpace) && (t.releaseReserve() || t.releasePartOfHeadroom() || t.releaseHeadroomForFlush(m)) {
+			if errors.Is(err, ErrNoSpace) && (t.releaseFlushReserve() || t.releasePartOfHeadroom() || t.releaseHeadroomForFlush(m)) {
 				continue
 			}
 			t.reportShortage("flush", err)
@@ -113,8 +113,8 @@ func (t *Tree) flushLoop() {
 			t.flushBlocked.Store(false)
 			wake(t.flushEnded)
 			if t.space.refusingPuts.Load() {
-				// Delete the spare WAL segments now, because compactions need their space. samplingLoop also
-				// deletes them, but does not get to it while deletes keep producing garbage.
+				// Delete the spare WAL segments now, because compactions need their space. samplingLoop normally
+				// deletes them, but a steady stream of deletes keeps it too busy.
 				t.log.RemoveIdleSegments()
 				wake(t.space.samplingSignal)
 			}
@@ -123,16 +123,16 @@ func (t *Tree) flushLoop() {
 	}
 }
 
-// replenishReserve recreates the file that reserves disk space for flushes, if it is missing, and updates
+// replenishFlushReserve recreates the file that reserves disk space for flushes, if it is missing, and updates
 // t.flushBlocked. After a failure it arms the retry timer.
-func (t *Tree) replenishReserve(retry *time.Timer) {
+func (t *Tree) replenishFlushReserve(retry *time.Timer) {
 	if t.reserve.covers.Load() > 0 {
 		if !t.hasTooManyRuns() && t.flushBlocked.Swap(false) {
 			wake(t.flushEnded)
 		}
 		return
 	}
-	err := t.createReserve()
+	err := t.createFlushReserve()
 	full := errors.Is(err, ErrNoSpace)
 	if full {
 		t.lastShortage.Store(&err)
@@ -167,8 +167,8 @@ func (t *Tree) oldestImmutable() (m, next *memTable) {
 	return nil, nil
 }
 
-// flush writes memtable m to one table for each slice that has records. A single manifest edit adds the tables and
-// moves the start of the WAL to the first segment of the next memtable.
+// flush writes memtable m to one table for each keyspace slice that has records. A single manifest edit adds the
+// tables and moves the start of the WAL to the first segment of the next memtable.
 func (t *Tree) flush(m, next *memTable) error {
 	began := t.elapsed()
 	walCopiesUntil := t.lastMemtableWithWALCopies()
@@ -261,7 +261,7 @@ func (t *Tree) applyEdit(e manifest.Edit) error {
 // t.editLock.
 func (t *Tree) writeManifest(write func() error) error {
 	err := write()
-	if errors.Is(err, ErrNoSpace) && t.releaseReserve() {
+	if errors.Is(err, ErrNoSpace) && t.releaseFlushReserve() {
 		err = write()
 	}
 	if errors.Is(err, ErrNoSpace) && t.releasePartOfHeadroom() {
@@ -279,22 +279,23 @@ func (t *Tree) allocFileNumber() uint64 { return t.nextFile.Add(1) - 1 }
 // maxTableBytes is the size at which a table of a run ends and the next begins.
 const maxTableBytes = 128 << 20
 
-// If the previous slice's table takes longer than slowSyncThreshold to sync, a runWriter continues without it, with
-// up to maxConcurrentSyncs syncs in flight. On a slow disk, a flush would otherwise sync its tables one by one
-// while writers wait.
+// A runWriter normally waits for a finished table to be synced. If the table belongs to the previous keyspace
+// slice, it stops waiting after slowSyncThreshold, and lets up to maxConcurrentSyncs syncs run at once. On a slow
+// disk, a flush would otherwise sync its tables one by one while writers wait.
 const (
 	slowSyncThreshold  = 250 * time.Millisecond
 	maxConcurrentSyncs = defaultSlices
 )
 
-// A runWriter writes sorted records to tables, producing one run for each slice. It starts a new table when the
-// current one is full, but never within a token. The previous table is finished and synced on another goroutine, so
-// that disk and CPU work overlap. On a slow disk, several tables sync at once (see slowSyncThreshold).
+// A runWriter writes sorted records to tables, producing one run for each keyspace slice. It starts a new table
+// when the current one is full, but never within a token. The previous table is finished and synced on another
+// goroutine, so that disk and CPU work overlap. On a slow disk, several tables sync at once (see
+// slowSyncThreshold).
 type runWriter struct {
 	t     *Tree
 	level uint8
 	cold  bool // the tables go to the cold directory
-	// intake is set for ingested tables, which assignRun may later move to the bottom level.
+	// intake is set for ingested tables, which assignIngestedTablesToRun may later move to the bottom level.
 	intake    bool
 	bytes     uint64 // expected size of each run, or 0 if unknown
 	slice     int
@@ -366,7 +367,7 @@ func (o *runWriter) addBlock(e *table.ExportedBlocks, b *table.Block) error {
 	first := b.Records[0].Token
 	last := b.Records[len(b.Records)-1].Token
 	if o.t.sliceIndex(first) != o.t.sliceIndex(last) {
-		// The block spans two slices, because the source tree has fewer slices than this one.
+		// The block spans two keyspace slices, because the source tree has fewer slices than this one.
 		for i := range b.Records {
 			if err := o.add(&b.Records[i]); err != nil {
 				return err
@@ -387,8 +388,8 @@ func (o *runWriter) addBlock(e *table.ExportedBlocks, b *table.Block) error {
 	return o.current.writer.AddBlock(b)
 }
 
-// ensureTableFor makes sure that the current table can take token. It starts a new table at a slice boundary, or
-// between two tokens once the table has reached maxBytes.
+// ensureTableFor makes sure that the current table can take token. It starts a new table at a keyspace slice
+// boundary, or between two tokens once the table has reached maxBytes.
 func (o *runWriter) ensureTableFor(token, maxBytes uint64) error {
 	s := o.t.sliceIndex(token)
 	if o.current != nil && (s != o.slice || (token != o.lastToken && o.current.writer.EstimatedSize() >= maxBytes)) {
@@ -408,7 +409,7 @@ func (o *runWriter) noteRecord(r *Record) {
 	o.current.hasCausalOrSystem = o.current.hasCausalOrSystem || r.Kind == Causal || r.Token >= FirstSystemToken
 }
 
-// beginTable starts a table of slice s.
+// beginTable starts a table of keyspace slice s.
 func (o *runWriter) beginTable(s int) error {
 	if o.cold {
 		if err := o.t.makeColdDir(); err != nil {
@@ -432,7 +433,8 @@ func (o *runWriter) beginTable(s int) error {
 	return nil
 }
 
-// tableOptions returns the writer options for the next table. Small upper runs get more filter bits per key.
+// tableOptions returns the writer options for the next table. Small runs above the bottom level get more Bloom
+// filter bits per key.
 func (o *runWriter) tableOptions() table.WriterOptions {
 	w := o.t.o.tableOptions()
 	w.Memory = o.t.memory
@@ -445,7 +447,7 @@ func (o *runWriter) tableOptions() table.WriterOptions {
 	return w
 }
 
-// bottomRunBytes returns the size of a slice's bottom run, or 0 if there is none.
+// bottomRunBytes returns the size of a keyspace slice's bottom run, or 0 if there is none.
 func (t *Tree) bottomRunBytes(slice int) (n uint64) {
 	v := t.acquireVersion(0)
 	if v == nil {
@@ -466,9 +468,9 @@ const parallelFlushBytes = 4 << 20
 // runWriters are the writers that flush one memtable in parallel.
 type runWriters []*runWriter
 
-// writeMemtable writes m to tables. bytesPerSlice is the expected output size for each slice. A large memtable is
-// split between two goroutines, since writers may be waiting for its memory. After an error, the caller must call
-// abandon on the returned writers.
+// writeMemtable writes m to tables. bytesPerSlice is the expected output size for each keyspace slice. A large
+// memtable is split between two goroutines, since writers may be waiting for its memory. After an error, the caller
+// must call abandon on the returned writers.
 func (t *Tree) writeMemtable(m *memTable, bytesPerSlice uint64) (runWriters, []*tableFile, error) {
 	sorting := t.newSortPacer(m)
 	view := m.ImmutableView(sorting.MaybePause)

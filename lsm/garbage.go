@@ -14,8 +14,8 @@ import (
 
 // Table properties do not show how much of a table is garbage: which values were deleted or overwritten in newer
 // runs, how large they are, or how many have expired. The tree therefore estimates garbage by sampling. A simulated
-// compaction of a few token ranges (see sample.go) predicts the result for the whole slice. If enough space would
-// be reclaimed, the slice is compacted. An idle tree flushes its memtable first.
+// compaction of a few token ranges (see sample.go) predicts the result for the whole keyspace slice. If enough
+// space would be reclaimed, the slice is compacted. An idle tree flushes its memtable first.
 
 const (
 	// samplingInterval is how often garbage is estimated. The odd nanoseconds avoid ties with other timers, whose
@@ -26,14 +26,14 @@ const (
 	maxSamplesPerState = 16
 	// minGarbageBytes is the least garbage that justifies a compaction.
 	minGarbageBytes = 64 << 10
-	// expirySteps limits how often sampling advances Tree.Expired: about once for each 1/expirySteps of the data
-	// that expires.
+	// Garbage sampling advances the time that Tree.Expired returns whenever about another 1/expirySteps of the data
+	// has expired.
 	expirySteps = 32
 )
 
-// sliceGarbage is the estimated share of a slice's bytes that a full compaction would drop.
+// sliceGarbage is the estimated share of a keyspace slice's bytes that a full compaction would drop.
 type sliceGarbage struct {
-	// largest is the slice's largest run when it was sampled. The estimate is valid while that run exists.
+	// largest is the keyspace slice's largest run when it was sampled. The estimate is valid while that run exists.
 	largest *run
 	share   float64
 }
@@ -143,7 +143,7 @@ func (t *Tree) samplingLoop() {
 		case <-t.stopping:
 			return
 		}
-		for t.sampleGarbageAndSchedule() && t.isIdleOrLowOnSpace() {
+		for t.scheduleGarbageCompactions() && t.isIdleOrLowOnSpace() {
 		}
 		if t.activity.idle.Load() {
 			if err := t.shrinkLogAndReserve(); err != nil {
@@ -154,17 +154,17 @@ func (t *Tree) samplingLoop() {
 			t.log.RemoveIdleSegments()
 		}
 		if t.space.usingCompactionSpace.Load() {
-			_ = t.shrinkReserve() // An oversized reserve still works.
+			_ = t.shrinkFlushReserve() // An oversized reserve still works.
 		}
 		t.removeLeftovers()
-		t.scheduleGroupCompactions()
+		t.scheduleKeyGroupCompactions()
 		timer.Reset(samplingInterval)
 	}
 }
 
-// sampleGarbageAndSchedule samples all slices and marks those with enough garbage for compaction. It returns true if it
-// flushed memtables, in which case another pass may find more garbage.
-func (t *Tree) sampleGarbageAndSchedule() (again bool) {
+// scheduleGarbageCompactions samples all keyspace slices and marks those with enough garbage for compaction. It
+// returns true if it flushed memtables, in which case another pass may find more garbage.
+func (t *Tree) scheduleGarbageCompactions() (again bool) {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return false
@@ -208,7 +208,8 @@ func (t *Tree) sampleGarbageAndSchedule() (again bool) {
 	w.expiries = append(w.expiries, expiryStepTimes(found.expiring, max(minGarbageBytes, found.read/expirySteps))...)
 	switch {
 	case found.mayHaveWALCopies:
-		// Records cannot be purged while the WAL may still hold copies of them.
+		// Flush and release the WAL first. A compaction must not purge records that recovery could still replay
+		// from the WAL.
 		again = t.flushAndReleaseLog() == nil
 	case found.garbageAfterFlush >= minGarbageBytes && found.garbage >= t.garbageThreshold()*found.read:
 		again = t.flushAll(&rotationRequest{lowPriority: true}) == nil
@@ -221,9 +222,9 @@ func (t *Tree) sampleGarbageAndSchedule() (again bool) {
 	return again
 }
 
-// garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a slice. While
-// puts are refused, the threshold is the fraction of all data that must be freed to accept puts again. It falls to
-// the minimum once deletes start to use the space reserved for compactions.
+// garbageThreshold returns the fraction of garbage at which an idle or nearly full tree compacts a keyspace slice.
+// While puts are refused, the threshold is the fraction of all data that must be freed to accept puts again. It
+// falls to the minimum once deletes start to use the space reserved for compactions.
 func (t *Tree) garbageThreshold() float64 {
 	if !t.space.refusingPuts.Load() {
 		return compaction.PurgeShare
@@ -235,7 +236,7 @@ func (t *Tree) garbageThreshold() float64 {
 	return min(max(needed, minGarbageShare), compaction.IdleUpperRatio)
 }
 
-// A garbageEstimate is the result of sampling all slices. Sizes are in bytes.
+// A garbageEstimate is the result of sampling all keyspace slices. Sizes are in bytes.
 type garbageEstimate struct {
 	slices []sliceGarbage // indexed by slice; zero for slices not worth compacting
 	// mayHaveWALCopies is set if the WAL must be flushed before some of the garbage can be purged.
@@ -245,7 +246,7 @@ type garbageEstimate struct {
 	// garbageAfterFlush is the garbage that can be reclaimed only after the memtables are flushed.
 	garbageAfterFlush float64
 	expiring          []expiringBytes
-	strippable        []expiringBytes // values that can be stripped once they expire
+	strippable        []expiringBytes // values that a compaction can drop once they expire
 }
 
 func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, err error) {
@@ -274,7 +275,7 @@ func (t *Tree) estimateGarbage(v *version, thorough bool) (f garbageEstimate, er
 		f.strippable = append(f.strippable, all.strippable...)
 		if tables.garbageBytes() >= max(minBytes, minShare*tables.read) {
 			f.slices[s] = sliceGarbage{largestRun(runs), tables.garbageBytes() / tables.read}
-			f.mayHaveWALCopies = f.mayHaveWALCopies || (thorough && slices.ContainsFunc(runs, (*run).mayHaveWALCopies))
+			f.mayHaveWALCopies = f.mayHaveWALCopies || (thorough && slices.ContainsFunc(runs, (*run).mayHaveRecordsInWAL))
 		}
 	}
 	if thorough {
@@ -287,8 +288,9 @@ func largestRun(runs []*run) *run {
 	return slices.MaxFunc(runs, func(a, b *run) int { return cmp.Compare(a.bytes, b.bytes) })
 }
 
-// toleratedGarbage returns how much garbage one of n slices may hold under load, in bytes and as a share. The
-// limits match the picker's, so that sampling causes no extra compactions for ordinary overwrites.
+// toleratedGarbage returns how much garbage one of n keyspace slices may hold under load, in bytes and as a
+// fraction of its size. The compaction picker uses the same limits. Garbage from ordinary overwrites thus triggers
+// no extra compactions.
 func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 	var all, bottom uint64
 	for _, r := range runs {
@@ -297,20 +299,21 @@ func (t *Tree) toleratedGarbage(runs []*run, n int) (bytes, share float64) {
 			bottom += r.bytes
 		}
 	}
-	return max(minGarbageBytes, float64(t.upperRunAllowance(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
+	return max(minGarbageBytes, float64(t.upperLevelAllowanceBytes(t.spaceForCompaction()))/float64(n)), compaction.ToleratedGarbageShare(all, bottom)
 }
 
-// sampleStats is the result of a simulated compaction of a sample. Byte counts are scaled up to the whole slice.
+// sampleStats is the result of a simulated compaction of a sample. Byte counts are scaled up to the whole keyspace
+// slice.
 type sampleStats struct {
 	read, written float64
 	expiring      []expiringBytes // output that will become purgeable later
-	strippable    []expiringBytes // values in the output that can be stripped once they expire
+	strippable    []expiringBytes // values in the output that can be dropped once they expire
 	// records is the number of records in the sample, and alive is the number of live user keys in it. Unlike the
 	// byte counts, they are not extrapolated.
 	records, alive int
 	// stored is the number of sampled user records that came from tables.
 	stored int
-	// added estimates how many keys the memtables add to the whole slice.
+	// added estimates how many keys the memtables add to the whole keyspace slice.
 	added float64
 }
 
@@ -328,16 +331,16 @@ func (m *sampleStats) add(other *sampleStats) {
 	m.added += other.added
 }
 
-// sampleSlice samples slice s and returns statistics with and without the memtables. Memtables are included only if
-// thorough is set, since a busy tree will soon flush them or become idle.
+// sampleSlice samples keyspace slice s and returns statistics with and without the memtables. Memtables are
+// included only if thorough is set, since a busy tree will soon flush them or become idle.
 func (t *Tree) sampleSlice(v *version, s int, mems []memSample, thorough bool) (all, tables sampleStats, err error) {
 	runs := v.slices[s]
 	d := tokenDistribution{span: t.sliceSpan(s), runs: runs, mems: mems}
 	t.sampler.pacer = t.newSamplingPacer(v)
 	if s == len(v.slices)-1 && t.space.refusingPuts.Load() {
-		// While space is short, read all system records instead of sampling them. They include delivered hints,
-		// which may be most of the garbage. Sampling by token would misjudge them, because many share a single
-		// token.
+		// While disk space is short, read all system records instead of sampling them. Most of the garbage may be
+		// system records left over from hinted handoff. Many of those share one token, so a sample of tokens would
+		// misjudge their size.
 		all, tables, err = t.sampleSpan(v, s, base.Span{Lo: FirstSystemToken, Hi: math.MaxUint64}, 1, thorough)
 		if err != nil {
 			return all, tables, err
@@ -383,7 +386,7 @@ func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thor
 	if len(views) == 0 {
 		return tables, tables, nil
 	}
-	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isDeadBehindGCHorizon)
+	all, err = t.simulateCompaction(v, append(views, v.runCursors(s, span.Lo, span.Hi)...), scale, t.isGarbageOlderThanGCHorizon)
 	below := float64(all.stored) // In a garbage-free run, each record is a live key.
 	if tables.records > 0 {
 		below = float64(tables.alive)
@@ -392,7 +395,7 @@ func (t *Tree) sampleSpan(v *version, s int, span base.Span, scale float64, thor
 	return all, tables, err
 }
 
-// runCursors returns a cursor over the tokens from lo to hi for each run of slice s.
+// runCursors returns a cursor over the tokens from lo to hi for each run of keyspace slice s.
 func (v *version) runCursors(s int, lo, hi uint64) (cursors []cursor) {
 	for _, r := range v.slices[s] {
 		cursors = append(cursors, &runCursor{v: v, files: r.tablesBetween(lo, hi), lo: lo, hi: hi})
@@ -412,9 +415,9 @@ func (v *version) memCursors(lo, hi uint64) (cursors []cursor) {
 	return cursors
 }
 
-// isGarbageFree reports whether the runs of a slice are known to contain no garbage. A table's metadata does not
-// reveal deleted causal records or system keys. A table that may have those counts as garbage-free only after many
-// samples have found no garbage.
+// isGarbageFree reports whether the runs of a keyspace slice are known to contain no garbage. Table metadata
+// usually answers that, but does not reveal deleted multi-version (causal) records or system keys. A table that may
+// have those counts as garbage-free only after many samples have found no garbage.
 func (v *version) isGarbageFree(runs []*run) bool {
 	return len(runs) == 0 || (len(runs) == 1 && !slices.ContainsFunc(runs[0].files, func(f *tableFile) bool {
 		needsSamples := !f.onlyPlainUserRecords && runs[0].cleanSamples < maxSamplesPerState
@@ -442,7 +445,7 @@ func (t *Tree) simulateCompaction(v *version, cursors []cursor, scale float64, p
 			continue
 		}
 		t.stripExpiredValue(r, expiredBefore)
-		if n := t.strippableBytes(r); n > 0 {
+		if n := t.bytesFreedOnExpiry(r); n > 0 {
 			m.strippable = append(m.strippable, expiringBytes{r.Deadline, scale * float64(n)})
 		}
 		bytes := approxRecordSize(r)

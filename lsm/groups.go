@@ -9,8 +9,8 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// The keys of a key group have adjacent tokens, so every scan of the group has to skip all of its tombstones, even
-// if they are too few to justify compacting their slice. Scans therefore count the garbage that they skip. Once
+// A key group is a set of keys with adjacent tokens. Every scan of a group has to skip all of its tombstones, even
+// if they are too few to trigger a regular compaction. Scans therefore count the garbage that they skip. Once
 // skipping it has cost about as much as removing it would, the memtables are flushed and only the group's token
 // range is compacted. The cost depends on the size of the group, not on the data around it.
 
@@ -35,15 +35,15 @@ type keyGroupGarbage struct {
 	skipped int64 // bytes of purgeable records, summed over all scans
 }
 
-// A groupScanStats counts the bytes that one scan of a key group has read and skipped.
-type groupScanStats struct {
+// A keyGroupScanStats counts the bytes that one scan of a key group has read and skipped.
+type keyGroupScanStats struct {
 	reached uint64 // the last token that the scan has covered
 	bytes   int64
 	// skipped is the size of the purgeable records that the scan read.
 	skipped int64
 }
 
-func (s *groupScanStats) add(r *Record, purgeable bool) {
+func (s *keyGroupScanStats) add(r *Record, purgeable bool) {
 	s.reached = r.Token
 	s.bytes += int64(approxRecordSize(r))
 	if purgeable {
@@ -56,8 +56,8 @@ func isWithinKeyGroup(lo, hi uint64) bool {
 	return lo < hi && lo>>32 == hi>>32 && lo < FirstSystemToken
 }
 
-// noteGroupGarbage adds the garbage that a finished scan skipped to the total of its key group.
-func (t *Tree) noteGroupGarbage(scan *groupScanStats) {
+// noteKeyGroupGarbage adds the garbage that a finished scan skipped to the total of its key group.
+func (t *Tree) noteKeyGroupGarbage(scan *keyGroupScanStats) {
 	if scan.skipped < max(minSkippedBytes, scan.bytes/rewritePerSkippedByte) {
 		return
 	}
@@ -76,9 +76,9 @@ func (t *Tree) noteGroupGarbage(scan *groupScanStats) {
 	t.mu.groupGarbage[first] = c
 }
 
-// scheduleGroupCompactions flushes the memtables and schedules compactions of the key groups with enough garbage.
-func (t *Tree) scheduleGroupCompactions() {
-	due := t.groupsWorthCompacting()
+// scheduleKeyGroupCompactions flushes the memtables and schedules compactions of the key groups with enough garbage.
+func (t *Tree) scheduleKeyGroupCompactions() {
+	due := t.keyGroupsWorthCompacting()
 	if len(due) == 0 {
 		return
 	}
@@ -88,8 +88,8 @@ func (t *Tree) scheduleGroupCompactions() {
 	}
 	t.mu.Lock()
 	t.mu.dueGroups = due
-	// Reset the counts now. Otherwise a group whose compaction cannot start, because its slice is empty or the
-	// volume is full, would cause a flush in every interval even if nobody scans it any more.
+	// Reset the garbage counts now, not after the compactions. A compaction may never start, for example on a full
+	// volume. Its key group would then cause a flush in every sampling interval, even if nobody scans it any more.
 	for _, c := range due {
 		delete(t.mu.groupGarbage, c.span.Lo)
 	}
@@ -97,9 +97,9 @@ func (t *Tree) scheduleGroupCompactions() {
 	wake(t.compactSignal)
 }
 
-// groupsWorthCompacting returns the key groups whose garbage justifies a compaction, worst first. It returns nil
+// keyGroupsWorthCompacting returns the key groups whose garbage justifies a compaction, worst first. It returns nil
 // until their total garbage also justifies flushing the memtables.
-func (t *Tree) groupsWorthCompacting() []keyGroupGarbage {
+func (t *Tree) keyGroupsWorthCompacting() []keyGroupGarbage {
 	v := t.acquireVersion(0)
 	if v == nil {
 		return nil
@@ -108,7 +108,8 @@ func (t *Tree) groupsWorthCompacting() []keyGroupGarbage {
 	t.mu.Lock()
 	due := slices.Collect(maps.Values(t.mu.groupGarbage))
 	if len(due) >= maxTrackedGroups {
-		// Reset the full map. Otherwise groups that are no longer scanned would keep new groups out.
+		// The map is full, so clear it. Otherwise key groups that are no longer scanned would prevent new ones from
+		// being tracked.
 		t.mu.groupGarbage = nil
 	}
 	t.mu.Unlock()
@@ -131,9 +132,10 @@ func (t *Tree) groupsWorthCompacting() []keyGroupGarbage {
 	return due[:min(len(due), maxGroupCompactions)]
 }
 
-// takeKeyGroupJobLocked dequeues the first scheduled key group that can be compacted now and returns its job, or nil.
-// The job reads the group's range from every run of the slice and writes a level 0 run. The caller holds t.mu.
-func (t *Tree) takeKeyGroupJobLocked(v *version, availableBytes int64) *compactionJob {
+// takeKeyGroupCompactionLocked dequeues the first scheduled key group that can be compacted now and returns its
+// job, or nil. The job reads the group's range from every run of the keyspace slice and writes a level 0 run. The
+// caller holds t.mu.
+func (t *Tree) takeKeyGroupCompactionLocked(v *version, availableBytes int64) *compactionJob {
 	for i, c := range t.mu.dueGroups {
 		slice := t.sliceIndex(c.span.Lo)
 		runs := v.slices[slice]
@@ -143,7 +145,7 @@ func (t *Tree) takeKeyGroupJobLocked(v *version, availableBytes int64) *compacti
 		}
 		t.mu.dueGroups = slices.Delete(t.mu.dueGroups, i, i+1)
 		delete(t.mu.groupGarbage, c.span.Lo)
-		return &compactionJob{slice: slice, runs: runs, span: c.span, group: true}
+		return &compactionJob{slice: slice, runs: runs, span: c.span, keyGroupOnly: true}
 	}
 	return nil
 }

@@ -14,9 +14,9 @@ import (
 )
 
 // Freeing space takes space: deletes must be logged, flushed and compacted. Puts are therefore refused while there
-// is too little free space to flush the memtables and compact the largest slice. Deletes and small system records
-// are still accepted. They are slowed down once they start to use the space reserved for compactions, called the
-// headroom.
+// is too little free space to flush the memtables and compact the largest keyspace slice. Deletes and small system
+// records are still accepted. They are slowed down once they start to use the space reserved for compactions,
+// called the headroom.
 //
 // Other programs may fill the volume too. When space gets short, the tree therefore preallocates the headroom in a
 // file named "room", and deletes the file when a compaction needs the space. The WAL and flushes may borrow only a
@@ -34,13 +34,14 @@ type spaceState struct {
 	shortfall atomic.Int64
 	// bytesToDelete estimates how many bytes of keys and values must be deleted before puts are accepted again.
 	bytesToDelete atomic.Int64
-	// owedCredit is how many more bytes a nearly full volume accepts from records that have Record.Owed set.
-	owedCredit atomic.Int64
+	// lowSpaceAllowance is how many more bytes may be written, while puts are refused, for records that tombstone
+	// GC is waiting for (see Record.Owed).
+	lowSpaceAllowance atomic.Int64
 	// nextCheckAt is the total of logged bytes at which free space is checked again.
 	nextCheckAt atomic.Int64
-	// mustCheckAt is the total of logged bytes at which the volume may have filled up. Beyond it, WAL writes wait
-	// until free space has been checked. It allows for each byte also taking space in the flush reserve and in a
-	// table.
+	// mustCheckAt is the total of WAL bytes at which the volume may have filled up. Beyond it, WAL writes wait
+	// until free space has been checked. The estimate counts each byte in the WAL, in the space reserved for
+	// flushes, and in a table.
 	mustCheckAt atomic.Int64
 	// maxBuffered limits the acknowledged bytes that an asynchronous WAL has not written yet. See limitWALToSpareSpace.
 	maxBuffered    atomic.Int64
@@ -54,7 +55,8 @@ type spaceState struct {
 	fileLock chan struct{}
 	// fileBytes is the size of the headroom file.
 	fileBytes atomic.Int64
-	// lent is set if part of the headroom file was released for the WAL or a flush and has not been restored.
+	// lent is set while the WAL or a flush has borrowed some of the disk space that is preallocated for
+	// compactions.
 	lent atomic.Bool
 }
 
@@ -75,15 +77,16 @@ const (
 	// An asynchronous WAL may buffer 1/bufferedDivisor of the spare disk space. The share is small because a second
 	// buffer is being written, and each byte takes space in the WAL, the flush reserve and a table.
 	bufferedDivisor = 16
-	// maxCompactionHeadroom limits the disk space reserved for compactions. Small volumes have small slices and
-	// reserve less.
+	// maxCompactionHeadroom limits the disk space reserved for compactions. Small volumes have small keyspace
+	// slices and reserve less.
 	maxCompactionHeadroom = 1 << 30
 	// The WAL and flushes may borrow 1/loanDivisor of the space reserved for compactions.
 	loanDivisor = 4
 	// smallSystemValueBytes is the largest value of a system key that a nearly full volume still accepts. Keys at
 	// SystemToken have no such limit.
 	smallSystemValueBytes = 64
-	// minGarbageShare is the smallest share of garbage that justifies compacting a slice, even on a full volume.
+	// minGarbageShare is the smallest share of garbage that justifies compacting a keyspace slice, even on a full
+	// volume.
 	minGarbageShare = 0.01
 )
 
@@ -196,9 +199,9 @@ func (t *Tree) checkSpaceNow() (forCompaction, slack int64) {
 	refusingPuts := slack < 0
 	t.space.shortfall.Store(-slack)
 	t.space.bytesToDelete.Store(v.bytesToDelete(-slack))
-	// Records with Owed set may still use the margin that was added above, but not the space for flushes and
-	// compactions. Divide the margin because each byte is stored several times.
-	t.space.owedCredit.Store((free - forFlush - forCompaction) / spareDivisor)
+	// Let records that tombstone GC is waiting for (Record.Owed) use the space that flushes and compactions do not
+	// need. Allow only a fraction of it, because each byte is stored several times.
+	t.space.lowSpaceAllowance.Store((free - forFlush - forCompaction) / spareDivisor)
 	spare := slack
 	if refusingPuts {
 		// Count the output of running compactions as free, since their inputs will be deleted.
@@ -268,16 +271,16 @@ func (t *Tree) adjustHeadroomFile(forCompaction, slack int64) {
 	defer func() { <-t.space.fileLock }()
 	held := t.space.fileBytes.Load()
 	availableBytes := forCompaction + slack
-	// The headroom file must not take the space that running compactions need, or long compactions would always run
-	// out of space. It must not take the space of a released flush reserve either.
+	// Do not preallocate the space that running compactions need, or long compactions would always run out of it.
+	// Also leave alone any space that was just freed for a flush.
 	unclaimed := availableBytes - t.space.claimed.Load()
-	if t.isReserveAwaitingRetry() {
+	if t.isFlushReserveAwaitingRecreation() {
 		unclaimed = 0
 	}
 	want := min(forCompaction, availableBytes, max(held, unclaimed))
 	nearlyRight := held >= want-want/spareDivisor && held <= want+want/spareDivisor
 	if t.reserve.released.Load() && held > availableBytes {
-		// Shrink the file, because the flush reserve is gone and flushes need this space.
+		// Shrink the headroom file. Flushes have used up their own reserved space and need some of this.
 		nearlyRight = false
 	}
 	if t.space.lent.Load() && want == min(forCompaction, availableBytes) && want != held {
@@ -330,9 +333,9 @@ func (t *Tree) releaseHeadroom() {
 	}
 }
 
-// releaseHeadroomForFlush gives up the space reserved for compactions if that lets m be flushed, and reports
-// whether it did. The space comes back when the flush releases its WAL segments. Compactions lose nothing, since
-// they cannot process the deletes in m before the flush.
+// releaseHeadroomForFlush frees the disk space reserved for compactions if that lets m be flushed, and reports
+// whether it did. The space comes back when the flush releases its WAL segments. Keeping it would not help, because
+// compactions cannot process the deletes in m until m is flushed.
 func (t *Tree) releaseHeadroomForFlush(m *memTable) bool {
 	held := t.space.fileBytes.Load()
 	if held == 0 || t.freeBytes()+held < m.size() {
@@ -383,7 +386,7 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 		if t.AcceptsWhenFull(&batch[i]) {
 			continue
 		}
-		accepted := batch[i].Owed && t.tryChargeSpaceCredit(&batch[i])
+		accepted := batch[i].Owed && t.tryChargeLowSpaceAllowance(&batch[i])
 		if !accepted {
 			wake(t.space.checkSignal) // Space may have been freed since the last check.
 			return t.Full()
@@ -392,10 +395,10 @@ func (t *Tree) checkHeadroom(batch []Record) error {
 	return nil
 }
 
-// tryChargeSpaceCredit subtracts the size of r from owedCredit and reports whether the credit was sufficient. The next
-// check of the free space resets the credit.
-func (t *Tree) tryChargeSpaceCredit(r *Record) bool {
-	return t.space.owedCredit.Add(-int64(base.EncodedLen(r))) >= 0
+// tryChargeLowSpaceAllowance subtracts the size of r from the bytes that a nearly full volume still accepts, and
+// reports whether r fits. The next check of the free space resets the allowance.
+func (t *Tree) tryChargeLowSpaceAllowance(r *Record) bool {
+	return t.space.lowSpaceAllowance.Add(-int64(base.EncodedLen(r))) >= 0
 }
 
 // Full returns an ErrNoSpace while the volume is too full to accept puts, and nil otherwise.

@@ -272,7 +272,7 @@ func TestSlowMergeKeepsItsRoom(t *testing.T) {
 				v.fillUp()
 				if c.reserveSpent {
 					v.SetCapacity(v.Used() - 256<<10) // The reserve does not fit again.
-					require.True(t, v.tree.releaseReserve())
+					require.True(t, v.tree.releaseFlushReserve())
 				}
 				require.NoError(t, v.tree.DropRanges(scattered(12, 4)))
 				time.Sleep(10 * time.Minute)
@@ -327,7 +327,7 @@ func TestReserveComesBack(t *testing.T) {
 		time.AfterFunc(retryAfter/2, func() { v.SetCapacity(capacity) })
 		require.NoError(t, v.tree.Flush())
 		time.Sleep(time.Minute)
-		require.Contains(t, filesOf(t, v.Mem, "db", ""), v.tree.reserveName())
+		require.Contains(t, filesOf(t, v.Mem, "db", ""), v.tree.flushReservePath())
 	})
 }
 

@@ -38,7 +38,7 @@ func (t *Tree) Import(fill func(*Intake) error) error {
 	if err := t.checkWritable(); err != nil {
 		return err
 	}
-	if t.hasTooManyRuns() || (t.writesBottomToCold() && t.compactionPressure() >= 1) {
+	if t.hasTooManyRuns() || (t.writesBottomLevelToColdDir() && t.compactionPressure() >= 1) {
 		return ErrOverloaded
 	}
 	in := t.newIntake()
@@ -70,14 +70,14 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	for _, tables := range layers {
 		for len(tables) > 0 {
 			n := sort.Search(len(tables), func(i int) bool { return tables[i].Slice > tables[0].Slice })
-			if r := t.assignRun(tables[:n], extended); r != nil {
+			if r := t.assignIngestedTablesToRun(tables[:n], extended); r != nil {
 				extended = append(extended, r)
 			}
 			tables = tables[n:]
 		}
 	}
 	files := slices.Concat(layers...)
-	from := staleTokens{lo: math.MaxUint64}
+	from := cacheInvalidationSet{lo: math.MaxUint64}
 	for _, f := range files {
 		t.releaseResources(t.metadata.updateFilterRank(f)...)
 		e.Add = append(e.Add, f.Table)
@@ -93,12 +93,12 @@ func (t *Tree) installIngestedTables(layers [][]*tableFile) error {
 	})
 }
 
-// assignRun sets the level and run of newly ingested tables, which must be sorted and belong to one slice. It
-// returns the existing run that they extend, or nil. The caller holds t.editLock.
+// assignIngestedTablesToRun sets the level and run of newly ingested tables, which must be sorted and belong to one
+// keyspace slice. It returns the existing run that they extend, or nil. The caller holds t.editLock.
 //
 // Small ingests stay in level 0, like flushes. Other tables join a run of their level that they do not overlap. A
 // tree that is copied range by range thus gets the same runs as its source and needs no compaction.
-func (t *Tree) assignRun(tables []*tableFile, taken []*run) *run {
+func (t *Tree) assignIngestedTablesToRun(tables []*tableFile, taken []*run) *run {
 	first := tables[0]
 	last := tables[len(tables)-1]
 	if first.Level == 0 && !t.isTooLargeForLevel0(tables) {
@@ -128,7 +128,8 @@ func (t *Tree) assignRun(tables []*tableFile, taken []*run) *run {
 		case into != nil:
 			f.Run = into.files[0].Run
 		case f.Level == compaction.Bottom && peers > 1:
-			// Allow at most two bottom runs, since tiered compaction does not limit their number.
+			// Use level 1, because the bottom level already has two sorted runs. Unlike in other levels, no
+			// compaction is triggered by the number of runs there.
 			f.Level = 1
 		}
 	}
@@ -142,7 +143,7 @@ func (t *Tree) isTooLargeForLevel0(tables []*tableFile) bool {
 	for _, f := range tables {
 		bytes += f.Bytes
 	}
-	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesBottomToCold()
+	return bytes > 4*uint64(t.o.MemtableBytes) && !t.writesBottomLevelToColdDir()
 }
 
 // handleIngestError returns validation errors unchanged. It treats others like compaction errors, so a disk error
@@ -175,14 +176,14 @@ type Intake struct {
 	t       *Tree
 	records ingestStream
 	// blocks has one stream for each source table in Blocks.Encoded, in the same order.
-	blocks         [maxLayers]ingestStream
+	blocks         [maxExportedRuns]ingestStream
 	block          table.Block
 	one            [1]Record // scratch space that saves Add an allocation
 	uncheckedBytes int       // bytes added since the last check of free space
 	err            error
 }
 
-// An ingestStream writes one sorted sequence of imported records. It produces one run in each slice.
+// An ingestStream writes one sorted sequence of imported records. It produces one run in each keyspace slice.
 type ingestStream struct {
 	runWriter
 	token uint64 // token of the last record added
@@ -194,10 +195,10 @@ const intakeCheckBytes = 16 << 20
 
 func (t *Tree) newIntake() *Intake {
 	in := &Intake{t: t}
-	for _, l := range in.layers() {
+	for _, l := range in.allStreams() {
 		l.t = t
 	}
-	if t.writesBottomToCold() {
+	if t.writesBottomLevelToColdDir() {
 		// Keep the tables in level 0, so that a compaction moves their data to the cold volume.
 		return in
 	}
@@ -209,7 +210,7 @@ func (t *Tree) newIntake() *Intake {
 	return in
 }
 
-func (in *Intake) layers() []*ingestStream {
+func (in *Intake) allStreams() []*ingestStream {
 	all := []*ingestStream{&in.records}
 	for i := range in.blocks {
 		all = append(all, &in.blocks[i])
@@ -263,7 +264,7 @@ func (in *Intake) checkOrderAndAdvance(l *ingestStream, records []Record, size i
 func (in *Intake) AddBlocks(b Blocks) (records int, err error) {
 	for i, rest := 0, b.Encoded; len(rest) > 0 && in.err == nil; i++ {
 		var e *table.ExportedBlocks
-		if e, rest, err = table.DecodeExportedBlocks(rest); err != nil || i == maxLayers {
+		if e, rest, err = table.DecodeExportedBlocks(rest); err != nil || i == maxExportedRuns {
 			in.err = fmt.Errorf("%w: %w", ErrInvalid, table.ErrMalformedBlocks)
 			break
 		}
@@ -328,7 +329,7 @@ func (t *Tree) validateBlockRecords(records []Record, source *Blocks) (size int,
 
 // finish makes the imported tables durable and returns them, grouped by the stream that wrote them.
 func (in *Intake) finish() (layers [][]*tableFile, err error) {
-	for _, l := range in.layers() {
+	for _, l := range in.allStreams() {
 		tables, err := l.finish()
 		if err != nil {
 			return nil, err
@@ -340,7 +341,7 @@ func (in *Intake) finish() (layers [][]*tableFile, err error) {
 
 // abandon removes what was written, and returns err.
 func (in *Intake) abandon(err error) error {
-	for _, l := range in.layers() {
+	for _, l := range in.allStreams() {
 		l.abandon(err)
 	}
 	return err

@@ -21,11 +21,12 @@ import (
 // invariantState is state that is kept only for invariant checks.
 type invariantState struct {
 	disk *audit.FS // also installed as Options.FS
-	// proven is the last WAL segment in which recovery found a group known to be durable.
-	proven uint64
-	// undecided is the manifest edit that is being written, or whose sync failed. The next Open may or may not find
-	// it.
-	undecided atomic.Pointer[manifest.Edit]
+	// lastDurableSegment is the last WAL segment in which recovery found a commit group that is known to be
+	// durable.
+	lastDurableSegment uint64
+	// pendingEdit is the manifest edit that is being written, or whose sync failed. The next Open may or may not
+	// find it.
+	pendingEdit atomic.Pointer[manifest.Edit]
 }
 
 // installAuditFS wraps the tree's file system in one that tracks which writes are durable.
@@ -58,11 +59,11 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 	t.checkEditFilesDurable(e)
 	// After a failed sync, the manifest rejects all edits. Keep tracking the failed edit, which may still be on
 	// disk.
-	failedBefore := t.ghost.undecided.Load() != nil
+	failedBefore := t.ghost.pendingEdit.Load() != nil
 	if failedBefore {
 		return t.manifest.Apply(e)
 	}
-	t.ghost.undecided.Store(&e)
+	t.ghost.pendingEdit.Store(&e)
 	err := t.manifest.Apply(e)
 	if err == nil {
 		// The edit must be durable, because the caller may now delete the files that it replaced. Only the marker
@@ -71,7 +72,7 @@ func (t *Tree) applyEditWithChecks(e manifest.Edit) error {
 		invariants.Check(s.AtRisk.Len() <= manifest.SyncMarkerBytes, "table-before-manifest", "an edit counts, but the manifest is %+v", s)
 	}
 	if err == nil || t.manifest.Err() == nil {
-		t.ghost.undecided.Store(nil)
+		t.ghost.pendingEdit.Store(nil)
 	}
 	return err
 }
@@ -91,7 +92,7 @@ func (t *Tree) checkEditFilesDurable(e manifest.Edit) {
 		invariants.Check(s.Synced && s.DirEntryDurable && s.AtRisk.Len() == 0, "table-before-manifest",
 			"table %d is to be named, but is %+v", m.ID, s)
 	}
-	if e.LogFrom > max(t.manifest.State().LogFrom, t.ghost.proven) {
+	if e.LogFrom > max(t.manifest.State().LogFrom, t.ghost.lastDurableSegment) {
 		s := t.ghost.disk.State(path.Join(t.dir, base.LogName(e.LogFrom)))
 		invariants.Check(s.Synced && s.DirEntryDurable, "log-with-memtable", "segment %d is to be the first, but is %+v", e.LogFrom, s)
 	}
@@ -105,7 +106,7 @@ func (t *Tree) checkFileUnreferenced(name string) {
 	}
 	// Load the edit in progress before the manifest state. In the other order, an edit that completes between the
 	// two loads would be missed.
-	undecided := t.ghost.undecided.Load()
+	undecided := t.ghost.pendingEdit.Load()
 	state := t.manifest.State()
 	isFirstSegment := state.LogFrom != 0 && name == path.Join(t.dir, base.LogName(state.LogFrom))
 	invariants.Check(!isFirstSegment, "log-with-memtable", "%s goes, but the log begins with it", name)

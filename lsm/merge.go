@@ -200,7 +200,7 @@ func (m *merger) Close() error {
 }
 
 // canPurge reports whether a compaction of the input runs may omit the merged record r. Concurrent compactions of
-// the slice do not matter, since they add no new records.
+// the keyspace slice do not matter, since they add no new records.
 //
 // Invariant I5: a record is purged only if all of these hold:
 //
@@ -208,10 +208,10 @@ func (m *merger) Close() error {
 //   - It is behind the GC horizon, so no older write can arrive. The horizon is read first, so that anything
 //     arriving during the other checks is newer.
 //   - No memtable or table outside the compaction may hold the key with a dot at or below r.Max.
-//   - The WAL cannot hold a copy of the key from an input table (see mayHaveWALCopies). A caller that will flush the
+//   - The WAL cannot hold a copy of the key from an input table (see mayHaveRecordsInWAL). A caller that will flush the
 //     WAL first sets ignoreWAL to skip this check.
 func (t *Tree) canPurge(r *Record, inputs []*run, ignoreWAL bool) bool {
-	if defences.PurgeInOrder && !t.isDeadBehindGCHorizon(r) {
+	if defences.PurgeInOrder && !t.isGarbageOlderThanGCHorizon(r) {
 		return false
 	}
 	v := t.acquireVersion(0)
@@ -226,7 +226,7 @@ func (t *Tree) canPurge(r *Record, inputs []*run, ignoreWAL bool) bool {
 	}
 	for _, u := range v.slices[t.sliceIndex(r.Token)] {
 		f := u.findTable(r.Token)
-		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (ignoreWAL || !f.mayHaveWALCopies())) {
+		if f == nil || r.Max.Less(f.MinDot) || (slices.Contains(inputs, u) && (ignoreWAL || !f.mayHaveRecordsInWAL())) {
 			continue
 		}
 		o, err := f.open()
@@ -238,7 +238,7 @@ func (t *Tree) canPurge(r *Record, inputs []*run, ignoreWAL bool) bool {
 			return false
 		}
 	}
-	return defences.PurgeInOrder || t.isDeadBehindGCHorizon(r)
+	return defences.PurgeInOrder || t.isGarbageOlderThanGCHorizon(r)
 }
 
 // awaitsGCHorizon reports whether r is still above the tombstone GC horizon and may become purgeable when the
@@ -247,8 +247,9 @@ func (t *Tree) awaitsGCHorizon(r *Record) bool {
 	return (r.Kind != Value || r.Deadline != 0) && t.o.Horizon != nil && t.o.Horizon(r.Token).Less(r.Max)
 }
 
-// isDeadBehindGCHorizon reports whether r contains only tombstones and expired values, all behind the GC horizon.
-func (t *Tree) isDeadBehindGCHorizon(r *Record) bool {
+// isGarbageOlderThanGCHorizon reports whether r contains only tombstones and expired values, and the tombstone GC
+// horizon has passed them all.
+func (t *Tree) isGarbageOlderThanGCHorizon(r *Record) bool {
 	if r.Kind == Value && r.Deadline == 0 {
 		return false
 	}
@@ -265,30 +266,30 @@ func (t *Tree) isDeadBehindGCHorizon(r *Record) bool {
 	case Tombstone:
 		return true
 	case Value:
-		return t.isExpiredEverywhere(r.Deadline, h)
+		return t.isExpiredOnAllReplicas(r.Deadline, h)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {
 		return false
 	}
 	for i := range s.Siblings {
-		if b := &s.Siblings[i]; !b.Tombstone && !t.isExpiredEverywhere(b.Deadline, h) {
+		if b := &s.Siblings[i]; !b.Tombstone && !t.isExpiredOnAllReplicas(b.Deadline, h) {
 			return false
 		}
 	}
 	return true
 }
 
-// isExpiredEverywhere reports whether a deadline lies before both the tombstone GC horizon h and the local clock.
+// isExpiredOnAllReplicas reports whether a deadline lies before both the tombstone GC horizon h and the local clock.
 // The horizon shows that all replicas agree on the expiry. The clock is checked too, because the horizon can run
 // ahead of real time.
-func (t *Tree) isExpiredEverywhere(deadline int64, h vclock.Dot) bool {
+func (t *Tree) isExpiredOnAllReplicas(deadline int64, h vclock.Dot) bool {
 	deadline = vclock.Expiry(deadline)
 	return deadline > 0 && uint64(deadline) < h.Stamp>>stampShift && deadline < t.o.Now().UnixMilli()
 }
 
-// tableGCHorizon estimates the lowest GC horizon in a table from three of its tokens. The result is used only to
-// choose compactions.
+// tableGCHorizon estimates the lowest tombstone GC horizon in a table from three of its tokens. The result is used
+// only to choose compactions.
 func (t *Tree) tableGCHorizon(f *manifest.Table) vclock.Dot {
 	low := t.o.Horizon(f.MinToken)
 	for _, token := range [...]uint64{f.MinToken + (f.MaxToken-f.MinToken)/2, f.MaxToken} {
@@ -317,8 +318,8 @@ func (t *Tree) expiredBefore() int64 {
 	return t.o.ExpiredBefore()
 }
 
-// strippableBytes returns how many bytes of r's value can be dropped once it has expired.
-func (t *Tree) strippableBytes(r *Record) int {
+// bytesFreedOnExpiry returns how many bytes of r's value can be dropped once it has expired.
+func (t *Tree) bytesFreedOnExpiry(r *Record) int {
 	switch {
 	case r.Kind != Value || r.Deadline <= 0:
 		return 0
@@ -334,7 +335,7 @@ func (t *Tree) stripExpiredValue(r *Record, expiredBefore int64) bool {
 	if r.Deadline >= expiredBefore {
 		return false
 	}
-	n := t.strippableBytes(r)
+	n := t.bytesFreedOnExpiry(r)
 	if n > 0 {
 		r.Value = r.Value[:len(r.Value)-n]
 		r.Deadline = -r.Deadline

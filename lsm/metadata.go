@@ -25,7 +25,7 @@ type evictionRank int
 const (
 	// indexRank is the rank of all indexes. An index saves one read for each get that finds its key.
 	indexRank evictionRank = compaction.Bottom + iota
-	// bottomRank is the rank of the filters of bottom runs, which help only when a key is absent.
+	// bottomRank is the rank of the Bloom filters of bottom runs, which help only when a key is absent.
 	bottomRank
 	// fileRank is the rank of open files, which are limited by count instead of size.
 	fileRank
@@ -92,15 +92,15 @@ func (p *tableResource) release() error {
 // their grace period.
 type metadataCache struct {
 	limit int64 // memory limit in bytes
-	// extra is memory beyond the limit that only filters above the bottom level may use.
+	// extra is memory beyond the limit that only Bloom filters above the bottom level may use.
 	extra  int64
 	files  int
 	rcu    rcuState
 	shared table.SharedReadState
-	// available[r] is the memory that remains for loading a resource of rank r, after the top-level indexes and all
-	// resources of equal or higher priority. It is not maintained for ranks below indexRank.
+	// available[r] is the memory left for loading an index or filter of eviction rank r. It excludes the memory of
+	// top-level indexes and of everything with equal or higher priority. Entries below indexRank are unused.
 	available [fileRank]atomic.Int64
-	// filterParts[level] is how many sixteenths of each filter of that level are loaded.
+	// filterParts[level] is how many sixteenths of each Bloom filter of that level are loaded.
 	filterParts [indexRank]atomic.Int32
 
 	opens, evictions atomic.Uint64
@@ -156,7 +156,7 @@ func (m *metadataCache) addTopIndex(f *tableFile, o *table.TopIndex) (free []*ta
 		f.topIndexBytes = o.Bytes()
 		m.mu.topIndexBytes += f.topIndexBytes
 		f.countedRank = f.filterRank()
-		m.countFilterLocked(f.countedRank, o, 1)
+		m.adjustFilterSizeTotalLocked(f.countedRank, o, 1)
 		m.evictToLimitLocked()
 	}
 	return m.unlockAndReclaim()
@@ -239,7 +239,7 @@ func (m *metadataCache) removeTable(f *tableFile) (free []*tableResource) {
 		}
 	}
 	if f.topIndexBytes > 0 {
-		m.countFilterLocked(f.countedRank, f.topIndex.Load(), -1)
+		m.adjustFilterSizeTotalLocked(f.countedRank, f.topIndex.Load(), -1)
 	}
 	m.mu.topIndexBytes -= f.topIndexBytes
 	f.topIndexBytes = 0
@@ -303,10 +303,10 @@ func (o *openTable) release() error {
 
 // open returns a reader for the table. It loads the top-level index, and the filter and full index if they fit in
 // memory.
-func (f *tableFile) open() (openTable, error) { return f.openWithSlot(int(f.ID % readSlots)) }
+func (f *tableFile) open() (openTable, error) { return f.openWithReaderSlot(int(f.ID % readSlots)) }
 
-// openWithSlot is like open, but uses the given RCU reader slot.
-func (f *tableFile) openWithSlot(slot int) (o openTable, err error) {
+// openWithReaderSlot is like open, but uses the given RCU reader slot.
+func (f *tableFile) openWithReaderSlot(slot int) (o openTable, err error) {
 	grace := &f.t.metadata.rcu
 	in := grace.enter(slot)
 	o.file = loadAndPin(&f.file)
@@ -389,8 +389,8 @@ func (f *tableFile) filterRank() evictionRank {
 	return evictionRank(f.Level)
 }
 
-// filterPartsToLoad returns how many sixteenths of the filter to load now. It returns 0 if the filter is loaded or
-// does not fit.
+// filterPartsToLoad returns how many sixteenths of the Bloom filter to load now. It returns 0 if the filter is
+// loaded or does not fit.
 func (f *tableFile) filterPartsToLoad(o *table.TopIndex) int {
 	if f.filter.Load() != nil {
 		return 0
@@ -469,9 +469,9 @@ func (t *Tree) releaseResources(all ...*tableResource) {
 	}
 }
 
-// mayContainInRCU reports, without I/O, whether the table may contain token. The caller must be in an RCU read
+// mayContainUnderRCULock reports, without I/O, whether the table may contain token. The caller must be in an RCU read
 // section.
-func (f *tableFile) mayContainInRCU(token uint64) bool {
+func (f *tableFile) mayContainUnderRCULock(token uint64) bool {
 	if !f.covers(token) {
 		return false
 	}
@@ -483,7 +483,7 @@ func (f *tableFile) mayContainInRCU(token uint64) bool {
 func (f *tableFile) mayContain(slot int, token uint64) bool {
 	in := f.t.metadata.rcu.enter(slot)
 	defer leaveRCU(in)
-	return f.mayContainInRCU(token)
+	return f.mayContainUnderRCULock(token)
 }
 
 // discardedBias is subtracted from tableFile.handles to mark a table as discarded. It exceeds any real number of
@@ -518,19 +518,21 @@ func (f *tableFile) removeOrQuarantine() {
 	}
 }
 
-// If the filters of an upper level do not all fit in memory, each table loads the same number of parts
+// If the Bloom filters of an upper level do not all fit in memory, each table loads the same number of parts
 // (sixteenths) of its filter. Loading half of every filter yields about 10 % false positives, whereas loading every
 // second filter would yield 50 %.
 
 // filterSizes holds the total size of a set of filters, indexed by how many sixteenths of each are loaded.
 type filterSizes [table.FilterParts + 1]int64
 
-// A partly loaded filter is reloaded once it could grow by minFilterRegrowth sixteenths. With a lower threshold, large
-// filters would be reread whenever small runs come and go.
+// When memory is short, only some sixteenths of a Bloom filter are loaded. The filter is reloaded once
+// minFilterRegrowth more of them fit. With a lower threshold, large filters would be reread whenever small tables
+// come and go.
 const minFilterRegrowth = 3
 
-// countFilterLocked adds a table's filter size to the total of its level, or subtracts it if sign is -1.
-func (m *metadataCache) countFilterLocked(r evictionRank, o *table.TopIndex, sign int64) {
+// adjustFilterSizeTotalLocked adds a table's Bloom filter size to the total of its level, or subtracts it if sign
+// is -1.
+func (m *metadataCache) adjustFilterSizeTotalLocked(r evictionRank, o *table.TopIndex, sign int64) {
 	if r >= indexRank {
 		return
 	}
@@ -539,7 +541,7 @@ func (m *metadataCache) countFilterLocked(r evictionRank, o *table.TopIndex, sig
 	}
 }
 
-// filterPartsThatFit returns how many sixteenths of an unloaded filter fit in memory.
+// filterPartsThatFit returns how many sixteenths of an unloaded Bloom filter fit in memory.
 func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.TopIndex) int {
 	switch {
 	case r < indexRank:
@@ -550,9 +552,9 @@ func (m *metadataCache) filterPartsThatFit(r evictionRank, o *table.TopIndex) in
 	return 0
 }
 
-// divideFilterMemoryLocked divides the available memory among the filters of one level and returns the amount that
-// they claim. It evicts filters that are too large or much too small, and the next reader reloads them at the right
-// size.
+// divideFilterMemoryLocked divides the available memory among the Bloom filters of one level and returns the amount
+// that they claim. It evicts filters that are too large or much too small, and the next reader reloads them at the
+// right size.
 func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes int64) (claimed int64) {
 	sizes := &m.mu.upper[r]
 	parts := table.FilterParts
@@ -569,7 +571,7 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 	for _, p := range m.mu.parts[r] {
 		if p.filterParts <= parts-minFilterRegrowth || (p.filterParts < parts && ample) {
 			m.evictLocked(p)
-			// Evict only one undersized filter per call, because reads of its table are slower until it is
+			// Evict only one undersized Bloom filter per call, because reads of its table are slower until it is
 			// reloaded.
 			break
 		}
@@ -582,8 +584,8 @@ func (m *metadataCache) divideFilterMemoryLocked(r evictionRank, availableBytes 
 func (m *metadataCache) updateFilterRank(f *tableFile) (free []*tableResource) {
 	m.mu.Lock()
 	if r := f.filterRank(); f.topIndexBytes > 0 && r != f.countedRank {
-		m.countFilterLocked(f.countedRank, f.topIndex.Load(), -1)
-		m.countFilterLocked(r, f.topIndex.Load(), 1)
+		m.adjustFilterSizeTotalLocked(f.countedRank, f.topIndex.Load(), -1)
+		m.adjustFilterSizeTotalLocked(r, f.topIndex.Load(), 1)
 		f.countedRank = r
 		if p := f.filter.Load(); p != nil {
 			m.evictLocked(p)

@@ -189,7 +189,7 @@ func (m Metrics) String() string {
 // MaxLevel is the level of the bottom runs. Flushes write to level 0.
 const MaxLevel = compaction.Bottom
 
-// LevelMetrics describes one level, summed over all slices.
+// LevelMetrics describes one level, summed over all keyspace slices.
 type LevelMetrics struct {
 	Level, Runs, Tables int
 	Bytes, Records      uint64

@@ -113,7 +113,7 @@ func openLocked(dir string, opts Options, lock io.Closer) (*Tree, error) {
 	r := recovery{t: t}
 	if err := r.run(); err != nil {
 		r.free()
-		r.removeSpills()
+		r.removeSpilledTables()
 		if t.manifest != nil {
 			err = errors.Join(err, t.manifest.Close())
 		}
@@ -200,13 +200,13 @@ func (r *recovery) run() error {
 	coldByFile := state.ColdByFile()
 	made := r.tables
 	if !r.hasCheckpoint {
-		// Count the cold tables too, except when restoring a checkpoint. A checkpoint has none, so they would be
-		// leftovers of an earlier tree with the same identity.
+		// Include the tables in the cold directory. This is skipped when restoring a checkpoint, which never has
+		// cold tables. Any found then were left by an earlier tree with the same identity.
 		made = slices.Concat(r.tables, r.cold)
 	}
 	if state.LogFrom == 0 && slices.ContainsFunc(made, func(n uint64) bool { _, ok := coldByFile[n]; return !ok }) {
-		// A tree records its first WAL segment before it writes any table. Unlisted tables without that record mean
-		// that the manifest has lost edits.
+		// The manifest has lost edits. A tree records the start of its WAL before it writes any table, yet this
+		// manifest has no WAL start and the directory has tables that it does not list.
 		return base.Corrupt(path.Join(t.dir, base.ManifestName), 0, "the edits that made the tables", "none")
 	}
 	t.sliceShift = uint(64 - bits.TrailingZeros32(state.Slices))
@@ -354,7 +354,7 @@ func (r *recovery) replay(extent wal.ExpectedBounds) error {
 		return err
 	}
 	if invariants.Enabled {
-		t.ghost.proven = found.At.Segment
+		t.ghost.lastDurableSegment = found.At.Segment
 	}
 	t.stats.replayedBytes.Store(found.Bytes)
 	if damaged {
@@ -403,7 +403,7 @@ func (r *recovery) startNewSegment(from uint64, found wal.ReplayResult) error {
 		first = r.mems[0].appendTo(first[:wal.GroupHeaderBytes])
 	}
 	if err := r.beginSegment(first); err != nil {
-		return r.startWithoutSegment(from, found, err)
+		return r.openWithoutWALSegment(from, found, err)
 	}
 	last := r.mems[len(r.mems)-1]
 	last.segments++
@@ -415,8 +415,8 @@ func (r *recovery) startNewSegment(from uint64, found wal.ReplayResult) error {
 		r.mems[0].segments = 1
 		found.Live = nil
 	}
-	// Keep an old segment even if all of its groups were copied. The manifest names it as the start of the WAL
-	// until the next flush.
+	// Keep the oldest WAL segment even if all of its records were copied to the new segment. The manifest names it
+	// as the start of the WAL until the next flush.
 	r.mems[0].firstSegment = slices.Concat(found.Live, []uint64{t.log.Segment()})[0]
 	if from == 0 || short {
 		// Record the start of the WAL, so that later recoveries detect a missing WAL.
@@ -443,9 +443,9 @@ func (r *recovery) salvageLog(damaged uint64, logs []uint64) error {
 	return nil
 }
 
-// skipEmptyFirstSegment continues recovery without the first WAL segment, which never received a group. A disk that
-// loses synced writes could leave the same state, so a replicated tree marks all tokens as damaged to have them
-// repaired.
+// skipEmptyFirstSegment continues recovery without the first WAL segment, which holds no commits. The segment was
+// probably always empty, but a faulty disk could also have lost its contents. A replicated tree therefore marks all
+// tokens as damaged, so that they are repaired from other replicas.
 func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.ReplayResult) error {
 	t := r.t
 	t.o.Logger.Warn("lsm: the first segment of the log is empty, and the log goes on without it. "+
@@ -457,8 +457,8 @@ func (r *recovery) skipEmptyFirstSegment(segment uint64, found wal.ReplayResult)
 	if !t.o.volumeFull {
 		return r.spillAndRestartLog()
 	}
-	// There is no space for tables, so the WAL keeps starting at the empty segment until a flush. Record the
-	// possible data loss now, since a later Open would not detect it.
+	// The volume is too full to flush, so the empty segment remains the start of the WAL for now. Record the
+	// possible data loss in the manifest, since a later Open would not detect it.
 	if t.o.Isolate {
 		if err := r.commitEdit(r.loss); err != nil {
 			return err
@@ -535,7 +535,7 @@ func (r *recovery) installFirstVersion(state *manifest.State) {
 func (r *recovery) removeOrphans() {
 	t := r.t
 	if t.log.Segment() == 0 {
-		// No new segment could be created, so the old ones are still needed. See startWithoutSegment.
+		// Keep the old WAL segments. They are still needed, because the volume was too full to create a new one.
 		return
 	}
 	state := t.manifest.State()
@@ -587,7 +587,7 @@ func (r *recovery) removeOrphans() {
 	t.releaseLog(r.mems[0].firstSegment)
 }
 
-// A replayQueue inserts WAL records into memtables on several goroutines while the next groups are read. The
+// A replayQueue inserts WAL records into memtables on several goroutines while the next commit groups are read. The
 // goroutines divide the records by token. Order does not matter, because merging records is commutative.
 type replayQueue struct {
 	dir   string
@@ -619,7 +619,7 @@ const (
 	maxReplayers = 4
 )
 
-// add queues a group and takes ownership of its records.
+// add queues a commit group and takes ownership of its records.
 func (q *replayQueue) add(g loggedGroup) error {
 	q.batch = append(q.batch, g)
 	q.bytes += len(g.records)
@@ -724,13 +724,13 @@ func openOnFullVolume(open func(full bool) (*Tree, error), o *Options, dir strin
 	return open(true)
 }
 
-// startWithoutSegment lets the tree open although a full volume prevents creating a WAL segment. If that is not
+// openWithoutWALSegment lets the tree open although a full volume prevents creating a WAL segment. If that is not
 // possible, it returns cause, the error from creating the segment.
 //
 // The possibly unsynced tail of the WAL must be durable before it becomes visible. It is rewritten in place now,
 // and again in the first group of the next segment. Even an empty group is rewritten if a memtable starts with it
 // (see startNewSegment).
-func (r *recovery) startWithoutSegment(from uint64, found wal.ReplayResult, cause error) error {
+func (r *recovery) openWithoutWALSegment(from uint64, found wal.ReplayResult, cause error) error {
 	t := r.t
 	onlyLacksSpace := t.o.volumeFull && errors.Is(cause, ErrNoSpace) && t.log.Err() == nil
 	needsManifestEdit := from == 0 || r.loss.LogFrom != 0 || len(r.loss.Remove) > 0
@@ -763,10 +763,10 @@ func (r *recovery) startWithoutSegment(from uint64, found wal.ReplayResult, caus
 	return nil
 }
 
-// applyRecoveredTail inserts the last recovered WAL records into m, after they were copied to m's WAL segment.
+// applyRecoveredWALTail inserts the last recovered WAL records into m, after they were copied to m's WAL segment.
 // Compactions check the memtables before they purge a tombstone. Without this step, they could purge the tombstone
 // of a record that the next Open would replay.
-func (t *Tree) applyRecoveredTail(m *memTable) {
+func (t *Tree) applyRecoveredWALTail(m *memTable) {
 	for b := t.recoveredTail; len(b) > 0; {
 		r, n, err := base.DecodeRecord(b)
 		if err != nil {

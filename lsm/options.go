@@ -123,19 +123,19 @@ type Options struct {
 	// default and maximum is about a quarter of the process's descriptor limit.
 	MaxOpenFiles int
 
-	// Join merges two encoded causal values of a key. Dots returns the lowest and highest dot in such a value. Both
-	// must be deterministic and must not retain their arguments. They must be compatible with the defaults,
-	// vclock.JoinEncoded and vclock.EncodedDots.
+	// Join merges two encoded causal values of a key. Dots returns the lowest and highest dot (write ID) in such a
+	// value. Both must be deterministic and must not retain their arguments. They must be compatible with the
+	// defaults, vclock.JoinEncoded and vclock.EncodedDots.
 	Join func(key, a, b []byte) []byte
 	Dots func(value []byte) (lo, hi vclock.Dot)
-	// Horizon returns the tombstone GC horizon of a token: a durable dot such that no record at or below it will
-	// ever arrive again. Tombstones up to that dot may be purged. Set Horizon if records are written with Apply. If
-	// it is nil, tombstones from Delete are purged as soon as no older record remains, and those of other actors
-	// are kept forever.
+	// Horizon returns the tombstone GC horizon of a token: a durable dot (write ID) such that no record at or below
+	// it will ever arrive again. Tombstones up to that dot may be purged. Set Horizon if records are written with
+	// Apply. If it is nil, tombstones from Delete are purged as soon as no older record remains, and those of other
+	// actors are kept forever.
 	Horizon func(token uint64) vclock.Dot
 	// ExpiredBefore returns a time, in Unix milliseconds, such that every reader considers earlier deadlines
-	// expired. Compactions strip such plain records without waiting for Horizon: they drop the value and negate the
-	// deadline (see vclock.Expiry). By default, values are not stripped.
+	// expired. Compactions strip such last-writer-wins records without waiting for Horizon: they drop the value and
+	// negate the deadline (see vclock.Expiry). By default, values are not stripped.
 	ExpiredBefore func() int64
 	// HeaderBytes returns how many leading bytes to keep when an expired value is stripped. It must not retain its
 	// argument. By default, no bytes are kept.

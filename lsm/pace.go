@@ -54,7 +54,8 @@ const (
 	minPacedBytes = 64 << 20
 	// maxFlushTime limits the time over which a flush is spread.
 	maxFlushTime = 2 * time.Second
-	// A flush that is spread over at least minFlushTimeToPaceSort also pauses while it sorts.
+	// minFlushTimeToPaceSort is the shortest target duration of a flush at which sorting the memtable is slowed
+	// down too.
 	minFlushTimeToPaceSort = 200 * time.Millisecond
 
 	// minStaggeredBytes is the smallest memtable size to which Options.Stagger applies.
@@ -66,7 +67,7 @@ const (
 	// Writers still count as busy for writerBusyGrace after their last burst.
 	writerBusyGrace = 500 * time.Millisecond
 
-	// flushDeadlineFraction is how full the next memtable may be when a flush finishes on schedule.
+	// A flush aims to finish before writers have filled flushDeadlineFraction of the next memtable.
 	flushDeadlineFraction = 0.5
 )
 
@@ -176,7 +177,7 @@ func (t *Tree) updateWriteRate() {
 	full := float64(n) / float64(t.o.MemtableBytes*int64(t.o.MaxMemtables))
 	p := max((full-memtablePressureStart)/(memtablePressureFull-memtablePressureStart), t.compactionPressure())
 	t.pacing.writers.rate.Store(allowedWriteRate(p, t.pacing.flushRate.Load()))
-	// Submit never waits, so logLoop waits in the place of its callers.
+	// Throttle logLoop for the bytes written with Submit, because Submit must not block its callers.
 	unpaced := t.pacing.unpaced.Swap(0)
 	if unpaced > 0 {
 		t.throttleWrite(int(unpaced), minPause)
@@ -254,7 +255,7 @@ func (t *Tree) isFlushLagging(m *memTable, progress float64) bool {
 // targetFlushDuration returns the time over which a flush is spread. It is longer under SyncAlways, where WAL syncs
 // queue behind the flush's disk writes.
 func (t *Tree) targetFlushDuration() time.Duration {
-	fill := t.memtableFillTime(t.projectedFillTime())
+	fill := t.memtableFillTime(t.projectedMemtableFillTime())
 	if t.o.Sync.async {
 		return min(fill/8, maxFlushTime)
 	}
@@ -292,7 +293,7 @@ func (t *Tree) isFlushUrgent(m *memTable) bool {
 	if !m.flushWanted.Load() {
 		return false
 	}
-	return t.space.refusingPuts.Load() || (!t.hasWriters() && t.projectedFillTime() == 0)
+	return t.space.refusingPuts.Load() || (!t.hasWriters() && t.projectedMemtableFillTime() == 0)
 }
 
 // hasWriters reports whether there were writes since the last memtable rotation, or heavy writes just before it. An
@@ -307,7 +308,7 @@ func (t *Tree) backgroundPause(worked time.Duration) time.Duration {
 	if t.o.Rest != nil {
 		return t.o.Rest(worked)
 	}
-	load := pace.Load{HasActiveCallers: !t.activity.idle.Load() || t.projectedFillTime() > 0}
+	load := pace.Load{HasActiveCallers: !t.activity.idle.Load() || t.projectedMemtableFillTime() > 0}
 	return pace.Decide(load, pace.Routine, 0).PauseAfter(worked)
 }
 
@@ -396,7 +397,7 @@ func (p *compactionPacer) noteRead(bytes int) {
 	debt := t.pacing.pending.Load() + t.pacing.reading.Add(-n)
 	var projectedFill time.Duration
 	if p.yieldsToReaders && !t.areCompactionsUrgent() {
-		projectedFill = t.projectedFillTime()
+		projectedFill = t.projectedMemtableFillTime()
 	}
 	if projectedFill > 0 {
 		// The backlog is counted in compressed bytes but decremented by uncompressed bytes, so it reaches zero too
@@ -430,7 +431,7 @@ const (
 	rateWindow = 50 * time.Millisecond
 	// busyReads is the number of reads per second at which readers count as busy.
 	busyReads = 2000
-	// maxProjectedFillTime caps projectedFillTime. It is long enough to select the slowest pace.
+	// maxProjectedFillTime caps projectedMemtableFillTime. It is long enough to select the slowest pace.
 	maxProjectedFillTime = time.Minute
 )
 
@@ -441,14 +442,14 @@ type readActivity struct {
 		at       time.Duration // start of the current measurement window
 		reads    int64         // total reads at the start of the window
 		logged   uint64        // total WAL bytes at the start of the window
-		fillTime time.Duration // projectedFillTime as of the previous window
+		fillTime time.Duration // projectedMemtableFillTime as of the previous window
 	}
 	reads [readSlots]paddedCounter // reads since Open, sharded by reader slot
 }
 
-// projectedFillTime returns how long a memtable would take to fill at the current write rate. It returns 0 unless
+// projectedMemtableFillTime returns how long a memtable would take to fill at the current write rate. It returns 0 unless
 // readers are busy.
-func (t *Tree) projectedFillTime() time.Duration {
+func (t *Tree) projectedMemtableFillTime() time.Duration {
 	r := &t.pacing.readers
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -541,8 +542,8 @@ type backlogAgeTracker struct {
 	mu struct {
 		sync.Mutex
 		since time.Duration // when the snapshot of the backlog was taken
-		// paidAt is the total input of started compactions, in bytes, at which the backlog in the snapshot is
-		// cleared. It is 0 if no compaction is due.
+		// paidAt is the total of compaction input bytes at which the backlog that is being timed counts as cleared.
+		// It is 0 if no compaction is due.
 		paidAt uint64
 	}
 }

@@ -29,8 +29,8 @@ type lookup struct {
 	foundInTable bool
 }
 
-// holdLargeReadSlots sets whether the lookup keeps its slot in the semaphore for large block reads after a read
-// returns. It first releases any slots that it holds.
+// holdLargeReadSlots sets whether the lookup keeps holding the semaphore that limits large block reads after such a
+// read returns. It first releases the semaphore if it is held.
 func (l *lookup) holdLargeReadSlots(keep bool) {
 	l.releaseLargeReadSlots()
 	l.scratch[0].HoldLargeReadSlot, l.scratch[1].HoldLargeReadSlot = keep, keep
@@ -48,7 +48,7 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 	case !l.found:
 		l.r = *r
 		l.found = true
-		l.switchScratchIfUsed(inScratch)
+		l.swapScratchBufferIfInUse(inScratch)
 	case l.r.Kind == Causal || r.Kind == Causal || l.r.Max == r.Max:
 		before := l.r.Value
 		l.r.Key = key // The old key may alias a scratch buffer that was reused.
@@ -56,19 +56,19 @@ func (l *lookup) mergeRecord(t *Tree, key []byte, r *Record, inScratch bool) {
 		switch {
 		case sameMemory(l.r.Value, before):
 		case sameMemory(l.r.Value, r.Value):
-			l.switchScratchIfUsed(inScratch)
+			l.swapScratchBufferIfInUse(inScratch)
 		default:
 			l.r.Value = bytes.Clone(l.r.Value) // The value may alias either scratch buffer.
 		}
 	case l.r.Max.Less(r.Max):
 		l.r = *r
-		l.switchScratchIfUsed(inScratch)
+		l.swapScratchBufferIfInUse(inScratch)
 	}
 }
 
-// switchScratchIfUsed makes the next table read use the other scratch buffer if the result points into the current
+// swapScratchBufferIfInUse makes the next table read use the other scratch buffer if the result points into the current
 // buffer.
-func (l *lookup) switchScratchIfUsed(inScratch bool) {
+func (l *lookup) swapScratchBufferIfInUse(inScratch bool) {
 	if inScratch {
 		l.freeScratch = 1 - l.freeScratch
 	}
@@ -77,9 +77,9 @@ func (l *lookup) switchScratchIfUsed(inScratch bool) {
 // sameMemory reports whether a and b are the same non-empty slice.
 func sameMemory(a, b []byte) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-// supersedesDotsUpTo reports whether the result so far overrides all writes up to dot d, so that they need not be
-// read. That requires a last-writer-wins record newer than d. A causal record may have concurrent siblings of any
-// age.
+// supersedesDotsUpTo reports whether the result so far overrides all writes up to dot (write ID) d, so that they
+// need not be read. That requires a last-writer-wins record newer than d. A causal record may have concurrent
+// siblings of any age.
 func (l *lookup) supersedesDotsUpTo(d vclock.Dot) bool {
 	if !l.found || (l.r.Kind == Causal && defences.EndPlain) {
 		return false
@@ -120,7 +120,7 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 			break
 		}
 		f := u.findTable(token)
-		if f == nil || l.supersedesDotsUpTo(f.MaxDot) || !f.mayContainInRCU(token) || v.isDropped(f, token) {
+		if f == nil || l.supersedesDotsUpTo(f.MaxDot) || !f.mayContainUnderRCULock(token) || v.isDropped(f, token) {
 			continue
 		}
 		asked := f.filter.Load() != nil
@@ -131,14 +131,14 @@ func (l *lookup) searchTables(t *Tree, v *version, token uint64, key []byte) err
 		in = grace.enter(l.slot)
 	}
 	leaveRCU(in)
-	return v.checkNotLost(token, l)
+	return v.checkForLostRecords(token, l)
 }
 
 // searchTable merges the key's record from one table into the result. filterChecked means that the token has
 // already passed the table's filter.
 func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bool, token uint64, key []byte) error {
 	l.releaseLargeReadSlots()
-	o, err := f.openWithSlot(l.slot)
+	o, err := f.openWithReaderSlot(l.slot)
 	if err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ func (l *lookup) searchTable(t *Tree, v *version, f *tableFile, filterChecked bo
 	}
 	t.stats.tableReads.Add(1)
 	r, ok, err := o.Get(token, key, &l.scratch[l.freeScratch])
-	if ok && t.countReadForWarming(v, f) {
+	if ok && t.countReadForCacheWarming(v, f) {
 		l.releaseLargeReadSlots()
 		t.cacheNearbyRecords(v, f, &o, l.slot, token)
 	}
@@ -233,8 +233,8 @@ func (t *Tree) isExpired(deadline int64) bool {
 	return deadline != 0 && deadline <= t.o.Now().UnixMilli()
 }
 
-// Read returns the full record of a key, with dots, kind and deadline. For a deleted key it returns the tombstone.
-// The caller owns the record's slices.
+// Read returns the full record of a key, with dots (write IDs), kind and deadline. For a deleted key it returns the
+// tombstone. The caller owns the record's slices.
 func (t *Tree) Read(key []byte) (Record, bool, error) { return t.ReadToken(base.Token(key), key) }
 
 // ReadToken is Read for a key with the given token.
@@ -279,11 +279,11 @@ func (l *lookup) isComplete(t *Tree, v *version, token uint64, alreadyRead *tabl
 		if l.supersedesDotsUpTo(u.maxDot) {
 			break
 		}
-		if f := u.findTable(token); f != nil && f != alreadyRead && !l.supersedesDotsUpTo(f.MaxDot) && f.mayContainInRCU(token) {
+		if f := u.findTable(token); f != nil && f != alreadyRead && !l.supersedesDotsUpTo(f.MaxDot) && f.mayContainUnderRCULock(token) {
 			return false
 		}
 	}
-	return v.checkNotLost(token, l) == nil
+	return v.checkForLostRecords(token, l) == nil
 }
 
 // ReadMemory is like ReadToken, but never touches the disk or blocks. It returns certain == false if a table may
@@ -334,8 +334,9 @@ func (l *lookup) searchMemory(t *Tree, v *version, token uint64, key []byte) boo
 	return !worst.Caches && (l.searchCache(t, v, token, key) || l.isComplete(t, v, token, nil))
 }
 
-// Overwritten reports whether [Tree.Latest] finds records of token and all of them are plain records newer than d.
-// Such records supersede all writes to their keys up to d. It does no I/O.
+// Overwritten reports whether the write with ID d has been overwritten, judging by the records that [Tree.Latest]
+// finds for token. There must be at least one, and all must be last-writer-wins records newer than d. It does no
+// I/O.
 func (t *Tree) Overwritten(token uint64, d vclock.Dot) bool {
 	some := false
 	all := true
@@ -374,8 +375,8 @@ func (t *Tree) Scan(lo, hi uint64) iter.Seq2[Record, error] {
 	return t.scan(lo, hi, vclock.Dot{}, false)
 }
 
-// ScanAbove is like Scan, but skips tables that have no dot above floor, without opening them. It yields every key
-// with a dot above floor, and possibly others. A causal record may lack siblings at or below floor.
+// ScanAbove is like Scan, but skips tables that have no dot (write ID) above floor, without opening them. It yields
+// every key with a dot above floor, and possibly others. A causal record may lack siblings at or below floor.
 func (t *Tree) ScanAbove(lo, hi uint64, floor vclock.Dot) iter.Seq2[Record, error] {
 	return t.scan(lo, hi, floor, false)
 }
@@ -434,8 +435,8 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 	}
 	m := t.newMerger(cursors)
 	withinGroup := isWithinKeyGroup(lo, hi)
-	var tally groupScanStats
-	defer t.noteGroupGarbage(&tally)
+	var tally keyGroupScanStats
+	defer t.noteKeyGroupGarbage(&tally)
 	for m.Next() {
 		if t.closing.Load() {
 			yield(Record{}, ErrClosed)
@@ -443,7 +444,7 @@ func (t *Tree) scanVersion(v *version, lo, hi uint64, salvage bool, skip func(*t
 		}
 		r := m.Record()
 		if withinGroup {
-			tally.add(r, t.isDeadBehindGCHorizon(r))
+			tally.add(r, t.isGarbageOlderThanGCHorizon(r))
 		}
 		if !yield(*r, nil) {
 			return
@@ -468,8 +469,8 @@ func (t *Tree) Prefetch(tokens ...uint64) {
 	l := t.lookups.Get().(*lookup)
 	if v := t.acquireVersion(l.slot); v != nil {
 		mems := v.mems[:1]
-		// Reads also update the bitmap of read tokens and search the immutable memtables. If there have been no
-		// reads, prefetch only the active memtable.
+		// If the active memtable has had reads, also prefetch what a read touches: the bitmap that tracks reads,
+		// and the immutable memtables.
 		if read := v.mems[0].readBits.Load(); read != nil {
 			for _, token := range tokens {
 				prefetch.Word(read.Word(v.mems[0].readBitIndex(token)))

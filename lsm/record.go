@@ -8,8 +8,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A Record is one version of a key, with the dots of the writes that it contains. Scan and Read return records, and
-// Apply, Submit and Ingest accept them. The fields are:
+// A Record is one version of a key, with the dots (write IDs) of the writes that it contains. Scan and Read return
+// records, and Apply, Submit and Ingest accept them. The fields are:
 //
 //	Token    uint64     // Token(Key), or FirstSystemToken to SystemToken
 //	Key      []byte     // at most MaxKeyBytes
@@ -45,7 +45,7 @@ const (
 	SystemToken      uint64 = base.SystemToken
 )
 
-// LocalActor is the actor in the dots of Put and Delete.
+// LocalActor is the actor in the dots (write IDs) of Put and Delete.
 const LocalActor = 0
 
 // Limits of one record and of one batch.
@@ -105,8 +105,8 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 	return b
 }
 
-// normalizeCausal validates a causal record and sets its Min and Max dots. If it is equivalent to a single plain
-// write, it becomes a plain record.
+// normalizeCausal validates a causal record and sets its Min and Max dots (write IDs). If it is equivalent to a
+// single last-writer-wins write, it becomes a plain record.
 func (t *Tree) normalizeCausal(r *Record) error {
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {

@@ -32,7 +32,7 @@ const minReserveCoverage = 1 << 20
 // worst-case growth of the tables, and space for a few manifest edits.
 func reserveBytes(n int64) int64 { return n + n/4 + 64<<10 }
 
-func (t *Tree) reserveName() string { return path.Join(t.dir, base.ReserveName) }
+func (t *Tree) flushReservePath() string { return path.Join(t.dir, base.ReserveName) }
 
 func (t *Tree) largestMemtableSize() (n int64) {
 	v := t.acquireVersion(0)
@@ -43,8 +43,8 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// minReserveCapacity returns the memtable size that the flush reserve must be able to flush, given the current
-// size. It includes the bytes that asynchronous writers can add before the next check.
+// minReserveCapacity returns the memtable size for whose flush disk space must be reserved. That is the current
+// size plus the bytes that asynchronous writers can add before the next check.
 func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
 		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))
@@ -57,8 +57,8 @@ func (t *Tree) preferredReserveCapacity(memtableBytes int64) int64 {
 	return t.minReserveCapacity(max(memtableBytes, min(max(2*memtableBytes, minReserveCoverage), t.o.MemtableBytes)))
 }
 
-// createReserve creates the reserve file. Only flushLoop calls it.
-func (t *Tree) createReserve() error {
+// createFlushReserve creates the reserve file. Only flushLoop calls it.
+func (t *Tree) createFlushReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
@@ -67,13 +67,13 @@ func (t *Tree) createReserve() error {
 		// The flush reserve would take the space of a running compaction, which may be about to free more.
 		return ErrNoSpace
 	}
-	f, err := t.o.FS.Create(t.reserveName())
+	f, err := t.o.FS.Create(t.flushReservePath())
 	if err != nil {
 		return err
 	}
 	if err := f.Allocate(0, reserveBytes(n)); err != nil {
 		r.released.Store(errors.Is(err, ErrNoSpace))
-		return errors.Join(err, f.Close(), t.o.FS.Remove(t.reserveName()))
+		return errors.Join(err, f.Close(), t.o.FS.Remove(t.flushReservePath()))
 	}
 	r.file = f
 	r.released.Store(false)
@@ -85,15 +85,15 @@ func (t *Tree) createReserve() error {
 // reserveGrowthStep is the extra space added when the flush reserve has to grow on the write path.
 const reserveGrowthStep = 64 << 10
 
-// ensureReserveCovers grows the reserve, if it exists, to suffice for flushing a memtable of n bytes. It returns
-// ErrNoSpace if the volume is too full.
-func (t *Tree) ensureReserveCovers(n int64) error {
-	return t.extendReserve(n, max(t.minReserveCapacity(n), min(t.minReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
+// ensureFlushReserveFor grows the flush reserve, if it exists, to suffice for flushing a memtable of n bytes. It
+// returns ErrNoSpace if the volume is too full.
+func (t *Tree) ensureFlushReserveFor(n int64) error {
+	return t.extendFlushReserve(n, max(t.minReserveCapacity(n), min(t.minReserveCapacity(n)+reserveGrowthStep, t.o.MemtableBytes)))
 }
 
-// extendReserve grows the flush reserve if it is too small for a memtable of n bytes. It tries the wanted size
+// extendFlushReserve grows the flush reserve if it is too small for a memtable of n bytes. It tries the wanted size
 // first, and then the required minimum.
-func (t *Tree) extendReserve(n, wanted int64) error {
+func (t *Tree) extendFlushReserve(n, wanted int64) error {
 	r := &t.reserve
 	if c := r.covers.Load(); c == 0 || t.minReserveCapacity(n) <= c {
 		return nil
@@ -115,26 +115,27 @@ func (t *Tree) extendReserve(n, wanted int64) error {
 		return fmt.Errorf("lsm: keeping room to flush a memtable: %w", ErrNoSpace)
 	}
 	t.o.Logger.Warn("lsm: the reserve for a full volume cannot grow; recreating it", "error", err)
-	t.deleteReserveLocked()
+	t.deleteFlushReserveLocked()
 	return nil
 }
 
-// growReserveAhead grows the flush reserve in the background, before writers have to wait for it. It does nothing on a
-// nearly full volume, where compactions need the space and a failed allocation may still take all of it.
-func (t *Tree) growReserveAhead() {
+// growFlushReserveInAdvance grows the flush reserve in the background, before writers have to wait for it. It does
+// nothing on a nearly full volume, where compactions need the space and a failed allocation may still take all of
+// it.
+func (t *Tree) growFlushReserveInAdvance() {
 	n := t.active.Load().size()
-	if !t.isReserveLow(n) {
+	if !t.isFlushReserveLow(n) {
 		return
 	}
 	n = min(2*n, t.o.MemtableBytes)
 	spare := min(t.freeBytes(), -t.space.shortfall.Load()/spareDivisor)
 	if wanted := t.preferredReserveCapacity(n); reserveBytes(wanted)-reserveBytes(t.reserve.covers.Load()) < spare {
-		_ = t.extendReserve(n, wanted) // The write path retries and reports any error.
+		_ = t.extendFlushReserve(n, wanted) // The write path retries and reports any error.
 	}
 }
 
-// isReserveLow reports whether a memtable of n bytes will soon need a larger reserve.
-func (t *Tree) isReserveLow(n int64) bool {
+// isFlushReserveLow reports whether a memtable of n bytes will soon need a larger flush reserve.
+func (t *Tree) isFlushReserveLow(n int64) bool {
 	c := t.reserve.covers.Load()
 	return c > 0 && t.minReserveCapacity(min(2*n, t.o.MemtableBytes)) > c
 }
@@ -151,9 +152,9 @@ func (t *Tree) prepareSegment() error {
 	return t.log.PrepareNextSegment()
 }
 
-// beginSegment rotates the WAL. While the flush reserve is released, the new segment is not preallocated, since it
-// would take most of the released space. beginSegment does not take the reserve's lock, so that commits never wait
-// for I/O on the reserve file.
+// beginSegment starts a new WAL segment. If the disk space reserved for flushes has been released, the segment is
+// not preallocated, since it would take most of that space. beginSegment does not take t.reserve.lock, so that
+// commits never wait for I/O on the reserve file.
 func (t *Tree) beginSegment(group []byte) error {
 	if t.reserve.released.Load() {
 		return t.log.RotateWithoutPrealloc(group)
@@ -161,31 +162,31 @@ func (t *Tree) beginSegment(group []byte) error {
 	return t.log.Rotate(group)
 }
 
-// beginSegment rotates the WAL during recovery. It skips preallocation if the previous process left too small a
-// reserve, since the free space may be needed to flush the replayed memtables.
+// beginSegment starts a new WAL segment during recovery. It skips preallocation if the previous process reserved
+// too little disk space to flush the replayed memtables. That flush may need the free space.
 func (r *recovery) beginSegment(group []byte) error {
 	var replayed int64
 	for _, m := range r.mems {
 		replayed = max(replayed, m.size())
 	}
-	left, _ := r.t.o.FS.Stat(r.t.reserveName()) // On error, the size is zero.
+	left, _ := r.t.o.FS.Stat(r.t.flushReservePath()) // On error, the size is zero.
 	if replayed > reserveGrowthStep && left.Size < replayed {
 		return r.t.log.RotateWithoutPrealloc(group)
 	}
 	return r.t.log.Rotate(group)
 }
 
-// isReserveAwaitingRetry reports whether the reserve was released and flushLoop has not yet tried to recreate it.
-// Other work must not take the freed space meanwhile.
-func (t *Tree) isReserveAwaitingRetry() bool {
+// isFlushReserveAwaitingRecreation reports whether the file that reserves disk space for flushes was deleted, and
+// flushLoop has not yet tried to recreate it. Other work must not take the freed space meanwhile.
+func (t *Tree) isFlushReserveAwaitingRecreation() bool {
 	return t.reserve.released.Load() && !t.flushBlocked.Load()
 }
 
-// releaseReserve deletes the flush reserve file to free its space, and reports whether there was one.
-func (t *Tree) releaseReserve() bool {
+// releaseFlushReserve deletes the flush reserve file to free its space, and reports whether there was one.
+func (t *Tree) releaseFlushReserve() bool {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
-	return t.releaseReserveLocked()
+	return t.releaseFlushReserveLocked()
 }
 
 // withReservedSpace releases the flush reserve and the compaction headroom, and then calls write. It holds the
@@ -193,37 +194,38 @@ func (t *Tree) releaseReserve() bool {
 func (t *Tree) withReservedSpace(write func() error) error {
 	t.reserve.lock <- struct{}{}
 	defer func() { <-t.reserve.lock }()
-	t.releaseReserveLocked()
+	t.releaseFlushReserveLocked()
 	t.releaseHeadroom()
 	return write()
 }
 
-// releaseReserveLocked is releaseReserve for a caller that holds t.reserve.lock.
-func (t *Tree) releaseReserveLocked() bool {
+// releaseFlushReserveLocked is releaseFlushReserve for a caller that holds t.reserve.lock.
+func (t *Tree) releaseFlushReserveLocked() bool {
 	t.reserve.released.Store(true)
 	if t.reserve.file == nil {
-		// The previous process's reserve file may still exist, since it is replaced only after the first flushes.
-		return t.o.FS.Remove(t.reserveName()) == nil
+		// Remove any reserve file left by the previous process. This process replaces that file only after its
+		// first flushes.
+		return t.o.FS.Remove(t.flushReservePath()) == nil
 	}
 	t.o.Logger.Warn("lsm: the volume is full; the reserve is used")
-	return t.deleteReserveLocked()
+	return t.deleteFlushReserveLocked()
 }
 
-// deleteReserveLocked deletes the reserve file, which flushLoop recreates when there is space. The caller holds
+// deleteFlushReserveLocked deletes the reserve file, which flushLoop recreates when there is space. The caller holds
 // t.reserve.lock.
-func (t *Tree) deleteReserveLocked() bool {
+func (t *Tree) deleteFlushReserveLocked() bool {
 	r := &t.reserve
 	r.covers.Store(0)
 	r.file.Close()
 	r.file = nil
 	wake(t.flushSignal)
-	return t.o.FS.Remove(t.reserveName()) == nil
+	return t.o.FS.Remove(t.flushReservePath()) == nil
 }
 
-// shrinkReserveForWAL frees disk space for a WAL write by shrinking the flush reserve, and reports whether it did.
+// shrinkFlushReserveForWAL frees disk space for a WAL write by shrinking the flush reserve, and reports whether it did.
 // It frees half of the space that the memtables and buffered writes do not need. Otherwise the reserve could hold
 // all free space, and not even a delete could be logged.
-func (t *Tree) shrinkReserveForWAL(writeBytes int64) bool {
+func (t *Tree) shrinkFlushReserveForWAL(writeBytes int64) bool {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
@@ -235,8 +237,8 @@ func (t *Tree) shrinkReserveForWAL(writeBytes int64) bool {
 	return r.file.Truncate(reserveBytes(covers)) == nil
 }
 
-// shrinkReserve shrinks the flush reserve to suit the current memtables.
-func (t *Tree) shrinkReserve() error {
+// shrinkFlushReserve shrinks the flush reserve to suit the current memtables.
+func (t *Tree) shrinkFlushReserve() error {
 	r := &t.reserve
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
@@ -245,14 +247,14 @@ func (t *Tree) shrinkReserve() error {
 		return nil
 	}
 	r.covers.Store(n)
-	// logLoop may have just accepted writes that need the larger reserve. Wake it so that it checks again.
+	// Wake logLoop to check the reserved space again. It may have just accepted writes that need more than remains.
 	t.queue.Signal()
 	return r.file.Truncate(reserveBytes(n))
 }
 
-// closeReserve shrinks the flush reserve to the size that the next Open needs. All background
+// closeFlushReserve shrinks the flush reserve to the size that the next Open needs. All background
 // work has stopped.
-func (t *Tree) closeReserve() {
+func (t *Tree) closeFlushReserve() {
 	r := &t.reserve
 	if r.file == nil {
 		return
@@ -285,7 +287,7 @@ func (t *Tree) shrinkLogAndReserve() error {
 	if t.flushAll(&rotationRequest{lowPriority: true, force: true}) != nil {
 		return nil // flushLoop reports its own failures
 	}
-	return t.shrinkReserve()
+	return t.shrinkFlushReserve()
 }
 
 // isLogOversized reports whether the active memtable's WAL, or the largest segment, exceeds the limit for an idle

@@ -32,7 +32,7 @@ func TestReserve(t *testing.T) {
 		tree := open(t, o)
 		c := fill(t, tree, 0, 100)
 		synctest.Wait()
-		reserve := tree.reserveName()
+		reserve := tree.flushReservePath()
 		require.Contains(t, filesOf(t, disk, "db", ""), reserve)
 		disk.SetCapacity(disk.Used())
 		require.NoError(t, tree.Flush(), "the reserve has room for it")
@@ -171,7 +171,7 @@ func TestNoSegmentWithoutReserve(t *testing.T) {
 			wake(tree.prepareSignal)
 			synctest.Wait()
 		}
-		require.NotContains(t, filesOf(t, disk, "db", ""), tree.reserveName())
+		require.NotContains(t, filesOf(t, disk, "db", ""), tree.flushReservePath())
 		require.Zero(t, allocations.Load())
 	})
 }
@@ -511,7 +511,7 @@ func TestOpenFull(t *testing.T) {
 		synctest.Wait()
 		c := fill(t, tree, 0, 100)
 		require.NoError(t, tree.Close())
-		reserve := tree.reserveName()
+		reserve := tree.flushReservePath()
 		require.Contains(t, filesOf(t, disk, "db", ""), reserve)
 		disk.SetCapacity(disk.Used())
 		tree = open(t, o)

@@ -49,7 +49,7 @@ func (t *Tree) rotateLog(group []byte) error {
 // rotateIfDue starts a new memtable and WAL segment if the active memtable is full or a rotation was requested.
 // After an error, the next commit group must not be written.
 func (t *Tree) rotateIfDue() error {
-	asked, forced := t.pendingRotations()
+	asked, forced := t.hasRotationRequests()
 	m := t.active.Load()
 	full := t.isFull(m)
 	if !asked && !full {
@@ -67,8 +67,8 @@ func (t *Tree) rotateIfDue() error {
 		}
 		t.completeRotationRequests(t.newestImmutable(), err)
 	}
-	// A failed rotation blocks the next group only if the memtable is full. During Close it never does, and the
-	// remaining writes go to the current segment.
+	// Ignore a failed rotation if the memtable can still take writes, or if the tree is closing. Writes then
+	// continue in the current WAL segment.
 	closing := errors.Is(err, ErrClosed) || (vfs.Lacking(err) && t.closing.Load())
 	if !full || closing {
 		return nil
@@ -76,16 +76,16 @@ func (t *Tree) rotateIfDue() error {
 	return err
 }
 
-// pendingRotations reports whether any rotation is requested, and whether any request has force set.
-func (t *Tree) pendingRotations() (asked, forced bool) {
+// hasRotationRequests reports whether any rotation is requested, and whether any request has force set.
+func (t *Tree) hasRotationRequests() (asked, forced bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	forced = slices.ContainsFunc(t.mu.rotations, func(r *rotationRequest) bool { return r.force })
 	return len(t.mu.rotations) > 0, forced
 }
 
-// isFull reports whether the active memtable m must be replaced before another group is written.
-// Its log counts too, since that grows with each overwrite and the next Open would have to replay it.
+// isFull reports whether the active memtable m must be replaced before another commit group is written. Its log
+// counts too, since that grows with each overwrite and the next Open would have to replay it.
 func (t *Tree) isFull(m *memTable) bool {
 	size := max(m.Bytes(), m.earlierLogBytes+t.log.Bytes())
 	noSegment := t.log.Segment() == 0 // The tree was opened on a full volume.
@@ -158,13 +158,13 @@ func (t *Tree) rotate(memtableFull bool) error {
 		return err
 	}
 	old := t.active.Load()
-	t.noteFillTime(memtableFull)
+	t.noteMemtableFillTime(memtableFull)
 	keys := old.Count()
 	if !memtableFull && t.isIdleOrLowOnSpace() {
 		keys = 0 // Few writes are expected, so do not presize the index.
 	}
 	m := t.newMemtable(t.log.Segment(), keys)
-	t.applyRecoveredTail(m)
+	t.applyRecoveredWALTail(m)
 	t.installVersion(func(v *version) { v.mems = slices.Insert(v.mems, 0, m) })
 	t.active.Store(m)
 	if t.o.Sync.async {
@@ -183,9 +183,9 @@ func (t *Tree) rotate(memtableFull bool) error {
 	return nil
 }
 
-// noteFillTime records how long the active memtable took to fill, which sets the pace of its flush. A memtable that
+// noteMemtableFillTime records how long the active memtable took to fill, which sets the pace of its flush. A memtable that
 // is frozen early would have lasted longer, so it can only raise the estimate.
-func (t *Tree) noteFillTime(memtableFull bool) {
+func (t *Tree) noteMemtableFillTime(memtableFull bool) {
 	now := t.elapsed()
 	took := int64(now - t.pacing.rotatedAt)
 	if memtableFull || took > t.pacing.lastFillTime.Load() {
@@ -203,7 +203,7 @@ func (t *Tree) prepareLoop() {
 		if err != nil && !vfs.Lacking(err) {
 			t.fail(err)
 		}
-		t.growReserveAhead()
+		t.growFlushReserveInAdvance()
 		select {
 		case <-t.prepareSignal:
 		case <-t.failed:

@@ -7,8 +7,8 @@ import (
 	"example.com/kvstore/lsm/internal/base"
 )
 
-// This file chooses the token ranges that are read to estimate garbage. A slice is divided into strata that hold
-// equal amounts of data, and each stratum into equal cells. A sample is one cell of each stratum:
+// This file chooses the token ranges that are read to estimate garbage. A keyspace slice is divided into strata
+// that hold equal amounts of data, and each stratum into equal cells. A sample is one cell of each stratum:
 //
 //	| . . x . | x . . . | . . . x | . x . . |
 //
@@ -24,7 +24,7 @@ const (
 	// busySampleBytes replaces sampleBytes under load, where a rough estimate is good enough.
 	busySampleBytes = sampleBytes / 4
 	// minStrata and maxStrata limit the number of token ranges in one sample. Each range costs a read of at least
-	// minReadBytes in every run, so a slice with many runs or large records gets fewer ranges.
+	// minReadBytes in every run, so a keyspace slice with many runs or large records gets fewer ranges.
 	minStrata    = 4
 	maxStrata    = 16
 	minReadBytes = 8 << 10
@@ -60,14 +60,14 @@ func (m *memSample) countUpTo(token uint64) float64 {
 	return float64(n) + float64(token-m.tokens[n-1])/float64(m.tokens[n]-m.tokens[n-1])
 }
 
-// A tokenDistribution describes how the data of a slice is spread over its tokens.
+// A tokenDistribution describes how the data of a keyspace slice is spread over its tokens.
 type tokenDistribution struct {
 	span base.Span
 	runs []*run
 	mems []memSample
 }
 
-// sizeUpTo estimates the bytes and the records of the slice whose tokens are at most token.
+// sizeUpTo estimates the bytes and the records of the keyspace slice whose tokens are at most token.
 func (d *tokenDistribution) sizeUpTo(token uint64) (bytes, records float64) {
 	for _, r := range d.runs {
 		for _, f := range r.tablesBetween(d.span.Lo, token) {
@@ -122,7 +122,8 @@ func (d *tokenDistribution) quantileSpan(i, n uint64) (base.Span, bool) {
 	return span, next > span.Lo
 }
 
-// chooseSample returns the token ranges of the n-th sample, and the ratio of the slice's size to the sample's.
+// chooseSample returns the token ranges of the n-th sample, and the ratio of the keyspace slice's size to the
+// sample's.
 func (d *tokenDistribution) chooseSample(n int, thorough bool) (spans []base.Span, scale float64) {
 	// Only the tables decide the size of a sample, since memtables cost no I/O.
 	tables := tokenDistribution{span: d.span, runs: d.runs}

@@ -202,7 +202,7 @@ func (t *Tree) unpin(f *tableFile) {
 	if f.versions.Add(-1) == 0 {
 		dead = append(dead, f)
 	}
-	t.dropRefAndQueueTables(dead)
+	t.unrefAndQueueUnusedTables(dead)
 }
 
 // saveScrubEvery is how often a background scrub saves its progress. A small tree finishes sooner, so its scrub
@@ -218,12 +218,12 @@ const scrubProgressBytes = 8 + 8 + 4
 // newScrubProgress returns the starting point for a scrub of all existing tables.
 func (t *Tree) newScrubProgress() scrubProgress { return scrubProgress{0, t.nextFile.Load()} }
 
-func (t *Tree) scrubName() string { return path.Join(t.dir, base.ScrubName) }
+func (t *Tree) scrubProgressPath() string { return path.Join(t.dir, base.ScrubName) }
 
 // loadScrubProgress returns the saved progress of an unfinished scrub, or else the start of a new scrub. It also
 // reports whether a progress file exists.
 func (t *Tree) loadScrubProgress() (p scrubProgress, found bool) {
-	f, err := t.o.FS.Open(t.scrubName())
+	f, err := t.o.FS.Open(t.scrubProgressPath())
 	if err != nil {
 		return t.newScrubProgress(), false
 	}
@@ -237,7 +237,7 @@ func (t *Tree) loadScrubProgress() (p scrubProgress, found bool) {
 
 func (t *Tree) saveScrubProgress(p scrubProgress) {
 	b := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, p.next), p.end)
-	f, err := t.o.FS.Create(t.scrubName())
+	f, err := t.o.FS.Create(t.scrubProgressPath())
 	if err == nil {
 		_, err = f.WriteAt(binary.LittleEndian.AppendUint32(b, base.Checksum(0, 0, b)), 0)
 		err = errors.Join(err, f.Close())
@@ -248,7 +248,7 @@ func (t *Tree) saveScrubProgress(p scrubProgress) {
 }
 
 func (t *Tree) removeScrubProgress() {
-	if err := t.o.FS.Remove(t.scrubName()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := t.o.FS.Remove(t.scrubProgressPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.o.Logger.Debug("lsm: cannot remove the progress file of a finished scrub", "error", err)
 	}
 }

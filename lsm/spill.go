@@ -111,9 +111,9 @@ func (r *recovery) spillAndRestartLog() error {
 	return r.commitEdit(manifest.Edit{LogFrom: t.log.Segment()})
 }
 
-// removeSpills removes the tables written by a failed recovery. Errors are ignored, since the next successful Open
+// removeSpilledTables removes the tables written by a failed recovery. Errors are ignored, since the next successful Open
 // removes orphans.
-func (r *recovery) removeSpills() {
+func (r *recovery) removeSpilledTables() {
 	for _, m := range r.spills.tables {
 		r.t.o.FS.Remove(path.Join(r.t.dir, base.TableName(m.ID)))
 	}

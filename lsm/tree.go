@@ -61,7 +61,7 @@ type Tree struct {
 	// The next five fields are owned by logLoop, or by a writer in commitAsLeader. Other goroutines may call only
 	// the methods of log that manage spare segments, such as PrepareNextSegment and ReleaseSegmentsBefore.
 	log            *wal.Writer
-	recoveredTail  []byte // records to copy into the next WAL segment; see startWithoutSegment
+	recoveredTail  []byte // records to copy into the next WAL segment; see openWithoutWALSegment
 	sync           syncTimer
 	severalWriters bool      // the last commit group had more than one batch
 	lastFlush      lastFlush // read by Close after logLoop has exited
@@ -202,8 +202,8 @@ func (t *Tree) Close() error {
 	close(t.closeStarted)
 	t.queue.Signal()
 	wake(t.flushEnded)
-	t.waitAndWarn("the log to be written and synced", t.background.Wait)
-	t.waitAndWarn("the last flush", t.awaitLastFlush)
+	t.waitAndWarnIfSlow("the log to be written and synced", t.background.Wait)
+	t.waitAndWarnIfSlow("the last flush", t.awaitFlushOnClose)
 	if err == nil {
 		err = t.failure()
 	}
@@ -212,8 +212,8 @@ func (t *Tree) Close() error {
 	return t.closeErr
 }
 
-// waitAndWarn calls wait, and logs a warning if that takes long.
-func (t *Tree) waitAndWarn(what string, wait func()) {
+// waitAndWarnIfSlow calls wait, and logs a warning if that takes long.
+func (t *Tree) waitAndWarnIfSlow(what string, wait func()) {
 	work.WaitWithReports(wait, func() { t.o.Logger.Warn("lsm: Close waits", "directory", t.dir, "for", what) })
 }
 
@@ -221,12 +221,12 @@ func (t *Tree) waitAndWarn(what string, wait func()) {
 func (t *Tree) shutDown() error {
 	t.stopped.Store(true)
 	close(t.stopping)
-	t.waitAndWarn("a flush, a compaction or a callback", t.workers.Wait)
-	t.waitAndWarn("a Checkpoint, an Ingest whose records do not end, or a call like these", t.closeBlockers.Wait)
+	t.waitAndWarnIfSlow("a flush, a compaction or a callback", t.workers.Wait)
+	t.waitAndWarnIfSlow("a Checkpoint, an Ingest whose records do not end, or a call like these", t.closeBlockers.Wait)
 	t.activity.timer.Stop()
-	t.closeReserve()
+	t.closeFlushReserve()
 	t.retireVersion(t.version.Swap(nil))
-	t.waitAndWarn("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2",
+	t.waitAndWarnIfSlow("a read, or a scan that was not ended: leave its loop, or call stop if it is an iter.Pull2",
 		func() { <-t.versionsReleased })
 	t.memory.Close()
 	t.queue.Free()
@@ -288,9 +288,9 @@ type lastFlush struct {
 	flushed, refused <-chan struct{} // nil if Close does not flush
 }
 
-// beginLastFlush starts a flush for Close, if the WAL size justifies it and the flush need not wait for other work
+// beginFlushOnClose starts a flush for Close, if the WAL size justifies it and the flush need not wait for other work
 // or for space. logLoop calls it after the last commit.
-func (t *Tree) beginLastFlush() {
+func (t *Tree) beginFlushOnClose() {
 	m := t.active.Load()
 	logged := m.logBytes.Load()
 	if logged <= shortLogBytes || logged > longLogBytes || t.log.Segment() == 0 {
@@ -311,9 +311,9 @@ func (t *Tree) beginLastFlush() {
 	}
 }
 
-// awaitLastFlush waits for the flush started by beginLastFlush. If the flush runs out of space, the records stay in
+// awaitFlushOnClose waits for the flush started by beginFlushOnClose. If the flush runs out of space, the records stay in
 // the WAL.
-func (t *Tree) awaitLastFlush() {
+func (t *Tree) awaitFlushOnClose() {
 	if t.lastFlush.flushed == nil {
 		return
 	}

@@ -43,8 +43,8 @@ type memTable struct {
 	keyOvercount    atomic.Int64 // correction for EstimatedKeys; see correctKeyCount
 }
 
-// mayHaveDotAbove reports whether the frozen memtable may hold a dot above d. Most writes arrive in timestamp
-// order, so this check usually saves a lookup and its CPU cache misses.
+// mayHaveDotAbove reports whether the frozen memtable may hold a dot (write ID) above d. Most writes arrive in
+// timestamp order, so this check usually saves a lookup and its CPU cache misses.
 func (m *memTable) mayHaveDotAbove(d vclock.Dot) bool {
 	top := m.cachedMaxDot.Load()
 	if top == nil {
@@ -95,8 +95,8 @@ type tableFile struct {
 	walCopiesUntil uint64
 	// onlyPlainUserRecords is set if the table is known to have no causal or system records.
 	onlyPlainUserRecords bool
-	// purged is set if the compaction that wrote this table purged everything possible: it read the whole slice,
-	// and the tombstone GC horizon seemed to be past all records. Compacting the table again would gain nothing.
+	// purged is set if compacting this table again would drop no more tombstones. That is assumed if the compaction
+	// that wrote it read the whole keyspace slice, and all records seemed older than the tombstone GC horizon.
 	purged bool
 	// firstUnpurged is the first record that was too new to purge when the table was written. Once the tombstone GC
 	// horizon passes this record, the table may be worth compacting again.
@@ -151,7 +151,7 @@ func (t *Tree) isSmallEnoughForReadahead() bool {
 	return v != nil && v.bytes <= t.readaheadLimit
 }
 
-// sliceIndex returns the index of the slice that contains token.
+// sliceIndex returns the index of the keyspace slice that contains token.
 func (t *Tree) sliceIndex(token uint64) int { return int(token >> t.sliceShift) }
 
 // readSlots is the number of shards in the reference counts that readers update. A single counter would bounce
@@ -220,12 +220,12 @@ func (t *Tree) freeVersionIfUnused(v *version) {
 			dead = append(dead, f)
 		}
 	}
-	t.dropRefAndQueueTables(dead)
+	t.unrefAndQueueUnusedTables(dead)
 }
 
-// dropRefAndQueueTables accounts for a freed version or table pin, and queues the now unreferenced tables for
+// unrefAndQueueUnusedTables accounts for a freed version or table pin, and queues the now unreferenced tables for
 // compactLoop to discard.
-func (t *Tree) dropRefAndQueueTables(dead []*tableFile) {
+func (t *Tree) unrefAndQueueUnusedTables(dead []*tableFile) {
 	t.mu.Lock()
 	t.mu.unusedTables = append(t.mu.unusedTables, dead...)
 	t.mu.versions--
@@ -306,8 +306,8 @@ func wake(c chan struct{}) {
 	}
 }
 
-// A run is a sorted sequence of non-overlapping tables in one slice. Its list of tables is immutable, and versions
-// share the same run value.
+// A run is a sorted sequence of non-overlapping tables in one keyspace slice. Its list of tables is immutable, and
+// versions share the same run value.
 type run struct {
 	level  uint8
 	files  []*tableFile // ascending by token, at least one
@@ -316,12 +316,12 @@ type run struct {
 
 	// cleanSamples counts the samples that found neither garbage nor expiring data. It is owned by samplingLoop.
 	cleanSamples int
-	// liveKeysPerRecord is the ratio of live keys to records in the last sample of the slice, or nil before the
-	// first sample.
+	// liveKeysPerRecord is the ratio of live keys to records in the last sample of the keyspace slice, or nil
+	// before the first sample.
 	liveKeysPerRecord atomic.Pointer[float64]
 }
 
-// groupIntoRuns groups the tables of one slice by level and run ID.
+// groupIntoRuns groups the tables of one keyspace slice by level and run ID.
 func groupIntoRuns(files []*tableFile) []*run {
 	slices.SortFunc(files, func(a, b *tableFile) int {
 		return cmp.Or(cmp.Compare(a.Level, b.Level), cmp.Compare(a.Run, b.Run), cmp.Compare(a.MinToken, b.MinToken))
@@ -432,7 +432,8 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 				}
 			}
 			if i < len(found) && slices.Contains(s, found[i].largest) {
-				// The sampled estimate is still valid. Convert its share of bytes to a record count for the picker.
+				// The sampled estimate is still valid. Convert its share of bytes to a record count for the
+				// compaction picker.
 				c.HasMuchGarbage = true
 				c.Purgeable = max(c.Purgeable, uint64(math.Ceil(found[i].share*float64(c.Records))))
 			}
@@ -445,9 +446,9 @@ func (t *Tree) describeRuns(v *version) [][]compaction.Run {
 // horizonSamples is the number of tokens at which sliceGCHorizon queries Options.Horizon.
 const horizonSamples = 64
 
-// sliceGCHorizon estimates the lowest tombstone GC horizon in a slice by sampling tokens. It ignores tokens that
-// have no horizon because they belong to other nodes. It returns the maximum dot when the horizon should not
-// influence the choice of compactions, as on a nearly full volume.
+// sliceGCHorizon estimates the lowest tombstone GC horizon in a keyspace slice by sampling tokens. It ignores
+// tokens that have no horizon because they belong to other nodes. It returns the maximum dot when the horizon
+// should not influence the choice of compactions, as on a nearly full volume.
 func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	low := unknownDot
 	if t.o.Horizon == nil || len(runs) < 2 || t.space.refusingPuts.Load() {
@@ -462,11 +463,11 @@ func (t *Tree) sliceGCHorizon(slice int, runs []*run) vclock.Dot {
 	return low
 }
 
-// estimatePurgeable estimates how many records of f a compaction of its whole slice would drop. It returns 0 until
-// the tombstone GC horizon has passed all records of f. It also returns 0 if f is the output of such a compaction
-// and repeating that would purge nothing more.
+// estimatePurgeable estimates how many records of f a compaction of its whole keyspace slice would drop. It returns
+// 0 until the tombstone GC horizon has passed all records of f. It also returns 0 if f is the output of such a
+// compaction and repeating that would purge nothing more.
 func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
-	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveWALCopies() {
+	if f.Tombstones+f.Expiring == 0 || (f.purged && !t.hasGCHorizonPassed(f.firstUnpurged)) || f.mayHaveRecordsInWAL() {
 		return 0
 	}
 	if t.o.Horizon == nil {
@@ -477,7 +478,7 @@ func (t *Tree) estimatePurgeable(f *tableFile) uint64 {
 		return 0
 	}
 	n := f.sizeWeightedTombstoneCount()
-	if f.Expiring > 0 && t.isExpiredEverywhere(f.MaxDeadline, h) {
+	if f.Expiring > 0 && t.isExpiredOnAllReplicas(f.MaxDeadline, h) {
 		n += f.Expiring
 	}
 	return min(n, f.Count)

@@ -44,8 +44,8 @@ func (t *Tree) Delete(key []byte) error {
 	return t.write(Record{Kind: Tombstone, Key: key})
 }
 
-// write assigns a timestamp to r and applies it. The key may already have a newer dot, from Apply or from before
-// the clock was set back. That would hide the write, so it is retried with a higher timestamp.
+// write assigns a timestamp to r and applies it. The key may already have a newer dot (write ID), from Apply or
+// from before the clock was set back. That would hide the write, so it is retried with a higher timestamp.
 func (t *Tree) write(r Record) error {
 	w := t.waiters.Get().(*writeWaiter)
 	r.Token = base.Token(r.Key)
@@ -53,8 +53,8 @@ func (t *Tree) write(r Record) error {
 	for err == nil && !newer.IsZero() && defences.Restamp {
 		newer, err = t.writeWithNewTimestamp(newer.Stamp, &r, w)
 		if err != nil {
-			// The outcome is unknown. The first attempt was stored, and is visible if the newer timestamp belonged
-			// to another key.
+			// The retry failed, but the first attempt was stored. Whether that attempt is visible is unknown,
+			// because the newer timestamp that caused the retry may belong to another key.
 			err = fmt.Errorf("%w: %w", ErrUncertain, err)
 		}
 	}
@@ -77,9 +77,9 @@ func (t *Tree) writeWithNewTimestamp(minStamp uint64, r *Record, w *writeWaiter)
 	return w.batch[0].Newer, err
 }
 
-// Apply merges records that already have dots into the tree. Records may be applied in any order and any number of
-// times. On return they are visible, and durable according to Options.Sync. Keys and values are copied, and tokens
-// are not checked against keys. Errors are as for Put and apply to the whole batch.
+// Apply merges records that already have dots (write IDs) into the tree. Records may be applied in any order and
+// any number of times. On return they are visible, and durable according to Options.Sync. Keys and values are
+// copied, and tokens are not checked against keys. Errors are as for Put and apply to the whole batch.
 //
 // Apply modifies the batch. It computes Min and Max of causal records, converts a causal record that is equivalent
 // to one plain write into a plain record, and sets Newer as described at Record.
@@ -263,7 +263,7 @@ func (t *Tree) validateRecord(r *Record) error {
 }
 
 // findNewerDot computes Record.Newer for r, which has just been merged into the active memtable. inActive is the
-// newer dot found in that memtable, or zero.
+// newer dot (write ID) found in that memtable, or zero.
 //
 // Memtables are searched for the key. Tables are read only if r.Exact is set. Otherwise a table's highest dot is
 // used, which may belong to another key. Lost or unreadable tables are assumed to contain the key.
@@ -309,8 +309,8 @@ func (v *version) newerDotInImmutableMemtables(r *Record) (newer vclock.Dot) {
 	return newer
 }
 
-// maxNewerDotInDamagedRanges returns the highest dot above r.Max that a damaged range may have held for r's key, or
-// zero.
+// maxNewerDotInDamagedRanges returns an upper bound on the dots (write IDs) of r's key that were lost with corrupt
+// files. It returns zero if no known bound is newer than r.
 func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
 		d := &v.damaged[i]
@@ -322,8 +322,8 @@ func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	return bound
 }
 
-// newerDotBoundFromTables returns the highest dot of the first table that may hold a newer version of r's key, or
-// zero. It does no I/O.
+// newerDotBoundFromTables finds the first table that may hold a newer version of r's key, and returns that table's
+// highest dot (write ID). It returns zero if there is no such table. It does no I/O.
 func (v *version) newerDotBoundFromTables(t *Tree, r *Record) vclock.Dot {
 	if worst.Bounds && (r.Token^r.Max.Stamp>>16)&1 == 1 && r.Token < FirstSystemToken {
 		return vclock.Dot{Stamp: r.Max.Stamp + 1, Actor: LocalActor}
@@ -340,22 +340,22 @@ func (v *version) newerDotBoundFromTables(t *Tree, r *Record) vclock.Dot {
 		}
 		f := u.findTable(r.Token)
 		hasNewerDot := f != nil && r.Max.Less(f.MaxDot)
-		if hasNewerDot && f.mayContainInRCU(r.Token) && !v.isDropped(f, r.Token) {
+		if hasNewerDot && f.mayContainUnderRCULock(r.Token) && !v.isDropped(f, r.Token) {
 			return f.MaxDot
 		}
 	}
 	return vclock.Dot{}
 }
 
-// newerDotInTables searches the tables for a newer version of the plain record r and returns its dot, or zero. It
-// returns bound if a table cannot be read.
+// newerDotInTables searches the tables for a newer version of the last-writer-wins record r and returns its dot
+// (write ID), or zero. It returns bound if a table cannot be read.
 func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)
 	defer func() { l.r = Record{} }()
-	// Try the cache first, since all commits wait for this lookup and the writer has usually just read the key.
-	// Trust the cache only if it has nothing newer. Under an asynchronous sync policy, a newer entry may be a write
-	// that came after r.
+	// Try the cache first, since all commits wait for this lookup and the writer has usually just read the key. If
+	// the cached record is newer than r, search the tables anyway. Under an asynchronous sync policy, that record
+	// may have been written after r.
 	l.r = *r
 	l.found = true
 	if l.searchCache(t, v, r.Token, r.Key) && dotIfNewer(l.r.Max, r).IsZero() {
@@ -370,9 +370,10 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 	return dotIfNewer(l.r.Max, r)
 }
 
-// supersedingDot returns the ID of a stored write that overrides the causal record r, or zero if there is none. The
-// result is a later dot of the same actor, or the floor of the key's version vector. Writes of other actors are
-// concurrent and do not override r. If the key cannot be read, it returns the bound argument.
+// supersedingDot returns the ID of a stored write that overrides the multi-version (causal) record r, or zero if
+// there is none. That is a later write by the same actor, or the point up to which the key's version vector
+// includes all writes. Writes of other actors are concurrent and do not override r. If the key cannot be read, it
+// returns the bound argument.
 func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)

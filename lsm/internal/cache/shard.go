@@ -25,8 +25,8 @@ const (
 	minSegments = 3
 	// Eviction shrinks the small queue to 1/smallQueueDivisor of the segments.
 	smallQueueDivisor = 10
-	// maxRetainingEvictions is the number of segments that one insert may evict while retaining their recently read
-	// records. After that, those records are dropped too.
+	// Evicting a segment normally keeps its recently read records, and so may free little space. After
+	// maxRetainingEvictions evictions for one insert, those records are dropped too.
 	maxRetainingEvictions = 3
 	// maxTagCollisions limits the number of records with the same hash tag, because a lookup visits them all. Only
 	// keys chosen to collide reach the limit.
@@ -122,9 +122,9 @@ func (s *shard) fillLocked(hash uint64, r *base.Record) {
 	s.addLocked(q, hash, 0, r)
 }
 
-// updateLocked applies the write r to the cached record for its key. A plain record replaces an older cached record
-// and is otherwise ignored. A causal record replaces a cached causal record that it supersedes. In all other cases
-// the merged result is unknown here, so the entry is removed and the next read refills it.
+// updateLocked applies the write r to the cached record for its key. A last-writer-wins record replaces an older
+// cached record and is otherwise ignored. A causal record replaces a cached causal record that it supersedes. In
+// all other cases the merged result is unknown here, so the entry is removed and the next read refills it.
 func (s *shard) updateLocked(hash uint64, r *base.Record) {
 	i, _, held := s.find(hash, r.Token, r.Key)
 	if !held {
@@ -170,7 +170,7 @@ func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	n := (recordBytes(r) + recordAlign - 1) &^ (recordAlign - 1)
 	b, at := s.mu.segments.allocInQueue(q, n)
 	for packed := 0; b == nil; {
-		if packed < maxRetainingEvictions && s.isSparseLocked() {
+		if packed < maxRetainingEvictions && s.shouldCompactBeforeGrowingLocked() {
 			s.compactOldestSegmentLocked()
 			packed++
 		} else if s.mu.segments.available() > 1 {
@@ -185,9 +185,9 @@ func (s *shard) addLocked(q *queue, hash, uses uint64, r *base.Record) {
 	s.mu.index.add(makeIndexWord(hashTag(hash), uses, at))
 }
 
-// isSparseLocked reports whether the shard is about to allocate more memory although most of its records have been
-// removed. This happens with expired sessions, for example.
-func (s *shard) isSparseLocked() bool {
+// shouldCompactBeforeGrowingLocked reports whether the shard is about to allocate more memory although most of its
+// records have been removed. This happens with expired sessions, for example.
+func (s *shard) shouldCompactBeforeGrowingLocked() bool {
 	g := &s.mu.segments
 	return len(g.free) == 0 && g.available() > 1 && len(s.mu.small.order) > 1 && g.records > 2*s.mu.index.used
 }

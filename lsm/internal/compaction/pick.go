@@ -24,30 +24,30 @@ import (
 const (
 	// RunsPerTier is the number of runs of one level that are compacted into one run of the next level.
 	RunsPerTier = 6
-	// MaxWaitingRuns limits the runs that a slice may accumulate while it skips small compactions because a
-	// compaction into the bottom level is due soon.
+	// Small compactions are skipped if a compaction into the bottom level is due soon. MaxWaitingRuns limits the
+	// sorted runs that a keyspace slice may accumulate meanwhile.
 	MaxWaitingRuns = 3 * RunsPerTier
 	// MaxLevel0Inputs limits the level 0 runs in one compaction, since each needs a read buffer. Only the recovery
 	// of a WAL that did not fit in memory creates that many.
 	MaxLevel0Inputs = 48
-	// RunsForFirstBottom is the number of runs at which a slice gets its first bottom run.
+	// RunsForFirstBottom is the number of runs at which a keyspace slice gets its first bottom run.
 	RunsForFirstBottom = 4
-	// MaxUpperRatio is the size of a slice's upper runs, relative to its bottom run, at which they are compacted
-	// into it. It assumes evenly filled slices (see pickBottomSlice).
+	// MaxUpperRatio is the size of a keyspace slice's upper runs, relative to its bottom run, at which they are
+	// compacted into it. It assumes evenly filled slices (see pickSliceForBottomCompaction).
 	MaxUpperRatio = 0.8
 	// ColdUpperRatio replaces MaxUpperRatio if bottom runs are written to the cold volume. It keeps about a tenth of all
 	// bytes in upper runs.
 	ColdUpperRatio = 0.15
-	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a slice.
+	// PurgeShare is the share of purgeable bytes that by itself triggers the compaction of a keyspace slice.
 	PurgeShare = 0.25
 	// BusyShare is the largest share of garbage tolerated under write load.
 	BusyShare = 0.5
 
-	// IdleUpperRatio is the ratio of upper to bottom bytes at which an idle tree compacts a slice. It is low
-	// because compacting early then slows nobody down.
+	// IdleUpperRatio is the ratio of upper to bottom bytes at which an idle tree compacts a keyspace slice. It is
+	// low because compacting early then slows nobody down.
 	IdleUpperRatio = 0.1
 
-	// Bottom is the lowest level. A slice has one bottom run, or two after an Import.
+	// Bottom is the lowest level. A keyspace slice has one bottom run, or two after an Import.
 	Bottom = manifest.MaxLevel
 )
 
@@ -62,7 +62,7 @@ type Run struct {
 	HasMuchGarbage    bool   // sampling found enough garbage to compact the whole slice
 }
 
-// A Job describes a compaction: a slice, the indices of its input runs, and the output level.
+// A Job describes a compaction: a keyspace slice, the indices of its input runs, and the output level.
 type Job struct {
 	Slice int
 	Runs  []int
@@ -73,9 +73,9 @@ type Job struct {
 type PickOptions struct {
 	// Idle is set while there are no writes.
 	Idle bool
-	// NoBottoms excludes bottom compactions, which are long and must not hold up small ones.
+	// NoBottoms excludes bottom-level compactions, which are long and must not hold up small ones.
 	NoBottoms bool
-	// SkipSlice, if not nil, reports whether a slice must be skipped.
+	// SkipSlice, if not nil, reports whether a keyspace slice must be skipped.
 	SkipSlice func(slice int) bool
 	// SlackBytes is how many bytes may accumulate above the bottom level, however small that level is. Without it,
 	// a small tree would be rewritten after every flush or two.
@@ -84,7 +84,7 @@ type PickOptions struct {
 	Cold bool
 }
 
-// maxUpperRatio returns the ratio of upper runs to bottom run at which a slice is compacted.
+// maxUpperRatio returns the ratio of upper runs to bottom run at which a keyspace slice is compacted.
 func (c PickOptions) maxUpperRatio() float64 {
 	if c.Cold {
 		return ColdUpperRatio
@@ -92,9 +92,9 @@ func (c PickOptions) maxUpperRatio() float64 {
 	return MaxUpperRatio
 }
 
-// coldScaleFactor returns the factor that scales the size limits of the upper levels. It is less than 1 if the
+// upperLevelSizeFactor returns the factor that scales the size limits of the upper levels. It is less than 1 if the
 // bottom level is on the cold volume, and 1 otherwise.
-func (c PickOptions) coldScaleFactor() float64 { return c.maxUpperRatio() / MaxUpperRatio }
+func (c PickOptions) upperLevelSizeFactor() float64 { return c.maxUpperRatio() / MaxUpperRatio }
 
 // Pick returns the most urgent compaction, or false if none is due.
 func Pick(slices [][]Run, c PickOptions) (Job, bool) {
@@ -114,7 +114,7 @@ func Pick(slices [][]Run, c PickOptions) (Job, bool) {
 		if at >= 0 {
 			return newBottomCompaction(at, slices[at], c), true
 		}
-		if s, ok := pickBottomSlice(slices, c, isEligible); ok {
+		if s, ok := pickSliceForBottomCompaction(slices, c, isEligible); ok {
 			return newBottomCompaction(s, slices[s], c), true
 		}
 	}
@@ -148,8 +148,8 @@ const (
 )
 
 // WritePressure returns how far compactions have fallen behind, from 0 or less (no throttling needed) to 1
-// (maximum). It reaches 1 when a slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are too large
-// relative to the bottom runs.
+// (maximum). It reaches 1 when a keyspace slice has maxRuns runs, or when the upper runs, less c.SlackBytes, are
+// too large relative to the bottom runs.
 func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	var above, below float64
 	runCount := 0
@@ -169,13 +169,13 @@ func WritePressure(all [][]Run, maxRuns int, c PickOptions) float64 {
 	soft := softRuns * float64(maxRuns)
 	p := (float64(runCount) - soft) / (float64(maxRuns) - soft)
 	if below > 0 {
-		waste := (above - float64(c.SlackBytes)) / below / c.coldScaleFactor()
+		waste := (above - float64(c.SlackBytes)) / below / c.upperLevelSizeFactor()
 		p = max(p, (waste-softWaste)/(hardWaste-softWaste))
 	}
 	return min(p, 1)
 }
 
-// pickExcessLevel0 picks MaxLevel0Inputs level 0 runs from a slice that has more than that.
+// pickExcessLevel0 picks MaxLevel0Inputs level 0 runs from a keyspace slice that has more than that.
 func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	for s, runs := range slices {
 		if len(runs) <= MaxLevel0Inputs || !isEligible(s) {
@@ -194,11 +194,11 @@ func pickExcessLevel0(slices [][]Run, isEligible func(int) bool) (Job, bool) {
 	return Job{}, false
 }
 
-// newBottomCompaction returns a job that compacts slice s into the bottom level. It omits busy runs, and recent
-// runs that must stay separate (see aboveGCHorizonPredicate).
+// newBottomCompaction returns a job that compacts keyspace slice s into the bottom level. It omits busy runs, and
+// recent runs that must stay separate (see newRecentRunPredicate).
 func newBottomCompaction(s int, runs []Run, c PickOptions) Job {
 	j := Job{Slice: s, Level: Bottom}
-	apart := aboveGCHorizonPredicate(runs, c)
+	apart := newRecentRunPredicate(runs, c)
 	for i, r := range runs {
 		if !r.Busy && !apart(r) {
 			j.Runs = append(j.Runs, i)
@@ -207,18 +207,18 @@ func newBottomCompaction(s int, runs []Run, c PickOptions) Job {
 	return j
 }
 
-// ToleratedGarbageShare returns the fraction of a slice's bytes that may be garbage under write load. It grows with
-// the size of the upper levels, since each byte there may have overwritten a byte in the bottom level.
+// ToleratedGarbageShare returns the fraction of a keyspace slice's bytes that may be garbage under write load. It
+// grows with the size of the upper levels, since each byte there may have overwritten a byte in the bottom level.
 func ToleratedGarbageShare(totalBytes, bottomBytes uint64) float64 {
 	return min(PurgeShare+float64(totalBytes-bottomBytes)/float64(max(totalBytes, 1)), BusyShare)
 }
 
-// purgeableShare returns the share of a slice's bytes that can be purged, and whether that justifies a compaction.
-// It assumes that the records of a run have equal sizes.
+// purgeableShare returns the share of a keyspace slice's bytes that can be purged, and whether that justifies a
+// compaction. It assumes that the records of a run have equal sizes.
 func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 	var all, gone float64
 	wasteful := false
-	apart := aboveGCHorizonPredicate(runs, c)
+	apart := newRecentRunPredicate(runs, c)
 	for _, r := range runs {
 		if r.Busy {
 			return 0, false
@@ -233,11 +233,12 @@ func purgeableShare(runs []Run, c PickOptions) (share float64, ok bool) {
 	return share, wasteful || (gone > 0 && share >= PurgeShare)
 }
 
-// A sliceSummary holds the sizes by which pickBottomSlice compares slices.
+// A sliceSummary holds the sizes by which pickSliceForBottomCompaction compares keyspace slices.
 type sliceSummary struct {
 	above, bottom uint64 // bytes in the eligible upper runs, and in the bottom run
 	runs          int    // number of eligible upper runs
-	// busy is set if the bottom run is being compacted. In a slice without a bottom run, it is set if any run is.
+	// busy is set if the bottom run is being compacted. In a keyspace slice without a bottom run, it is set if any
+	// run is.
 	busy bool
 }
 
@@ -249,7 +250,7 @@ func summarizeSlice(runs []Run, c PickOptions) sliceSummary {
 		}
 	}
 	var s sliceSummary
-	apart := aboveGCHorizonPredicate(runs, c)
+	apart := newRecentRunPredicate(runs, c)
 	for i, r := range runs {
 		switch {
 		case i == low:
@@ -269,13 +270,13 @@ func (s sliceSummary) upperToBottomRatio() float64 {
 	return float64(s.above) / float64(max(s.bottom, 1))
 }
 
-// pickBottomSlice chooses the slice whose upper runs should be compacted into its bottom run.
+// pickSliceForBottomCompaction chooses the keyspace slice whose upper runs should be compacted into its bottom run.
 //
 // The total over all slices decides when to compact, and each slice's ratio of upper to bottom bytes decides which.
 // The slices thus take turns at equal intervals, and the tree's space overhead hardly varies. With n slices, the
 // ratios settle at R/n, 2R/n, ..., R, with a mean of R*(n+1)/(2n), where R is MaxUpperRatio. A slice that fills
 // faster than the others is compacted at a ratio of 1, once c.SlackBytes is used up.
-func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
+func pickSliceForBottomCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (slice int, ok bool) {
 	var above, below, n float64
 	best := 0.0
 	at := -1
@@ -299,14 +300,14 @@ func pickBottomSlice(slices [][]Run, c PickOptions, isEligible func(int) bool) (
 	switch {
 	case at < 0, few && above < float64(c.SlackBytes) && !c.Idle:
 		return 0, false
-	case best >= c.coldScaleFactor() || (c.Idle && best >= IdleUpperRatio):
+	case best >= c.upperLevelSizeFactor() || (c.Idle && best >= IdleUpperRatio):
 		return at, true
 	}
 	return at, n > 0 && above >= c.maxUpperRatio()*(n+1)/(2*n)*below && best >= c.maxUpperRatio()/4
 }
 
-// isBottomCompactionDueSoon reports whether the slice's bottom compaction will be due before it grows by the size
-// of the chosen runs. Compacting those runs now would then be wasted work.
+// isBottomCompactionDueSoon reports whether a keyspace slice is about to be compacted into the bottom level, which
+// would make compacting the chosen runs wasted work. "Soon" means before the slice grows by the size of those runs.
 func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	var above, now, bottom uint64
 	for _, r := range runs {
@@ -322,8 +323,8 @@ func isBottomCompactionDueSoon(runs []Run, chosen []int, c PickOptions) bool {
 	return bottom > 0 && float64(above+now) >= c.maxUpperRatio()*float64(bottom)
 }
 
-// pickTieredCompaction picks runs of one upper level to compact into the next level. It prefers the slice with the
-// most runs, and there the first level that has RunsPerTier runs.
+// pickTieredCompaction picks runs of one upper level to compact into the next level. It prefers the keyspace slice
+// with the most runs, and there the first level that has RunsPerTier runs.
 func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bool) (Job, bool) {
 	var best Job
 	bestRunCount := 0
@@ -341,7 +342,7 @@ func pickTieredCompaction(slices [][]Run, c PickOptions, isEligible func(int) bo
 			if len(chosen) < RunsPerTier {
 				continue
 			}
-			chosen = runsOnLargerSideOfGCHorizon(runs, chosen, c)
+			chosen = selectRunsOfSimilarAge(runs, chosen, c)
 			if len(chosen) > 0 && (len(runs) > MaxWaitingRuns || !isBottomCompactionDueSoon(runs, chosen, c)) {
 				best = Job{s, chosen, uint8(min(level+1, Bottom-1))}
 				bestRunCount = len(runs)
@@ -361,15 +362,15 @@ const (
 	// Runs with records above the tombstone GC horizon are compacted separately until they reach AboveHorizonRatio of
 	// the bottom run's size. The value is low enough that these extra runs do not cause write throttling.
 	AboveHorizonRatio = 0.25
-	// fewRuns is the number of runs up to which a slice can afford to postpone a tiered compaction. It then waits
-	// until it has enough runs that are all older, or all newer, than the tombstone GC horizon.
+	// A tiered compaction avoids mixing runs that are older and newer than the tombstone GC horizon. It waits for
+	// enough runs of one kind as long as its keyspace slice has at most fewRuns runs.
 	fewRuns = 2 * RunsPerTier
 )
 
-// aboveGCHorizonPredicate returns a predicate for the upper runs that must be compacted separately because they
-// have records newer than the tombstone GC horizon. It matches nothing if those runs are large, or if the slice has
-// much garbage, since removing the garbage may require all runs.
-func aboveGCHorizonPredicate(runs []Run, c PickOptions) func(Run) bool {
+// newRecentRunPredicate returns a predicate for the upper runs that must be compacted separately because they have
+// records newer than the tombstone GC horizon. It matches nothing if those runs are large, or if the keyspace slice
+// has much garbage, since removing the garbage may require all runs.
+func newRecentRunPredicate(runs []Run, c PickOptions) func(Run) bool {
 	var aboveHorizon, bottom uint64
 	wasteful := false
 	for _, r := range runs {
@@ -381,17 +382,17 @@ func aboveGCHorizonPredicate(runs []Run, c PickOptions) func(Run) bool {
 			aboveHorizon += r.Bytes
 		}
 	}
-	if wasteful || float64(aboveHorizon) >= AboveHorizonRatio*c.coldScaleFactor()*float64(bottom) {
+	if wasteful || float64(aboveHorizon) >= AboveHorizonRatio*c.upperLevelSizeFactor()*float64(bottom) {
 		return func(Run) bool { return false }
 	}
 	return func(r Run) bool { return r.Level != Bottom && r.BytesAboveHorizon > 0 }
 }
 
-// runsOnLargerSideOfGCHorizon splits the chosen runs into those with and without records newer than the tombstone
-// GC horizon, and returns the larger set. It returns nil if that set is too small for a tiered compaction and the
-// slice can afford to wait.
-func runsOnLargerSideOfGCHorizon(runs []Run, chosen []int, c PickOptions) []int {
-	apart := aboveGCHorizonPredicate(runs, c)
+// selectRunsOfSimilarAge splits the chosen runs into those with and without records newer than the tombstone GC
+// horizon, and returns the larger set. It returns nil if that set is too small for a tiered compaction and the
+// keyspace slice can afford to wait.
+func selectRunsOfSimilarAge(runs []Run, chosen []int, c PickOptions) []int {
+	apart := newRecentRunPredicate(runs, c)
 	class := slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return apart(runs[i]) })
 	if 2*len(class) < len(chosen) {
 		class = slices.DeleteFunc(slices.Clone(chosen), func(i int) bool { return !apart(runs[i]) })
@@ -413,7 +414,7 @@ const (
 )
 
 // FilterBits returns the Bloom filter bits per key for a run, given the mean bits over all runs, the run's size,
-// and the size of its slice's bottom run (0 if there is none).
+// and the size of its keyspace slice's bottom run (0 if there is none).
 //
 // A read of an absent key queries every run. For a given amount of memory, total false positives are lowest when
 // each run's rate is proportional to its size (Dayan, Athanassoulis, Idreos: Monkey, SIGMOD 2017, section 4). One

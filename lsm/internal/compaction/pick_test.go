@@ -495,7 +495,7 @@ func TestOutage(t *testing.T) {
 				}
 				require.Less(t, len(all), most)
 				written := uint64(now - horizon)
-				if float64(written) < AboveHorizonRatio*c.coldScaleFactor()*2000 {
+				if float64(written) < AboveHorizonRatio*c.upperLevelSizeFactor()*2000 {
 					require.LessOrEqual(t, read, written, "stopped at %d, flush %d", stop, now)
 				}
 			}

@@ -18,7 +18,7 @@ const MaxLevel = 63
 // A Table is a live table file and its place in the tree.
 type Table struct {
 	table.Meta
-	Slice uint32 // token slice, below Params.Slices
+	Slice uint32 // index of the keyspace slice, below Params.Slices
 	Level uint8  // 0 holds flushed tables
 	Run   uint64 // tables of one slice, level and run do not overlap
 	Cold  bool   // set if the file is in the cold storage directory
@@ -39,7 +39,7 @@ type DamagedSpan struct {
 // Params are fixed when a directory is created.
 type Params struct {
 	Directory [16]byte // random ID that distinguishes this directory from others
-	Slices    uint32   // number of token slices, 1 to MaxSlices
+	Slices    uint32   // number of keyspace slices, 1 to MaxSlices
 }
 
 // MaxSlices is the maximum value of Params.Slices.

@@ -36,8 +36,8 @@ type Options struct {
 	Keys int
 	// Pool provides the memtable's memory.
 	Pool *offheap.Pool
-	// Join merges two records for the same key when either is causal or their dots are equal. It is called without
-	// a lock and must not retain its arguments.
+	// Join merges two records for the same key when either is causal or their dots (write IDs) are equal. It is
+	// called without a lock and must not retain its arguments.
 	Join func(a, b base.Record) base.Record
 }
 
@@ -114,12 +114,12 @@ func (t *Table) Apply(r *base.Record) (newer vclock.Dot) {
 	}
 	s := t.shard(r.Token)
 	x := s.index.Load()
-	prefetch.ToWrite(&x.chains[x.chainIndex(r.Token)])
+	prefetch.ToWrite(&x.chains[x.rangeListIndex(r.Token)])
 	base.SpinThenLock(&s.mu.Mutex)
 	if s.mu.maxDot.Less(r.Max) {
 		s.mu.maxDot = r.Max
 	}
-	for precopied := s.copyRecordEarlyLocked(r); ; precopied = false {
+	for precopied := s.copyRecordSpeculativelyLocked(r); ; precopied = false {
 		m, p := s.find(r.Token, r.Key)
 		if p == 0 {
 			t.putLocked(s, r, precopied)
@@ -213,7 +213,7 @@ func countIfUserValue(r *base.Record) int {
 	return countIfUserKey(r)
 }
 
-// MaxDot returns the highest dot of any record applied to the memtable.
+// MaxDot returns the highest dot (write ID) of any record applied to the memtable.
 func (t *Table) MaxDot() (top vclock.Dot) {
 	for i := range t.shards {
 		s := &t.shards[i]

@@ -31,7 +31,8 @@ type slot struct {
 	word  atomic.Uint64 // next << refBits | ref
 }
 
-// A slotLink is a slot index plus 1. Zero ends a chain.
+// A slotLink points to the next hash slot in a linked list. It is the slot's index plus 1, or 0 at the end of the
+// list.
 type slotLink uint32
 
 func (t *slot) ref() recordRef                 { return recordRef(t.word.Load() & (1<<refBits - 1)) }
@@ -51,8 +52,10 @@ type index struct {
 	chains []slotLink
 }
 
-// chainIndex returns the index of the linked list in x.chains that covers token.
-func (x *index) chainIndex(token uint64) int { return int(token >> 32 * uint64(len(x.chains)) >> 32) }
+// rangeListIndex returns the index of the linked list in x.chains that covers token.
+func (x *index) rangeListIndex(token uint64) int {
+	return int(token >> 32 * uint64(len(x.chains)) >> 32)
+}
 
 type shard struct {
 	// Readers access index and slabs without the lock. Invariant: slabs contains every record that index refers to.
@@ -125,9 +128,10 @@ func (s *shard) find(token uint64, key []byte) (slabs, recordRef) {
 	return nil, 0
 }
 
-// copyRecordEarlyLocked copies a plain record into the current slab's free space without reserving it, and reports
-// whether it did. Copying before the index lookup lets the CPU overlap the cache misses on the slab and the index.
-func (s *shard) copyRecordEarlyLocked(r *base.Record) bool {
+// copyRecordSpeculativelyLocked copies a last-writer-wins record into the current slab's free space without
+// reserving it, and reports whether it did. Copying before the index lookup lets the CPU overlap the cache misses
+// on the slab and the index.
+func (s *shard) copyRecordSpeculativelyLocked(r *base.Record) bool {
 	if r.Kind == base.Causal || s.mu.slabFree < recordBytes(r) {
 		return false
 	}
@@ -137,7 +141,7 @@ func (s *shard) copyRecordEarlyLocked(r *base.Record) bool {
 	return true
 }
 
-// writeLocked reserves slab space for r and copies r there, unless copyRecordEarlyLocked has just done so.
+// writeLocked reserves slab space for r and copies r there, unless copyRecordSpeculativelyLocked has just done so.
 func (s *shard) writeLocked(r *base.Record, precopied bool) recordRef {
 	n := recordBytes(r)
 	all := *s.slabs.Load()
@@ -192,7 +196,7 @@ func (x *index) set(m slabs, token uint64, p recordRef) bool {
 		old := t.ref()
 		if old == 0 {
 			t.token.Store(token)
-			first := &x.chains[x.chainIndex(token)]
+			first := &x.chains[x.rangeListIndex(token)]
 			t.set(p, *first)
 			*first = slotLink(i&mask + 1)
 			return true

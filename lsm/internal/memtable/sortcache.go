@@ -14,7 +14,8 @@ import (
 // cached. Later cursors search the cache and sort only the records written since.
 
 const (
-	// The sort cache is built once cursors have sorted 1/sortCacheBuildDivisor of the records without reading them.
+	// The memtable's sorted order is cached once the records that cursors sorted but never read amount to
+	// 1/sortCacheBuildDivisor of all records.
 	sortCacheBuildDivisor = 2
 	// The sort cache is dropped once the new writes to a shard exceed both manyItems and 1/sortCacheDropDivisor of
 	// its keys.

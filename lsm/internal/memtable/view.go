@@ -114,7 +114,7 @@ func (v *View) collectNarrowRangeLocked(lo, hi uint64) {
 		x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) {
 			v.items = append(v.items, sortItem{token, i<<shardShift | uint64(p)})
 		})
-		if first := x.chains[x.chainIndex(lo)]; first != 0 {
+		if first := x.chains[x.rangeListIndex(lo)]; first != 0 {
 			prefetch.Word(&x.slots[first-1])
 			walks = append(walks, walk{x, i, first})
 		}
@@ -194,9 +194,9 @@ func (s *shard) collectLocked(lo, hi uint64, f func(token uint64, p recordRef)) 
 	x := s.index.Load()
 	x.over.visitRange(lo, hi, func(token uint64, _ []byte, p recordRef) { f(token, p) })
 	slots := x.slots
-	chains := x.chains[x.chainIndex(lo) : x.chainIndex(hi)+1]
+	chains := x.chains[x.rangeListIndex(lo) : x.rangeListIndex(hi)+1]
 	links := int64(s.mu.used) * int64(len(chains)) / int64(len(x.chains))
-	if x.chainIndex(hi) == len(x.chains)-1 {
+	if x.rangeListIndex(hi) == len(x.chains)-1 {
 		// System keys have the highest tokens, so they are all in the last list.
 		links += int64(s.mu.systemKeys)
 	}

@@ -148,9 +148,9 @@ func (d *actorDictionary) index(actor uint64) (uint64, bool) {
 	return i, true
 }
 
-// adoptNumbering adds actors in order, and reports whether each actor's number equals its index in the list. It
-// stops at the first mismatch.
-func (d *actorDictionary) adoptNumbering(actors []uint64) bool {
+// tryAddWithSameIndexes adds the actors (writer IDs) to the dictionary in order. It reports whether each has the
+// same index in the dictionary as in the list, and stops at the first mismatch.
+func (d *actorDictionary) tryAddWithSameIndexes(actors []uint64) bool {
 	for place, actor := range actors {
 		if i, ok := d.index(actor); !ok || i != uint64(place) {
 			return false

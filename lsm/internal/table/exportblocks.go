@@ -200,7 +200,7 @@ func (b *Block) decode(firstToken uint64) bool {
 func (w *Writer) TryAdoptActorDictionary(e *ExportedBlocks) bool {
 	if w.lastSource != e {
 		w.lastSource = e
-		w.adopted = w.actors.adoptNumbering(e.actors)
+		w.adopted = w.actors.tryAddWithSameIndexes(e.actors)
 	}
 	return w.adopted
 }

@@ -31,8 +31,8 @@ type Entry struct {
 // A Group is the set of batches in one group commit, as returned by TakeGroup. The log goroutine owns it until the next
 // TakeGroup.
 type Group struct {
-	// Bytes holds space for the group header, followed by the entries' encoded records. It is allocated off the Go
-	// heap.
+	// Bytes holds space for the commit group header, followed by the entries' encoded records. It is allocated off
+	// the Go heap.
 	Bytes   []byte
 	Entries []Entry
 }
@@ -78,8 +78,8 @@ func NewSpaceWaiter() *SpaceWaiter { return &SpaceWaiter{wake: make(chan struct{
 // A Buffer is a double buffer that collects batches for the log goroutine. If that goroutine is asleep, a writer
 // may lead the commit itself; see AppendAndTryLeadCommit.
 //
-// Wait, WaitForBatch, TakeGroup, LastTakenGroup and FinishLeadingCommit are reserved for the log goroutine or the leading writer. The
-// other methods are safe for concurrent use. Nothing blocks while holding the lock.
+// Wait, WaitForBatch, TakeGroup, LastTakenGroup and FinishLeadingCommit are reserved for the log goroutine or the
+// leading writer. The other methods are safe for concurrent use. Nothing blocks while holding the lock.
 type Buffer struct {
 	limit int
 	wake  chan struct{} // capacity 1; never closed
@@ -87,7 +87,7 @@ type Buffer struct {
 	mu struct {
 		sync.Mutex
 		group Group
-		// softLimit is the size of group at which appends start to fail. It is at most limit.
+		// softLimit is the size of commit group at which appends start to fail. It is at most limit.
 		softLimit int
 		// parked lists the writers waiting for buffer space.
 		parked []*SpaceWaiter
@@ -97,7 +97,7 @@ type Buffer struct {
 		writerMayLead bool
 		// batching lets writes accumulate: the log goroutine is not woken until the urgent flag is set.
 		batching bool
-		// urgent is set once a writer waits for the group, or the group is large enough to write.
+		// urgent is set once a writer waits for the commit group, or the group is large enough to write.
 		urgent bool
 		// signaled is set by Signal when the log goroutine has other work.
 		signaled bool
@@ -154,8 +154,8 @@ func (b *Buffer) reserve(g *Group, n int) {
 // MemoryBytes returns the allocated capacity of both halves of the double buffer.
 func (b *Buffer) MemoryBytes() int64 { return b.memory.Load() }
 
-// Free releases the buffer's memory. The buffer must be closed, and neither it nor any group taken from it may
-// still be in use.
+// Free releases the buffer's memory. The buffer must be closed, and neither it nor any commit group taken from it
+// may still be in use.
 func (b *Buffer) Free() {
 	b.mu.Lock()
 	first := b.mu.group.Bytes
@@ -174,9 +174,9 @@ func (b *Buffer) Append(e Entry) error {
 	return err
 }
 
-// AppendAndTryLeadCommit is like Append, for a writer that will wait for its batch anyway. If it returns true, the log
-// goroutine stays asleep and the caller must do its job: call TakeGroup, commit the group, and call FinishLeadingCommit. This saves
-// two goroutine switches.
+// AppendAndTryLeadCommit is like Append, for a writer that will wait for its batch anyway. If it returns true, the
+// log goroutine stays asleep and the caller must do its job: call TakeGroup, commit the group, and call
+// FinishLeadingCommit. This saves two goroutine switches.
 func (b *Buffer) AppendAndTryLeadCommit(e Entry) (bool, error) { return b.append(e, true) }
 
 func (b *Buffer) append(e Entry, canLead bool) (leads bool, err error) {
@@ -314,8 +314,8 @@ func (b *Buffer) wait(writerMayLead, batching bool) {
 	}
 }
 
-// FinishLeadingCommit returns control to the log goroutine after AppendAndTryLeadCommit returned true. It wakes that goroutine only
-// if there is work for it.
+// FinishLeadingCommit returns control to the log goroutine after AppendAndTryLeadCommit returned true. It wakes
+// that goroutine only if there is work for it.
 func (b *Buffer) FinishLeadingCommit(writerMayLead bool) {
 	asleep := b.sleepIfIdle(writerMayLead, false)
 	if !asleep {
@@ -338,8 +338,8 @@ func (b *Buffer) sleepIfIdle(writerMayLead, batching bool) bool {
 	return idle
 }
 
-// TakeGroup returns everything appended since the last TakeGroup and empties the buffer. It reuses the memory of the
-// previously returned group.
+// TakeGroup returns everything appended since the last TakeGroup and empties the buffer. It reuses the memory of
+// the previously returned commit group.
 func (b *Buffer) TakeGroup() Group {
 	b.reset(&b.spare)
 	b.mu.Lock()

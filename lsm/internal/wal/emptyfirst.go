@@ -10,7 +10,7 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Releases up to 0.5.0 could record a segment as the log's first even though the sync of its first group had
+// Releases up to 0.5.0 could record a segment as the log's first even though the sync of its first commit group had
 // failed, because the next Open still found the group in the page cache. After a reboot, such a segment has a head
 // but no group. Nothing is lost: either that Open rewrote the group at the start of a later segment, or the volume
 // was full and the group had no records.
@@ -32,14 +32,14 @@ import (
 // Without evidence, the directory looks exactly as it would after lost writes. Only the operator knows whether a
 // sync failed, and confirms that by creating an empty marker file next to the segment.
 
-// An emptyFirstSegment describes the log's first segment when it has no valid group.
+// An emptyFirstSegment describes the log's first segment when it has no valid commit group.
 type emptyFirstSegment struct {
 	name string
 	// damage is the corruption error to return unless there is evidence that nothing was lost.
 	damage error
-	// header holds the unverified bytes where the first group header should be.
+	// header holds the unverified bytes where the first commit group header should be.
 	header groupHeader
-	// torn is set if the header contains the segment's salt, which shows that a group was partly written.
+	// torn is set if the header contains the segment's salt, which shows that a commit group was partly written.
 	torn bool
 }
 
@@ -79,8 +79,8 @@ func (r *replayer) checkEmptyFirstSegment(s *segmentFile, corruptErr error) erro
 	return nil
 }
 
-// skipEmptyFirstSegment lets the log begin with g, the first group of a later segment. It returns a corruption
-// error if groups before g may have been lost.
+// skipEmptyFirstSegment lets the log begin with g, the first commit group of a later segment. It returns a
+// corruption error if groups before g may have been lost.
 func (r *replayer) skipEmptyFirstSegment(g groupHeader, segment uint64) error {
 	u := r.emptyFirst
 	if u.torn {
@@ -103,8 +103,8 @@ func (r *replayer) skipEmptyFirstSegment(g groupHeader, segment uint64) error {
 	return nil
 }
 
-// noGroupMissingBefore reports whether there is evidence that no group was lost before g, the first group of the
-// given segment.
+// noGroupMissingBefore reports whether there is evidence that no commit group was lost before g, the first group of
+// the given segment.
 func (r *replayer) noGroupMissingBefore(g groupHeader, segment uint64) (bool, error) {
 	closed := r.extent.Closed
 	if closed.Segment != 0 && closed.Segment < r.extent.From && closed.Sequence+1 == g.sequence {
@@ -134,8 +134,8 @@ func (r *replayer) finishWithEmptyLog(damaged bool) (ReplayResult, error) {
 	return ReplayResult{At: Position{Sequence: r.extent.Closed.Sequence}, Live: r.out.Live, SkippedEmptyFirst: true}, nil
 }
 
-// followsReleasedSegment reports whether g was written directly after a group in an already flushed segment. That
-// segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
+// followsReleasedSegment reports whether g was written directly after a commit group in an already flushed segment.
+// That segment may still be waiting to be recycled, or its bytes may remain at the end of a recycled file.
 func followsReleasedSegment(fs vfs.FS, dir string, firstLiveSegment uint64, g groupHeader) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {

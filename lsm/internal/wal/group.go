@@ -50,7 +50,7 @@ func decodeSegmentHead(b []byte, number uint64, name string) (salt uint64, lengt
 	return binary.LittleEndian.Uint64(b), int64(h.Length) * base.LengthUnit, nil
 }
 
-// GroupHeaderBytes is the size of the header before the records of a group:
+// GroupHeaderBytes is the size of the header before the records of a commit group:
 //
 //	CRC32C u32 | length u32 | salt u64 | sequence u64 | previous end u64 | synced u64
 //
@@ -63,12 +63,13 @@ const GroupHeaderBytes = 40
 type groupHeader struct {
 	length uint32
 	salt   uint64 // must match the segment's salt
-	// sequence numbers the groups of the whole log from 1, without gaps.
+	// sequence numbers the commit groups of the whole log from 1, without gaps.
 	sequence uint64
-	// previous is the offset at which the preceding group ends. For a segment's first group, that offset is in an
-	// earlier segment.
+	// previous is the offset at which the preceding commit group ends. For a segment's first group, that offset is
+	// in an earlier segment.
 	previous uint64
-	// synced is the sequence number of the last group that was known to be durable when this group was written.
+	// synced is the sequence number of the last commit group that was known to be durable when this group was
+	// written.
 	synced uint64
 }
 

@@ -6,8 +6,9 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// CheckDurable asserts that group b, which is about to become visible or be acknowledged, is the last in the log,
-// and that it and all earlier groups would survive a power failure. It is used under the "invariants" build tag.
+// CheckDurable asserts that commit group b, which is about to become visible or be acknowledged, is the last in the
+// log, and that it and all earlier groups would survive a power failure. It is used under the "invariants" build
+// tag.
 func (w *Writer) CheckDurable(b []byte) {
 	if len(b) > GroupHeaderBytes {
 		g, _ := decodeGroupHeader(b)
@@ -18,8 +19,9 @@ func (w *Writer) CheckDurable(b []byte) {
 	checkDurable(w.file, w.number, w.off, "a group counts as durable")
 }
 
-// checkDurableBeforeRotate asserts that the current segment and the head of s are durable before the first group of
-// s is written. Once recovery finds that group, it treats a torn earlier group or a torn head as corruption.
+// checkDurableBeforeRotate asserts that the current segment and the header of the next segment s are durable before
+// anything is committed to s. Otherwise a crash could tear them, and recovery would report corruption because valid
+// data follows.
 func (w *Writer) checkDurableBeforeRotate(s *segment) {
 	checkDurable(w.file, w.number, w.off, "the next segment begins")
 	checkDurable(s.file, s.number, headBytes, "its first group is written")
@@ -37,7 +39,7 @@ func checkDurable(f vfs.File, number uint64, end int64, occasion string) {
 // readable group is not enough, since after a failed sync it may exist only in the page cache.
 func (r *replayer) checkResumesAtDurableGroup(at Position) {
 	proven := max(r.maxSynced, r.closed.Sequence)
-	inSegment := at.Segment != 0 // Otherwise the log resumes at the start of the chain.
+	inSegment := at.Segment != 0 // Otherwise writing resumes at the start of the log.
 	invariants.Check(!inSegment || at.Sequence <= proven, "torn-or-damaged",
 		"the log goes on behind group %d, but only those up to %d are known to be durable", at.Sequence, proven)
 }

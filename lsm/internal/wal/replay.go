@@ -17,7 +17,7 @@ import (
 
 // ReplayResult is the result of Replay.
 type ReplayResult struct {
-	// At is the end of the last group known to be durable. Writing resumes from there.
+	// At is the end of the last commit group known to be durable. Writing resumes from there.
 	At Position
 	// Tail holds the commit groups at the end of the log that may never have been synced.
 	Tail UnsyncedTail
@@ -26,10 +26,10 @@ type ReplayResult struct {
 	// Groups and Bytes count what was replayed.
 	Groups, Bytes uint64
 	// Damaged is set when Replay reports corruption. It is the first segment that may be affected, normally the
-	// segment of the last valid group.
+	// segment of the last valid commit group.
 	Damaged uint64
-	// SkippedEmptyFirst is set if the log's first segment had no group and was skipped. Data loss is very unlikely
-	// but cannot always be ruled out; see emptyfirst.go.
+	// SkippedEmptyFirst is set if the log's first segment had no commit group and was skipped. Data loss is very
+	// unlikely but cannot always be ruled out; see emptyfirst.go.
 	SkippedEmptyFirst bool
 }
 
@@ -50,13 +50,13 @@ type ExpectedBounds struct {
 	DeclaredEmpty bool
 }
 
-// A Visitor receives the concatenated encoded records of each group, with the segment and offset of the first
-// record. A group larger than a megabyte is split over several calls. The visitor may retain records.
+// A Visitor receives the concatenated encoded records of each commit group, with the segment and offset of the
+// first record. A group larger than a megabyte is split over several calls. The visitor may retain records.
 type Visitor func(segment uint64, off int64, records []byte) error
 
-// Replay reads the given segments, which must be in ascending order, and calls visit for each group up to the end
-// of the log. It writes nothing. If durable groups are missing or corrupt (see the package comment), it returns a
-// *base.CorruptError after visiting all valid groups before that point and none after it.
+// Replay reads the given segments, which must be in ascending order, and calls visit for each commit group up to
+// the end of the log. It writes nothing. If durable groups are missing or corrupt (see the package comment), it
+// returns a *base.CorruptError after visiting all valid groups before that point and none after it.
 func Replay(fs vfs.FS, dir string, extent ExpectedBounds, numbers []uint64, visit Visitor) (ReplayResult, error) {
 	r := replayer{visit: visit, extent: extent, rereader: rereader{fs: fs, dir: dir}}
 	from := extent.From
@@ -69,7 +69,7 @@ func Replay(fs vfs.FS, dir string, extent ExpectedBounds, numbers []uint64, visi
 	}
 	var damage error
 	for _, n := range numbers {
-		err := r.checkRecordedEndReached(dir, n)
+		err := r.checkReachedShutdownPosition(dir, n)
 		if err == nil {
 			err = r.replaySegment(fs, dir, n, n == from)
 		}
@@ -92,7 +92,7 @@ func Replay(fs vfs.FS, dir string, extent ExpectedBounds, numbers []uint64, visi
 		return r.finishWithEmptyLog(damage != nil)
 	}
 	if damage == nil {
-		damage = r.checkRecordedEndReached(dir, math.MaxUint64)
+		damage = r.checkReachedShutdownPosition(dir, math.MaxUint64)
 		if damage != nil {
 			r.out.Damaged = r.closed.Segment
 		}
@@ -127,29 +127,30 @@ type replayer struct {
 	// reachedClosedEnd is set once replay reaches the end of the log that Close recorded.
 	reachedClosedEnd bool
 	out              ReplayResult
-	// last is the end of the last valid group. delivered is the end of the last group passed to the visitor. Until
-	// there is such a group, they refer to the start of the chain and have no segment.
+	// last is the end of the last valid commit group. delivered is the end of the last group passed to the visitor.
+	// Both start at the beginning of the log, with segment 0.
 	last, delivered Position
-	// begun is set once a valid group has been found.
+	// begun is set once a valid commit group has been found.
 	begun bool
-	// waiting holds the valid groups that are not yet known to be durable. They are discarded if an earlier
-	// recovery replaced them with the first group of the next segment.
+	// waiting holds the valid commit groups that are not yet known to be durable. They are discarded if the next
+	// segment shows that an earlier recovery has replaced them.
 	waiting  []groupRange
 	rereader rereader
-	// truncationErr is set if the latest segment is shorter than its recorded length and may have lost groups. It
-	// is cleared if a later segment continues the chain, which proves that nothing was lost.
+	// truncationErr is set if the latest segment is shorter than its header says and may have lost commits. It is
+	// cleared if a later segment continues the log without a gap, which proves that nothing was lost.
 	truncationErr error
 	visitFailed   bool
-	// emptyFirst is set while the first segment has no group and it is undecided whether it may be skipped.
+	// emptyFirst is set while the first segment has no commit group and it is undecided whether it may be skipped.
 	emptyFirst *emptyFirstSegment
-	// maxSynced is the highest sequence number that any group records as durable. Only the invariant checks use it.
+	// maxSynced is the highest sequence number that any commit group records as durable. Only the invariant checks
+	// use it.
 	maxSynced uint64
 }
 
-// checkRecordedEndReached returns a corruption error if the log stops short of the end that Close recorded. It does
-// nothing until next, the segment about to be read, is past the segment with that end. Groups that an interrupted
-// Open wrote to later segments do not count.
-func (r *replayer) checkRecordedEndReached(dir string, next uint64) error {
+// checkReachedShutdownPosition returns a corruption error if replay has not reached the position at which the log
+// ended at the last clean shutdown. The argument next is the segment about to be read, and the check applies only
+// once it lies beyond that position. Data that an interrupted Open wrote to later segments does not count.
+func (r *replayer) checkReachedShutdownPosition(dir string, next uint64) error {
 	if next <= r.closed.Segment || r.closed.Segment == 0 || r.reachedClosedEnd || !defences.LogEnd {
 		return nil
 	}
@@ -174,7 +175,8 @@ func (s *segmentFile) readError(err error) error {
 	return fmt.Errorf("lsm: reading %s: %w", s.name, err)
 }
 
-// replaySegment replays one segment. A segment without a valid group is treated as unused, unless required is set.
+// replaySegment replays one segment. A segment without a valid commit group is treated as unused, unless required
+// is set.
 func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required bool) error {
 	s, err := openSegment(fs, dir, number)
 	if err != nil {
@@ -187,7 +189,7 @@ func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required 
 	}
 	salt, length, badHead := decodeSegmentHead(head, number, s.name)
 	if badHead != nil {
-		return s.classifyBadHead(badHead, required)
+		return s.ignoreHeaderErrorIfUnused(badHead, required)
 	}
 	s.salt = salt
 	s.length = length
@@ -198,9 +200,9 @@ func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required 
 	return r.checkSegmentEnd(s, end, required)
 }
 
-// classifyBadHead handles a segment whose head failed to decode. It returns nil if the segment was never used, and
-// otherwise badHead.
-func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
+// ignoreHeaderErrorIfUnused handles a segment whose head failed to decode. It returns nil if the segment was never
+// used, and otherwise badHead.
+func (s *segmentFile) ignoreHeaderErrorIfUnused(badHead error, required bool) error {
 	if required || errors.Is(badHead, base.ErrIncompatible) {
 		return badHead
 	}
@@ -216,57 +218,58 @@ func (s *segmentFile) classifyBadHead(badHead error, required bool) error {
 	return nil
 }
 
-// A validGroupsEnd is where the valid groups of a segment end.
-type validGroupsEnd struct {
+// A endOfValidData is where the valid commit groups of a segment end.
+type endOfValidData struct {
 	off int64
-	// damage describes the invalid bytes at off. It is returned if a durable group turns out to be missing.
+	// damage describes the invalid bytes at off. It is returned if a durable commit group turns out to be missing.
 	damage error
 }
 
-// replayGroups reads the groups of s for as long as they are valid and consecutive.
-func (r *replayer) replayGroups(s *segmentFile) (validGroupsEnd, error) {
+// replayGroups reads the commit groups of s for as long as they are valid and consecutive.
+func (r *replayer) replayGroups(s *segmentFile) (endOfValidData, error) {
 	off := int64(headBytes)
 	for {
 		g, ok, err := s.verifyGroup(s.number, s.salt, off)
 		if err != nil {
-			return validGroupsEnd{}, s.readError(err)
+			return endOfValidData{}, s.readError(err)
 		}
 		if !ok {
-			return validGroupsEnd{off, base.Corrupt(s.name, off, "a log group", "bytes that do not verify")}, nil
+			return endOfValidData{off, base.Corrupt(s.name, off, "a log group", "bytes that do not verify")}, nil
 		}
 		if g.synced >= g.sequence {
 			found := fmt.Sprintf("group %d with %d durable", g.sequence, g.synced)
-			return validGroupsEnd{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
+			return endOfValidData{}, base.Corrupt(s.name, off, "a group that was not durable when it was written", found)
 		}
 		if r.emptyFirst != nil {
 			if err := r.skipEmptyFirstSegment(g, s.number); err != nil {
-				return validGroupsEnd{}, err
+				return endOfValidData{}, err
 			}
 		}
 		if off == headBytes {
 			if err := r.checkSegmentContinuesLog(g, s.name, off); err != nil {
-				return validGroupsEnd{}, err
+				return endOfValidData{}, err
 			}
 			r.out.Live = append(r.out.Live, s.number)
 		} else if !r.last.precedes(g) {
 			wanted := fmt.Sprintf("group %d", r.last.Sequence+1)
-			return validGroupsEnd{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
+			return endOfValidData{off, base.Corrupt(s.name, off, wanted, fmt.Sprintf("group %d", g.sequence))}, nil
 		}
 		if err := r.addGroup(g, s.number, off); err != nil {
-			return validGroupsEnd{}, err
+			return endOfValidData{}, err
 		}
 		off += g.bytes()
 	}
 }
 
-// precedes reports whether g was written directly after the group that ends at p.
+// precedes reports whether g was written directly after the commit group that ends at p.
 func (p Position) precedes(g groupHeader) bool {
 	return g.sequence == p.Sequence+1 && int64(g.previous) == p.End
 }
 
-// checkSegmentEnd distinguishes the normal end of a segment from corruption. The bytes after the last valid group
-// are stale or torn, unless they contain a valid group that records the missing group as durable.
-func (r *replayer) checkSegmentEnd(s *segmentFile, end validGroupsEnd, required bool) error {
+// checkSegmentEnd distinguishes the normal end of a segment from corruption. Invalid bytes after the last valid
+// commit group are normally old data or a torn write. They are corruption if the header of a later group says that
+// they had been synced.
+func (r *replayer) checkSegmentEnd(s *segmentFile, end endOfValidData, required bool) error {
 	used := end.off > headBytes
 	if !used && required {
 		return r.checkEmptyFirstSegment(s, end.damage)
@@ -278,7 +281,7 @@ func (r *replayer) checkSegmentEnd(s *segmentFile, end validGroupsEnd, required 
 		}
 		missing = r.last.Sequence + 1
 	}
-	wasDurable, err := s.findProofOfSync(s.number, s.salt, end.off, missing)
+	wasDurable, err := s.isRecordedAsSynced(s.number, s.salt, end.off, missing)
 	if err != nil {
 		return s.readError(err)
 	}
@@ -288,8 +291,8 @@ func (r *replayer) checkSegmentEnd(s *segmentFile, end validGroupsEnd, required 
 	return nil
 }
 
-// noteTruncation records whether s, whose valid groups end at off, has been truncated. That counts as corruption
-// only if no later segment continues the chain, so each call overwrites the previous result.
+// noteTruncation records whether segment s, whose valid data ends at off, has been truncated. Each call overwrites
+// the previous result, because a truncation is harmless if a later segment continues the log without a gap.
 func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	r.truncationErr = nil
 	trimmedByClose := r.reachedClosedEnd && s.number == r.closed.Segment
@@ -307,7 +310,7 @@ func (r *replayer) noteTruncation(s *segmentFile, off int64) error {
 	return nil
 }
 
-// checkSegmentContinuesLog checks that g, the first group of a segment, directly follows an earlier group. A
+// checkSegmentContinuesLog checks that g, the first commit group of a segment, directly follows an earlier group. A
 // segment written by recovery starts with a copy of the previous segment's possibly unsynced records. The originals
 // are then removed from r.waiting.
 func (r *replayer) checkSegmentContinuesLog(g groupHeader, name string, off int64) error {
@@ -334,7 +337,7 @@ func (r *replayer) checkSegmentContinuesLog(g groupHeader, name string, off int6
 	return nil
 }
 
-// endOfGroup returns the end of the group with the given sequence number, which must be at least
+// endOfGroup returns the end of the commit group with the given sequence number, which must be at least
 // r.delivered.Sequence. If there is no such group, it returns the end of the last group.
 func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	if sequence >= r.last.Sequence {
@@ -352,9 +355,9 @@ func (r *replayer) endOfGroup(sequence uint64) (Position, error) {
 	return at, nil
 }
 
-// addGroup queues the valid group g, and passes the groups that g's header records as durable to the visitor. Later
-// groups stay queued. Their sync may have failed, so an earlier recovery may have missed them and continued the log
-// without them.
+// addGroup queues the valid commit group g. It then delivers the queued groups that were already synced when g was
+// written. The others must wait: if their sync failed, an earlier recovery may have missed them and continued the
+// log without them.
 func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	r.last = Position{Segment: segment, Sequence: g.sequence, End: off + g.bytes()}
 	if n := len(r.waiting); n > 0 && r.waiting[n-1].segment == segment {
@@ -373,7 +376,7 @@ func (r *replayer) addGroup(g groupHeader, segment uint64, off int64) error {
 	return r.deliverUpTo(durable)
 }
 
-// deliverUpTo passes the waiting groups up to the given sequence number to the visitor.
+// deliverUpTo passes the waiting commit groups up to the given sequence number to the visitor.
 func (r *replayer) deliverUpTo(sequence uint64) error {
 	for r.delivered.Sequence < sequence {
 		s := &r.waiting[0]
@@ -427,15 +430,15 @@ func (w *readWindow) bytes(off, n int64) ([]byte, error) {
 	return w.buf[off-w.start:][:n], nil
 }
 
-// A checksummedHeader is a group header together with the state of its checksum verification.
+// A checksummedHeader is a commit group header together with the state of its checksum verification.
 type checksummedHeader struct {
 	groupHeader
 	want uint32 // stored checksum
 	sum  uint32 // checksum of the bytes read so far
 }
 
-// readGroupHeader reads the group header at off. ok is false if the salt does not match or the group would extend
-// past the end of the file.
+// readGroupHeader reads the commit group header at off. ok is false if the salt does not match or the group would
+// extend past the end of the file.
 func (w *readWindow) readGroupHeader(segment, salt uint64, off int64) (h checksummedHeader, ok bool, err error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
@@ -446,7 +449,7 @@ func (w *readWindow) readGroupHeader(segment, salt uint64, off int64) (h checksu
 	return h, h.salt == salt && h.bytes() <= w.size-off, nil
 }
 
-// verifyGroup reads the group at off and verifies its checksum. ok is false if there is no valid group.
+// verifyGroup reads the commit group at off and verifies its checksum. ok is false if there is no valid group.
 func (w *readWindow) verifyGroup(segment, salt uint64, off int64) (g groupHeader, ok bool, err error) {
 	h, ok, err := w.readGroupHeader(segment, salt, off)
 	if !ok {
@@ -462,8 +465,8 @@ func (w *readWindow) verifyGroup(segment, salt uint64, off int64) (g groupHeader
 	return h.groupHeader, h.sum == h.want, nil
 }
 
-// mayHaveTruncatedGroup reports whether a group may have started at off before the file was truncated. A complete
-// header without the segment's salt rules that out.
+// mayHaveTruncatedGroup reports whether a commit group may have started at off before the file was truncated. A
+// complete header without the segment's salt rules that out.
 func (w *readWindow) mayHaveTruncatedGroup(salt uint64, off int64) (bool, error) {
 	b, err := w.bytes(off, GroupHeaderBytes)
 	if err != nil || len(b) < GroupHeaderBytes {
@@ -487,12 +490,13 @@ func (w *readWindow) hasNonZeroBytes(off int64) (bool, error) {
 	return false, nil
 }
 
-// searchFactor limits the bytes that findProofOfSync checksums to this multiple of the segment size. Reaching the
+// searchFactor limits the bytes that isRecordedAsSynced checksums to this multiple of the segment size. Reaching the
 // limit is reported as corruption. It can only happen if stored values contain copies of the segment itself.
 const searchFactor = 16
 
-// findProofOfSync reports whether any valid group at or after off records the given sequence number as durable.
-func (w *readWindow) findProofOfSync(segment, salt uint64, off int64, sequence uint64) (bool, error) {
+// isRecordedAsSynced searches from off for a valid commit group whose header says that the log was synced up to the
+// given sequence number. It reports whether it found one.
+func (w *readWindow) isRecordedAsSynced(segment, salt uint64, off int64, sequence uint64) (bool, error) {
 	const saltAt = 8 // offset of the salt in a group header
 	mark := binary.LittleEndian.AppendUint64(nil, salt)
 	budget := searchFactor * w.size

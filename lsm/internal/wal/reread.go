@@ -10,26 +10,26 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// Replay delivers a group only once a later group records it as durable. With an asynchronous sync policy, that can
-// be a whole segment later. To limit memory use, Replay keeps only the positions of the waiting groups and reads
-// them a second time.
+// Replay delivers a commit group only once a later group records it as durable. With an asynchronous sync policy,
+// that can be a whole segment later. To limit memory use, Replay keeps only the positions of the waiting groups and
+// reads them a second time.
 
-// A groupRange is a run of consecutive valid groups in one segment.
+// A groupRange is a run of consecutive valid commit groups in one segment.
 type groupRange struct {
 	segment, salt uint64
 	off           int64  // offset of the first group
 	first, last   uint64 // sequence numbers, inclusive
 }
 
-// start returns the log position just before the first group of s. It is valid only after readNextGroup has
+// start returns the log position just before the first commit group of s. It is valid only after readNextGroup has
 // advanced s.
 func (s *groupRange) start() Position {
 	return Position{Segment: s.segment, Sequence: s.first - 1, End: s.off}
 }
 
-// An UnsyncedTail refers to the groups at the end of the log that may never have been synced. The caller must write
-// their records again before making them visible, because after a failed sync they may exist only in the page
-// cache.
+// An UnsyncedTail refers to the commit groups at the end of the log that may never have been synced. The caller
+// must write their records again before making them visible, because after a failed sync they may exist only in the
+// page cache.
 type UnsyncedTail struct {
 	// Bytes is the size of the records.
 	Bytes int64
@@ -61,7 +61,7 @@ func (t UnsyncedTail) AppendRecords(dst []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// A rereader reads already verified groups a second time. It keeps one segment open at a time.
+// A rereader reads already verified commit groups a second time. It keeps one segment open at a time.
 type rereader struct {
 	fs   vfs.FS
 	dir  string
@@ -75,7 +75,7 @@ func (r *rereader) close() {
 	}
 }
 
-// readNextGroup passes the records of the first group of s to visit and removes that group from s.
+// readNextGroup passes the records of the first commit group of s to visit and removes that group from s.
 func (r *rereader) readNextGroup(s *groupRange, visit Visitor) error {
 	if r.file == nil || r.file.number != s.segment {
 		r.close()
@@ -109,10 +109,10 @@ func openSegment(fs vfs.FS, dir string, number uint64) (*segmentFile, error) {
 	return s, nil
 }
 
-// reread passes the records of the group at off to visit, in several calls if the group is large, and returns the
-// group's size. It verifies the checksum again, because the kernel may have evicted the pages of a failed sync
-// since the first read. A mismatch is not reported as corruption: the next Replay will find the true end of the
-// log.
+// reread passes the records of the commit group at off to visit, in several calls if the group is large, and
+// returns the group's size. It verifies the checksum again, because the kernel may have evicted the pages of a
+// failed sync since the first read. A mismatch is not reported as corruption: the next Replay will find the true
+// end of the log.
 func (s *segmentFile) reread(salt uint64, off int64, visit Visitor) (size int64, err error) {
 	changed := func() error {
 		return fmt.Errorf("lsm: %s has changed at offset %d while it was read; check the disk and try again", s.name, off)

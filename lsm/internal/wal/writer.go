@@ -37,22 +37,22 @@ type WriterOptions struct {
 	Salt func() uint64
 	// Remove deletes an obsolete segment. A failure to delete it does not harm the log.
 	Remove func(name string)
-	// ZeroFillAhead enables zero-filling ahead of the write offset. It speeds up a log that syncs every group. See
-	// zerofill.go.
+	// ZeroFillAhead enables zero-filling ahead of the write offset. It speeds up a log that syncs every commit
+	// group. See zerofill.go.
 	ZeroFillAhead bool
 	// Segments limits how many segment files are kept for recycling. Released segments are deleted while the total,
 	// including those in use, exceeds it.
 	Segments int
 }
 
-// A Position is a point in the log, directly after a group.
+// A Position is a point in the log, directly after a commit group.
 type Position struct {
 	Segment  uint64 // 0 before the first segment
 	Sequence uint64 // sequence number of the preceding group
 	End      int64  // offset at which the preceding group ends
 }
 
-// A Writer appends groups to the log. PrepareNextSegment, ReleaseSegmentsBefore, SegmentCounts and
+// A Writer appends commit groups to the log. PrepareNextSegment, ReleaseSegmentsBefore, SegmentCounts and
 // RemovePreparedSegment may be called from another goroutine. Other methods are reserved for the log goroutine
 // unless they state otherwise.
 //
@@ -94,7 +94,7 @@ type Writer struct {
 	}
 }
 
-// A segment is a log file that is ready for use. Its head and name are durable, and it has no groups yet.
+// A segment is a log file that is ready for use. Its head and name are durable, and it has no commit groups yet.
 //
 // Invariant: a new segment has a higher number than the current segment. To ensure that, each segment is used or
 // deleted before the next is created.
@@ -107,7 +107,7 @@ type segment struct {
 	filled   int64
 }
 
-// NewWriter returns a Writer that continues the log at the given position. live lists the segments that hold
+// NewWriter returns a Writer that continues the log at the given position. live lists the segments that hold commit
 // groups, in ascending order. idle lists the segments that may be recycled.
 func NewWriter(o WriterOptions, at Position, live, idle []uint64) *Writer {
 	w := &Writer{o: o, at: at, synced: at.Sequence, createSem: make(chan struct{}, 1)}
@@ -127,16 +127,16 @@ func (w *Writer) Bytes() int64 { return w.off }
 // Err returns the permanent error that stopped the Writer, or nil.
 func (w *Writer) Err() error { return w.err }
 
-// EndPosition returns the end of the last group written.
+// EndPosition returns the end of the last commit group written.
 func (w *Writer) EndPosition() Position { return w.at }
 
-// HasUnsyncedWrites reports whether the last group is not known to be durable.
+// HasUnsyncedWrites reports whether the last commit group is not known to be durable.
 func (w *Writer) HasUnsyncedWrites() bool { return w.synced < w.at.Sequence }
 
-// Rotate syncs the current segment and starts a new one with the group b (see Write), which may have no records. On
-// success, the group and the new segment's name are durable. If Rotate fails with a resource shortage (vfs.Lacking)
-// and Err is nil, the current segment remains usable. After PrepareNextSegment, starting the segment costs one
-// small write and a sync.
+// Rotate syncs the current segment and starts a new one with the commit group b (see Write), which may have no
+// records. On success, the group and the new segment's name are durable. If Rotate fails with a resource shortage
+// (vfs.Lacking) and Err is nil, the current segment remains usable. After PrepareNextSegment, starting the segment
+// costs one small write and a sync.
 //
 // Invariant: a segment in use begins with a valid group, so that recovery knows
 // the sequence from there.
@@ -178,7 +178,7 @@ func (w *Writer) rotate(b []byte, allocate bool) error {
 	return nil
 }
 
-// writeFirstGroup writes and syncs b as the first group of s, and returns its sequence number.
+// writeFirstGroup writes and syncs b as the first commit group of s, and returns its sequence number.
 func (w *Writer) writeFirstGroup(s *segment, b []byte) (sequence uint64, err error) {
 	g, err := w.nextGroupHeader(b, s.salt)
 	if err != nil {
@@ -194,8 +194,8 @@ func (w *Writer) writeFirstGroup(s *segment, b []byte) (sequence uint64, err err
 	return g.sequence, s.file.SyncData()
 }
 
-// abandonSegment discards s after writing its first group failed, and returns err. The current segment remains
-// usable only if err is a resource shortage and s is durably removed.
+// abandonSegment discards s after writing its first commit group failed, and returns err. The current segment
+// remains usable only if err is a resource shortage and s is durably removed.
 func (w *Writer) abandonSegment(s *segment, err error) error {
 	if !vfs.Lacking(err) {
 		s.file.Close()
@@ -209,7 +209,7 @@ func (w *Writer) abandonSegment(s *segment, err error) error {
 	return err
 }
 
-// switchTo makes s the current segment. Its first group must be durable and end at the given position.
+// switchTo makes s the current segment. Its first commit group must be durable and end at the given position.
 func (w *Writer) switchTo(s *segment, at Position) {
 	w.free.Lock()
 	w.free.live = append(w.free.live, s.number)
@@ -287,7 +287,7 @@ func (w *Writer) createSegment(capacity int64, allocate bool) (*segment, error) 
 		}
 	}
 	if err == nil {
-		// Groups are acknowledged only in a file whose name is durable.
+		// Sync the directory. Otherwise a crash could lose the file after writes to it were acknowledged.
 		err = w.o.FS.SyncDir(w.o.Dir)
 	}
 	if err != nil {
@@ -332,7 +332,7 @@ func (w *Writer) initSegmentFile(f vfs.File, s *segment, allocate bool) error {
 	return f.Sync()
 }
 
-// removeDurably removes a segment that may already hold its first group, and reports whether the removal is
+// removeDurably removes a segment that may already hold its first commit group, and reports whether the removal is
 // durable. If the file reappeared after a crash, the log would continue in two segments.
 func (w *Writer) removeDurably(s *segment) bool {
 	s.file.Close()
@@ -373,7 +373,7 @@ func (w *Writer) recycle(s *segment, name string, allocate bool) error {
 	}
 	inPlace := tryDisableCopyOnWrite(f)
 	if !inPlace {
-		// Releases up to 0.5.0 created segments without disabling copy-on-write.
+		// Do not reuse a file that still has copy-on-write enabled. Releases up to 0.5.0 created such segments.
 		f.Close()
 		w.abandonRecycling(s, old)
 		return nil
@@ -402,8 +402,8 @@ func (w *Writer) abandonRecycling(s *segment, old string) {
 	w.o.Remove(old)
 }
 
-// Write appends the group in b, which consists of GroupHeaderBytes of space for the header followed by the records.
-// The group is durable after Sync.
+// Write appends the commit group in b, which consists of GroupHeaderBytes of space for the header followed by the
+// records. The group is durable after Sync.
 func (w *Writer) Write(b []byte) error {
 	if w.err != nil {
 		return w.err
@@ -421,7 +421,8 @@ func (w *Writer) Write(b []byte) error {
 		if !vfs.Lacking(err) {
 			w.err = err
 		}
-		// A full volume is not fatal. Nothing was acknowledged, and the next group overwrites the same offset.
+		// A full volume is not fatal. Nothing was acknowledged, and the next commit group overwrites the same
+		// offset.
 		return err
 	}
 	w.off += int64(len(b))
@@ -438,13 +439,15 @@ func (w *Writer) Write(b []byte) error {
 	return nil
 }
 
-// FitsInSegment reports whether a group of n bytes fits in the current segment. If not, the caller should rotate to a larger
-// segment. A full-size segment always accepts the group, because it may grow beyond SegmentBytes.
+// FitsInSegment reports whether a commit group of n bytes fits in the current segment. If not, the caller should
+// rotate to a larger segment. A full-size segment always accepts the group, because it may grow beyond
+// SegmentBytes.
 func (w *Writer) FitsInSegment(n int) bool {
 	return w.off+int64(n) <= w.capacity || w.capacity >= w.o.SegmentBytes
 }
 
-// NextSegmentHasSpace reports whether there is a prepared segment with enough preallocated space for a group of n bytes.
+// NextSegmentHasSpace reports whether there is a prepared segment with enough preallocated space for a commit group
+// of n bytes.
 func (w *Writer) NextSegmentHasSpace(n int) bool {
 	w.createSem <- struct{}{}
 	defer func() { <-w.createSem }()
@@ -454,7 +457,7 @@ func (w *Writer) NextSegmentHasSpace(n int) bool {
 // ExtendCapacity lets the current segment grow further, for when no new segment is available.
 func (w *Writer) ExtendCapacity() { w.capacity = max(w.capacity, w.off) + InitialSegmentBytes }
 
-// nextGroupHeader returns the header that makes b the next group in the log.
+// nextGroupHeader returns the header that makes b the next commit group in the log.
 func (w *Writer) nextGroupHeader(b []byte, salt uint64) (groupHeader, error) {
 	n := len(b) - GroupHeaderBytes
 	if n > MaxGroupBytes {
@@ -548,8 +551,8 @@ func (w *Writer) Close() error {
 	return err
 }
 
-// TruncateUnusedSpace truncates the current segment after its last group. Call it after Close, and only once the end of the log
-// has been recorded, so that recovery does not mistake the truncation for data loss.
+// TruncateUnusedSpace truncates the current segment after its last commit group. Call it after Close, and only once
+// the end of the log has been recorded, so that recovery does not mistake the truncation for data loss.
 func (w *Writer) TruncateUnusedSpace() error {
 	if w.number == 0 {
 		return nil
@@ -607,7 +610,7 @@ func (w *Writer) LargestSegmentBytes() int64 {
 	return w.free.largest
 }
 
-// truncateOversized truncates a recycled file to SegmentBytes if a large group made it grow beyond that.
+// truncateOversized truncates a recycled file to SegmentBytes if a large commit group made it grow beyond that.
 func (w *Writer) truncateOversized(f vfs.File, s *segment) error {
 	size, err := f.Size()
 	if err != nil || size <= w.o.SegmentBytes {

@@ -6,8 +6,8 @@ import (
 	"example.com/kvstore/lsm/vfs"
 )
 
-// With WriterOptions.ZeroFillAhead, the Writer prepares the file so that syncing a small group writes only the pages that
-// it touches.
+// With WriterOptions.ZeroFillAhead, the Writer prepares the file so that syncing a small commit group writes only
+// the pages that it touches.
 //
 //   - Blocks that were never written are zero-filled in bulk. Otherwise each sync would also update the file
 //     system's metadata, which costs 50% more.
@@ -38,7 +38,7 @@ type directFile interface {
 	AppendDirect(p []byte, off int64) (taken bool, err error)
 }
 
-// writeGroup writes the encoded group b at the current offset.
+// writeGroup writes the encoded commit group b at the current offset.
 func (w *Writer) writeGroup(b []byte) error {
 	end := w.off + int64(len(b))
 	if f, ok := w.file.(directFile); ok && w.o.ZeroFillAhead && roundUpToPage(end) <= w.size {
@@ -54,8 +54,8 @@ func (w *Writer) writeGroup(b []byte) error {
 	return err
 }
 
-// zeroLastPage zeroes the page in which the next group will end, unless the previous group extends into it. This
-// saves the kernel from reading the page.
+// zeroLastPage zeroes the page in which the next commit group will end, unless the previous group extends into it.
+// This saves the kernel from reading the page.
 func (w *Writer) zeroLastPage(end int64) error {
 	page := roundDownToPage(end - 1)
 	if !w.o.ZeroFillAhead || page < w.off {
@@ -64,8 +64,8 @@ func (w *Writer) zeroLastPage(end int64) error {
 	return w.writeZeros(page, page+pageBytes)
 }
 
-// zeroFillAhead writes zeros after the last group once the log reaches blocks that were never written. The zeros
-// are synced together with that group.
+// zeroFillAhead writes zeros after the last commit group once the log reaches blocks that were never written. The
+// zeros are synced together with that group.
 func (w *Writer) zeroFillAhead() error {
 	if !w.o.ZeroFillAhead || w.off <= w.filled || w.off >= w.size {
 		return nil
@@ -87,8 +87,8 @@ func (w *Writer) writeZeros(from, to int64) error {
 	return nil
 }
 
-// dropSyncedPagesFromCache runs after a sync. It drops newly zero-filled pages, and groups well before the write
-// offset, from the page cache.
+// dropSyncedPagesFromCache runs after a sync. It drops newly zero-filled pages, and commit groups well before the
+// write offset, from the page cache.
 func (w *Writer) dropSyncedPagesFromCache() {
 	if w.zeroed {
 		dropFromPageCache(w.file, w.off, 0)
