@@ -55,9 +55,11 @@ func (r countedRequest) compare(s countedRequest) int {
 	return cmp.Or(cmp.Compare(r.id, s.id), cmp.Compare(r.delta, s.delta))
 }
 
-// mergeCounters merges two counters. If a total that was written through Paxos survives the merge, so do its
-// request IDs. The other side may appear to have removed those IDs only because it has seen a losing Paxos ballot,
-// and dropping them would let a retry count twice.
+// mergeCounters merges two counters.
+//
+// If a total that was written through Paxos survives the merge, the request IDs from the same side are kept too.
+// The normal merge rule could drop them: a replica that has seen a failed Paxos proposal can appear to have seen
+// and removed those IDs. A retried increment would then count twice.
 func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext) counter {
 	totals := mergeItems(a.totals, seenA, b.totals, seenB)
 	requests, lostA, lostB := mergeByDots(a.requests, seenA, b.requests, seenB)
@@ -77,7 +79,7 @@ func mergeCounters(a counter, seenA mergeContext, b counter, seenB mergeContext)
 }
 
 // value returns the counter's value.
-func (c *counter) value() int128 { return c.valueWithoutDuplicates(c.duplicates()) }
+func (c *counter) value() int128 { return c.valueWithoutDuplicates(c.duplicateRequests()) }
 
 // valueWithoutDuplicates returns the sum of the totals minus the deltas of the given duplicate requests.
 func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
@@ -94,9 +96,9 @@ func (c *counter) valueWithoutDuplicates(duplicates []duplicateRequest) int128 {
 // A duplicateRequest holds the indexes of two requests with the same ID: the first such request and a later one.
 type duplicateRequest struct{ first, again int }
 
-// duplicates returns the requests that were counted more than once, in order. Only concurrent mutations create
+// duplicateRequests returns the requests that were counted more than once, in order. Only concurrent mutations create
 // duplicates.
-func (c *counter) duplicates() []duplicateRequest {
+func (c *counter) duplicateRequests() []duplicateRequest {
 	if len(c.requests) < 2 {
 		// Skip findDuplicates, whose large frame would grow the stack.
 		return nil
@@ -130,11 +132,12 @@ func (c *counter) findDuplicates() (found []duplicateRequest) {
 	return found
 }
 
-// add returns the counter with delta added under dot d, unless the request ID was already counted. An empty ID
-// disables that check. A count that is already outside the int64 range may be moved back towards it.
+// add returns the counter with delta added, using d as the ID of the mutation. It adds nothing if the request ID is
+// not empty and was already counted. If the counter is already outside the int64 range, a delta that moves it back
+// is allowed.
 //
-// If actorEnded is not nil, the totals of the actors that it reports are added to the total of d's actor, unless
-// that would overflow.
+// actorEnded, if not nil, identifies the actors that will never write again. Their totals are folded into the total
+// of d's actor, unless that would overflow.
 func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vclock.Dot) bool) (counter, error) {
 	var own int128
 	var totals []actorTotal
@@ -147,14 +150,15 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	}
 	known := id != "" && slices.ContainsFunc(c.requests, func(r countedRequest) bool { return r.id == id })
 	requests := c.requests
-	duplicates := c.duplicates()
+	duplicates := c.duplicateRequests()
 	if id != "" || len(duplicates) > 0 {
 		requests = append(make([]countedRequest, 0, len(requests)+1), requests...)
 	}
 	for _, at := range slices.Backward(duplicates) {
 		r := requests[at.again]
-		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotal(totals, r.dot.Actor)) {
-			// The duplicate increment is included in this actor's total, so only this actor can subtract it.
+		if r.dot.Actor == d.Actor || (actorEnded != nil && actorEnded(r.dot) && !hasTotalForActor(totals, r.dot.Actor)) {
+			// Undo an increment that was counted twice. It is part of this actor's total, which no other actor may
+			// change.
 			own.sub(r.delta)
 			requests = slices.Delete(requests, at.again, at.again+1)
 		}
@@ -177,18 +181,19 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	}
 	if len(duplicates) > 0 {
 		// Recompute the duplicates only if there were some before. This method never adds an ID twice.
-		duplicates = next.duplicates()
+		duplicates = next.duplicateRequests()
 	}
 	sum := next.valueWithoutDuplicates(duplicates)
 	if _, err := sum.int64(); err != nil && !known && sum.isNegative() == (delta < 0) {
 		return counter{}, err
 	}
-	return next.trimRequests(duplicates), nil
+	return next.dropOldestRequestIDs(duplicates), nil
 }
 
-// addInSeparateTotal adds delta for an actor whose total would overflow an int64. That can happen with a small
-// overall count, if other actors add deltas of the opposite sign. The new total absorbs as many of the actor's
-// existing totals as fit. Duplicate requests are kept, so reads continue to subtract them.
+// addInSeparateTotal starts an additional subtotal for an actor whose subtotal would overflow an int64. The
+// counter's value may still be small, if other actors have added deltas of the opposite sign. The new subtotal
+// holds delta and as many of the actor's existing subtotals as fit. Increments that were counted twice stay
+// recorded, so that reads continue to subtract them.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
 	next := counter{requests: c.requests}
 	n := delta
@@ -207,13 +212,13 @@ func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counte
 	return next
 }
 
-// hasTotal reports whether an actor's count is among totals.
-func hasTotal(totals []actorTotal, actor uint64) bool {
+// hasTotalForActor reports whether totals has an entry for the given actor.
+func hasTotalForActor(totals []actorTotal, actor uint64) bool {
 	return slices.ContainsFunc(totals, func(t actorTotal) bool { return t.dot.Actor == actor })
 }
 
-// trimRequests drops the oldest request IDs beyond MaxRequests. It keeps IDs that were counted more than once.
-func (c counter) trimRequests(duplicates []duplicateRequest) counter {
+// dropOldestRequestIDs drops the oldest request IDs beyond MaxRequests. It keeps IDs that were counted more than once.
+func (c counter) dropOldestRequestIDs(duplicates []duplicateRequest) counter {
 	over := len(c.requests) - MaxRequests
 	if over <= 0 {
 		return c

@@ -68,8 +68,9 @@ func (c EncodedCounter) AppendApplied(dst []byte, m Mutation, d vclock.Dot, acto
 	return decodeApplyAndAppend(dst, c.b, c.context, m, d, actorEnded)
 }
 
-// applyWithoutDecoding copies the encoding with a new total and with the new request appended. It returns false if
-// the counter gains an actor, has counted an ID twice, or overflows.
+// applyWithoutDecoding increments the counter by copying its encoding, replacing the total and appending the
+// request ID. It returns false if the slow path is needed: d is from a new actor, some request was counted twice,
+// or the total overflows.
 func (c EncodedCounter) applyWithoutDecoding(dst []byte, delta int64, id string, d vclock.Dot) (_ []byte, ok bool) {
 	if d.Actor != c.actor || c.requests > MaxRequests {
 		return nil, false

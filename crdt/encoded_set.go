@@ -29,7 +29,7 @@ func ParseSet(b []byte) (EncodedSet, error) {
 	if r.err == nil && kind != SetKind {
 		return EncodedSet{}, fmt.Errorf("%w: a %v, not a %v", ErrKind, kind, SetKind)
 	}
-	count, starts := r.scanElements()
+	count, starts := r.validateAndIndexElements()
 	r.checkActors(context)
 	if err := r.finish(); err != nil {
 		return EncodedSet{}, err
@@ -160,7 +160,8 @@ func (s EncodedSet) find(name string) (from, to int) {
 	return len(s.b), len(s.b)
 }
 
-// subtractElementDots decrements the per-actor dot counts for the element at offset.
+// subtractElementDots accounts for removing the set element at offset. It decrements the reference count of each
+// actor that had added the element.
 func (s EncodedSet) subtractElementDots(offset int, actors []actorEntry) {
 	r := reader{b: s.b, off: offset}
 	r.bytes()

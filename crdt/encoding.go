@@ -85,21 +85,21 @@ type writer struct {
 func (w *writer) collectActorsAndSize(s *store) {
 	w.size += 2 * countBytes
 	for _, t := range s.counter.totals {
-		w.noteDot(t.dot)
+		w.collectActor(t.dot)
 		w.size += binary.MaxVarintLen64
 	}
 	for _, r := range s.counter.requests {
-		w.noteDot(r.dot)
+		w.collectActor(r.dot)
 		w.size += countBytes + 1 + len(r.id)
 	}
 	for _, e := range s.set {
 		for _, d := range e.dots {
-			w.noteDot(vclock.Dot(d))
+			w.collectActor(vclock.Dot(d))
 		}
 		w.size += countBytes + len(e.name) + 1
 	}
 	for _, v := range s.register {
-		w.noteDot(v.dot)
+		w.collectActor(v.dot)
 		w.size += countBytes + len(v.value)
 	}
 	for i := range s.fields {
@@ -108,9 +108,9 @@ func (w *writer) collectActorsAndSize(s *store) {
 	}
 }
 
-// noteDot adds d's actor to w.actors, unless it is already the last entry. All Paxos writes share one actor, so the
+// collectActor adds d's actor to w.actors, unless it is already the last entry. All Paxos writes share one actor, so the
 // list usually stays at a single entry and is cheap to sort.
-func (w *writer) noteDot(d vclock.Dot) {
+func (w *writer) collectActor(d vclock.Dot) {
 	w.size += minDotBytes
 	if n := len(w.actors); n == 0 || w.actors[n-1] != d.Actor {
 		w.actors = append(w.actors, d.Actor)

@@ -109,7 +109,8 @@ func (r *reader) readStore(k Kind) (s store) {
 	return s
 }
 
-// readRequest reads one request of a counter. The returned id aliases the input.
+// readRequest reads one of the increments that a counter remembers in order to detect retries. The returned id
+// aliases the input.
 func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
 	// This is the fast path for requests whose varints are one byte each. It dominates the cost of a counter with
 	// many IDs.
@@ -133,7 +134,7 @@ func (r *reader) readRequest() (d vclock.Dot, delta int64, id []byte) {
 }
 
 func (r *reader) readSet() set {
-	n, starts := r.scanElements()
+	n, starts := r.validateAndIndexElements()
 	if r.err != nil || n == 0 {
 		return set{}
 	}
@@ -152,28 +153,28 @@ func (r *reader) readSet() set {
 // elementsPerRun is the number of set elements per entry of the sparse index.
 const elementsPerRun = 16
 
-// scanElements validates the elements of a set. It returns their number and the offset of each run of
+// validateAndIndexElements validates the elements of a set. It returns their number and the offset of each run of
 // elementsPerRun elements.
-func (r *reader) scanElements() (n int, starts []int) {
+func (r *reader) validateAndIndexElements() (n int, starts []int) {
 	n = r.readCount(1 + 1 + minDotBytes)
 	starts = make([]int, 0, 1+n/elementsPerRun)
 	var last []byte
 	for done := 0; done < n && r.err == nil; done += elementsPerRun {
 		starts = append(starts, r.off)
-		last = r.scanRun(min(n-done, elementsPerRun), last)
+		last = r.validateElementRun(min(n-done, elementsPerRun), last)
 	}
 	return n, starts
 }
 
-// scanRun validates the next n elements and returns the last name. They must sort after previous, which is nil at
+// validateElementRun validates the next n elements and returns the last name. They must sort after previous, which is nil at
 // the start of the set.
-func (r *reader) scanRun(n int, previous []byte) (last []byte) {
+func (r *reader) validateElementRun(n int, previous []byte) (last []byte) {
 	for {
-		n, previous = r.scanElementsFast(n, previous)
+		n, previous = r.validateElementsFast(n, previous)
 		if n == 0 {
 			return previous
 		}
-		name := r.scanElement()
+		name := r.validateElement()
 		if previous != nil && !bytesLess(previous, name) {
 			r.fail("elements out of order")
 		}
@@ -182,10 +183,10 @@ func (r *reader) scanRun(n int, previous []byte) (last []byte) {
 	}
 }
 
-// scanElementsFast is the fast path of scanRun, and dominates the cost of large sets. It validates up to n
+// validateElementsFast is the fast path of validateElementRun, and dominates the cost of large sets. It validates up to n
 // elements, as long as they are in order and have one dot and one-byte varints. It returns the number of elements
 // left and the last name.
-func (r *reader) scanElementsFast(n int, previous []byte) (left int, last []byte) {
+func (r *reader) validateElementsFast(n int, previous []byte) (left int, last []byte) {
 	b := r.b[r.off:]
 	actors := r.actors[:min(len(r.actors), 0x80)]
 	for ; n > 0 && len(b) > 0; n-- {
@@ -219,8 +220,8 @@ func bytesLess(a, b []byte) bool {
 	return string(a) < string(b)
 }
 
-// scanElement validates one set element and returns its name.
-func (r *reader) scanElement() (name []byte) {
+// validateElement validates one set element and returns its name.
+func (r *reader) validateElement() (name []byte) {
 	name = r.bytes()
 	if len(name) > MaxNameBytes {
 		r.fail("a name that is too long")

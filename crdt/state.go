@@ -78,10 +78,12 @@ func (s State) Context() vclock.History { return s.context }
 // takes time proportional to their combined size.
 func (s State) Merge(t State) (State, error) { return s.merge(t, false) }
 
-// MergeSibling is like Merge, but is meant for the sibling values of one key. A sibling may be based on a Paxos
-// proposal that was never chosen. Each state can then appear to have replaced the other's data, and Merge would
-// drop both. MergeSibling keeps the data of the later ballot. With more than two siblings the result may depend on
-// the merge order.
+// MergeSibling is like Merge, but is meant for concurrent versions (siblings) of one key. With more than two
+// siblings the result may depend on the merge order.
+//
+// It differs from Merge if a sibling is based on a Paxos proposal that was never chosen. Each state can then appear
+// to have replaced the other's data. Merge would drop both, whereas MergeSibling keeps the data of the later Paxos
+// ballot.
 func (s State) MergeSibling(t State) (State, error) { return s.merge(t, true) }
 
 func (s State) merge(t State, siblings bool) (State, error) {
@@ -108,12 +110,12 @@ func (s State) See(seen vclock.History) State {
 // A mergeContext is the causal context of one side of a merge.
 type mergeContext struct {
 	vclock.History
-	// mayHaveLosingBallots is set if the context may include Paxos proposals that were never chosen. A later ballot
-	// on the other side of the merge has then not necessarily seen them.
+	// mayHaveLosingBallots is set if the context may include Paxos proposals that were never chosen. The merge then
+	// cannot assume that a write with a higher ballot has seen all writes with lower ballots.
 	mayHaveLosingBallots bool
 }
 
-// mergeStores merges two stores of one kind.
+// mergeStores merges the contents of two CRDTs of the same kind.
 func mergeStores(a store, seenA mergeContext, b store, seenB mergeContext) store {
 	return store{
 		counter:  mergeCounters(a.counter, seenA, b.counter, seenB),
@@ -177,21 +179,21 @@ func mergeByDots[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeC
 // itemsOfLaterBallot breaks the tie when each side of a merge appears to have removed the other's Paxos-written
 // items. It returns the items of the side with the later ballot, which has seen every chosen write.
 //
-// The tie arises because all Paxos writes share one actor, so a ballot appears to have seen all lower ballots. That
-// is false for a ballot that lost, yet a write at a weak consistency level may have built on it. Sequential
-// mutations never cause a tie.
+// All Paxos writes share one version vector entry, so a write appears to have seen all writes with lower ballots.
+// It may in fact have missed a proposal that was never chosen, and a non-Paxos write may have built on that
+// proposal. Sequential mutations never cause a tie.
 func itemsOfLaterBallot[T dottedItem[T]](a []T, seenA mergeContext, b []T, seenB mergeContext) []T {
 	if !seenA.mayHaveLosingBallots || len(a) == 0 || len(b) == 0 {
 		return nil
 	}
-	if cmp.Or(cmp.Compare(lastBallot(seenA), lastBallot(seenB)), a[len(a)-1].itemDot().Compare(b[len(b)-1].itemDot())) > 0 {
+	if cmp.Or(cmp.Compare(lastPaxosBallot(seenA), lastPaxosBallot(seenB)), a[len(a)-1].itemDot().Compare(b[len(b)-1].itemDot())) > 0 {
 		return a
 	}
 	return b
 }
 
-// lastBallot returns the timestamp up to which a context has seen Paxos ballots.
-func lastBallot(s mergeContext) uint64 {
+// lastPaxosBallot returns the timestamp up to which the causal context s includes Paxos writes.
+func lastPaxosBallot(s mergeContext) uint64 {
 	for _, d := range s.V {
 		if d.Strong() {
 			return d.Stamp

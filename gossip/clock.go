@@ -38,11 +38,11 @@ func (c *runningClock) advance(now time.Time, limit time.Duration) (lost bool) {
 const maxHealth = 3
 
 // localHealth is Lifeguard's local health multiplier (Dadgar et al. 2017, section IV.A): a node that may itself be
-// unhealthy gives the others more time. The score rises when the process stalls, when neither a probed member nor
-// any helper answers, and when this node is suspected. It falls with every answered probe.
+// unhealthy gives the others more time. The score rises when the process stalls, when a probe gets no reply from
+// the target or from any relaying member, and when this node is suspected. It falls with every answered probe.
 type localHealth struct {
 	score int
-	// lostTime is set if the process has stalled or the clock has jumped since the last round.
+	// lostTime is set if the process has stalled or the clock has jumped since the last gossip round.
 	lostTime bool
 	// disabled turns off the scaling of timeouts and the detection of stalls, so that tests can show their effect.
 	disabled bool

@@ -99,7 +99,8 @@ type Gossip struct {
 
 	// updates lists the recently changed members, which are gossiped first.
 	updates []*member
-	// digestAt is the index in the member table at which the next digest continues.
+	// digestAt is the index of the first member to list in the next ping. Successive pings cycle through the member
+	// table.
 	digestAt int
 	// foundAt is the index of the member that findMember returned last.
 	foundAt int
@@ -131,7 +132,7 @@ func New(c Config) *Gossip {
 	}
 	g.self = &member{
 		id: c.ID, version: version{incarnation: max(c.Incarnation, 1), heartbeat: 1, state: Alive},
-		bodyAt: 1, memberBody: memberBody{c.Addr, slices.Clone(c.Meta)},
+		bodyAt: 1, addrAndMeta: addrAndMeta{c.Addr, slices.Clone(c.Meta)},
 	}
 	g.insertMember(g.self)
 	return g
@@ -146,7 +147,7 @@ func (g *Gossip) Tick(now time.Time) []Message {
 		g.sendIndirectProbes()
 	}
 	if g.clock.elapsed >= g.nextRoundAt {
-		g.runRound()
+		g.runGossipRound()
 	}
 	return g.takeOutgoing()
 }
@@ -179,7 +180,7 @@ func (g *Gossip) advanceClock(now time.Time) {
 	}
 }
 
-func (g *Gossip) runRound() {
+func (g *Gossip) runGossipRound() {
 	g.self.heartbeat++
 	g.self.seen = g.now
 	g.evaluateProbes()
@@ -421,7 +422,8 @@ type Metrics struct {
 	BytesIn, BytesOut       uint64
 	// Rejected counts the messages and entries that were malformed, implausible, or from forgotten members.
 	Rejected uint64
-	// Refutations counts how often this node has raised its incarnation to refute a claim about itself.
+	// Refutations counts how often this node has raised its incarnation to override false gossip about itself, such
+	// as being suspected.
 	Refutations uint64
 	// Health is the local health score, from 0 (healthy) to 3. Timeouts are multiplied by 1 + Health.
 	Health               int

@@ -144,7 +144,7 @@ func TestForgedCounters(t *testing.T) {
 // table is bounded.
 func TestAllocationBounded(t *testing.T) {
 	g := New(Config{ID: "a", Addr: "a:1", Incarnation: 5})
-	liar := &member{id: "liar", version: version{5, 5, Alive}, memberBody: memberBody{addr: "l:1"}, bodyAt: 5}
+	liar := &member{id: "liar", version: version{5, 5, Alive}, addrAndMeta: addrAndMeta{addr: "l:1"}, bodyAt: 5}
 	number := 0
 	ghosts := func() []byte {
 		msg := forge(kindDelta, liar)
@@ -187,7 +187,7 @@ func TestAllocationBounded(t *testing.T) {
 // Fields added by later versions are skipped.
 func TestUnknownFieldsSkipped(t *testing.T) {
 	g := New(Config{ID: "a", Addr: "a:1"})
-	b := &member{id: "b", version: version{3, 4, Alive}, memberBody: memberBody{"b:1", []byte("meta")}, bodyAt: 2}
+	b := &member{id: "b", version: version{3, 4, Alive}, addrAndMeta: addrAndMeta{"b:1", []byte("meta")}, bodyAt: 2}
 	msg := forge(kindPing, b)
 	msg = append(msg[:len(msg)-1], 3, 'n', 'e', 'w') // an extension in the header
 	start := len(msg)
@@ -233,8 +233,8 @@ func TestMergeIsAJoin(t *testing.T) {
 				State(rapid.IntRange(1, 3).Draw(t, "state")),
 			}
 			at := rapid.Uint64Range(1, v.heartbeat).Draw(t, "bodyAt")
-			m := &member{id: "m", version: v, bodyAt: at, memberBody: memberBody{addr: fmt.Sprint(v.incarnation, ".", at)}}
-			entries = append(entries, forge(kindDelta, &member{id: "x", version: version{1, 1, Alive}, memberBody: memberBody{addr: "x"}, bodyAt: 1}, m))
+			m := &member{id: "m", version: v, bodyAt: at, addrAndMeta: addrAndMeta{addr: fmt.Sprint(v.incarnation, ".", at)}}
+			entries = append(entries, forge(kindDelta, &member{id: "x", version: version{1, 1, Alive}, addrAndMeta: addrAndMeta{addr: "x"}, bodyAt: 1}, m))
 		}
 		table := func(order [][]byte) member {
 			g := New(Config{ID: "a", Addr: "a:1"})
@@ -242,7 +242,7 @@ func TestMergeIsAJoin(t *testing.T) {
 				g.Step(epoch, e)
 			}
 			m := *g.findMember([]byte("m"))
-			return member{id: m.id, version: m.version, bodyAt: m.bodyAt, memberBody: m.memberBody}
+			return member{id: m.id, version: m.version, bodyAt: m.bodyAt, addrAndMeta: m.addrAndMeta}
 		}
 		want := table(entries)
 		shuffled := rapid.Permutation(append(entries, entries...)).Draw(t, "order")

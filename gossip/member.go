@@ -66,17 +66,18 @@ func (v version) compare(w version) int {
 	return cmp.Or(cmp.Compare(v.incarnation, w.incarnation), cmp.Compare(v.heartbeat, w.heartbeat), cmp.Compare(v.state, w.state))
 }
 
-// A memberBody holds the fields of a member that rarely change. It is sent only to peers that lack it. Within an
-// incarnation, a body is identified by the heartbeat at which it was set.
-type memberBody struct {
+// An addrAndMeta holds a member's address and metadata. They rarely change, so they are sent only to peers that
+// lack them. They are versioned by the incarnation and the heartbeat at which they were set (bodyAt).
+type addrAndMeta struct {
 	addr string
 	meta []byte
 }
 
-// A member is the mutable record behind a Member. Its durations are readings of the node's runningClock.
+// A member is the mutable state of which Member is a snapshot. Its time.Duration fields are points in time on this
+// node's runningClock.
 type member struct {
 	version
-	memberBody
+	addrAndMeta
 	id string
 	// bodyAt is the heartbeat at which the address and metadata were set, or 0 if they are unknown for this
 	// incarnation.
@@ -85,7 +86,7 @@ type member struct {
 
 	probe
 
-	// suspectAt is when this node recorded the current version as suspect.
+	// suspectAt is when this node last marked the member as suspect.
 	suspectAt time.Duration
 	// sendsLeft is how many more times the member's latest update is sent with priority.
 	sendsLeft int
@@ -99,8 +100,8 @@ type member struct {
 	removed bool
 }
 
-// hasNewerBody reports whether m's address and metadata are newer than those identified by (incarnation, bodyAt).
-func (m *member) hasNewerBody(incarnation, bodyAt uint64) bool {
+// hasNewerAddrAndMeta reports whether m's address and metadata are newer than those identified by (incarnation, bodyAt).
+func (m *member) hasNewerAddrAndMeta(incarnation, bodyAt uint64) bool {
 	return incarnation < m.incarnation || (incarnation == m.incarnation && bodyAt < m.bodyAt)
 }
 

@@ -10,8 +10,9 @@ import (
 // exceed them. Without limits, a forged or wrapped counter could be so high that the member could never override
 // it.
 const (
-	// maxIncarnationJump is how far, in milliseconds, an incarnation may exceed both the known incarnation and the
-	// current time. Clocks may differ by this much.
+	// maxIncarnationJump allows for clock skew in incarnation numbers, which are usually start times in Unix
+	// milliseconds. A received incarnation is rejected if it exceeds both the known incarnation and the current
+	// time by more than this.
 	maxIncarnationJump = uint64(24 * time.Hour / time.Millisecond)
 	// maxHeartbeatJump is how far a heartbeat may exceed the known heartbeat: 12 days of rounds at 1 s. A larger
 	// jump is accepted only from the member itself.
@@ -45,7 +46,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 		return nil
 	}
 	if h.kind == kindAck {
-		g.trustDirectAck(&h)
+		g.adoptVersionFromDirectAck(&h)
 	}
 	answer := kindDelta
 	if h.kind == kindPing || h.kind == kindPingRequest {
@@ -83,17 +84,19 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 	return g.takeOutgoing()
 }
 
-// trustDirectAck accepts the version that a member reports in reply to this node's own probe, even if it fails the
-// plausibility limits. That includes a version below the locally known one. The probe told the member the local
-// version, so a lower reply means that the local version was forged and is too high for the member to refute.
-func (g *Gossip) trustDirectAck(h *header) {
+// adoptVersionFromDirectAck accepts the incarnation and heartbeat that a member reports in reply to this node's own
+// probe. It does so even if they are implausibly high, or lower than the recorded values.
+//
+// The probe contained the recorded values, and the member normally raises its own above them. A lower reply means
+// that the recorded values were forged and are too high for that.
+func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version
 	if m == nil || m.nonce == 0 || m.nonce != h.nonce {
 		return
 	}
 	denied := v.incarnation < m.incarnation || (v.incarnation == m.incarnation && v.heartbeat+maxHeartbeatJump < m.heartbeat)
-	if denied || (m.addr != string(h.from.addr) && v.incarnation == m.incarnation) || !g.isPlausible(m, &h.from) {
+	if denied || (m.addr != string(h.from.addr) && v.incarnation == m.incarnation) || !g.hasPlausibleVersion(m, &h.from) {
 		g.markChanged(m)
 		m.addr = string(h.from.addr)
 		// Mark the member's address and metadata as unknown, so that Step requests them again.
@@ -110,15 +113,15 @@ func (g *Gossip) noteSenderAlive(h *header) {
 	switch {
 	case m == nil:
 	case h.kind == kindPing && (h.from.incarnation != m.incarnation || string(h.from.addr) != m.addr):
-		g.verifyDirectly(m, string(h.from.addr), m.version)
+		g.probeToVerifyVersion(m, string(h.from.addr), m.version)
 	case m.version == h.from.version:
-		g.markAnswered(m)
+		g.markProbeAnswered(m)
 	}
 }
 
-// verifyDirectly probes m when second-hand information cannot be trusted. The probe contains the claimed version,
-// so that m can refute it. It goes to addr, because the recorded address may be wrong too.
-func (g *Gossip) verifyDirectly(m *member, addr string, claimed version) {
+// probeToVerifyVersion asks m directly when gossip about m cannot be trusted. The probe contains the doubtful
+// version, so that m can refute it. It goes to addr, because the recorded address may be wrong too.
+func (g *Gossip) probeToVerifyVersion(m *member, addr string, claimed version) {
 	if g.clock.elapsed < m.nextVerifyAt {
 		return
 	}
@@ -148,7 +151,7 @@ func (g *Gossip) mergeAndAppendReply(b []byte, e *entry, k messageKind) []byte {
 		}
 		return appendEntry(b, m, false)
 	}
-	full := m.hasNewerBody(e.incarnation, e.bodyAt)
+	full := m.hasNewerAddrAndMeta(e.incarnation, e.bodyAt)
 	if (full && m.bodyAt > 0) || (!full && m != g.self && (k == kindPing || k == kindPingRequest)) {
 		b = appendEntry(b, m, full)
 	}
@@ -166,10 +169,10 @@ func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	case m == nil && e.incarnation == 0:
 		// The sender is asking about a member that this node does not know either.
 		return noReplyNeeded
-	case !g.isPlausible(m, e):
+	case !g.hasPlausibleVersion(m, e):
 		g.metrics.Rejected++
 		if m != nil {
-			g.verifyDirectly(m, cmp.Or(string(e.addr), m.addr), e.version)
+			g.probeToVerifyVersion(m, cmp.Or(string(e.addr), m.addr), e.version)
 		}
 		return noReplyNeeded
 	case m == nil && !e.hasBody:
@@ -183,7 +186,7 @@ func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	order := e.compare(m.version)
 	if fresh && e.hasBody {
 		g.markChanged(m)
-		m.memberBody = memberBody{string(e.addr), slices.Clone(e.meta)}
+		m.addrAndMeta = addrAndMeta{string(e.addr), slices.Clone(e.meta)}
 		m.bodyAt = e.bodyAt
 		g.queueUpdate(m)
 	}
@@ -193,14 +196,15 @@ func (g *Gossip) mergeEntry(e *entry) mergeResult {
 	switch {
 	case fresh && !e.hasBody:
 		return localIsBehind
-	case order < 0 || m.hasNewerBody(e.incarnation, e.bodyAt):
+	case order < 0 || m.hasNewerAddrAndMeta(e.incarnation, e.bodyAt):
 		return localIsAhead
 	}
 	return noReplyNeeded
 }
 
-// isPlausible reports whether e's counters are within the allowed distance of m's. The member m may be nil.
-func (g *Gossip) isPlausible(m *member, e *entry) bool {
+// hasPlausibleVersion reports whether the incarnation and heartbeat in e are not too far ahead of the values
+// recorded in m, which may be nil.
+func (g *Gossip) hasPlausibleVersion(m *member, e *entry) bool {
 	known := uint64(max(0, g.now.UnixMilli()))
 	heartbeat := uint64(maxHeartbeat)
 	if m != nil {
@@ -211,8 +215,8 @@ func (g *Gossip) isPlausible(m *member, e *entry) bool {
 	}
 	ahead := maxIncarnationJump
 	if m == g.self {
-		// Allow a larger jump for claims about this node. A peer whose clock or counters are ahead may have
-		// accepted the claim, so this node must be able to refute it.
+		// Allow a larger incarnation jump in gossip about this node. A peer whose clock or counters are ahead may
+		// have accepted the entry, and this node can refute only entries that pass this check.
 		ahead *= 2
 	}
 	return e.incarnation <= known+ahead && e.heartbeat <= heartbeat
@@ -228,7 +232,7 @@ func (g *Gossip) mergeEntryAboutSelf(e *entry) mergeResult {
 	}
 	above := e.compare(s.version) > 0 || (e.incarnation == s.incarnation && e.bodyAt > s.bodyAt)
 	switch {
-	case above && !g.isPlausible(s, e):
+	case above && !g.hasPlausibleVersion(s, e):
 		g.metrics.Rejected++
 	case above:
 		g.markChanged(s)
@@ -247,7 +251,7 @@ func (g *Gossip) addMember(e *entry) {
 		return
 	}
 	m := &member{
-		id: string(e.id), memberBody: memberBody{string(e.addr), slices.Clone(e.meta)}, bodyAt: e.bodyAt,
+		id: string(e.id), addrAndMeta: addrAndMeta{string(e.addr), slices.Clone(e.meta)}, bodyAt: e.bodyAt,
 		version: version{e.incarnation, e.heartbeat, 0}, seen: g.now,
 	}
 	g.insertMember(m)

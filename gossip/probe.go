@@ -7,7 +7,7 @@ import (
 )
 
 // A probe is a liveness check of one member. It is answered by the member's ack, by any other current message from
-// the member, or by a helper's indirect ack (Das et al. 2002, section 3.1).
+// the member, or by an ack that another member relays (Das et al. 2002, section 3.1).
 type probe struct {
 	waiting bool
 	// helperAnswered is set if a member that was asked to probe indirectly has replied, which shows that this
@@ -17,7 +17,7 @@ type probe struct {
 	nonce uint64
 	// sentAt is when the probe was last sent.
 	sentAt time.Duration
-	// nextVerifyAt is the earliest time at which verifyDirectly probes the member again.
+	// nextVerifyAt is the earliest time for another probe that checks doubtful gossip about the member.
 	nextVerifyAt time.Duration
 	// silentSince is the time since which there has been no sign, direct or by gossip, that the member is alive.
 	silentSince time.Duration
@@ -198,14 +198,14 @@ func (g *Gossip) handleAck(h *header) {
 	}
 }
 
-// handleIndirectAck handles a helper's report that a probed member has answered.
+// handleIndirectAck handles another member's report that the target of an indirect probe has answered.
 func (g *Gossip) handleIndirectAck(h *header) {
 	if m := g.findMember(h.about); m != nil && m.waiting && m.nonce == h.nonce {
-		g.markAnswered(m)
+		g.markProbeAnswered(m)
 	}
 }
 
-func (g *Gossip) markAnswered(m *member) {
+func (g *Gossip) markProbeAnswered(m *member) {
 	m.waiting = false
 	m.seen = g.now
 }

@@ -120,7 +120,7 @@ func (g *Gossip) introduce(other *Gossip) {
 		return
 	}
 	o := other.self
-	m := &member{id: o.id, version: o.version, memberBody: o.memberBody, bodyAt: o.bodyAt, seen: g.clock.last}
+	m := &member{id: o.id, version: o.version, addrAndMeta: o.addrAndMeta, bodyAt: o.bodyAt, seen: g.clock.last}
 	g.members = append(g.members, m)
 	if len(g.members) > 1 && g.members[len(g.members)-2].id > m.id {
 		slices.SortFunc(g.members, func(a, b *member) int { return strings.Compare(a.id, b.id) })

@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// sendsPerDoubling controls how often an update is retransmitted. An update is a new member, a new incarnation, or
-// a changed state or body. Updates are sent before other entries, newest first and then round-robin. Each node
-// sends an update sendsPerDoubling * log2(members) times (Das et al. 2002, section 4.1). After that it is an
-// ordinary digest entry.
+// sendsPerDoubling controls how often an update is retransmitted: each node sends it sendsPerDoubling *
+// log2(members) times (Das et al. 2002, section 4.1). After that it is an ordinary digest entry.
+//
+// An update is a new member, or a change of incarnation, state, address or metadata. Updates are sent before other
+// entries, newest first and then round-robin.
 const sendsPerDoubling = 3
 
 func (g *Gossip) queueUpdate(m *member) {

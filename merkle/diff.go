@@ -47,8 +47,8 @@ type Diff struct {
 	contradicted []Range
 }
 
-// A splitLeaf is a leaf with too many records to list, which is compared in parts (slices) instead. span is the
-// range of salted digests that was split, and indexes lists the slices that differ.
+// A splitLeaf is a leaf with too many records to list, which is compared in parts instead. Each part holds the
+// records whose salted digests lie in one subrange of span. indexes lists the parts that differ.
 type splitLeaf struct {
 	leaf    uint32
 	span    Range
@@ -127,7 +127,7 @@ func (d *Diff) Step(reply []byte, found func(Difference)) error {
 	case len(asked.indexes) == 0:
 		return errors.New("merkle: a reply that was not asked for: call Request before Step")
 	case asked.level == sliceLevel:
-		return d.handleSlicesReply(&asked, reply, found)
+		return d.handleLeafPartsReply(&asked, reply, found)
 	case asked.level == int(asked.shape.Depth):
 		return d.handleLeavesReply(&asked, reply, found)
 	}
@@ -165,11 +165,11 @@ func (d *Diff) handleLeavesReply(asked *diffRequest, reply []byte, found func(Di
 			return nil // The next request asks for the remaining leaves.
 		}
 		s := selectWholeLeaf(d.tree.shape.leafRange(i), d.salt)
-		entries, parts, rest, err := decodeListing(reply, &s)
+		entries, parts, rest, err := decodeLeafContents(reply, &s)
 		if err != nil {
 			return err
 		}
-		if err := d.compareListing(i, &s, entries, parts, found); err != nil {
+		if err := d.compareLeafContents(i, &s, entries, parts, found); err != nil {
 			return err
 		}
 		d.todo = d.todo[1:]
@@ -178,13 +178,13 @@ func (d *Diff) handleLeavesReply(asked *diffRequest, reply []byte, found func(Di
 	return rejectTrailingBytes(reply)
 }
 
-func (d *Diff) handleSlicesReply(asked *diffRequest, reply []byte, found func(Difference)) error {
+func (d *Diff) handleLeafPartsReply(asked *diffRequest, reply []byte, found func(Difference)) error {
 	answered, n := binary.Uvarint(reply)
 	if n <= 0 || answered == 0 || answered > uint64(len(asked.indexes)) {
 		return fmt.Errorf("%w: %d slices answered of %d", ErrMalformed, answered, len(asked.indexes))
 	}
 	s := leafSelection{leaf: d.tree.shape.leafRange(asked.leaf), salt: d.salt, span: asked.span, indexes: asked.indexes[:answered]}
-	entries, parts, rest, err := decodeListing(reply[n:], &s)
+	entries, parts, rest, err := decodeLeafContents(reply[n:], &s)
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func (d *Diff) handleSlicesReply(asked *diffRequest, reply []byte, found func(Di
 	if len(top.indexes) == 0 {
 		d.splitLeaves = d.splitLeaves[:len(d.splitLeaves)-1]
 	}
-	return d.compareListing(asked.leaf, &s, entries, parts, found)
+	return d.compareLeafContents(asked.leaf, &s, entries, parts, found)
 }
 
 func rejectTrailingBytes(reply []byte) error {
@@ -209,12 +209,13 @@ func rejectTrailingBytes(reply []byte) error {
 	return nil
 }
 
-// compareListing compares the selected local records with the peer's record list or slice digests.
-func (d *Diff) compareListing(leaf uint32, s *leafSelection, theirs []listedRecord, theirParts []uint64, found func(Difference)) error {
+// compareLeafContents compares the selected local records with the peer's reply for a leaf. The reply lists either
+// the records or, for an oversized leaf, one digest per part.
+func (d *Diff) compareLeafContents(leaf uint32, s *leafSelection, theirs []listedRecord, theirParts []uint64, found func(Difference)) error {
 	var differ bool
 	var err error
 	if theirParts != nil {
-		differ, err = d.compareSlices(leaf, s, theirParts)
+		differ, err = d.compareLeafParts(leaf, s, theirParts)
 	} else {
 		differ, err = d.compareEntries(s, theirs, found)
 	}
@@ -224,14 +225,14 @@ func (d *Diff) compareListing(leaf uint32, s *leafSelection, theirs []listedReco
 	return err
 }
 
-func (d *Diff) compareSlices(leaf uint32, s *leafSelection, theirs []uint64) (differ bool, err error) {
-	mine := newSliceDigests(s.digestRange())
+func (d *Diff) compareLeafParts(leaf uint32, s *leafSelection, theirs []uint64) (differ bool, err error) {
+	mine := newLeafPartDigests(s.digestRange())
 	if err := s.scanRecords(d.read, mine.add); err != nil {
 		return false, err
 	}
 	c := splitLeaf{leaf: leaf, span: mine.span}
 	for i, chain := range mine.chains {
-		if theirs[i] != 0 && uint64(i) >= sliceCount(mine.span) {
+		if theirs[i] != 0 && uint64(i) >= leafPartCount(mine.span) {
 			return false, fmt.Errorf("%w: slice %d of shorts %x to %x", ErrMalformed, i, mine.span.Lo, mine.span.Hi)
 		}
 		if d.salt.Short(chain) != theirs[i] {

@@ -120,13 +120,13 @@ func TestMalformedReplies(t *testing.T) {
 			}
 			for k := range Slices {
 				digest := uint64(1)
-				if honest && uint64(k) >= sliceCount(span) {
+				if honest && uint64(k) >= leafPartCount(span) {
 					digest = 0
 				}
 				binary.BigEndian.PutUint64(reply[len(reply)-(Slices-k)*shortBytes:], digest)
 			}
 			err := d.Step(reply, none)
-			if honest && span.Lo < span.Hi || sliceCount(span) == Slices {
+			if honest && span.Lo < span.Hi || leafPartCount(span) == Slices {
 				require.NoError(t, err)
 				continue
 			}

@@ -9,7 +9,7 @@ import (
 
 // These constants limit the size of messages. Typical replies are far smaller.
 const (
-	// MaxItems is the maximum number of nodes, leaves or slices in one request.
+	// MaxItems is the maximum number of inner nodes, leaves or parts of a leaf in one request.
 	MaxItems = 4096
 
 	// MaxRequestBytes is the maximum size of a request: a header, a range, and up to 4 bytes per item.
@@ -19,12 +19,12 @@ const (
 	MaxReplyBytes = 256 << 10
 
 	// MaxEntries is the maximum number of records that a reply lists for one leaf. A larger leaf is split into
-	// slices, whose digests are compared first.
+	// parts (see [Slices]), whose digests are compared first.
 	MaxEntries = 12 << 10
 )
 
-// A diffRequest asks for the children of inner nodes, the records of leaves, or the records in some slices of a
-// leaf. The encoding is, with sizes in bytes:
+// A diffRequest asks for the children of inner nodes, the records of leaves, or the records in some parts (slices)
+// of an oversized leaf. The encoding is, with sizes in bytes:
 //
 //	shape 17 | salt 16 | level 1 | indexes                     inner nodes, leaves
 //	shape 17 | salt 16 | 0xff    | leaf 4 | span 16 | indexes  slices of span
@@ -32,9 +32,10 @@ const (
 // The indexes are encoded as uvarints: the count (1 to MaxItems), the first index, and for each later index its
 // distance from the previous index minus one.
 type diffRequest struct {
-	shape   Shape
-	salt    Salt
-	level   int // tree level of the requested nodes, or sliceLevel
+	shape Shape
+	salt  Salt
+	// level is the tree level of the requested nodes. It is sliceLevel in a request for parts of an oversized leaf.
+	level   int
 	leaf    uint32
 	span    Range
 	indexes []uint32
@@ -83,7 +84,7 @@ func decodeRequest(data []byte) (q diffRequest, err error) {
 		q.span = Range{binary.BigEndian.Uint64(data[4:]), binary.BigEndian.Uint64(data[12:])}
 		data = data[20:]
 		if uint64(q.leaf) < q.shape.leafCount() && q.span.Lo <= q.span.Hi {
-			nodes = sliceCount(q.span)
+			nodes = leafPartCount(q.span)
 		}
 	}
 	if nodes == 0 {
@@ -117,8 +118,8 @@ func decodeIndexes(data []byte, limit uint64) ([]uint32, error) {
 	return indexes, nil
 }
 
-// A reply contains no indexes. It answers the request's items in order, as many as fit but at least one. A "short"
-// is an 8-byte salted digest.
+// A reply answers the request's items in order, as many as fit but at least one. It does not repeat their indexes.
+// In the layouts below, a "short" is an 8-byte salted digest, and a "slice" is one part of an oversized leaf.
 //
 //	inner nodes  for each: shorts of its children, 4 × 8
 //	leaves       for each: listing
@@ -139,18 +140,18 @@ func (t *Tree) Answer(dst, request []byte, read Reader) ([]byte, error) {
 		return dst, fmt.Errorf("%w: asked for %+v, have %+v", ErrShape, q.shape, t.shape)
 	}
 	if q.level < int(t.shape.Depth) {
-		return t.answerNodes(dst, &q), nil
+		return t.appendNodesReply(dst, &q), nil
 	}
 	if read == nil {
 		return dst, errors.New("merkle: asked for records: give Answer a Reader")
 	}
 	if q.level == sliceLevel {
-		return t.answerSlices(dst, &q, read)
+		return t.appendLeafPartsReply(dst, &q, read)
 	}
-	return t.answerLeaves(dst, &q, read)
+	return t.appendLeavesReply(dst, &q, read)
 }
 
-func (t *Tree) answerNodes(dst []byte, q *diffRequest) []byte {
+func (t *Tree) appendNodesReply(dst []byte, q *diffRequest) []byte {
 	for _, i := range q.indexes {
 		for _, child := range t.children(q.level, i) {
 			dst = binary.BigEndian.AppendUint64(dst, q.salt.Short(child))
@@ -159,7 +160,7 @@ func (t *Tree) answerNodes(dst []byte, q *diffRequest) []byte {
 	return dst
 }
 
-func (t *Tree) answerLeaves(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
+func (t *Tree) appendLeavesReply(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
 	start := len(dst)
 	for k, i := range q.indexes {
 		s := selectWholeLeaf(t.shape.leafRange(i), q.salt)
@@ -168,7 +169,7 @@ func (t *Tree) answerLeaves(dst []byte, q *diffRequest, read Reader) ([]byte, er
 			return dst[:start], err
 		}
 		end := len(dst)
-		dst = appendListing(dst, &s, entries, parts)
+		dst = appendLeafContents(dst, &s, entries, parts)
 		if k > 0 && len(dst)-start > MaxReplyBytes {
 			return dst[:end], nil
 		}
@@ -176,17 +177,17 @@ func (t *Tree) answerLeaves(dst []byte, q *diffRequest, read Reader) ([]byte, er
 	return dst, nil
 }
 
-func (t *Tree) answerSlices(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
+func (t *Tree) appendLeafPartsReply(dst []byte, q *diffRequest, read Reader) ([]byte, error) {
 	s := leafSelection{leaf: t.shape.leafRange(q.leaf), salt: q.salt, span: q.span, indexes: q.indexes}
 	entries, parts, err := s.listRecords(read)
 	if err != nil {
 		return dst, err
 	}
 	dst = binary.AppendUvarint(dst, uint64(len(s.indexes)))
-	return appendListing(dst, &s, entries, parts), nil
+	return appendLeafContents(dst, &s, entries, parts), nil
 }
 
-func appendListing(dst []byte, s *leafSelection, entries []listedRecord, parts *sliceDigests) []byte {
+func appendLeafContents(dst []byte, s *leafSelection, entries []listedRecord, parts *leafPartDigests) []byte {
 	if parts != nil {
 		dst = append(dst, 1)
 		for _, d := range parts.chains {
@@ -208,9 +209,9 @@ func appendListing(dst []byte, s *leafSelection, entries []listedRecord, parts *
 // tokenBytes returns the number of bytes needed to encode a token as an offset into leaf.
 func tokenBytes(leaf Range) int { return (bits.Len64(leaf.Hi-leaf.Lo) + 7) / 8 }
 
-// decodeListing decodes the listing at the start of data. It returns either the selected records or the short
-// digests of their slices.
-func decodeListing(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
+// decodeLeafContents decodes the peer's reply for one leaf from the start of data. It returns the selected records
+// or, if there were too many to list, one salted digest for each part of the selection.
+func decodeLeafContents(data []byte, s *leafSelection) (entries []listedRecord, parts []uint64, rest []byte, err error) {
 	head, n := binary.Uvarint(data)
 	data = data[max(n, 0):]
 	width := tokenBytes(s.leaf)

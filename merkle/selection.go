@@ -16,14 +16,15 @@ type Reader func(lo, hi uint64, each func(token uint64, d Digest)) error
 // Slices is the number of parts into which an oversized leaf is split.
 const Slices = 4096
 
-// A leafSelection selects the records of a leaf whose salted digests lie in the range span, or in some of its equal
-// parts (slices). Writers cannot predict salted digests, so the slices divide the records evenly even if their
-// tokens collide.
+// A leafSelection selects some of a leaf's records by their salted digests. The digest range span is divided into
+// equal parts, and indexes picks among them. Writers cannot predict salted digests, so records spread evenly over
+// the parts even if their tokens collide.
 type leafSelection struct {
 	leaf Range
 	salt Salt
 	span Range
-	// indexes lists the selected slices in ascending order. If it is empty, all of span is selected.
+	// indexes lists the selected parts of the digest range, in ascending order. If it is empty, the whole range is
+	// selected.
 	indexes []uint32
 }
 
@@ -42,9 +43,9 @@ func (s *leafSelection) contains(shortDigest uint64) bool {
 	return ok
 }
 
-// sliceCount returns the number of parts into which a range of salted digests is split. It is less than Slices only
+// leafPartCount returns the number of parts into which a range of salted digests is split. It is less than Slices only
 // for a very small range.
-func sliceCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
+func leafPartCount(span Range) uint64 { return span.partIndex(Slices, span.Hi) + 1 }
 
 // A listedRecord identifies a record in a reply by its token and its 8-byte salted digest.
 type listedRecord struct{ token, short uint64 }
@@ -68,8 +69,8 @@ func (s *leafSelection) scanRecords(read Reader, visit func(e listedRecord, d Di
 	return outside
 }
 
-// halveSlices deselects the second half of the selected slices.
-func (s *leafSelection) halveSlices() { s.indexes = s.indexes[:len(s.indexes)/2] }
+// halveSelection deselects the second half of the leaf's selected parts.
+func (s *leafSelection) halveSelection() { s.indexes = s.indexes[:len(s.indexes)/2] }
 
 // digestRange returns the range of salted digests that s selects. s.indexes must have at most one entry.
 func (s *leafSelection) digestRange() Range {
@@ -81,9 +82,9 @@ func (s *leafSelection) digestRange() Range {
 
 var maxEntries = MaxEntries // Tests lower this limit.
 
-// listRecords returns up to MaxEntries selected records. If there are more, it narrows the selection. If that is not
-// enough, it splits the records into slices and returns the slices' digests instead.
-func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *sliceDigests, err error) {
+// listRecords returns up to MaxEntries selected records. If there are more, it narrows the selection. If that is
+// not enough, it splits the records into parts and returns one digest per part instead.
+func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts *leafPartDigests, err error) {
 	var digests []Digest // full digest of each entry
 	err = s.scanRecords(read, func(e listedRecord, d Digest) {
 		if parts != nil {
@@ -93,7 +94,7 @@ func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts 
 		entries = append(entries, e)
 		digests = append(digests, d)
 		for len(entries) > maxEntries && len(s.indexes) > 1 {
-			s.halveSlices()
+			s.halveSelection()
 			kept := 0
 			for i, e := range entries {
 				if s.contains(e.short) {
@@ -106,7 +107,7 @@ func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts 
 			digests = digests[:kept]
 		}
 		if len(entries) > maxEntries {
-			parts = newSliceDigests(s.digestRange())
+			parts = newLeafPartDigests(s.digestRange())
 			for i, e := range entries {
 				parts.add(e, digests[i])
 			}
@@ -124,16 +125,18 @@ func (s *leafSelection) listRecords(read Reader) (entries []listedRecord, parts 
 	return entries, parts, nil
 }
 
-// sliceDigests holds one digest for each slice of a span. Each digest is a hash chain over the slice's records in
-// order.
-type sliceDigests struct {
+// leafPartDigests holds one digest for each part of an oversized leaf. Each digest is a hash chain over the part's
+// records in order.
+type leafPartDigests struct {
 	span   Range
 	chains []Digest
 }
 
-func newSliceDigests(span Range) *sliceDigests { return &sliceDigests{span, make([]Digest, Slices)} }
+func newLeafPartDigests(span Range) *leafPartDigests {
+	return &leafPartDigests{span, make([]Digest, Slices)}
+}
 
-func (p *sliceDigests) add(e listedRecord, d Digest) {
+func (p *leafPartDigests) add(e listedRecord, d Digest) {
 	chain := &p.chains[p.span.partIndex(Slices, e.short)]
 	var b [DigestBytes + entryBytes]byte
 	copy(b[:], chain[:])

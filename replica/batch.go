@@ -25,8 +25,8 @@ const keyRecordHeaderSize = 2 + 4 + recordHeaderSize
 // Size returns the encoded size of the record in a batch.
 func (r *KeyRecord) Size() int { return keyRecordHeaderSize + len(r.Key) + len(r.Value) }
 
-// totalSize returns the combined encoded size of the records.
-func totalSize(records []KeyRecord) (size int) {
+// totalEncodedSize returns the combined encoded size of the records.
+func totalEncodedSize(records []KeyRecord) (size int) {
 	for i := range records {
 		size += records[i].Size()
 	}
@@ -43,7 +43,8 @@ type Batch struct {
 	To, Epoch, Stamp uint64
 	// Exchanged is set if the records come from anti-entropy, and clear if they are replayed hints.
 	Exchanged bool
-	// Counted is set for sloppy-quorum hints, which counted towards the consistency level of their writes.
+	// Counted is set for sloppy-quorum hints. Each such hint counted towards a write quorum in place of an owner
+	// that was down.
 	Counted bool
 	// Session is the ID of the anti-entropy session in which the receiver requested the records.
 	Session uint64
@@ -80,7 +81,7 @@ func (b *Batch) Append(dst []byte) []byte {
 func appendKeyRecord(dst []byte, r *KeyRecord) []byte {
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(r.Key)))
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(r.Value)))
-	dst = appendRecordHead(dst, r.Record)
+	dst = appendRecordHeader(dst, r.Record)
 	return append(append(dst, r.Key...), r.Value...)
 }
 
@@ -212,11 +213,11 @@ type SharedBatch struct {
 // A BatchShare selects the records of a batch that are forwarded to the owner with the UID To.
 type BatchShare struct {
 	To uint64
-	// bits has one bit per record of the batch.
+	// bits has bit i set if record i of the batch is forwarded.
 	bits []byte
 }
 
-// Add adds the record with the given index to the share.
+// Add selects the batch's record with the given index for forwarding.
 func (s *BatchShare) Add(recordIndex int) {
 	s.bits = append(s.bits, make([]byte, max(recordIndex/8+1-len(s.bits), 0))...)
 	s.bits[recordIndex/8] |= 1 << (recordIndex % 8)

@@ -23,9 +23,9 @@ import (
 //
 // Either side may shorten the range to what it can compare at once. The remainder needs another exchange.
 //
-// Both sides ignore records after the cutoff timestamp (the cut). They also ignore tombstones at or below their
-// partition's horizon (the floor), which one side may have purged. With OpenExchange.Above they ignore all records
-// at or below the floor. Each record is read again when it is sent.
+// Both sides ignore records newer than the cutoff timestamp ("cut" above). They also ignore tombstones at or below
+// the partition's tombstone GC horizon ("floor" above), because one side may have purged them. With
+// OpenExchange.Above they ignore all records that old. Each record is read again when it is sent.
 
 // The first byte of an anti-entropy message is one of these kinds.
 const (
@@ -35,11 +35,11 @@ const (
 	ExchangeVersions = 3
 	// ExchangeEnd is followed by the 8-byte ID of the session to close.
 	ExchangeEnd = 4
-	// ExchangeSums requests checksums and needs no session. See AskSums.
+	// ExchangeSums requests partition checksums without opening an anti-entropy session. See AskSums.
 	ExchangeSums = 5
 )
 
-// MaxFloors is the maximum number of FloorRun entries in one message.
+// MaxFloors limits the length of a message's run-length encoded list of tombstone GC horizons.
 const MaxFloors = 1 << 16
 
 // A FloorRun is one entry of a run-length encoded list: Count adjacent partitions have the tombstone GC horizon
@@ -99,7 +99,7 @@ func (o *OpenExchange) Append(dst []byte) []byte {
 	for _, x := range []uint64{o.Lo, o.Hi, o.Cut, o.Count} {
 		dst = binary.LittleEndian.AppendUint64(dst, x)
 	}
-	return append(appendFloors(dst, o.Floors), o.Partitions...)
+	return append(appendGCHorizons(dst, o.Floors), o.Partitions...)
 }
 
 // DecodeOpenExchange decodes the output of OpenExchange.Append.
@@ -111,14 +111,14 @@ func DecodeOpenExchange(b []byte) (OpenExchange, error) {
 	o := OpenExchange{To: u(1), Epoch: u(9), Stamp: u(17), From: u(25), Above: b[33]&1 == 1, Rest: b[33]&2 == 2, Patient: b[33]&4 == 4,
 		Range: merkle.Range{Lo: u(34), Hi: u(42)}, Cut: u(50), Count: u(58)}
 	var err error
-	o.Floors, o.Partitions, err = decodeFloors(b[66:])
+	o.Floors, o.Partitions, err = decodeGCHorizons(b[66:])
 	if o.Lo > o.Hi {
 		err = ErrMalformed
 	}
 	return o, err
 }
 
-func appendFloors(dst []byte, floors []FloorRun) []byte {
+func appendGCHorizons(dst []byte, floors []FloorRun) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(floors)))
 	for _, f := range floors {
 		dst = binary.LittleEndian.AppendUint32(dst, f.Count)
@@ -128,7 +128,7 @@ func appendFloors(dst []byte, floors []FloorRun) []byte {
 	return dst
 }
 
-func decodeFloors(b []byte) ([]FloorRun, []byte, error) {
+func decodeGCHorizons(b []byte) ([]FloorRun, []byte, error) {
 	if len(b) < 4 {
 		return nil, nil, ErrMalformed
 	}
@@ -208,7 +208,7 @@ type ExchangeOpened struct {
 func (o *ExchangeOpened) Append(dst []byte) []byte {
 	dst = binary.LittleEndian.AppendUint64(o.AppendHead(dst), o.Session)
 	dst = append(dst, o.Root[:]...)
-	return append(appendFloors(o.Shape.Append(dst), o.Floors), o.Lost...)
+	return append(appendGCHorizons(o.Shape.Append(dst), o.Floors), o.Lost...)
 }
 
 // DecodeExchangeOpened decodes an ExchangeOpened. If the status is not OK, only Reply is set.
@@ -224,7 +224,7 @@ func DecodeExchangeOpened(b []byte) (ExchangeOpened, error) {
 	o.Session = binary.LittleEndian.Uint64(b)
 	o.Root = merkle.Digest(b[8:])
 	if o.Shape, b, err = merkle.DecodeShape(b[8+merkle.DigestBytes:]); err == nil {
-		o.Floors, o.Lost, err = decodeFloors(b)
+		o.Floors, o.Lost, err = decodeGCHorizons(b)
 	}
 	return o, err
 }
@@ -256,7 +256,7 @@ func DecodeAsk(b []byte) (kind byte, session uint64, rest []byte, err error) {
 // dots are equal.
 type Version struct {
 	Dot vclock.Dot
-	// Causal is the digest of a causal record, and zero for a plain record.
+	// Causal is the digest of a record with a version vector. It is zero for a last-writer-wins record.
 	Causal merkle.Digest
 }
 
@@ -279,7 +279,7 @@ func (r *KeyRecord) Digest() merkle.Digest {
 	b := binary.LittleEndian.AppendUint16(buf[:0], uint16(len(r.Key)))
 	head := r.Record
 	head.Deadline = vclock.Expiry(head.Deadline)
-	b = appendRecordHead(append(b, r.Key...), head)
+	b = appendRecordHeader(append(b, r.Key...), head)
 	if r.Causal {
 		b = append(b, r.Value...)
 	}

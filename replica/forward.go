@@ -11,9 +11,9 @@ import (
 const (
 	// OpForward asks a member to coordinate a call. It carries a ForwardRequest, and is answered by a ForwardReply.
 	OpForward Op = 20
-	// OpCausal replicates a causal write that its coordinator has already synced. The request is the same as for
-	// OpWrite. The reply is a read reply with the owner's resulting record, or with an empty record if the result
-	// equals the record sent.
+	// OpCausal replicates a causal (version vector) write that is already durable on its coordinator. The request
+	// is the same as for OpWrite. The owner merges the record and returns the result in a read reply. The reply's
+	// record is empty if the result equals the record sent.
 	OpCausal Op = 21
 )
 
@@ -48,7 +48,7 @@ const (
 	// forwardHeaderSize is the encoded size of the level, flags, TTL and version length.
 	forwardHeaderSize      = 1 + 1 + 8 + 2
 	forwardReplyHeaderSize = 1 + 1 + 1 + 1 + 1 + 2
-	// These flags, along with flagTombstone, describe a forwarded call.
+	// These are the bits of a ForwardRequest's flags byte, which may also contain flagTombstone.
 	flagSole     = 1 << 1
 	flagMutation = 1 << 2
 	flagSloppy   = 1 << 3
@@ -62,8 +62,8 @@ const (
 	MaxVersionBytes = 1<<16 - 1
 )
 
-// A ForwardRequest asks a member to coordinate a read, a plain write or a causal write. For a causal write the
-// member must own the key. The encoding is, with sizes in bytes:
+// A ForwardRequest asks a member to coordinate a read, a last-writer-wins write or a causal write. For a causal
+// write the member must own the key. The encoding is, with sizes in bytes:
 //
 //	request head and key | level 1 | flags 1 | time to live 8 | length 2 | version | value (the rest)
 //
@@ -91,8 +91,8 @@ type ForwardRequest struct {
 	Value []byte
 	// Mutation, if not nil, is an encoded CRDT mutation that is sent instead of Value.
 	Mutation []byte
-	// Base is the record that the author of Mutation has read. The coordinator merges Base with its own record and
-	// applies the mutation. The result supersedes both records.
+	// Base is the key's record as read by the node that sends Mutation. The coordinator merges Base with its own
+	// record and applies the mutation. The result supersedes both records.
 	Base Record
 }
 
@@ -140,7 +140,7 @@ func (q *ForwardRequest) AppendHead(dst []byte) ([]byte, error) {
 	dst = append(dst, seen...)
 	if q.Mutation != nil {
 		dst = binary.LittleEndian.AppendUint32(dst, uint32(len(q.Mutation)))
-		dst = appendRecordHead(append(dst, q.Mutation...), q.Base)
+		dst = appendRecordHeader(append(dst, q.Mutation...), q.Base)
 	}
 	return dst, nil
 }
@@ -202,8 +202,8 @@ func (q *ForwardRequest) decodeMutation(b []byte) (err error) {
 //	fault 1 | unknown 1 | required 1 | received 1 | alive 1 | length 2 | version | record or text
 //
 // A status other than OK means that the request was refused without effect. NoFault and FaultConflict are followed
-// by the merged record of the owners that answered, which is empty after a plain write. Any other fault is followed
-// by an error message.
+// by the merged record of the owners that answered, which is empty after a last-writer-wins write. Any other fault
+// is followed by an error message.
 type ForwardReply struct {
 	// Reply is the common header. Its Record is unused, and its Dot is set only for a read that found nothing.
 	Reply
@@ -240,7 +240,7 @@ func (p *ForwardReply) AppendHead(dst []byte) ([]byte, error) {
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(seen)))
 	dst = append(dst, seen...)
 	if p.hasRecord() {
-		return appendRecordHead(dst, p.Held), nil
+		return appendRecordHeader(dst, p.Held), nil
 	}
 	return append(dst, p.Text...), nil
 }

@@ -9,13 +9,14 @@ import (
 
 // These constants pace hinted handoff.
 const (
-	// initialCredit is the number of bytes that may be sent to a target before it has granted credit.
+	// initialCredit is how many bytes of hints may be sent to a node before it has granted flow-control credit.
 	initialCredit = 64 << 10
 	// handoffRetryDelay is the delay after the first failure. It doubles up to maxHandoffRetryDelay.
 	handoffRetryDelay    = 200 * time.Millisecond
 	maxHandoffRetryDelay = 5 * time.Second
-	// dirtyMarkInterval is the minimum interval between two requests that ask one node to repair partitions whose
-	// hints were dropped. Without it, a stream of new writes could trigger the same request continually.
+	// dirtyMarkInterval is the minimum interval between repair requests to one node. A repair request is sent when
+	// hints for the node had to be dropped. Without a minimum, continuous writes could trigger the same request
+	// over and over.
 	dirtyMarkInterval = time.Second
 )
 
@@ -37,8 +38,8 @@ type handoffTarget struct {
 	busy         bool
 	credit       int
 	due          time.Time
-	// marksDue is the earliest time to tell the target which partitions need repair. The time in the due field must
-	// have passed as well.
+	// marksDue is the earliest time to tell the target which partitions need repair. The request is sent once both
+	// marksDue and due have passed.
 	marksDue time.Time
 	failures int
 }
@@ -71,13 +72,14 @@ func (h *Handoff) Kept(target uint64, hintsAdded int, bytesAdded int64) {
 	t.bytes += bytesAdded
 }
 
-// Marked records that dirty marks were stored for target. Each mark stands for a partition whose hints were
-// dropped. A negative number records deletions.
+// Marked adjusts the count of partitions that target must repair because their hints were dropped (see [Mark]). The
+// adjustment is negative when marks are deleted.
 func (h *Handoff) Marked(target uint64, dirtyMarksAdded int) {
 	h.getOrAddTarget(target).marks += dirtyMarksAdded
 }
 
-// Pending returns the number of hints, dirty marks and hint bytes stored for target.
+// Pending returns the backlog for target: the number of hints, the number of partitions marked for repair, and the
+// size of the hints.
 func (h *Handoff) Pending(target uint64) (hints, marks int, bytes int64) {
 	if t := h.targets[target]; t != nil {
 		return t.hints, t.marks, t.bytes
@@ -85,7 +87,7 @@ func (h *Handoff) Pending(target uint64) (hints, marks int, bytes int64) {
 	return 0, 0, 0
 }
 
-// Targets returns the sorted UIDs of the nodes for which hints or dirty marks are stored.
+// Targets returns the sorted UIDs of the nodes for which hints or repair requests are waiting.
 func (h *Handoff) Targets() []uint64 {
 	var out []uint64
 	for uid, t := range h.targets {
@@ -97,23 +99,23 @@ func (h *Handoff) Targets() []uint64 {
 	return out
 }
 
-// nextDue returns when the target's next batch is due, and reports whether there is anything to send.
-func (t *handoffTarget) nextDue() (at time.Time, ok bool) {
+// nextSendTime returns when the target's next batch is due, and reports whether there is anything to send.
+func (t *handoffTarget) nextSendTime() (at time.Time, ok bool) {
 	if t.hints == 0 {
 		return laterTime(t.due, t.marksDue), t.marks > 0
 	}
 	return t.due, true
 }
 
-// Due returns the node that has waited longest for hints, and the size limit of the next batch for it. A limit of
-// zero means that the caller should send the node's dirty marks (see [Mark]) instead of hints. Due does not return
-// the same node again until Sent, Answered or Failed is called.
+// Due returns the node that has waited longest for hints, and the size limit of the next batch for it. If the limit
+// is zero, the caller should instead tell the node which partitions to repair (see [Mark]). Due does not return the
+// same node again until Sent, Answered or Failed is called.
 func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target uint64, maxBatchBytes int, ok bool) {
 	var best *handoffTarget
 	var since time.Time
 	for _, uid := range slices.Sorted(maps.Keys(h.targets)) {
 		t := h.targets[uid]
-		at, some := t.nextDue()
+		at, some := t.nextSendTime()
 		if t.busy || !some || now.Before(at) || (best != nil && !at.Before(since)) || !isAlive(uid) {
 			continue
 		}
@@ -135,8 +137,8 @@ func (h *Handoff) Due(now time.Time, isAlive func(target uint64) bool) (target u
 // Sent records that a batch is in flight, and lets the next batch start without waiting for the reply.
 func (h *Handoff) Sent(target uint64) { h.getOrAddTarget(target).busy = false }
 
-// Answered records a successful reply from target and the flow-control credit that it grants. If the reply grants
-// no bytes, as for dirty marks, the previous batch size stays in effect.
+// Answered records a successful reply from target and the flow-control credit that it grants. If c.Bytes is zero,
+// as in the reply to a repair request, the previous batch size stays in effect.
 func (h *Handoff) Answered(now time.Time, target uint64, c Credit) {
 	t := h.getOrAddTarget(target)
 	t.busy = false
@@ -159,7 +161,7 @@ func (h *Handoff) Failed(now time.Time, target uint64) {
 // comes back up is due immediately.
 func (h *Handoff) Next() (nextDueAt time.Time, ok bool) {
 	for _, t := range h.targets {
-		if due, some := t.nextDue(); !t.busy && some && (!ok || due.Before(nextDueAt)) {
+		if due, some := t.nextSendTime(); !t.busy && some && (!ok || due.Before(nextDueAt)) {
 			nextDueAt = due
 			ok = true
 		}

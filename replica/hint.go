@@ -21,7 +21,7 @@ type Hint struct {
 	KeyRecord
 }
 
-// These are the key prefixes of hints and dirty marks in a node's system key space.
+// These are the key prefixes under which a node stores each [Hint] and [Mark] in its system key space.
 const (
 	HintPrefix = "hint/"
 	MarkPrefix = "mark/"
@@ -50,12 +50,12 @@ func (h *Hint) StoreValue() []byte {
 	if h.Counted {
 		counted = 1
 	}
-	return append(appendRecordHead(append(b, counted), h.Record), h.Value...)
+	return append(appendRecordHeader(append(b, counted), h.Record), h.Value...)
 }
 
 // DecodeHint decodes the results of StoreKey and StoreValue. The hint aliases both arguments.
 func DecodeHint(key, value []byte) (Hint, error) {
-	target, rest, ok := cutTarget(key, HintPrefix)
+	target, rest, ok := cutPrefixAndTargetUID(key, HintPrefix)
 	if !ok || len(rest) == 0 || len(value) < hintHeaderSize || value[8] > 1 {
 		return Hint{}, ErrMalformed
 	}
@@ -84,7 +84,7 @@ func (m Mark) StoreKey() []byte {
 
 // DecodeMark parses a key that was returned by Mark.StoreKey.
 func DecodeMark(key []byte) (Mark, error) {
-	target, rest, ok := cutTarget(key, MarkPrefix)
+	target, rest, ok := cutPrefixAndTargetUID(key, MarkPrefix)
 	p, err := strconv.ParseUint(string(rest), 10, 32)
 	if !ok || err != nil {
 		return Mark{}, ErrMalformed
@@ -92,8 +92,8 @@ func DecodeMark(key []byte) (Mark, error) {
 	return Mark{target, uint32(p)}, nil
 }
 
-// cutTarget parses the prefix and target UID at the start of key, and returns the rest of the key.
-func cutTarget(key []byte, prefix string) (target uint64, rest []byte, ok bool) {
+// cutPrefixAndTargetUID parses the prefix and target UID at the start of key, and returns the rest of the key.
+func cutPrefixAndTargetUID(key []byte, prefix string) (target uint64, rest []byte, ok bool) {
 	if len(key) < hintKeyPrefixSize || !strings.HasPrefix(string(key[:len(prefix)]), prefix) || key[hintKeyPrefixSize-1] != '/' {
 		return 0, nil, false
 	}

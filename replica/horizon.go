@@ -17,10 +17,11 @@ import (
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten detects local values that were deleted on another owner, which has since purged the tombstones. The
-// record remote must come from an owner that has lost no data. A value at or below the tombstone GC horizon counts
-// as deleted if remote lacks it. Forgotten returns a record that removes those values when it is merged with local,
-// or false if there are none.
+// Forgotten detects local values that another owner has deleted and whose tombstones it has since purged. It
+// returns a record that removes those values when merged with local, or false if there are none.
+//
+// A value counts as deleted if it is no newer than the tombstone GC horizon and remote lacks it. The record remote
+// must therefore come from an owner that has lost no data.
 func Forgotten(local, remote Record, horizon vclock.Dot) (removal Record, needsRemoval bool, err error) {
 	merged, err := Join(local, remote)
 	if err != nil {
@@ -67,8 +68,8 @@ const (
 	// Exchanged means that the record was fetched from another owner, as in anti-entropy, and was current there at
 	// the time of the request.
 	Exchanged
-	// Counted means that the record is a hint that counted towards a sloppy quorum. It may be too old to be
-	// accepted as a new write, but tombstone GC never advances past such a hint before it is delivered.
+	// Counted means that the record is a hint that counted towards a sloppy quorum. It is accepted even if a new
+	// write of that age would be refused. That is safe because tombstone GC waits until such hints are delivered.
 	Counted
 )
 
@@ -83,8 +84,8 @@ const (
 	// Reread means that storing the record could resurrect a deleted value whose tombstone has been purged. The
 	// owner must instead read the key's current state from owners that have lost no data.
 	Reread
-	// Ignore means that the record is deleted or expired and is old enough to be purged, so there is no need to
-	// store it. A Fresh record is never ignored.
+	// Ignore means that the owner need not store the record: it is a tombstone or an expired value that is old
+	// enough to be purged. Judge never returns Ignore if the source is Fresh.
 	Ignore
 )
 
@@ -93,7 +94,8 @@ const (
 func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) Judgement {
 	switch {
 	case from == Fresh && maxDot.Stamp <= h.Promised:
-		// Late deletes are refused too. If they were ignored, they would be acknowledged but stored nowhere.
+		// Refuse a late write even if it is a delete. Ignoring the delete would acknowledge it without storing it
+		// anywhere.
 		return Refuse
 	case purgeable && maxDot.Stamp <= h.Recorded:
 		return Ignore
@@ -105,9 +107,11 @@ func (h Horizon) Judge(from Source, minDot, maxDot vclock.Dot, purgeable bool) J
 	return Reread
 }
 
-// An Ended identifies the actors (writer IDs in version vectors) that will never write again. When the owners agree
-// on a new tombstone GC horizon, each reports the actor that it currently uses. Any other actor whose last write is
-// at or below Horizon has ended. An owner that has recorded the horizon has all of that actor's writes.
+// An Ended identifies the actors (writer IDs in version vectors) that will never write again.
+//
+// Current lists the actors that the owners were using when they agreed on Horizon as the tombstone GC horizon. Any
+// other actor has ended if its last write is at or below Horizon. An owner that has recorded that horizon has all
+// of the ended actors' writes.
 type Ended struct {
 	Horizon uint64
 	Current []uint64
@@ -122,9 +126,11 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
 	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
-// Open reports whether an owner may still compact CRDT counters by adding the totals of ended actors to its own
-// total. The permission expires when the owners start to agree on the next tombstone GC horizon. That agreement
-// makes them merge their data, so the next owner to compact cannot add the same totals again.
+// Open reports whether an owner may still use e to compact CRDT counters. Compaction adds the subtotals of writers
+// that no longer exist to the owner's subtotal, and must happen only once.
+//
+// Open returns false as soon as the owners start to agree on the next tombstone GC horizon. They merge their data
+// during that agreement, so whoever compacts afterwards sees all earlier compactions.
 func (e *Ended) Open(h Horizon) (mayCompactCounters bool) {
 	return h.Recorded == e.Horizon && h.Promised == e.Horizon
 }

@@ -8,8 +8,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// OpCondition asks which data a member lacks and which hints it stores. The request is a read request, and the
-// reply is a ConditionReply. If the key is "g", a checksum of the member's access grants follows the reply.
+// OpCondition asks which data a member lacks and which hints it stores. The request is encoded as for OpRead, and
+// the reply is a ConditionReply. With the special key "g", the member appends a checksum of its access-control
+// grants.
 const OpCondition Op = 46
 
 // A ConditionReply reports which data a member lacks and which hints it stores for other members. The encoding is,
@@ -127,7 +128,8 @@ type ExplainReply struct {
 	// Owner is set if the member owns the key. Only then is the Horizon field valid.
 	Owner bool
 	Horizon
-	// Missed lists up to MaxOwners owners of the key for which the member stores a hint or a dirty mark.
+	// Missed lists up to MaxOwners owners that, to this member's knowledge, have missed writes to the key or its
+	// partition.
 	Missed []Missed
 }
 
@@ -135,8 +137,10 @@ type ExplainReply struct {
 type Missed struct {
 	// Owner is the UID of the owner.
 	Owner uint64
-	// Hint is set if a hint for the key is stored. Mark is set if the partition needs anti-entropy: either hints
-	// were dropped, or the owner is the replying member and has a repair pending.
+	// Hint is set if the replying member stores a hint for this owner and key.
+	//
+	// Mark is set if the owner's partition needs anti-entropy. Either the replying member has dropped hints for the
+	// owner, or it is the owner itself and has a repair pending.
 	Hint, Mark bool
 }
 

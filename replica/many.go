@@ -60,14 +60,14 @@ func (q *ManyRequest) AppendRead(dst []byte) []byte {
 
 // AppendWrite encodes a request to write.
 func (q *ManyRequest) AppendWrite(dst []byte) []byte {
-	dst = q.appendHead(slices.Grow(dst, manyHeaderSize+totalSize(q.Records)))
+	dst = q.appendHead(slices.Grow(dst, manyHeaderSize+totalEncodedSize(q.Records)))
 	for i := range q.Records {
 		dst = appendKeyRecord(dst, &q.Records[i])
 	}
 	return dst
 }
 
-func decodeManyHead(b []byte) (q ManyRequest, n int, rest []byte, err error) {
+func decodeManyRequestHeader(b []byte) (q ManyRequest, n int, rest []byte, err error) {
 	if len(b) < manyHeaderSize {
 		return q, 0, nil, ErrMalformed
 	}
@@ -84,7 +84,7 @@ func DecodeReadMany(b []byte) (ManyRequest, error) { return DecodeReadManyInto(n
 
 // DecodeReadManyInto is like DecodeReadMany but reuses the records slice if it is large enough.
 func DecodeReadManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
-	q, n, b, err := decodeManyHead(b)
+	q, n, b, err := decodeManyRequestHeader(b)
 	if err != nil || n > len(b)/3 {
 		return ManyRequest{}, ErrMalformed
 	}
@@ -105,7 +105,7 @@ func DecodeWriteMany(b []byte) (ManyRequest, error) { return DecodeWriteManyInto
 
 // DecodeWriteManyInto is like DecodeWriteMany but reuses the records slice if it is large enough.
 func DecodeWriteManyInto(records []KeyRecord, b []byte) (ManyRequest, error) {
-	q, n, b, err := decodeManyHead(b)
+	q, n, b, err := decodeManyRequestHeader(b)
 	if err != nil {
 		return ManyRequest{}, err
 	}
@@ -165,7 +165,7 @@ func (a *ManyAnswer) Append(dst []byte) []byte {
 		return binary.LittleEndian.AppendUint32(dst, 0)
 	}
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(recordHeaderSize+len(a.Record.Value)))
-	return append(appendRecordHead(dst, a.Record), a.Record.Value...)
+	return append(appendRecordHeader(dst, a.Record), a.Record.Value...)
 }
 
 // DecodeManyReply decodes the reply to a request for keyCount keys. Values alias b.
@@ -259,7 +259,7 @@ type ScanReply struct {
 
 // Append encodes the page.
 func (p *ScanReply) Append(dst []byte) []byte {
-	dst = p.AppendHead(slices.Grow(dst, replyHeaderSize+5+len(p.Last)+totalSize(p.Records)))
+	dst = p.AppendHead(slices.Grow(dst, replyHeaderSize+5+len(p.Last)+totalEncodedSize(p.Records)))
 	more := byte(0)
 	if p.More {
 		more = 1

@@ -35,15 +35,16 @@ type Pull struct {
 	Largest uint64
 	// Have lists the records that the requester already has, in token order. See AppendHave.
 	Have []byte
-	// Blocks allows the reply to contain raw table blocks. It is encoded as a final entry of Have that matches no
-	// record, so older versions ignore it.
+	// Blocks allows the reply to contain raw SSTable blocks. On the wire it is a dummy entry at the end of Have.
+	// Older versions ignore that entry because it matches no record.
 	Blocks bool
 }
 
 const (
 	pullHeaderSize = 9 * 8
 	haveEntrySize  = 16
-	// blocksToken and blocksFormat form the special entry of Pull.Have that encodes Pull.Blocks.
+	// blocksToken and blocksFormat form the dummy entry that is appended to Pull.Have to request raw SSTable
+	// blocks.
 	blocksToken  = math.MaxUint64
 	blocksFormat = 1
 )
@@ -102,7 +103,7 @@ func (q *Pull) Has(token uint64, r *KeyRecord) (requesterHasRecord bool) {
 }
 
 // fingerprint returns a hash that distinguishes records with the same token. For a last-writer-wins record it uses
-// only the dot, which is unique to the write and includes a random actor ID.
+// only the write's timestamp and random writer ID, which together are unique.
 func (r *KeyRecord) fingerprint() uint64 {
 	if r.Causal {
 		d := r.Digest()
@@ -124,7 +125,7 @@ type Pulled struct {
 	// Pause is how long the requester should wait before the next page, to leave capacity for the owner's clients.
 	Pause   time.Duration
 	Records []KeyRecord
-	// Blocks holds raw table blocks, encoded as an lsm.Blocks, if the request allowed them. They contain no write
+	// Blocks holds raw SSTable blocks, encoded as an lsm.Blocks, if the request allowed them. They contain no write
 	// newer than the tombstone GC horizon. The receiver must merge Blocks and Records to get the owner's data.
 	Blocks []byte
 }

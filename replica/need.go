@@ -1,13 +1,14 @@
 package replica
 
-// A Need is a quorum condition: Count owners must answer in total, and each Group must
-// reach its own Count. The zero Need requires no answer.
+// A Need is a quorum condition. At least Count owners must answer in total. Groups sets further minimums for
+// subsets of the owners, such as a data centre. The zero Need requires no answer.
 type Need struct {
 	Count  int
 	Groups []Group
 }
 
-// A Group requires Count answers from the owners in the bit set Of.
+// A Group is a quorum condition on a subset of the owners: at least Count of the owners in the bit mask Of must
+// answer.
 type Group struct {
 	Of    uint64
 	Count int
@@ -16,7 +17,8 @@ type Group struct {
 // None reports whether the quorum is met without any answers.
 func (n Need) None() (needsNoAnswers bool) { return n.Count == 0 && len(n.Groups) == 0 }
 
-// Total returns the minimum number of answers that can meet the quorum, assuming that no groups overlap.
+// Total returns the minimum number of answers that can meet the quorum, assuming that no owner is in more than one
+// of n.Groups.
 func (n Need) Total() (minAnswers int) {
 	sum := 0
 	for _, g := range n.Groups {

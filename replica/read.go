@@ -39,8 +39,8 @@ type Read struct {
 	}
 }
 
-// MaxDigests is the maximum number of digest replies in one read. An owner whose digest exceeds the limit counts as
-// failed.
+// MaxDigests is the maximum number of digest replies in one read. Any further owner that replies with a digest
+// counts as failed.
 const MaxDigests = 16
 
 // NewRead returns the state of a quorum read. ownerCount must be at most MaxOwners and large enough to meet the
@@ -130,17 +130,18 @@ func (r *Read) Horizon() (maxGCHorizon uint64) {
 	return maxGCHorizon
 }
 
-// Disputed reports whether the read may have found a deleted value. That is the case if one owner has no record
-// although the value is older than its tombstone GC horizon. Unless that owner has lost data, it has purged the
-// value's tombstone. The reply that contained the value then predates the delete, or comes from a stale data
-// directory.
+// Disputed reports whether the value that the read found may have been deleted. That is the case if some owner
+// lacks the key although the value is older than that owner's tombstone GC horizon.
+//
+// The owner must once have held the value. Unless it has lost data, it has deleted the value and purged the
+// tombstone. The reply with the value then predates the delete, or comes from a stale data directory.
 func (r *Read) Disputed() (valueMayBeDeleted bool) {
-	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueBehind(r.Horizon())
+	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())
 }
 
-// SpansRound reports whether all owners answered "no record" but reported different tombstone GC horizons. A
-// tombstone may then have been purged between the replies, so the key may never have been absent on all those
-// owners at the same time.
+// SpansRound reports whether a "not found" result is unreliable because tombstone GC advanced during the read. That
+// shows as replies that all lack the key but have different GC horizons. A tombstone may have been purged between
+// the replies, so the key need not have been absent on all those owners at once.
 func (r *Read) SpansRound() (gcAdvancedDuringRead bool) {
 	if r.merged.Found() {
 		return false
@@ -214,9 +215,9 @@ func (r *Read) Settle() (digestsAddNothing bool) {
 	for n := range countOwners(r.digests) {
 		d := &r.digested[n]
 		switch {
-		case sum.isStrippedCopyOf(d.Record):
+		case sum.isCopyWithoutExpiredValue(d.Record):
 			return false
-		case d.Same(sum), d.isFullValueDigestOf(r.merged):
+		case d.Same(sum), d.isLegacyDigestOf(r.merged):
 			r.holders |= 1 << d.owner
 		case d.Causal || sum.Causal || sum.Dot.Less(d.Dot):
 			return false
@@ -225,9 +226,9 @@ func (r *Read) Settle() (digestsAddNothing bool) {
 	return true
 }
 
-// isFullValueDigestOf reports whether r equals s.AsDigest() for a causal record s. Owners up to version 0.5.0 send
-// this kind of digest.
-func (r Record) isFullValueDigestOf(s Record) bool {
+// isLegacyDigestOf reports whether r is the digest that versions up to 0.5.0 send for the causal record s. That
+// digest also hashes the values; see AsDigest.
+func (r Record) isLegacyDigestOf(s Record) bool {
 	return s.Causal && r.Dot == s.Dot && r.Same(s.AsDigest())
 }
 

@@ -41,9 +41,9 @@ func (r Record) AsDigest() Record {
 	return d
 }
 
-// AsSkeletonDigest is like AsDigest but does not hash the sibling values, so its cost is independent of their size.
-// See vclock.AppendSkeleton. A Read accepts both kinds of digest, but versions up to 0.5.0 treat this kind as a
-// mismatch.
+// AsSkeletonDigest is like AsDigest but hashes only the metadata of sibling values, so its cost is independent of
+// their size (see vclock.AppendSkeleton). A Read accepts both kinds of digest. Coordinators up to version 0.5.0
+// treat this kind as a mismatch.
 func (r Record) AsSkeletonDigest() Record {
 	d := Record{Dot: r.Dot, Causal: r.Causal, Tombstone: r.Tombstone, Deadline: r.Deadline, Digest: true}
 	if r.Causal {
@@ -76,31 +76,31 @@ func (r Record) Gone(gcHorizon uint64) (purgeable bool) {
 		return false
 	}
 	if !r.Causal {
-		return r.Tombstone || expiredBeforeHorizon(r.Deadline, gcHorizon)
+		return r.Tombstone || expiredBeforeGCHorizon(r.Deadline, gcHorizon)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && !slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return !b.Tombstone && !expiredBeforeHorizon(b.Deadline, gcHorizon)
+		return !b.Tombstone && !expiredBeforeGCHorizon(b.Deadline, gcHorizon)
 	})
 }
 
-// expiredBeforeHorizon reports whether a value with the given deadline expired before the time of the tombstone GC
+// expiredBeforeGCHorizon reports whether a value with the given deadline expired before the time of the tombstone GC
 // horizon.
-func expiredBeforeHorizon(deadline int64, horizon uint64) bool {
+func expiredBeforeGCHorizon(deadline int64, horizon uint64) bool {
 	at := vclock.Expiry(deadline)
 	return at > 0 && at < vclock.StampTime(horizon).UnixMilli()
 }
 
-// hasLiveValueBehind reports whether the record has a value that was written at or before the tombstone GC horizon
-// and had not expired by then. An owner has received all writes up to its horizon, so it lacks such a value only if
-// the value was deleted.
-func (r Record) hasLiveValueBehind(horizon uint64) bool {
+// hasLiveValueAtGCHorizon reports whether the record has a value that was already written, and not yet expired, at
+// the time of the tombstone GC horizon. Every owner has received all writes that old, so an owner that lacks such a
+// value must have deleted it.
+func (r Record) hasLiveValueAtGCHorizon(horizon uint64) bool {
 	if !r.Causal {
 		return r.Found() && r.Dot.Stamp <= horizon && !r.Gone(horizon)
 	}
 	s, err := vclock.DecodeSet(r.Value)
 	return err == nil && slices.ContainsFunc(s.Siblings, func(b vclock.Sibling) bool {
-		return b.Dot.Stamp <= horizon && !b.Tombstone && !expiredBeforeHorizon(b.Deadline, horizon)
+		return b.Dot.Stamp <= horizon && !b.Tombstone && !expiredBeforeGCHorizon(b.Deadline, horizon)
 	})
 }
 
@@ -119,8 +119,9 @@ func (r Record) Same(s Record) bool {
 	return r.Dot == s.Dot
 }
 
-// isStrippedCopyOf reports whether r and s are the same plain write, and only r has had its expired value removed.
-func (r Record) isStrippedCopyOf(s Record) bool {
+// isCopyWithoutExpiredValue reports whether r and s are the same last-writer-wins write, except that r's value was
+// discarded after it expired.
+func (r Record) isCopyWithoutExpiredValue(s Record) bool {
 	return r.Deadline < 0 && s.Deadline > 0 && r.Dot == s.Dot
 }
 
@@ -133,7 +134,7 @@ func Join(a, b Record) (Record, error) {
 	case !b.Found():
 		return a, nil
 	case !a.Causal && !b.Causal:
-		if a.Dot.Less(b.Dot) || a.isStrippedCopyOf(b) {
+		if a.Dot.Less(b.Dot) || a.isCopyWithoutExpiredValue(b) {
 			return b, nil
 		}
 		return a, nil

@@ -44,9 +44,9 @@ type ExchangeWork struct {
 	Whole bool
 }
 
-// A Rota schedules anti-entropy: it picks the next peer and what to compare. Most turns go to partitions that need
-// repair because they are known to have missed writes. The other turns compare data above the horizon with the
-// least recently visited peer. A Rota reads no clock and holds no data.
+// A Rota schedules anti-entropy: it picks the next peer and what to compare. It gives most turns to partitions that
+// are known to have missed writes. The other turns go to the least recently visited peer, and compare the data
+// newer than the tombstone GC horizon. A Rota reads no clock and holds no data.
 //
 // Partitions that need repair are compared in ascending passes, called walks. A repair request that arrives during
 // a walk waits for the next walk, so every walk finishes.
@@ -58,10 +58,10 @@ type Rota struct {
 	consecutiveRepairs int
 	// urgentWalks is the number of remaining repair passes that run without pauses. See Hurry.
 	urgentWalks int
-	peers       map[uint64]*rotaPeer
+	peers       map[uint64]*peerSchedule
 }
 
-type rotaPeer struct {
+type peerSchedule struct {
 	uid           uint64
 	lastRoutineAt time.Time
 	// nextVerifyAt is when the next full comparison is due.
@@ -89,13 +89,13 @@ type rotaPeer struct {
 //
 // Deprecated: See [Rota].
 func NewRota(now time.Time, rng *rand.Rand) *Rota {
-	return &Rota{rng: rng, nextExchangeAt: now.Add(exchangeInterval), peers: map[uint64]*rotaPeer{}}
+	return &Rota{rng: rng, nextExchangeAt: now.Add(exchangeInterval), peers: map[uint64]*peerSchedule{}}
 }
 
-func (r *Rota) getOrAddPeer(uid uint64) *rotaPeer {
+func (r *Rota) getOrAddPeer(uid uint64) *peerSchedule {
 	p := r.peers[uid]
 	if p == nil {
-		p = &rotaPeer{uid: uid, nextWalk: map[uint32]bool{}}
+		p = &peerSchedule{uid: uid, nextWalk: map[uint32]bool{}}
 		r.peers[uid] = p
 	}
 	return p
@@ -171,7 +171,7 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 	}
 	r.nextExchangeAt = now.Add(exchangeInterval)
 	livePeers = slices.Sorted(slices.Values(livePeers))
-	var best, inNeed *rotaPeer
+	var best, inNeed *peerSchedule
 	for _, uid := range livePeers {
 		p := r.getOrAddPeer(uid)
 		if p.nextVerifyAt.IsZero() {
@@ -210,7 +210,7 @@ func (r *Rota) Next(now time.Time, livePeers []uint64, shared func(peer uint64) 
 }
 
 // nextRepairWork returns the next step of the current repair pass, and starts a new pass if necessary.
-func (p *rotaPeer) nextRepairWork() ExchangeWork {
+func (p *peerSchedule) nextRepairWork() ExchangeWork {
 	if len(p.walk) == 0 {
 		p.walk = slices.Sorted(maps.Keys(p.nextWalk))
 		p.walkToken = 0
@@ -224,7 +224,7 @@ func (p *rotaPeer) nextRepairWork() ExchangeWork {
 }
 
 // deferOmittedPartitions postpones the partitions that the caller has removed from w until the next repair pass.
-func (p *rotaPeer) deferOmittedPartitions(w ExchangeWork) {
+func (p *peerSchedule) deferOmittedPartitions(w ExchangeWork) {
 	for _, partition := range p.walk {
 		if !containsPartition(w.Partitions, partition) {
 			p.nextWalk[partition] = p.nextWalk[partition] || w.Whole

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// These are the steps of a horizon round, in which the owners of some partitions agree on a new horizon for purging
-// tombstones. One owner drives the round. To promise a timestamp means to accept no new write at or below it.
+// These are the steps by which the owners of some partitions agree on a new tombstone GC horizon. One run of the
+// steps is called a round, and one owner drives it. To promise a timestamp means to accept no new write at or below
+// it.
 //
 //	RoundPromise to all   each promises the horizon
 //	RoundMerge to each    each merges a snapshot of every other, taken after that one's promise
@@ -109,9 +110,10 @@ func DecodeRoundStep(b []byte) (RoundStep, error) {
 //
 //	reply head | lost, a bit each
 //
-// Lost is set only with status Damaged. For a RoundPromise it lists the partitions in
-// which the owner may lack data, so that the round can restart without them. For a
-// RoundHeal it lists those in which it may have lost more than unsynced writes.
+// Lost is a bitmap of partitions, and is set only with status Damaged:
+//   - After a RoundPromise, it lists the partitions in which the owner may lack data. The sender can retry without
+//     them.
+//   - After a RoundHeal, it lists the partitions in which the owner may have lost even synced writes.
 type RoundReply struct {
 	Reply
 	Lost []byte

@@ -121,7 +121,7 @@ func (t *Throttle) adjustRate(now time.Time) {
 	rate := t.bucket.rate
 	// If the clock was set back, count that as one window and continue from the new time.
 	windows := max(index-w.index, 1)
-	slow := w.n > 0 && t.evaluateWindow()
+	slow := w.n > 0 && t.evaluateWindowLatency()
 	if w.n > 0 {
 		w.idle = windows - 1
 	} else {
@@ -149,9 +149,9 @@ func (t *Throttle) adjustRate(now time.Time) {
 	w.bytes = 0
 }
 
-// evaluateWindow reports whether the window's latency was high, and updates the baseline. The
-// window must contain a request.
-func (t *Throttle) evaluateWindow() bool {
+// evaluateWindowLatency reports whether the window's mean request latency was high, and updates the baseline
+// latency. The window must contain a request.
+func (t *Throttle) evaluateWindowLatency() bool {
 	mean := t.window.sum / time.Duration(t.window.n)
 	t.latency = mean
 	slow := t.isHighLatency(mean)

@@ -26,12 +26,14 @@ const (
 	OpHint Op = 40
 	// OpBatch carries a Batch, and is answered by a BatchReply once the records are durable.
 	OpBatch Op = 41
-	// OpNeeds carries a Needs, and is answered by a Reply once the repair request is durable.
+	// OpNeeds asks an owner to repair some partitions (see [Needs]). It is answered by a Reply once the request is
+	// durable.
 	OpNeeds Op = 42
 
 	// OpExchange carries an anti-entropy message. See OpenExchange.
 	OpExchange Op = 43
-	// OpRound carries a RoundStep, and is answered by a RoundReply once the step is done.
+	// OpRound carries one step of advancing the tombstone GC horizon (see [RoundStep]). It is answered by a
+	// RoundReply once the step is done.
 	OpRound Op = 44
 )
 
@@ -90,8 +92,9 @@ func (s Status) String() string {
 // The error text is that address.
 const Duplicate Status = 41
 
-// OpReadStranded and OpScanStranded are like OpRead and OpScan, but work without a majority. A member uses them at
-// consistency level One if it has not reached a majority since it started.
+// OpReadStranded and OpScanStranded are like OpRead and OpScan, but work without a majority of the cluster. A
+// member that has been cut off from the majority ever since it started uses them for reads at consistency level
+// One.
 const OpReadStranded, OpScanStranded Op = 25, 26
 
 var (
@@ -110,7 +113,8 @@ const (
 	flagRepair     = 1 << 0
 	flagWantDigest = 1 << 1
 	flagFirm       = 1 << 2
-	// These flags are in a record's header. Only a reply may have flagOpen or flagDigest.
+	// These are the bits of a record's flags byte. flagOpen encodes Reply.Open, and flagDigest encodes
+	// Record.Digest. Those two occur only in replies.
 	flagOpen      = 1 << 3
 	flagTombstone = 1 << 0
 	flagCausal    = 1 << 1
@@ -131,11 +135,12 @@ type Request struct {
 	Epoch uint64
 	// Stamp is the sender's hybrid clock.
 	Stamp uint64
-	// Repair marks a write as read repair. The record is then older than the request, so a replica with a newer
-	// record need not reject it.
+	// In a write, Repair marks the request as read repair. The record is then a copy of an earlier write, so a
+	// replica with a newer record need not reject it.
 	//
-	// In a read, Repair makes the replica set Reply.Open only for a Paxos promise on this particular key, and
-	// ignore promises that cover a whole range of keys. Reads at a local consistency level set it.
+	// In a read, Repair limits which Paxos promises the replica reports in Reply.Open. A promise for this
+	// particular key counts, but a promise for a whole range of keys does not. Reads confined to one data centre
+	// set it.
 	Repair bool
 	// Digest lets the replica reply with a digest instead of the full record if the value is large.
 	Digest bool
@@ -170,7 +175,7 @@ func (q *Request) AppendRead(dst []byte) []byte {
 // AppendWriteHead encodes a write request up to the value, which the caller
 // sends after it.
 func (q *Request) AppendWriteHead(dst []byte) []byte {
-	return appendRecordHead(q.AppendRead(dst), q.Record)
+	return appendRecordHeader(q.AppendRead(dst), q.Record)
 }
 
 // DecodeRead decodes a read request. Key aliases b.
@@ -220,7 +225,7 @@ func decodeRequest(b []byte) (Request, []byte, error) {
 	}, b[requestHeaderSize+n:], nil
 }
 
-func appendRecordHead(dst []byte, r Record) []byte {
+func appendRecordHeader(dst []byte, r Record) []byte {
 	flags := byte(0)
 	if r.Tombstone {
 		flags |= flagTombstone
@@ -278,8 +283,8 @@ type Reply struct {
 	Dot vclock.Dot
 	// Record is set for an OK read.
 	Record Record
-	// Open is set if a pending Paxos write may still replace Record: the replica has promised a ballot that could
-	// be chosen without including Record.
+	// Open is set if a pending Paxos write may still replace Record. The replica has promised that write's ballot,
+	// and the write may not have seen Record.
 	Open bool
 }
 
@@ -295,7 +300,7 @@ func (p *Reply) AppendHead(dst []byte) []byte {
 // AppendReadHead encodes a reply to a read up to the value, which the caller
 // sends after it.
 func (p *Reply) AppendReadHead(dst []byte) []byte {
-	dst = appendRecordHead(p.AppendHead(dst), p.Record)
+	dst = appendRecordHeader(p.AppendHead(dst), p.Record)
 	if p.Open {
 		dst[len(dst)-recordHeaderSize] |= flagOpen
 	}

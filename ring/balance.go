@@ -21,7 +21,7 @@ import (
 // integral.
 func (l *layout) balanceReplicas() {
 	l.fillEmptySlots()
-	joiners := l.staggerOldNodes()
+	joiners := l.staggerDonatedPartitions()
 	f := &minCostFlow{
 		layout:     l,
 		joiners:    joiners,
@@ -49,12 +49,12 @@ func (l *layout) balanceReplicas() {
 		func(x int32) bool { return held(x) < minLoad(x) })
 }
 
-// staggerOldNodes makes each existing node start giving away partitions at a different point of the ring when
-// several nodes join. Otherwise they would all give away the same partitions, and the joining nodes would get every
-// replica of them. Shuffling would also work, but adjacent partitions are cheaper to move and scan.
+// staggerDonatedPartitions makes each existing node start giving away partitions at a different point of the ring
+// when several nodes join. Otherwise they would all give away the same partitions, and the joining nodes would get
+// every replica of them. Shuffling would also work, but adjacent partitions are cheaper to move and scan.
 //
 // It returns the joining nodes, or nil if fewer than two join or there are no existing nodes.
-func (l *layout) staggerOldNodes() (joiners []int32) {
+func (l *layout) staggerDonatedPartitions() (joiners []int32) {
 	var old [][]int32
 	for x, n := range l.nodes {
 		switch {
@@ -80,7 +80,7 @@ type minCostFlow struct {
 	*layout
 	// canGive and canTake report whether node x may end up with one replica fewer or one more.
 	canGive, canTake func(x int32) bool
-	// joiners lists the joining nodes among which firstCandidate chooses.
+	// joiners lists the nodes that are being added to the ring. It is nil unless there are several.
 	joiners []int32
 	// dist is the length of the shortest path to each node from any node with a replica to spare. See edgeLength
 	// for the unit.
@@ -91,7 +91,7 @@ type minCostFlow struct {
 	reachable []int32
 	// next[x] is the index in held[x] of the first partition that node x has not yet tried to give away.
 	next []int
-	// candidates is scratch space for relax. It lists, by zone, the nodes whose distance may decrease.
+	// candidates is scratch space for relaxEdges. It lists, by zone, the nodes whose distance may decrease.
 	candidates [][]int32
 }
 
@@ -131,7 +131,7 @@ func (f *minCostFlow) findShortestPaths() bool {
 		x := queue[0]
 		queue = queue[1:]
 		queued[x] = false
-		f.relax(x, func(y int32, dist int64) {
+		f.relaxEdges(x, func(y int32, dist int64) {
 			f.dist[y] = dist
 			if !queued[y] {
 				queued[y] = true
@@ -162,8 +162,8 @@ func (f *minCostFlow) findShortestPaths() bool {
 // edgeLength converts a cost to an edge length, such that paths compare by cost first and by number of hops second.
 func edgeLength(cost int64) int64 { return cost*hopsPerUnit + costPerHop }
 
-// relax examines the edges that leave node x, and calls update for each node to which it finds a shorter path.
-func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
+// relaxEdges examines the edges that leave node x, and calls update for each node to which it finds a shorter path.
+func (f *minCostFlow) relaxEdges(x int32, update func(y int32, dist int64)) {
 	// Backward edges return a partition to a node that owned it in the old ring.
 	for _, p := range f.held[x] {
 		for _, y := range f.oldOwners(int(p)) {
@@ -175,8 +175,8 @@ func (f *minCostFlow) relax(x int32, update func(y int32, dist int64)) {
 			}
 		}
 	}
-	// Forward edges give a partition a new owner. Try the partitions that x has just gained, then those that it
-	// already had.
+	// Forward edges give a partition to a new owner. First try the partitions that node x has gained in this
+	// rebalancing, then those that it owned in the old ring.
 	for _, loss := range [...]int64{f.newReplicaCost[x], 0} {
 		left := 0
 		for z := range f.candidates {
@@ -235,7 +235,7 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 	for ; f.next[x] < len(f.held[x]); f.next[x]++ {
 		p := int(f.held[x][f.next[x]])
 		loss := f.assignmentCost(p, x)
-		first := f.firstCandidate(p, x)
+		first := f.firstRecipientIndex(p, x)
 		for i := range f.reachable {
 			y := f.reachable[(first+i)%len(f.reachable)]
 			ahead := f.dist[y] - f.dist[x]
@@ -243,7 +243,7 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 				continue
 			}
 			if ahead == edgeLength(f.assignmentCost(p, y)-loss) && f.canTransfer(p, x, y) && f.pushReplica(y) {
-				f.transfer(p, x, y)
+				f.transferReplica(p, x, y)
 				return true
 			}
 		}
@@ -251,14 +251,16 @@ func (f *minCostFlow) pushReplica(x int32) bool {
 	return false
 }
 
-// ringSections is the number of sections into which firstCandidate divides the ring.
+// ringSections is the number of equal arcs into which the ring is divided when several nodes join. An existing node
+// offers all its partitions in one arc to the same new node first.
 const ringSections = 256
 
-// firstCandidate returns the index in reachable of the node to which x first offers partition p. When several nodes
-// join, the choice varies with each section of the ring. If each existing node filled only one new node, a cluster
-// that keeps doubling would split into small groups that share data only internally, and one group would bear the
-// whole load of a failure.
-func (f *minCostFlow) firstCandidate(p int, x int32) int {
+// firstRecipientIndex returns the index in f.reachable of the node to which node x first offers partition p.
+//
+// When several nodes join, it varies the choice along the ring, so that x gives data to many of them. Otherwise a
+// cluster that keeps doubling would split into small sets of nodes that replicate only among themselves, and one
+// such set would bear the whole load of a failure.
+func (f *minCostFlow) firstRecipientIndex(p int, x int32) int {
 	if f.joiners == nil {
 		return 0
 	}
@@ -267,8 +269,8 @@ func (f *minCostFlow) firstCandidate(p int, x int32) int {
 	return place
 }
 
-// transfer replaces x with y as an owner of partition p, which must be held[x][next[x]].
-func (f *minCostFlow) transfer(p int, x, y int32) {
+// transferReplica replaces x with y as an owner of partition p, which must be held[x][next[x]].
+func (f *minCostFlow) transferReplica(p int, x, y int32) {
 	row := f.ownersOf(p)
 	row[slices.Index(row, x)] = y
 	h := f.held[x]

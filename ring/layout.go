@@ -64,7 +64,7 @@ func newLayout(r *Ring, old *Ring) *layout {
 	if old != nil {
 		l.keepOldOwners(r, old)
 	}
-	l.roundShares()
+	l.roundReplicaTargets()
 	return l
 }
 
@@ -96,10 +96,12 @@ func (l *layout) keepOldOwners(r, old *Ring) {
 	}
 }
 
-// roundShares rounds the nodes' fractional replica targets in each zone that is at its minimum or maximum number of
-// replicas. The targets in such a zone must add up to exactly that limit, or the next node to join would find
-// replicas in the wrong zone. Nodes that already hold more replicas are rounded up first, then new nodes.
-func (l *layout) roundShares() {
+// roundReplicaTargets rounds the nodes' fractional replica targets to whole numbers. Nodes that already hold more
+// replicas are rounded up first, then new nodes.
+//
+// It applies to zones that hold their minimum or maximum number of replicas. The targets in such a zone must add up
+// to exactly that limit, or the next node to join would find replicas in the wrong zone.
+func (l *layout) roundReplicaTargets() {
 	d := l.domains
 	for z := range d.dc {
 		sum, floor := 0.0, 0

@@ -114,8 +114,8 @@ func (r *Ring) Carry(newEpoch uint64, nodes []Node, lastChanged func(p int) uint
 	return next, nil
 }
 
-// keepOwnerOrder moves each remaining owner back to its old position in the owner list, so that first owners change
-// as little as possible.
+// keepOwnerOrder moves each remaining owner back to its old position in the preference list, so that as few
+// partitions as possible get a new preferred owner.
 func (l *layout) keepOwnerOrder() {
 	for p := range l.partitions {
 		row := l.ownersOf(p)

@@ -111,8 +111,9 @@ func (d *failureDomains) canReplaceOwner(owners []int32, x, z int32) bool {
 		(d.dc[from] == d.dc[z] && d.countInZone(owners, from) > d.zoneLo[from] && d.countInZone(owners, z) < d.zoneHi[z])
 }
 
-// A shareGroup is a data centre, zone or node in the computation of shares. It takes between lo and hi replicas and
-// divides them among its children. A group with a weight is a single node and keeps its replicas.
+// A shareGroup is a data centre, zone or node in the tree that computes each node's target replica count. It takes
+// between lo and hi replicas and divides them among its children. Only the leaves, which are single nodes, have a
+// weight.
 type shareGroup struct {
 	lo, hi   float64
 	weight   float64
@@ -120,19 +121,19 @@ type shareGroup struct {
 	node     int
 }
 
-// replicasAt returns the number of replicas that g takes if each unit of weight is worth replicasPerWeight. The
+// replicaCount returns the number of replicas that g takes if each unit of weight is worth replicasPerWeight. The
 // float64 conversion prevents fused multiply-add, so that every machine computes the same shares.
-func (g *shareGroup) replicasAt(replicasPerWeight float64) float64 {
+func (g *shareGroup) replicaCount(replicasPerWeight float64) float64 {
 	sum := float64(g.weight * replicasPerWeight)
 	for _, part := range g.children {
-		sum += part.replicasAt(replicasPerWeight)
+		sum += part.replicaCount(replicasPerWeight)
 	}
 	return min(max(sum, g.lo), g.hi)
 }
 
-// distribute divides total among the nodes below g and stores their shares in out. All children get the same number
+// distributeReplicas divides total among the nodes below g and stores their shares in out. All children get the same number
 // of replicas per unit of weight, unless their limits prevent it.
-func (g *shareGroup) distribute(total float64, out []float64) {
+func (g *shareGroup) distributeReplicas(total float64, out []float64) {
 	if g.weight > 0 {
 		out[g.node] = total
 		return
@@ -143,7 +144,7 @@ func (g *shareGroup) distribute(total float64, out []float64) {
 		mid := lo + (hi-lo)/2
 		sum := 0.0
 		for _, part := range g.children {
-			sum += part.replicasAt(mid)
+			sum += part.replicaCount(mid)
 		}
 		if sum < total {
 			lo = mid
@@ -152,7 +153,7 @@ func (g *shareGroup) distribute(total float64, out []float64) {
 		}
 	}
 	for _, part := range g.children {
-		part.distribute(part.replicasAt(hi), out)
+		part.distributeReplicas(part.replicaCount(hi), out)
 	}
 }
 
@@ -173,7 +174,7 @@ func (d *failureDomains) replicaShares(nodes []Node, q int) []float64 {
 	}
 	out := make([]float64, len(nodes))
 	for c := range centres {
-		centres[c].distribute(float64(q*d.replicas[c]), out)
+		centres[c].distributeReplicas(float64(q*d.replicas[c]), out)
 	}
 	return out
 }

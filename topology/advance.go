@@ -36,7 +36,7 @@ func (e *Epoch) Advance(reports []Report, closedTimestamp uint64) (next *Epoch, 
 		return nil, ""
 	}
 	s := &rebalancePlanner{Epoch: e, reports: reports}
-	next, err := s.tryChangeWithoutMove()
+	next, err := s.tryChangeWithoutMovingData()
 	switch {
 	case next != nil || err != nil:
 	case e.Move == nil:
@@ -99,9 +99,9 @@ func (s *rebalancePlanner) addWaitReason(format string, a ...any) {
 	}
 }
 
-// checkAvailable reports whether member i answers and, if takesData is set, can take data. If not, it records a
+// checkMemberAvailable reports whether member i answers and, if takesData is set, can take data. If not, it records a
 // reason to wait.
-func (s *rebalancePlanner) checkAvailable(i int, takesData bool) bool {
+func (s *rebalancePlanner) checkMemberAvailable(i int, takesData bool) bool {
 	switch id, r := s.Members[i].ID, s.reports[i]; {
 	case !r.Answered && r.Unfit != "":
 		s.addWaitReason("%s: %s", id, r.Unfit)
@@ -115,15 +115,15 @@ func (s *rebalancePlanner) checkAvailable(i int, takesData bool) bool {
 	return false
 }
 
-// tryChangeWithoutMove returns an epoch with the membership changes that need no data transfer. It removes leaving
+// tryChangeWithoutMovingData returns an epoch with the membership changes that need no data transfer. It removes leaving
 // members that have handed over their data, and completes the joins of members that need no data. It returns nil if
 // no such change is possible.
-func (s *rebalancePlanner) tryChangeWithoutMove() (*Epoch, error) {
+func (s *rebalancePlanner) tryChangeWithoutMovingData() (*Epoch, error) {
 	for _, h := range s.Holds {
 		if s.Ring.Index(h.ID) < 0 {
 			s.addWaitReason("%s has not asked to join yet: start it", h.ID)
 		} else {
-			s.checkAvailable(s.Ring.Index(h.ID), true)
+			s.checkMemberAvailable(s.Ring.Index(h.ID), true)
 		}
 	}
 	var entries []memberEntry
@@ -134,12 +134,12 @@ func (s *rebalancePlanner) tryChangeWithoutMove() (*Epoch, error) {
 	for i, m := range s.Members {
 		st := s.Standings[i]
 		r := s.reports[i]
-		if s.Departing(i) && s.canDismiss(i) {
+		if s.Departing(i) && s.canRemoveLeavingMember(i) {
 			changed = true
 			continue
 		}
 		needsNoData := st.Joining && !st.Leaving && st.Goal == m.Node && s.Target().Nodes()[i] == m.Node
-		if needsNoData && !s.OnHold(m.ID) && s.checkAvailable(i, true) {
+		if needsNoData && !s.OnHold(m.ID) && s.checkMemberAvailable(i, true) {
 			st.Joining = false
 			st.Standby = s.Roles
 			changed = true
@@ -168,13 +168,13 @@ func (s *rebalancePlanner) tryChangeWithoutMove() (*Epoch, error) {
 	return nil, nil
 }
 
-// canDismiss reports whether the leaving member i can be removed without losing hints or running calls. A node that
+// canRemoveLeavingMember reports whether member i can be removed without losing hints or running calls. A node that
 // died while joining is safe to remove, because joining nodes store no sloppy-quorum hints.
-func (s *rebalancePlanner) canDismiss(i int) bool {
+func (s *rebalancePlanner) canRemoveLeavingMember(i int) bool {
 	switch st, r := s.Standings[i], s.reports[i]; {
 	case st.Lost, st.Joining && r.Dead:
 		return true
-	case !s.checkAvailable(i, false):
+	case !s.checkMemberAvailable(i, false):
 	case r.Keeps:
 		s.addWaitReason("%s has hints to deliver", s.Members[i].ID)
 	case r.Serving:
@@ -226,7 +226,7 @@ func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	absent := false
 	goals := s.targetNodes(func(i int) bool {
 		absent = absent || !s.reports[i].Fit()
-		return s.checkAvailable(i, true)
+		return s.checkMemberAvailable(i, true)
 	})
 	if s.ringMatchesTarget(s.Ring, goals) {
 		return nil, nil
@@ -237,7 +237,7 @@ func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	}
 	next, _, err := s.beginMove(goals, stamp)
 	if absent && (err != nil || s.hasTooFewReplicas(next.Move.To)) {
-		// Wait for the absent joiner instead of continuing with fewer replicas than planned.
+		// Wait for the unavailable joining node instead of continuing with fewer replicas than planned.
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -247,7 +247,7 @@ func (s *rebalancePlanner) tryBeginMove(stamp uint64) (*Epoch, error) {
 	ready := true
 	for i := range s.Members {
 		needed := holders.has(i) && !s.Standings[i].Lost
-		if needed && !s.checkAvailable(i, pullers.has(i)) {
+		if needed && !s.checkMemberAvailable(i, pullers.has(i)) {
 			// Keep going, to collect every reason to wait.
 			ready = false
 		}
@@ -337,7 +337,7 @@ func (s *rebalancePlanner) tryCommitMove() (*Epoch, error) {
 	for i, r := range s.reports {
 		switch {
 		case !holders.has(i) || s.Standings[i].Lost:
-		case !s.checkAvailable(i, owners.has(i) && r.Lacking > 0):
+		case !s.checkMemberAvailable(i, owners.has(i) && r.Lacking > 0):
 			done = done && !owners.has(i)
 		case r.Lacking > 0 && owners.has(i):
 			done = false
@@ -362,8 +362,8 @@ func (s *rebalancePlanner) tryCommitMove() (*Epoch, error) {
 		}
 	}
 	if s.Roles && answering <= voters/2 {
-		// Completing the move turns the former owners into non-voting standbys. If most of the remaining voters
-		// were down, the cluster could agree on no further epoch.
+		// Do not complete the move yet. It would take the vote away from the former owners, and without a live
+		// majority of the remaining voters the cluster could agree on no further epoch.
 		s.addWaitReason(reasonNoRemainingMajority)
 		return nil, nil
 	}

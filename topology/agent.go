@@ -24,23 +24,25 @@ type Config struct {
 	Chain []*Epoch
 	// Seeds returns the addresses to which join requests are sent. It may be nil for a member.
 	Seeds func() []string
-	// Outside reports whether the seed at addr was last known not to be a member. Join requests go to one member at
-	// a time, but to all such seeds at once, because they ignore the request unless they have since joined. If
-	// Outside is nil, all seeds count as members.
+	// Outside reports whether the seed at addr was outside the cluster when last seen. If Outside is nil, all seeds
+	// count as members.
+	//
+	// A joining node asks only one member at a time. It asks all outside seeds at once, because they ignore the
+	// request unless they have since joined.
 	Outside func(addr string) bool
 	// Seed seeds the random jitter of timeouts.
 	Seed uint64
 
-	// Fence stops this node from accepting writes while a join is agreed, and reports whether the node has ever
-	// accepted a write. Fence does not block, so a concurrent write must either be reflected in the result or be
-	// stopped. Reads must be stopped too, because other nodes may already be writing in the next epoch. Unfence
+	// Fence makes this node block reads and writes while a join is being agreed, and reports whether the node has
+	// ever accepted a write. Fence itself does not wait, so a concurrent write must either be reflected in the
+	// result or be blocked. Reads are blocked because other nodes may already be writing in the next epoch. Unfence
 	// lets calls resume once the learned epochs are published.
 	//
 	// Both may be nil for a node that never holds data. NewAgent calls Fence if the node was fenced before a
 	// restart.
 	Fence   func() (hasData bool)
 	Unfence func()
-	// Awaited reports whether a read or write is waiting for the fence to be lifted. It may be nil.
+	// Awaited reports whether Fence is currently blocking a read or write. It may be nil.
 	Awaited func() bool
 
 	// Address returns a member's current address. Any or all members may have new addresses since the epoch was
@@ -74,8 +76,8 @@ type Config struct {
 }
 
 // Effects lists what the caller of an Agent must do after each call. First it persists and syncs Learned and State
-// in one atomic batch. (If that is not possible, Learned goes first, so that State is never ahead of the chain.)
-// Then it publishes the epochs and sends the messages.
+// in one atomic batch. (If that is not possible, Learned goes first, so that State is never ahead of the stored
+// epochs.) Then it publishes the epochs and sends the messages.
 //
 // No message may be sent before State is durable: an acceptor that forgets a promise can split the cluster.
 type Effects struct {
@@ -115,19 +117,19 @@ type Agent struct {
 	acceptor acceptor
 	// dirty is set if the acceptor or fenced field has changed and must be persisted.
 	dirty bool
-	// fenced is set while this node blocks writes, from its Paxos promise for a join until the next epoch is
-	// decided. It is persisted.
+	// fenced is set while this node blocks reads and writes for a join. That lasts from its Paxos promise until the
+	// next epoch is decided. The flag is persisted.
 	fenced bool
-	// fenceDeadline is when a member whose writes are blocked stops waiting for the join, and proposes the next
-	// epoch itself.
+	// fenceDeadline is when this node gives up on the join that blocks its reads and writes. It then proposes the
+	// next epoch itself, which unblocks them.
 	fenceDeadline time.Time
-	// fenceAwaited is set once a read or write has been blocked by the write fence.
+	// fenceAwaited is set once a read or write has had to wait for the pending join.
 	fenceAwaited bool
 	// attempt is this node's running proposal, or nil.
 	attempt *epochAttempt
 	// maxBallotRound is the highest round number seen in any Paxos ballot.
 	maxBallotRound uint64
-	// failures counts the attempts abandoned since the newest epoch was learned.
+	// failures counts the Paxos attempts abandoned since the newest epoch was learned.
 	failures int
 	// nextAttemptAt is the earliest time to start another Paxos attempt, unless fenceDeadline passes first.
 	nextAttemptAt time.Time
@@ -136,8 +138,8 @@ type Agent struct {
 	joiners []joiner
 	// replacements are the nodes that have asked to replace members that are gone.
 	replacements []joiner
-	// hasData is set if some member has data or a standby is joining. New nodes can then no longer become owners
-	// immediately, and are admitted with Epoch.Admit.
+	// hasData is set if new nodes cannot become owners immediately, and must go through Epoch.Admit. That is the
+	// case once some member has data, or a node asks to join as a standby.
 	hasData bool
 	// proposal is the pending epoch that was passed to Propose, or nil.
 	proposal   *Epoch
@@ -169,7 +171,7 @@ func NewAgent(cfg Config) (*Agent, error) {
 		if e.Name != cfg.Name {
 			return nil, fmt.Errorf("%w: the data directory is of %q, not of %q", ErrWrongCluster, e.Name, cfg.Name)
 		}
-		a.extendChain(e)
+		a.appendEpoch(e)
 	}
 	if len(cfg.State) > 0 {
 		if err := a.restoreState(cfg.State); err != nil {
@@ -204,8 +206,8 @@ func (a *Agent) nextEpochNumber() uint64 {
 	return 1
 }
 
-// Fenced reports whether the agent keeps this node from accepting writes.
-func (a *Agent) Fenced() (writesBlocked bool) { return a.fenced }
+// Fenced reports whether this node is blocking reads and writes while a join is being agreed.
+func (a *Agent) Fenced() (callsBlocked bool) { return a.fenced }
 
 // Heard records that the node at peerAddr knows the given epoch. If that epoch is newer than the local one, the
 // agent fetches it.
@@ -227,9 +229,9 @@ func (a *Agent) Tick(now time.Time) Effects {
 	a.now = now
 	a.tickJoin()
 	a.tickBootstrap()
-	a.tickFetch()
+	a.tickEpochFetch()
 	if a.selfIndex >= 0 {
-		a.tickAttempt()
+		a.tickPaxosAttempt()
 	}
 	return a.takeEffects()
 }
@@ -262,30 +264,31 @@ func (a *Agent) handleMessageAsMember(m *message) {
 		a.handleJoinRequest(m)
 		return
 	case kindFetch:
-		a.markReachable(m.from)
-		a.sendChain(m.from.Addr, m.slot)
+		a.markJoinerReachable(m.from)
+		a.sendEpochsAfter(m.from.Addr, m.slot)
 		return
 	case kindChain:
-		a.learnChain(m)
+		a.learnReceivedEpochs(m)
 		return
 	case kindChainDelta:
-		a.learnDelta(m)
+		a.learnEpochFromDelta(m)
 		return
 	}
 	a.notePeerEpoch(m.from.Addr, m.epoch)
 	from := cur.memberIndex(m.from)
 	if from < 0 || a.selfIndex < 0 {
 		if cur.Movable() {
-			// The sender or this node was removed from the cluster, and the sender may not know yet.
-			a.sendChain(m.from.Addr, m.epoch)
+			// Send the newest epoch. The sender or this node was removed from the cluster, and the sender may not
+			// know yet.
+			a.sendEpochsAfter(m.from.Addr, m.epoch)
 		}
 		return
 	}
 	a.lastAddrs[m.from.UID] = m.from.Addr
 	if m.slot <= cur.Number {
 		if m.epoch < cur.Number {
-			// The sender has missed that this epoch was already decided.
-			a.sendChain(m.from.Addr, m.epoch)
+			// The message is about an epoch that is already decided, so send the epochs that the sender has missed.
+			a.sendEpochsAfter(m.from.Addr, m.epoch)
 		}
 		return
 	}
@@ -312,28 +315,28 @@ func (a *Agent) handleMessageAsMember(m *message) {
 
 // handlePrepare answers a Paxos phase 1 request.
 func (a *Agent) handlePrepare(m *message) {
-	if formatOf(a.acceptor.value) > m.format() {
-		// The reply would contain an accepted epoch that Paxos obliges the sender to propose, but the sender is too
-		// old to decode it.
+	if encodedEpochFormat(a.acceptor.value) > m.maxEpochFormat() {
+		// Do not promise. Paxos would oblige the sender to propose the epoch that this node has accepted, but the
+		// sender runs a version that cannot decode it.
 		return
 	}
 	if m.ballot.less(a.acceptor.promised) {
 		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised})
 		return
 	}
-	if m.flag && a.fenceWrites() {
+	if m.flag && a.blockCallsForJoin() {
 		a.reply(m, &message{kind: kindReject, acceptorBallot: a.acceptor.promised, flag: true})
 		return
 	}
 	a.abandonIfPreempted(m.ballot)
-	// Give the sender's attempt time to finish.
+	// Postpone this node's own proposals, so that they do not preempt the sender's ballot.
 	a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.backoff(2)))
 	if a.fenced && a.acceptor.promised.less(m.ballot) {
-		// Only a new ballot extends the time for which writes are blocked. Otherwise a proposer that cannot receive
-		// replies, and keeps repeating its request, would block writes forever.
-		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.writeFenceTimeout()))
+		// Keep reads and writes blocked for longer, but only for a new ballot. Otherwise a proposer that cannot
+		// receive replies, and keeps repeating its request, would block them forever.
+		a.fenceDeadline = laterTime(a.fenceDeadline, a.now.Add(a.joinFenceTimeout()))
 	}
-	// A repeated request must not cause a sync, or syncs would pile up on a slow disk.
+	// Persist the promise only if it is new. Otherwise repeated requests would pile up syncs on a slow disk.
 	a.dirty = a.dirty || a.acceptor.promised != m.ballot
 	a.acceptor.prepare(m.ballot)
 	a.reply(m, &message{kind: kindPromise, acceptorBallot: a.acceptor.accepted, value: a.acceptor.value})
@@ -366,9 +369,9 @@ func (a *Agent) decodeNextEpoch(value []byte) (*Epoch, error) {
 	return e, nil
 }
 
-// fenceWrites blocks writes until the next epoch is decided. If there is already data, it blocks nothing and
-// returns true.
-func (a *Agent) fenceWrites() (hasData bool) {
+// blockCallsForJoin blocks reads and writes until the next epoch is decided. If there is already data, it blocks
+// nothing and returns true.
+func (a *Agent) blockCallsForJoin() (hasData bool) {
 	if a.fenced {
 		return false
 	}
@@ -379,11 +382,11 @@ func (a *Agent) fenceWrites() (hasData bool) {
 	}
 	a.fenced = true
 	a.dirty = true
-	a.fenceDeadline = a.now.Add(a.writeFenceTimeout())
+	a.fenceDeadline = a.now.Add(a.joinFenceTimeout())
 	return false
 }
 
-// checkHasData reports whether this node has data, without leaving writes blocked.
+// checkHasData reports whether this node has data. Finding out briefly blocks reads and writes; see Config.Fence.
 func (a *Agent) checkHasData() (hasData bool) {
 	if a.fenced || a.cfg.Fence == nil {
 		return false
@@ -393,9 +396,9 @@ func (a *Agent) checkHasData() (hasData bool) {
 	return a.hasData
 }
 
-// learnEpoch appends the agreed epoch e, resets the Paxos state, and unblocks writes.
+// learnEpoch appends the agreed epoch e, resets the Paxos state, and unblocks reads and writes.
 func (a *Agent) learnEpoch(e *Epoch) {
-	a.extendChain(e)
+	a.appendEpoch(e)
 	a.fx.Learned = append(a.fx.Learned, e)
 	a.acceptor = acceptor{}
 	a.attempt = nil
@@ -412,19 +415,19 @@ func (a *Agent) learnEpoch(e *Epoch) {
 	}
 	a.joiners = slices.DeleteFunc(a.joiners, func(j joiner) bool {
 		if e.memberIndex(j.Member) >= 0 {
-			a.sendChain(j.Addr, 0)
+			a.sendEpochsAfter(j.Addr, 0)
 			return true
 		}
 		if isIdentityTaken(e, j.Member) {
 			a.refuseJoin(j.Addr, ErrNameTaken, "")
 			return true
 		}
-		// Drop a joiner that cannot read the new format. It is refused when it asks again.
+		// Drop a joining node that cannot decode the new epoch's format. It is refused when it asks again.
 		return j.format < e.Format()
 	})
 	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool {
 		if e.memberIndex(j.Member) >= 0 {
-			a.sendChain(j.Addr, 0)
+			a.sendEpochsAfter(j.Addr, 0)
 			return true
 		}
 		return !a.mayReplaceMember(j.Member) || j.format < e.Format()
@@ -436,7 +439,7 @@ func (a *Agent) learnEpoch(e *Epoch) {
 	}
 }
 
-func (a *Agent) extendChain(e *Epoch) {
+func (a *Agent) appendEpoch(e *Epoch) {
 	a.encoded = encodedEpoch{prev: a.Current()}
 	if e.Movable() {
 		a.chain = nil
@@ -460,7 +463,7 @@ func (a *Agent) send(addr string, m *message) {
 		m.cluster = cur.Cluster
 		m.epoch = max(m.epoch, cur.Number)
 	}
-	m.setFormat(a.maxReadableFormat())
+	m.setMaxEpochFormat(a.maxReadableFormat())
 	a.fx.Send = append(a.fx.Send, Message{Addr: addr, Body: m.encode()})
 }
 
@@ -544,11 +547,11 @@ const (
 	// grows up to maxBatchDelay.
 	batchDelay    = 20 * time.Millisecond
 	maxBatchDelay = time.Second
-	// fenceTimeout is how long a member blocks writes for a join before it proposes the next epoch itself. In a
-	// large or slow cluster the timeout grows up to maxFenceTimeout.
+	// fenceTimeout is how long a member blocks reads and writes for a join before it gives up and proposes the next
+	// epoch itself. In a large or slow cluster the timeout grows up to maxFenceTimeout.
 	fenceTimeout    = 2 * time.Second
 	maxFenceTimeout = 16 * time.Second
-	// maxAwaitedFenceTimeout replaces maxFenceTimeout while a read or write is blocked.
+	// maxAwaitedFenceTimeout is used instead of maxFenceTimeout once a read or write is waiting for the join.
 	maxAwaitedFenceTimeout = 5 * time.Second
 	// joinerTimeout is how long a joiner is remembered after its last request.
 	joinerTimeout = 15 * time.Second
@@ -557,11 +560,12 @@ const (
 	// triesBeforePeerSwitch is the number of unanswered requests after which an epoch may be fetched from another
 	// peer.
 	triesBeforePeerSwitch = 3
-	// maxDeltaTries is how many times an accept request is sent as a delta before it carries the whole epoch.
+	// maxDeltaTries is how many times a Paxos accept request carries only the changes since the previous epoch.
+	// Further retries carry the whole epoch.
 	maxDeltaTries = 3
 )
 
-// failedJoinWindow is the number of recent epochs that writeFenceTimeout searches for failed joins.
+// failedJoinWindow is the number of recent epochs that joinFenceTimeout searches for failed joins.
 const failedJoinWindow = 8
 
 // jitter returns a random duration between d/2 and 3d/2.
@@ -580,12 +584,12 @@ func (a *Agent) joinBatchDelay() time.Duration {
 	return a.jitter(min(batchDelay*time.Duration(max(a.memberCount()/3, 1)), maxBatchDelay))
 }
 
-// writeFenceTimeout returns how long a member blocks writes while it waits for a join to be agreed.
+// joinFenceTimeout returns how long a member blocks reads and writes while it waits for a join to be agreed.
 //
 // The timeout grows with the cluster size, because the slowest member must promise before any other gives up. It
 // doubles for each recent join that timed out, which shows as an epoch with unchanged members. It also doubles each
 // time this node's own Paxos attempt is preempted.
-func (a *Agent) writeFenceTimeout() time.Duration {
+func (a *Agent) joinFenceTimeout() time.Duration {
 	wait := fenceTimeout * time.Duration(max(a.memberCount()/8, 1))
 	limit := maxFenceTimeout
 	if a.fenceAwaited {
@@ -600,14 +604,14 @@ func (a *Agent) writeFenceTimeout() time.Duration {
 	return a.jitter(min(min(wait, limit)<<min(a.failures, 3), maxFenceTimeout))
 }
 
-// shortenFenceIfAwaited shortens the write fence's timeout once a read or write is blocked by it. Client calls have
-// priority over joining nodes.
-func (a *Agent) shortenFenceIfAwaited() {
+// shortenFenceIfCallsWait gives a pending join less time once it blocks a read or write. Client calls have priority
+// over joining nodes.
+func (a *Agent) shortenFenceIfCallsWait() {
 	if !a.fenced || a.fenceAwaited || a.cfg.Awaited == nil || !a.cfg.Awaited() {
 		return
 	}
 	a.fenceAwaited = true
-	if soon := a.now.Add(a.writeFenceTimeout()); soon.Before(a.fenceDeadline) {
+	if soon := a.now.Add(a.joinFenceTimeout()); soon.Before(a.fenceDeadline) {
 		a.fenceDeadline = soon
 	}
 }

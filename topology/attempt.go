@@ -14,14 +14,16 @@ import (
 //	                                      +--> data, or too slow: the attempt goes on with
 //	                                           a new ballot, for no joiner, so that fences end
 //
-// Any other epoch needs a majority of the voters and no fence, and begins at preparing.
+// Any other epoch begins at preparing. It needs only a majority of the voters, and does not block (fence) reads and
+// writes.
 //
-// Probing avoids a useless fence and epoch when a member is dead or has data.
+// Probing detects a member that is dead or has data. The join would then fail, after needlessly blocking calls and
+// using up an epoch.
 type epochAttempt struct {
 	proposer
 	probing bool
 	probed  bitSet
-	// join is set if the attempt adds joiners to a cluster without data.
+	// join is set if the attempt adds new nodes to a cluster without data.
 	join bool
 	// delta encodes the proposed epoch relative to the current epoch. It may be nil.
 	delta []byte
@@ -30,15 +32,15 @@ type epochAttempt struct {
 	retryAt time.Time
 }
 
-// tickAttempt starts, retries or abandons an attempt to decide the next epoch.
-func (a *Agent) tickAttempt() {
+// tickPaxosAttempt starts, retries or abandons an attempt to decide the next epoch.
+func (a *Agent) tickPaxosAttempt() {
 	silent := func(j joiner) bool { return a.now.After(j.lastRequestAt.Add(joinerTimeout)) }
 	a.joiners = slices.DeleteFunc(a.joiners, silent)
 	a.replacements = slices.DeleteFunc(a.replacements, func(j joiner) bool { return silent(j) || !a.mayReplaceMember(j.Member) })
 	if a.now.Sub(a.proposedAt) > proposalTimeout {
 		a.proposal = nil
 	}
-	a.shortenFenceIfAwaited()
+	a.shortenFenceIfCallsWait()
 	wanted := a.proposal != nil || len(reachableJoiners(a.replacements)) > 0 || (a.hasData && len(reachableJoiners(a.joiners)) > 0)
 	t := a.attempt
 	switch {
@@ -47,7 +49,7 @@ func (a *Agent) tickAttempt() {
 	case (t == nil || t.probing) && wanted && !a.now.Before(a.nextAttemptAt):
 		a.startPrepare(false)
 	case t == nil && len(reachableJoiners(a.joiners)) > 0 && !a.now.Before(a.nextAttemptAt):
-		a.startProbe()
+		a.askIfMembersHaveData()
 	case t != nil && t.probing && len(reachableJoiners(a.joiners)) == 0:
 		a.attempt = nil
 	case t != nil && !a.now.Before(t.retryAt):
@@ -55,9 +57,9 @@ func (a *Agent) tickAttempt() {
 	}
 }
 
-// startProbe asks all members whether they have data. Joining nodes can become owners immediately only if no member
-// does.
-func (a *Agent) startProbe() {
+// askIfMembersHaveData starts the probing phase of a join. Joining nodes can become owners immediately only if no
+// member has data.
+func (a *Agent) askIfMembersHaveData() {
 	if a.checkHasData() {
 		a.noteClusterHasData()
 		return
@@ -69,12 +71,12 @@ func (a *Agent) startProbe() {
 		proposer: proposer{voterCount: len(a.Current().Members)},
 	}
 	a.sendPendingRequests()
-	a.advanceAttempt()
+	a.advancePaxosAttempt()
 }
 
 // startPrepare starts Paxos phase 1 with a ballot above all ballots seen so far.
 func (a *Agent) startPrepare(forJoin bool) {
-	if forJoin && a.fenceWrites() {
+	if forJoin && a.blockCallsForJoin() {
 		a.attempt = nil
 		a.noteClusterHasData()
 		return
@@ -88,9 +90,9 @@ func (a *Agent) startPrepare(forJoin bool) {
 		t.recordPromise(a.selfIndex, a.acceptor.accepted, a.acceptor.value)
 	}
 	a.attempt = t
-	a.fenceDeadline = a.now.Add(a.writeFenceTimeout())
+	a.fenceDeadline = a.now.Add(a.joinFenceTimeout())
 	a.sendPendingRequests()
-	a.advanceAttempt()
+	a.advancePaxosAttempt()
 }
 
 func (a *Agent) isVoter() bool { return a.Current().Standing(a.selfIndex).Votes() }
@@ -113,22 +115,22 @@ func (a *Agent) handleAttemptReply(from int, m *message) {
 		t.recordPromise(from, m.acceptorBallot, slices.Clone(m.value))
 	case m.kind == kindAccepted:
 		if t.recordAccepted(from) {
-			a.announceChosen()
+			a.announceChosenEpoch()
 			return
 		}
 	case m.kind == kindReject && m.flag:
 		a.noteClusterHasData()
-		// The join cannot proceed, but members that have already promised block writes until the next epoch. Decide
-		// an epoch anyway to unblock them.
+		// The join has failed, but decide an epoch anyway. Members that have already promised block reads and
+		// writes until they learn the next epoch.
 		a.startPrepare(false)
 	case m.kind == kindReject:
-		a.abandonAttempt()
+		a.abandonPaxosAttempt()
 	}
-	a.advanceAttempt()
+	a.advancePaxosAttempt()
 }
 
-// advanceAttempt moves the attempt to its next phase if enough members have replied.
-func (a *Agent) advanceAttempt() {
+// advancePaxosAttempt moves the attempt to its next phase if enough members have replied.
+func (a *Agent) advancePaxosAttempt() {
 	t := a.attempt
 	if t == nil {
 		return
@@ -147,7 +149,7 @@ func (a *Agent) advanceAttempt() {
 		value = a.buildProposal(t.join)
 	}
 	if value == nil || !a.acceptor.accept(t.ballot, value) {
-		a.abandonAttempt()
+		a.abandonPaxosAttempt()
 		return
 	}
 	a.dirty = true
@@ -155,7 +157,7 @@ func (a *Agent) advanceAttempt() {
 	t.delta = encodeDelta(a.Current(), value)
 	t.tries = 0
 	if a.isVoter() && t.recordAccepted(a.selfIndex) {
-		a.announceChosen()
+		a.announceChosenEpoch()
 		return
 	}
 	a.sendPendingRequests()
@@ -191,8 +193,8 @@ func (a *Agent) buildProposal(forJoin bool) []byte {
 		a.refuseAllJoiners(ErrIncompatible, err.Error())
 	}
 	if e == nil && !cur.Movable() {
-		// Propose an epoch without changes, because members that have blocked writes resume only when a new epoch
-		// is decided.
+		// Propose an epoch without changes. Members that have blocked reads and writes for a join resume only when
+		// a new epoch is decided.
 		e, _ = cur.withNewOwners(nil)
 	}
 	if e == nil {
@@ -214,8 +216,8 @@ func reachableJoiners(joiners []joiner) (all []Member) {
 	return all
 }
 
-// announceChosen learns and announces the epoch that a majority has accepted.
-func (a *Agent) announceChosen() {
+// announceChosenEpoch learns and announces the epoch that a majority has accepted.
+func (a *Agent) announceChosenEpoch() {
 	e, err := a.decodeNextEpoch(a.attempt.value)
 	if err != nil {
 		panic("topology: the chosen epoch cannot be decoded: " + err.Error())
@@ -229,33 +231,33 @@ func (a *Agent) announceEpoch(e *Epoch) {
 	a.learnEpoch(e)
 	for _, m := range prev.Members {
 		if e.Ring.Index(m.ID) < 0 && !m.Is(a.cfg.Self) {
-			a.sendChain(a.address(m), prev.Number)
+			a.sendEpochsAfter(a.address(m), prev.Number)
 		}
 	}
 	for i, m := range e.Members {
 		switch {
 		case i == a.selfIndex:
 		case prev.memberIndex(m) >= 0:
-			a.sendChain(a.address(m), prev.Number)
+			a.sendEpochsAfter(a.address(m), prev.Number)
 		default:
-			a.sendChain(m.Addr, 0)
+			a.sendEpochsAfter(m.Addr, 0)
 		}
 	}
 }
 
-// abandonAttempt drops the running attempt and backs off, so that another member's attempt can finish.
-func (a *Agent) abandonAttempt() {
+// abandonPaxosAttempt drops the running attempt and backs off, so that another member's attempt can finish.
+func (a *Agent) abandonPaxosAttempt() {
 	a.attempt = nil
 	a.failures++
 	wait := a.backoff(a.failures)
 	a.nextAttemptAt = a.now.Add(wait)
-	a.fenceDeadline = a.now.Add(a.writeFenceTimeout() + wait)
+	a.fenceDeadline = a.now.Add(a.joinFenceTimeout() + wait)
 }
 
 // abandonIfPreempted abandons the running attempt if its ballot is below b.
 func (a *Agent) abandonIfPreempted(b ballot) {
 	if a.attempt != nil && !a.attempt.probing && a.attempt.ballot.less(b) {
-		a.abandonAttempt()
+		a.abandonPaxosAttempt()
 	}
 }
 

@@ -45,8 +45,8 @@ type Survey struct {
 	// Origin identifies the backup from which the new cluster is restored, if any. It is stored in the first epoch
 	// if this node proposes that epoch.
 	Origin string
-	// Source is a fingerprint of the restore source. It is equal on nodes that can load each other's Origin, and is
-	// 0 if there is no Origin.
+	// Source is a fingerprint of the location from which the backup is restored, or 0 if there is no backup. Nodes
+	// with the same fingerprint can load each other's Origin.
 	Source uint64
 }
 
@@ -110,7 +110,7 @@ func (a *Agent) tickBootstrap() {
 	before := f.voters
 	f.voters, f.waitReason = a.bootstrapVoters()
 	if !slices.Equal(before, f.voters) {
-		// The attempt counts votes by voter index, so it is invalid once the voters change.
+		// Drop the running Paxos attempt. It counts votes by index in the list of voters, which has just changed.
 		a.attempt = nil
 	}
 	if before == nil {
@@ -158,7 +158,7 @@ func (a *Agent) handleBootstrapMessage(m *message) {
 	case m.kind == kindAccepted && t.recordAccepted(from):
 		a.announceFirstEpoch()
 	case m.kind == kindReject:
-		a.abandonAttempt()
+		a.abandonPaxosAttempt()
 	}
 	if m.kind == kindPrepare || m.kind == kindAccept || m.kind == kindReject { // Another voter's attempt needs time to finish.
 		a.nextAttemptAt = laterTime(a.nextAttemptAt, a.now.Add(a.scaleBootstrapWait(a.backoff(2))))
@@ -201,7 +201,7 @@ func (a *Agent) advanceBootstrap() {
 		value, f.attemptErr = a.encodeFirstEpoch()
 	}
 	if value == nil || !a.acceptor.accept(t.ballot, value) {
-		a.abandonAttempt()
+		a.abandonPaxosAttempt()
 		return
 	}
 	t.value = value
@@ -220,11 +220,12 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 	terms := a.cfg.Terms
 	e := &Epoch{Name: a.cfg.Name, Number: 1, Sloppy: terms.Sloppy, Members: f.answeringNodes(f.voters)}
 	if terms.Policy.Owners > 0 || terms.Source != 0 {
-		// Only the voters are known to have the same policy and restore source.
+		// Start the cluster with only the voting seeds. The other nodes may be configured with a different Policy
+		// or a different backup to restore.
 		e.Members = f.voters
 	}
-	e.Ballots = f.allReadFormat(e.Members, 3)
-	e.Roles = f.allReadFormat(e.Members, 4)
+	e.Ballots = f.allSupportEpochFormat(e.Members, 3)
+	e.Roles = f.allSupportEpochFormat(e.Members, 4)
 	e.Origin = f.survey.Origin
 	if e.Roles {
 		e.Policy = terms.Policy
@@ -248,7 +249,7 @@ func (a *Agent) encodeFirstEpoch() (_ []byte, err error) {
 // omit this node, which then joins in the usual way.
 func (a *Agent) announceFirstEpoch() {
 	value := a.attempt.value
-	a.abandonAttempt()
+	a.abandonPaxosAttempt()
 	e, err := a.decodeNextEpoch(value)
 	if err != nil {
 		return

@@ -37,7 +37,8 @@ func (e *Epoch) Admit(joiners ...Member) (*Epoch, error) {
 
 // A Change describes a requested change of the members or of the replica count.
 type Change struct {
-	// Goals holds new zones and weights for members. Setting a member's goal releases any Hold on it.
+	// Goals holds new zones and weights for members. Listing a joining member here releases any [Hold] that keeps
+	// it from receiving data.
 	Goals []ring.Node
 	// Leave lists the members to decommission. Lose lists the members to remove without waiting for them or their
 	// data.
@@ -116,8 +117,8 @@ func (e *Epoch) PlanMove() (*Epoch, ring.Report, error) {
 	return e.beginMove(e.targetNodes(func(int) bool { return true }), 0)
 }
 
-// WithHolds returns a successor epoch in which the given joining nodes receive no data yet. The list replaces all
-// earlier holds placed by the member holderUID. See [Hold].
+// WithHolds returns a successor epoch that postpones moving data to the given joining nodes (see [Hold]). The list
+// replaces any earlier list from the member holderUID.
 func (e *Epoch) WithHolds(holderUID uint64, joinerIDs []string) (*Epoch, error) {
 	d := e.newBuilder()
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool { return h.By == holderUID || slices.Contains(joinerIDs, h.ID) })
@@ -201,8 +202,8 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 		s.Joining = s.Joining && !mustForce
 		s.Leaving = false
 		if s.Goal.Weight > 0 {
-			// If the majority is lost, a standby that is due to receive data becomes a voter, because it may be the
-			// only member left.
+			// In a forced removal, let this member vote even if it is a standby that still awaits its data. It may
+			// be the only member left.
 			s.Standby = s.Standby && !mustForce
 			holders++
 		}
@@ -219,9 +220,9 @@ func (e *Epoch) Expel(ids ...string) (next *Epoch, mustForce bool, err error) {
 	return next, mustForce, err
 }
 
-// withReplacementsMovable implements withReplacements for an epoch that has Standings. Each replaced member keeps
-// its current and target zone and weight.
-func (e *Epoch) withReplacementsMovable(replacements []Member) (*Epoch, error) {
+// withReplacementsViaBuilder implements withReplacements for an epoch that has rebalancing state. Each replacement
+// node inherits the old member's zone and weight, including any pending change to them.
+func (e *Epoch) withReplacementsViaBuilder(replacements []Member) (*Epoch, error) {
 	d := e.newBuilder()
 	for _, m := range replacements {
 		s := d.findEntry(m.ID)

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// encodeDelta returns a delta from which a node that has base can rebuild the given encoded epoch. It returns nil
-// unless both epochs have Standings, they have the same format and policy, and the delta is shorter than the epoch.
-// Deltas are sent but never stored. The encoding is, with sizes in bytes:
+// encodeDelta returns the difference between the epoch base and the given encoded epoch. Both must have rebalancing
+// state (Standings), the same format and the same policy. If they do not, or if the delta saves no space, it
+// returns nil. Deltas are sent but never stored. The encoding is, with sizes in bytes:
 //
 //	hash 32 | prev 32 | ring | moving 1 [| since 8 | stamp 8 | ring] | goal N 1
 //	| new intent 1 [| intent blob] | (1, held id string, by 8)* 0 | (id string, member entry)*
@@ -18,7 +18,7 @@ import (
 // A ring is encoded as a flag, set if it is relative to base's Move.To, and a blob from ring.AppendDelta. Only new
 // or changed member entries are listed, in member order.
 func encodeDelta(base *Epoch, encoded []byte) []byte {
-	if !base.Movable() || formatOf(encoded) != base.Format() {
+	if !base.Movable() || encodedEpochFormat(encoded) != base.Format() {
 		return nil
 	}
 	e, err := DecodeEpoch(encoded)
@@ -127,12 +127,12 @@ func (r *reader) ringDelta(base *Epoch) *ring.Ring {
 // encodeMemberEntry encodes the address, UID and lifecycle state of member i.
 func (e *Epoch) encodeMemberEntry(i int) []byte {
 	m := e.Members[i]
-	return e.appendStanding(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
+	return e.appendMemberState(binary.LittleEndian.AppendUint64(appendString(nil, m.Addr), m.UID), e.Standings[i])
 }
 
 func (r *reader) memberEntry(roles bool) (s memberEntry) {
 	s.Addr = r.string()
 	s.UID = r.uint64()
-	s.Standing = r.standing("", roles)
+	s.Standing = r.readMemberState("", roles)
 	return s
 }

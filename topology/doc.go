@@ -27,10 +27,10 @@
 // that the node answers at its advertised address. The member briefly collects joiners and then proposes one epoch
 // with all of them.
 //
-// Before the first write, joiners become owners immediately, in an epoch that is not Movable. A fence makes that
-// safe: a member that promises for a join accepts no write until it learns the resulting epoch, and a member that
-// has accepted a write refuses to promise. A join needs every member's promise, so no member has data when the join
-// is agreed.
+// Before the first write, joiners become owners immediately, because there is no data to move. The join fence makes
+// that safe: a member that gives a Paxos promise for a join blocks reads and writes until it learns the resulting
+// epoch. A member that has already accepted a write refuses to promise. A join needs every member's promise, so no
+// member has data when the join is agreed.
 //
 //	           promise for a join (durable)
 //	open ---------------------------------------> fenced

@@ -72,7 +72,7 @@ func appendRing(b []byte, r *ring.Ring) []byte {
 
 func (e *Epoch) appendRebalanceState(b []byte) []byte {
 	for _, s := range e.Standings {
-		b = e.appendStanding(b, s)
+		b = e.appendMemberState(b, s)
 	}
 	b = appendBlob(append(b, byte(e.GoalN)), e.Intent)
 	b = appendFlag(b, e.Move != nil)
@@ -98,7 +98,7 @@ func (r *reader) policy() Policy {
 	return p
 }
 
-func (e *Epoch) appendStanding(b []byte, s Standing) []byte {
+func (e *Epoch) appendMemberState(b []byte, s Standing) []byte {
 	b = appendString(appendString(b, s.Goal.Zone), s.Goal.DataCenter)
 	b = binary.LittleEndian.AppendUint64(b, math.Float64bits(s.Goal.Weight))
 	for _, f := range []bool{s.Joining, s.Leaving, s.Lost, s.Expelled} {
@@ -114,7 +114,7 @@ func (e *Epoch) appendStanding(b []byte, s Standing) []byte {
 	return b
 }
 
-func (r *reader) standing(id string, roles bool) Standing {
+func (r *reader) readMemberState(id string, roles bool) Standing {
 	s := Standing{Goal: ring.Node{ID: id, Zone: r.string(), DataCenter: r.string(), Weight: math.Float64frombits(r.uint64())},
 		Joining: r.flag(), Leaving: r.flag(), Lost: r.flag(), Expelled: r.flag()}
 	for n := r.byte(); n > 0 && !r.bad; n-- {
@@ -128,8 +128,8 @@ func (r *reader) standing(id string, roles bool) Standing {
 	return s
 }
 
-// formatOf returns the format of an encoded epoch according to its magic prefix, or 1 if the prefix is unknown.
-func formatOf(encoded []byte) int {
+// encodedEpochFormat returns the format of an encoded epoch according to its magic prefix, or 1 if the prefix is unknown.
+func encodedEpochFormat(encoded []byte) int {
 	for format := len(epochMagics) - 1; format > 1; format-- {
 		if bytes.HasPrefix(encoded, []byte(epochMagics[format])) {
 			return format
@@ -140,7 +140,7 @@ func formatOf(encoded []byte) int {
 
 // DecodeEpoch decodes b, which must contain exactly one epoch. It does not retain b.
 func DecodeEpoch(b []byte) (*Epoch, error) {
-	format := formatOf(b)
+	format := encodedEpochFormat(b)
 	r, err := verifyMagicAndChecksum(b, epochMagics[format])
 	if err != nil {
 		return nil, err
@@ -185,7 +185,7 @@ func DecodeEpoch(b []byte) (*Epoch, error) {
 
 func (e *Epoch) decodeRebalanceState(r *reader) (err error) {
 	for _, m := range e.Members {
-		e.Standings = append(e.Standings, r.standing(m.ID, e.Roles))
+		e.Standings = append(e.Standings, r.readMemberState(m.ID, e.Roles))
 	}
 	e.GoalN = int(r.byte())
 	e.Intent = append([]byte(nil), r.blob()...)
@@ -201,7 +201,8 @@ func (e *Epoch) decodeRebalanceState(r *reader) (err error) {
 	return e.validate()
 }
 
-// validate returns an error if an epoch with Standings exceeds a limit or is inconsistent.
+// validate returns an error if the epoch exceeds a limit or is inconsistent. It is meant for epochs with
+// rebalancing state.
 func (e *Epoch) validate() error {
 	switch sameID := func(a, b ring.Node) bool { return a.ID == b.ID }; {
 	case e.Voters() == 0:

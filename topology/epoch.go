@@ -43,8 +43,8 @@ type Epoch struct {
 	// Ballots is set if per-key Paxos is enabled, so that owners store promises. It implies epoch format 3 or
 	// later, and is never cleared.
 	Ballots bool
-	// Roles is set if members without data are non-voting standbys. It implies epoch format 4, requires Ballots,
-	// and is never cleared.
+	// Roles is set if the cluster supports standbys, which are members without data or a vote. Once set, it is
+	// never cleared. It requires Ballots and selects epoch format 4.
 	Roles bool
 	// Policy controls the automatic choice of owners. It is zero unless Roles is set.
 	Policy Policy
@@ -70,8 +70,10 @@ type Epoch struct {
 }
 
 // Bootstrap returns the first epoch of a new cluster whose only member is self, which must have a weight above 0.
-// The partition and replica counts are passed to ring.New. The epoch has the oldest format, unless the caller sets
-// Ballots, and optionally Roles, before using it.
+// The partition and replica counts are passed to ring.New.
+//
+// The epoch uses the oldest encoding. Before using it, the caller may set Ballots to enable per-key Paxos, and
+// additionally Roles to enable standbys.
 func Bootstrap(cluster [16]byte, name string, self Member, partitions, replicas int, sloppy bool) (*Epoch, error) {
 	if cluster == [16]byte{} {
 		return nil, fmt.Errorf("topology: the cluster id is zero, draw a random one")
@@ -104,7 +106,7 @@ func checkMember(m Member) error {
 }
 
 // withNewOwners returns a successor epoch in which the added members, if any, own partitions immediately. The
-// cluster must have no data, and e must have no Standings.
+// cluster must have no data, and e must have no rebalancing state (Standings).
 func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 	members := append(slices.Clone(e.Members), added...)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
@@ -138,7 +140,7 @@ func (e *Epoch) withNewOwners(added []Member) (*Epoch, error) {
 // same IDs. Only the addresses and UIDs change.
 func (e *Epoch) withReplacements(replacements []Member) (*Epoch, error) {
 	if e.Movable() {
-		return e.withReplacementsMovable(replacements)
+		return e.withReplacementsViaBuilder(replacements)
 	}
 	members := slices.Clone(e.Members)
 	var ids []string
@@ -214,11 +216,11 @@ func (e *Epoch) supersedes(prev *Epoch, hash [32]byte) bool {
 	return prev == nil || (e.Cluster == prev.Cluster && e.Name == prev.Name && e.Ring.Partitions() == prev.Ring.Partitions())
 }
 
-// An epochBuilder builds the next epoch from a copy of the current epoch. Every epoch with Standings is built this
-// way, so that a rebalancing in progress is never dropped by accident.
+// An epochBuilder builds the next epoch from a copy of the current epoch. Every epoch with rebalancing state is
+// built this way, so that a rebalancing in progress is never dropped by accident.
 type epochBuilder struct {
-	// Epoch is the epoch under construction. Its rings may list other nodes than the entries field until finish is
-	// called.
+	// Epoch is the epoch under construction. Changes to the member list in entries reach its rings only when finish
+	// is called.
 	Epoch
 	prev    *Epoch
 	entries []memberEntry
@@ -251,8 +253,8 @@ func (d *epochBuilder) findEntry(id string) *memberEntry {
 	return nil
 }
 
-// retainMembers removes all members except the given ones, along with every [Hold] that a removed member had
-// placed.
+// retainMembers removes all members except the given ones. If a removed member had postponed moving data to a
+// joining node, that [Hold] is released.
 func (d *epochBuilder) retainMembers(entries []memberEntry) {
 	d.entries = entries
 	d.Holds = slices.DeleteFunc(d.Holds, func(h Hold) bool {

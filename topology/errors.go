@@ -25,28 +25,29 @@ var (
 	ErrIncompatible = errors.New("topology: the cluster cannot take this node")
 )
 
-// ErrOlderMembers is returned for a format upgrade if some members may be unable to read the new format. Its text
-// is followed by their IDs.
+// ErrOlderMembers is returned if a change needs a newer epoch encoding, and some members may run a version that
+// cannot decode it. The error text is followed by the IDs of those members.
 var ErrOlderMembers = errors.New("topology: members can change only when all run a version later than 0.1.0; " +
 	"upgrade, start or remove these")
 
-// An olderMembersError matches ErrOlderMembers but has a message specific to a later format.
-type olderMembersError string
+// An outdatedMembersError says that a particular feature, such as standbys, requires upgrading some members. It
+// matches ErrOlderMembers.
+type outdatedMembersError string
 
-func (olderMembersError) Is(target error) bool { return target == ErrOlderMembers }
-func (e olderMembersError) Error() string      { return string(e) }
+func (outdatedMembersError) Is(target error) bool { return target == ErrOlderMembers }
+func (e outdatedMembersError) Error() string      { return string(e) }
 
 const (
-	errNoBallots olderMembersError = "conditions, locks and the level strong need format 3, " +
+	errNoBallots outdatedMembersError = "conditions, locks and the level strong need format 3, " +
 		"which can begin only when all members are known to run a version later than 0.2.0; upgrade, start or remove these"
-	errNoRoles olderMembersError = "standbys need format 4, " +
+	errNoRoles outdatedMembersError = "standbys need format 4, " +
 		"which can begin only when all members are known to run a version later than 0.3.0; upgrade, start or remove these"
 )
 
 // refusals maps wire codes to errors. New codes may only be appended.
 var refusals = [...]error{1: ErrHasData, 2: ErrNameTaken, 3: ErrWrongCluster, 4: ErrIncompatible, 5: ErrTooManyLost}
 
-func refusalCode(err error) byte {
+func joinRefusalCode(err error) byte {
 	for code, r := range refusals {
 		if r != nil && errors.Is(err, r) {
 			return byte(code)
@@ -55,9 +56,9 @@ func refusalCode(err error) byte {
 	return 4
 }
 
-// refusalError returns the error for a wire code. An unknown code comes from a later version and maps to
+// joinRefusalError returns the error for a wire code. An unknown code comes from a later version and maps to
 // ErrIncompatible.
-func refusalError(code byte, text string) error {
+func joinRefusalError(code byte, text string) error {
 	err := ErrIncompatible
 	if int(code) < len(refusals) && refusals[code] != nil {
 		err = refusals[code]

@@ -13,9 +13,9 @@ type epochFetch struct {
 	retryAt time.Time
 }
 
-// notePeerEpoch starts fetching from the peer at addr if it knows a newer epoch. It also switches away from a peer
-// that does not answer: that peer may have become unreachable, and calls in the newer epoch are waiting for this
-// node.
+// notePeerEpoch starts fetching from the peer at addr if it knows a newer epoch. If a fetch from another peer has
+// gone unanswered, it switches to addr. Otherwise one unreachable peer would stall the calls that need this node to
+// know the newer epoch.
 func (a *Agent) notePeerEpoch(addr string, epoch uint64) {
 	if cur := a.Current(); cur == nil || epoch <= cur.Number {
 		return
@@ -25,10 +25,10 @@ func (a *Agent) notePeerEpoch(addr string, epoch uint64) {
 		return
 	}
 	a.fetch = epochFetch{addr: addr, epoch: epoch}
-	a.tickFetch()
+	a.tickEpochFetch()
 }
 
-func (a *Agent) tickFetch() {
+func (a *Agent) tickEpochFetch() {
 	f := &a.fetch
 	if f.epoch == 0 || a.now.Before(f.retryAt) {
 		return
@@ -47,9 +47,9 @@ func (a *Agent) tickFetch() {
 	f.tries++
 }
 
-// sendChain sends the epochs with numbers above afterEpoch to addr. If they do not all fit in one message, the
+// sendEpochsAfter sends the epochs with numbers above afterEpoch to addr. If they do not all fit in one message, the
 // receiver asks for the rest.
-func (a *Agent) sendChain(addr string, afterEpoch uint64) {
+func (a *Agent) sendEpochsAfter(addr string, afterEpoch uint64) {
 	if cur := a.Current(); cur != nil && cur.Movable() && cur.Number > afterEpoch {
 		a.send(addr, a.encoded.buildMessage(cur, afterEpoch))
 		return
@@ -69,8 +69,8 @@ func (a *Agent) sendChain(addr string, afterEpoch uint64) {
 	}
 }
 
-// learnChain adopts the epochs in m that succeed the local epoch, and requests any that are still missing.
-func (a *Agent) learnChain(m *message) {
+// learnReceivedEpochs adopts the epochs in m that succeed the local epoch, and requests any that are still missing.
+func (a *Agent) learnReceivedEpochs(m *message) {
 	before := a.Current().Number
 	for _, b := range m.epochs {
 		if e, err := DecodeEpoch(b); err == nil && e.supersedes(a.Current(), a.hash) {
@@ -105,15 +105,15 @@ func (n *encodedEpoch) buildMessage(e *Epoch, peerEpoch uint64) *message {
 	return &message{kind: kindChain, epochs: [][]byte{n.full}}
 }
 
-// learnDelta applies the delta in m and learns the resulting epoch. If the delta does not apply, it fetches the
+// learnEpochFromDelta applies the delta in m and learns the resulting epoch. If the delta does not apply, it fetches the
 // epoch.
-func (a *Agent) learnDelta(m *message) {
+func (a *Agent) learnEpochFromDelta(m *message) {
 	var whole []byte
 	if m.slot == a.Current().Number {
 		whole = applyDelta(a.Current(), m.value)
 	}
 	m.epochs = [][]byte{whole}
-	a.learnChain(m)
+	a.learnReceivedEpochs(m)
 }
 
 // Inquiry returns a message that requests the epochs with numbers above afterEpoch from an agent of any cluster.

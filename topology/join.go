@@ -103,7 +103,7 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 	}
 	switch m.kind {
 	case kindRefused:
-		why := refusalError(m.code, m.text)
+		why := joinRefusalError(m.code, m.text)
 		upgrading := errors.Is(why, ErrHasData) && a.cfg.Upgraded != nil
 		if upgrading || errors.Is(why, ErrTooManyLost) || (errors.Is(why, ErrNameTaken) && a.noteNameTaken() < a.cfg.TakenFor) {
 			a.join.denied = why
@@ -113,7 +113,7 @@ func (a *Agent) handleMessageAsJoiner(m *message) {
 		a.join = joinState{}
 		a.fx.Refused = why
 	case kindChain:
-		a.handleChainWhileJoining(m)
+		a.handleEpochsWhileJoining(m)
 	}
 }
 
@@ -131,9 +131,9 @@ func (a *Agent) noteNameTaken() time.Duration {
 	return a.now.Sub(t.since)
 }
 
-// handleChainWhileJoining collects a chain of epochs from its start. The chain is adopted only once it makes this
-// node a member, because until then the node could still end up in another cluster.
-func (a *Agent) handleChainWhileJoining(m *message) {
+// handleEpochsWhileJoining buffers the cluster's epochs, oldest first. They are adopted only once the newest lists
+// this node as a member, because until then the node could still end up in another cluster.
+func (a *Agent) handleEpochsWhileJoining(m *message) {
 	j := &a.join
 	for _, b := range m.epochs {
 		e, err := DecodeEpoch(b)
@@ -184,7 +184,7 @@ func (a *Agent) handleJoinRequest(m *message) {
 		return
 	}
 	if cur.memberIndex(m.from) >= 0 {
-		a.sendChain(m.from.Addr, 0)
+		a.sendEpochsAfter(m.from.Addr, 0)
 		return
 	}
 	if a.selfIndex < 0 {
@@ -203,7 +203,7 @@ func (a *Agent) handleJoinRequest(m *message) {
 		return
 	}
 	a.hasData = a.hasData || cur.joinsAsStandby(m.from)
-	if a.hasData && a.refuseIfDataCannotMove(joiner{Member: m.from, format: m.format()}) {
+	if a.hasData && a.refuseJoinIfCannotRebalance(joiner{Member: m.from, format: m.maxEpochFormat()}) {
 		return
 	}
 	if err := a.checkJoiner(m.from); err != nil {
@@ -226,8 +226,9 @@ func (a *Agent) checkJoiner(m Member) error {
 		return err
 	}
 	e, err := a.Current().Admit(m)
-	// Skip the trial rebalancing for a node that gets no data yet. The trial could fail for unrelated reasons, for
-	// example when all owners are stopping and waiting for this very standby.
+	// If the node gets no data yet, do not test whether the ring can be rebalanced onto it. The test could reject
+	// the node for unrelated reasons, for example when all owners are shutting down and waiting for this node to
+	// take over.
 	if err != nil || e.OnHold(m.ID) || e.joinsAsStandby(m) {
 		return err
 	}
@@ -235,13 +236,14 @@ func (a *Agent) checkJoiner(m Member) error {
 	return err
 }
 
-// noteClusterHasData records that the cluster has data, and refuses the joiners to which data cannot be moved.
+// noteClusterHasData records that the cluster has data, so joins now require rebalancing. It refuses a waiting
+// joiner if that node or a member runs a version that cannot rebalance.
 func (a *Agent) noteClusterHasData() {
 	a.hasData = true
-	a.joiners = slices.DeleteFunc(a.joiners, a.refuseIfDataCannotMove)
+	a.joiners = slices.DeleteFunc(a.joiners, a.refuseJoinIfCannotRebalance)
 }
 
-func (a *Agent) refuseIfDataCannotMove(j joiner) bool {
+func (a *Agent) refuseJoinIfCannotRebalance(j joiner) bool {
 	older := a.membersLackingFormat(a.Current(), 2)
 	if j.format < 2 {
 		older = append(older, j.ID)
@@ -257,11 +259,11 @@ func (a *Agent) refuseIfDataCannotMove(j joiner) bool {
 
 // recordJoinRequest returns the updated entry for the sender of a join request, given its previous entry j, if any.
 //
-// It also tests an unverified sender's advertised address, by sending an epoch there and claiming that a newer one
-// exists. A request for that newer epoch proves that the address works.
+// It also tests whether the sender is reachable, unless that is already known. It sends an epoch to the advertised
+// address and pretends that a newer epoch exists. If the sender then asks for the newer epoch, the address works.
 func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
 	m := request.from
-	j = joiner{m, a.now, j.reachable && j.Is(m) && j.Addr == m.Addr, request.format()}
+	j = joiner{m, a.now, j.reachable && j.Is(m) && j.Addr == m.Addr, request.maxEpochFormat()}
 	if !j.reachable {
 		first, _ := a.chain[0].AppendBinary(nil)
 		a.send(m.Addr, &message{kind: kindChain, epoch: a.Current().Number + 1, epochs: [][]byte{first}})
@@ -269,8 +271,8 @@ func (a *Agent) recordJoinRequest(j joiner, request *message) joiner {
 	return j
 }
 
-// markReachable records that the joiner m has answered at its advertised address.
-func (a *Agent) markReachable(m Member) {
+// markJoinerReachable records that the joiner m has answered at its advertised address.
+func (a *Agent) markJoinerReachable(m Member) {
 	for _, all := range [][]joiner{a.joiners, a.replacements} {
 		for i := range all {
 			if all[i].Is(m) && all[i].Addr == m.Addr {
@@ -402,7 +404,7 @@ func isIdentityTaken(e *Epoch, m Member) bool {
 }
 
 func (a *Agent) refuseJoin(addr string, why error, text string) {
-	a.send(addr, &message{kind: kindRefused, code: refusalCode(why), text: text})
+	a.send(addr, &message{kind: kindRefused, code: joinRefusalCode(why), text: text})
 }
 
 func (a *Agent) refuseAllJoiners(why error, text string) {

@@ -84,7 +84,7 @@ type message struct {
 	epochs [][]byte
 	// flag has a meaning that depends on the kind of message:
 	//   - In kindProbeReply and kindReject, the sender has data.
-	//   - In kindPrepare, the proposal is a join that requires blocking writes.
+	//   - In kindPrepare, the proposal is a join that requires blocking reads and writes.
 	//   - In kindRollCallReply, the sender knows of an existing cluster.
 	flag bool
 	// acceptorBallot is the accepted ballot in kindPromise, and the promised ballot in kindReject.
@@ -94,25 +94,25 @@ type message struct {
 	// terms holds the sender's bootstrap settings in kindRollCallReply.
 	terms Terms
 
-	// These flags record which epoch formats the sender reads. See carriesFormat.
+	// These flags record which versions of the epoch encoding the sender can decode. See carriesMaxEpochFormat.
 	format2, format3, format4 bool
 }
 
-func (m *message) carriesFormat() bool {
+func (m *message) carriesMaxEpochFormat() bool {
 	return m.kind == kindJoin || m.kind == kindPrepare || m.kind == kindRollCallReply
 }
 
-// setFormat records the highest epoch format that the sender reads, if this kind of message carries it.
-func (m *message) setFormat(format int) {
-	if m.carriesFormat() {
+// setMaxEpochFormat records the highest epoch format that the sender reads, if this kind of message carries it.
+func (m *message) setMaxEpochFormat(format int) {
+	if m.carriesMaxEpochFormat() {
 		m.format2 = format >= 2
 		m.format3 = format >= 3
 		m.format4 = format >= 4
 	}
 }
 
-// format returns the highest epoch format that the sender reads.
-func (m *message) format() int {
+// maxEpochFormat returns the highest epoch format that the sender reads.
+func (m *message) maxEpochFormat() int {
 	switch {
 	case m.format4:
 		return 4
@@ -162,7 +162,7 @@ func (m *message) encode() []byte {
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		b = appendBlob(b, m.value)
 	}
-	for range m.format() - 1 {
+	for range m.maxEpochFormat() - 1 {
 		b = append(b, 1)
 	}
 	if m.format4 && m.kind == kindRollCallReply {
@@ -233,7 +233,7 @@ func decodeMessage(b []byte) (*message, error) {
 	case kindAccept, kindAcceptDelta, kindChainDelta:
 		m.value = r.blob()
 	}
-	m.format2 = m.carriesFormat() && len(r.rest) > 0 && r.byte() == 1
+	m.format2 = m.carriesMaxEpochFormat() && len(r.rest) > 0 && r.byte() == 1
 	m.format3 = m.format2 && len(r.rest) > 0 && r.byte() == 1
 	m.format4 = m.format3 && len(r.rest) > 0 && r.byte() == 1
 	if m.format4 && m.kind == kindRollCallReply {

@@ -21,12 +21,12 @@ func (a *Agent) Propose(now time.Time, next *Epoch, ignoredIDs ...string) (Effec
 	if a.selfIndex < 0 || !next.isDirectSuccessorOf(a.Current(), a.hash) {
 		return a.takeEffects(), nil
 	}
-	if err := a.checkMembersReadFormat(next, ignoredIDs...); err != nil {
+	if err := a.checkMembersSupportFormat(next, ignoredIDs...); err != nil {
 		return a.takeEffects(), err
 	}
 	a.proposal = next
 	a.proposedAt = now
-	a.tickAttempt()
+	a.tickPaxosAttempt()
 	return a.takeEffects(), nil
 }
 
@@ -37,20 +37,21 @@ func (a *Agent) Force(now time.Time, next *Epoch) (Effects, error) {
 	if a.selfIndex < 0 || next.Prev != a.hash {
 		return a.takeEffects(), nil
 	}
-	err := a.checkMembersReadFormat(next)
+	err := a.checkMembersSupportFormat(next)
 	if err == nil {
 		a.announceEpoch(a.withFormerUIDs(next))
 	}
 	return a.takeEffects(), err
 }
 
-// Format returns the highest epoch format in the agent's durable state, which includes an accepted but undecided
-// epoch. Before storing a format above 1, the caller must ensure that older versions refuse to open the directory.
+// Format returns the highest encoding version among the agent's stored epochs, including a proposal that it has
+// accepted. Before storing a version above 1, the caller must ensure that older releases refuse to open the data
+// directory.
 func (a *Agent) Format() int {
 	if cur := a.Current(); cur != nil {
-		return max(cur.Format(), formatOf(a.acceptor.value))
+		return max(cur.Format(), encodedEpochFormat(a.acceptor.value))
 	}
-	return formatOf(a.acceptor.value)
+	return encodedEpochFormat(a.acceptor.value)
 }
 
 // maxReadableFormat returns the highest epoch format that this node reads.
@@ -66,8 +67,8 @@ func (a *Agent) maxReadableFormat() int {
 	return 4
 }
 
-// checkMembersReadFormat returns an error if a member may be unable to read e's format. Lost members are ignored.
-func (a *Agent) checkMembersReadFormat(e *Epoch, ignoredIDs ...string) error {
+// checkMembersSupportFormat returns an error if a member may be unable to read e's format. Lost members are ignored.
+func (a *Agent) checkMembersSupportFormat(e *Epoch, ignoredIDs ...string) error {
 	older := a.membersLackingFormat(e, e.Format(), ignoredIDs...)
 	why := ErrOlderMembers
 	if older == nil {
@@ -95,8 +96,9 @@ func (a *Agent) membersLackingFormat(e *Epoch, format int, ignoredIDs ...string)
 	return older
 }
 
-// withFormerUIDs returns e with the UIDs of replaced data directories copied in from earlier epochs. It is needed
-// for the first self-contained epoch (see [Epoch.Movable]), after which the earlier epochs are discarded.
+// withFormerUIDs returns e with a record of the data directories that each member has replaced. It collects their
+// UIDs from the earlier epochs, which are discarded once the cluster starts to keep only its newest epoch (see
+// [Epoch.Movable]).
 func (a *Agent) withFormerUIDs(e *Epoch) *Epoch {
 	if a.Current().Movable() {
 		return e

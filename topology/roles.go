@@ -9,9 +9,11 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A Policy makes the cluster choose automatically which members own data. Under a policy, nodes join as standbys,
-// and only Epoch.Expel may leave a data centre short of replicas. The caller of this package picks the owners and
-// applies its choice with WithStandings.
+// A Policy makes the cluster choose automatically which members own data. The caller of this package picks the
+// owners and applies its choice with WithStandings.
+//
+// Under a policy, nodes join as standbys, without data. No change may leave a data centre short of replicas, except
+// a forced removal (Epoch.Expel).
 type Policy struct {
 	// Owners is the minimum number of members with data in each data centre. Zero disables the policy.
 	Owners int
@@ -35,9 +37,11 @@ func (e *Epoch) WithRoles() (*Epoch, error) {
 	return d.finish()
 }
 
-// WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. It
-// removes Lost members that neither hold data nor vote. If a Lost member has come back, any partition move is
-// cancelled, because the new owners may have copied without that member's data.
+// WithStandings returns a successor epoch with the given policy and a new lifecycle state for each member. Members
+// marked as permanently gone (Lost) are removed if they neither hold data nor vote.
+//
+// If a Lost member has come back, any rebalancing in progress is cancelled. The new owners may have skipped that
+// member while streaming, and would lack its writes.
 func (e *Epoch) WithStandings(policy Policy, standings []Standing) (*Epoch, error) {
 	if !e.Roles || len(standings) != len(e.Members) {
 		return nil, errors.New("topology: new standings need format 4, and one for each member")
@@ -67,8 +71,8 @@ func (e *Epoch) HoldsData(member int) bool {
 	return e.Members[member].Weight > 0 || e.Target().Nodes()[member].Weight > 0
 }
 
-// joinsAsStandby reports whether m would join as a standby, without data or a vote. Only an epoch with Standings
-// can record a standby.
+// joinsAsStandby reports whether m would join as a standby, without data or a vote. Such a node must be added with
+// Admit, because only Epoch.Standings can record that status.
 func (e *Epoch) joinsAsStandby(m Member) bool {
 	return e.Roles && (m.Weight == 0 || e.Policy.Owners > 0)
 }
@@ -79,8 +83,8 @@ func (e *Epoch) wouldLeaveTooFewOwners(goals []ring.Node) bool {
 	if e.Policy.Owners == 0 || slices.ContainsFunc(e.Standings, func(s Standing) bool { return s.Expelled }) {
 		return false
 	}
-	before := ownersByCentre(e.Ring.Nodes())
-	for centre, after := range ownersByCentre(goals) {
+	before := countOwnersByDataCenter(e.Ring.Nodes())
+	for centre, after := range countOwnersByDataCenter(goals) {
 		if after < min(before[centre], e.GoalN) {
 			return true
 		}
@@ -88,7 +92,7 @@ func (e *Epoch) wouldLeaveTooFewOwners(goals []ring.Node) bool {
 	return false
 }
 
-func ownersByCentre(nodes []ring.Node) map[string]int {
+func countOwnersByDataCenter(nodes []ring.Node) map[string]int {
 	owners := map[string]int{}
 	for _, n := range nodes {
 		if n.Weight > 0 {

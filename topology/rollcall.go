@@ -13,8 +13,8 @@ import (
 
 const (
 	rollCallInterval = 250 * time.Millisecond
-	// rollCallAnswerTTL is how long an answer to a roll call stays valid. After failed attempts the time grows up
-	// to maxRollCallAnswerTTL.
+	// rollCallAnswerTTL is how long a node counts as present after it has answered a bootstrap poll (roll call).
+	// After failed attempts to bootstrap, the time grows up to maxRollCallAnswerTTL.
 	rollCallAnswerTTL    = 3 * time.Second
 	maxRollCallAnswerTTL = 30 * time.Second
 )
@@ -31,7 +31,7 @@ type rollCall struct {
 	answers map[string]rollCallAnswer
 }
 
-// A rollCallAnswer describes a node that has answered a roll call.
+// A rollCallAnswer describes a node that has answered a discovery poll during bootstrap.
 type rollCallAnswer struct {
 	Member
 	terms Terms
@@ -68,8 +68,8 @@ func (a *Agent) sendRollCall(addr string) {
 	}
 }
 
-// answerRollCall answers a roll call, whether or not this node is a member. The request may come from this node
-// itself, through another of its addresses.
+// answerRollCall answers a bootstrapping node's discovery poll, whether or not this node is a member. The request
+// may come from this node itself, through another of its addresses.
 func (a *Agent) answerRollCall(m *message) {
 	answer := &message{
 		kind:  kindRollCallReply,
@@ -82,17 +82,18 @@ func (a *Agent) answerRollCall(m *message) {
 	switch cur := a.Current(); {
 	case m.name != a.cfg.Name:
 	case m.from.Is(a.cfg.Self):
-		answer.setFormat(a.maxReadableFormat())
+		answer.setMaxEpochFormat(a.maxReadableFormat())
 		a.noteBootstrapPeer(answer)
 	case cur != nil && cur.memberIndex(m.from) >= 0:
 		// The sender is a member, but has missed the announcement of the first epoch.
-		a.sendChain(m.from.Addr, 0)
+		a.sendEpochsAfter(m.from.Addr, 0)
 	default:
 		a.send(m.from.Addr, answer)
 	}
 }
 
-// noteBootstrapPeer records the sender of a roll call, a roll call answer or a join request.
+// noteBootstrapPeer records a node that was discovered during bootstrap: the sender of a poll, a reply to a poll,
+// or a join request.
 func (a *Agent) noteBootstrapPeer(m *message) {
 	r := &a.bootstrap.rollCall
 	if m.name != a.cfg.Name || checkMember(m.from) != nil {
@@ -105,7 +106,7 @@ func (a *Agent) noteBootstrapPeer(m *message) {
 		}
 	}
 	if _, told := r.advertised[m.text]; m.kind == kindRollCallReply && (told || slices.Contains(r.survey.Addrs, m.text)) {
-		r.answers[m.text] = rollCallAnswer{m.from, m.terms, m.flag, a.now, m.format()}
+		r.answers[m.text] = rollCallAnswer{m.from, m.terms, m.flag, a.now, m.maxEpochFormat()}
 	}
 }
 
@@ -125,7 +126,7 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 		case p.clusterExists:
 			return nil, fmt.Errorf("topology: the seed %s has met a member of a cluster; "+
 				"start the members, or if they are gone for good, restart that seed", addr)
-		case !r.isPresent(addr):
+		case !r.isNodeReachable(addr):
 		case p.terms.Expect == 0:
 			return nil, wording.Errorf("topology: the seed %s has no {Expect|--expect}, or was a member and has lost its data; "+
 				"set {Expect|--expect} at all seeds, or start the other members", addr)
@@ -168,20 +169,20 @@ func (a *Agent) bootstrapVoters() (voters []Member, err error) {
 	return voters, nil
 }
 
-// isPresent reports whether a node answers both at addr and at the address that it advertises.
-func (r *rollCall) isPresent(addr string) bool {
+// isNodeReachable reports whether a node answers both at addr and at the address that it advertises.
+func (r *rollCall) isNodeReachable(addr string) bool {
 	p, ok := r.answers[addr]
 	return ok && r.answers[p.Addr].Member == p.Member
 }
 
 // absentSeeds returns the addresses of the seeds that do not answer.
 func (r *rollCall) absentSeeds() []string {
-	return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.isPresent)
+	return slices.DeleteFunc(slices.Clone(r.survey.Addrs), r.isNodeReachable)
 }
 
-// allReadFormat reports whether all the given nodes read the given epoch format. The nodes must have answered the
-// roll call.
-func (r *rollCall) allReadFormat(nodes []Member, format int) bool {
+// allSupportEpochFormat reports whether all the given nodes can decode the given epoch format. The nodes must be in
+// r.answers.
+func (r *rollCall) allSupportEpochFormat(nodes []Member, format int) bool {
 	return !slices.ContainsFunc(nodes, func(m Member) bool { return r.answers[m.Addr].format < format })
 }
 
@@ -191,7 +192,7 @@ func (r *rollCall) answeringNodes(voters []Member) []Member {
 	for _, addr := range slices.Sorted(maps.Keys(r.answers)) {
 		p := r.answers[addr]
 		conflicts := func(m Member) bool { return m.ID == p.ID || m.UID == p.UID }
-		if r.isPresent(addr) && !p.clusterExists && !slices.ContainsFunc(all, conflicts) {
+		if r.isNodeReachable(addr) && !p.clusterExists && !slices.ContainsFunc(all, conflicts) {
 			all = append(all, p.Member)
 		}
 	}

@@ -25,8 +25,8 @@ type Standing struct {
 
 	// The remaining fields are zero unless standbys are enabled (see Epoch.Roles).
 
-	// Standby is set if the member owns no data and does not vote. A member gains or loses both in the epoch that
-	// completes a partition move.
+	// Standby is set if the member owns no data and does not vote. A member gains or loses its vote together with
+	// its data, when a rebalancing completes.
 	Standby bool
 	// Stop is the ID of the member's process while that process is shutting down, and 0 otherwise.
 	Stop uint64

@@ -39,16 +39,16 @@
 //	causal  d after G ( {d} ∪ (S ∖ G), H ∪ G ∪ V[a]=n )  see [Set.Write]
 //
 // A plain write counts as having seen all smaller dots, which gives last-writer-wins semantics without a read
-// before the write. A causal write supersedes only what its author had seen; other values remain as siblings. The
-// same merge handles both kinds. An entry V[a] = n covers all earlier dots of a. Therefore a causal write must be
-// applied on its coordinator before it is sent anywhere, and an actor that may have lost its own writes must be
-// replaced.
+// before the write. A causal write supersedes only what the writing client had seen; other values remain as
+// siblings. The same merge handles both kinds. An entry V[a] = n includes all earlier dots of a. Therefore a causal
+// write must be applied on its coordinator before it is sent anywhere, and an actor that may have lost its own
+// writes must be replaced.
 //
 // V grows with the actors that write a key. Once all replicas are known to have every
 // write up to some dot, the entries at or below it can be replaced by a floor: see
 // [History.Retire].
 //
-// A [Version] records what one author has seen: the history that it read, and possibly the dot of its own last
+// A [Version] records what one client has seen: the history that it read, and possibly the dot of its own last
 // write. [Set.Replace] takes a version and returns the next.
 //
 // # Why the floor is a dot and not a stamp

@@ -84,7 +84,7 @@ func DecodeHistory(b []byte) (History, error) {
 	const floorAt = 2
 	if len(b) == floorAt+dotBytes && b[0] == format && b[1] == 0 {
 		// This is the fast path for a last-writer-wins write, whose history has an empty version vector.
-		return History{Floor: dotAt(b[floorAt:])}, nil
+		return History{Floor: decodeDot(b[floorAt:])}, nil
 	}
 	r := reader{b: b}
 	h := r.readHistory()
@@ -132,8 +132,8 @@ func readSet(b []byte) (Set, error) {
 }
 
 // JoinEncoded merges two encoded sets without modifying them. If a or b already equals the result, it is returned
-// without copying. JoinEncoded does not allocate if both sets are plain writes, or if each holds a single write by
-// the same actor.
+// without copying. JoinEncoded does not allocate if both sets are last-writer-wins writes, or if each holds a
+// single write by the same actor.
 func JoinEncoded(a, b []byte) ([]byte, error) {
 	if x, y := new(singleWriteSet), new(singleWriteSet); x.decode(a) && y.decode(b) {
 		switch {
@@ -143,8 +143,8 @@ func JoinEncoded(a, b []byte) ([]byte, error) {
 			return a, nil
 		}
 	}
-	if x, ok := decodePlain(a); ok {
-		if y, ok := decodePlain(b); ok {
+	if x, ok := decodeLastWriterWinsSet(a); ok {
+		if y, ok := decodeLastWriterWinsSet(b); ok {
 			if x.compare(&y) < 0 {
 				return b, nil
 			}
@@ -200,9 +200,9 @@ func EncodedDots(b []byte) (lo, hi Dot, err error) {
 	return lo, hi, nil
 }
 
-// decodePlain decodes a set that holds a single last-writer-wins write, without allocating. It returns false if b
+// decodeLastWriterWinsSet decodes a set that holds a single last-writer-wins write, without allocating. It returns false if b
 // is anything else.
-func decodePlain(b []byte) (Sibling, bool) {
+func decodeLastWriterWinsSet(b []byte) (Sibling, bool) {
 	const header = 2 + dotBytes // The version vector is empty, so its length takes one byte.
 	if len(b) < header+1+minSiblingBytes || b[0] != format || b[1] != 0 || b[header] != 1 {
 		return Sibling{}, false

@@ -42,7 +42,7 @@ func (h History) Covers(g History) bool {
 
 // Compare returns the causal order of h relative to g. The histories of two writes that have not seen each other
 // are Concurrent.
-func (h History) Compare(g History) Order { return orderOf(h.Covers(g), g.Covers(h)) }
+func (h History) Compare(g History) Order { return causalOrder(h.Covers(g), g.Covers(h)) }
 
 // After reports whether h is a strict superset of g.
 func (h History) After(g History) bool { return h.Compare(g) == After }
@@ -97,8 +97,9 @@ func (h History) Add(d Dot) History {
 // Retire returns h with a pruned version vector. It removes the entries at or below gcHorizon, and raises Floor to
 // the highest removed entry so that the history still contains them.
 //
-// The caller must ensure that no replica will ever learn of a new write at or below gcHorizon. Every dot that the
-// higher Floor adds is then either superseded, a live sibling stored with h, or was never issued.
+// The caller must ensure that no replica will ever learn of a new write at or below gcHorizon. Such a write could
+// fall below the raised Floor and be dropped as already seen. All other writes below it are already superseded, or
+// are live siblings stored with h.
 func (h History) Retire(gcHorizon Dot) History {
 	floor := h.Floor
 	left := 0

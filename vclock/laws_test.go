@@ -117,7 +117,7 @@ func checkLaws(t *testing.T, all []Set, universe []Dot, oneContent bool) {
 				h.Concurrent(g) != (!h.Covers(g) && !g.Covers(h)) {
 				t.Fatalf("%v and %v are %v", h, g, h.Compare(g))
 			}
-			if oneContent && all[x].Compare(all[y]) != orderOf(above, below) {
+			if oneContent && all[x].Compare(all[y]) != causalOrder(above, below) {
 				t.Fatalf("%v is %v %v", all[x], all[x].Compare(all[y]), all[y])
 			}
 		}

@@ -15,8 +15,9 @@ func (o Order) String() string {
 	return [...]string{"equal", "before", "after", "concurrent"}[o]
 }
 
-// orderOf returns the order of a relative to b, given whether a covers b and whether a is covered by b.
-func orderOf(covers, covered bool) Order {
+// causalOrder returns the order of a relative to b. covers means that a has seen all of b's writes, and covered
+// means the reverse.
+func causalOrder(covers, covered bool) Order {
 	switch {
 	case covers && covered:
 		return Equal

@@ -30,7 +30,7 @@ func (r *reader) readHistory() History {
 	return h
 }
 
-// readHeader reads the start of a history and returns the length of its version vector and its floor.
+// readHeader reads the start of a History and returns the length of its version vector and its Floor field.
 func (r *reader) readHeader() (int, Dot) {
 	if f := r.take(1); f != nil && f[0] != format {
 		r.fail("unknown format")
@@ -91,7 +91,7 @@ func (r *reader) readDot() Dot {
 	if b == nil {
 		return Dot{}
 	}
-	return dotAt(b)
+	return decodeDot(b)
 }
 
 // readCount reads the number of items that follow, each of which takes at least size bytes.

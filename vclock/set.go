@@ -17,9 +17,10 @@ type Sibling struct {
 	Value    []byte
 }
 
-// Expiry returns the expiry time that a deadline represents, in Unix milliseconds. A replica negates the deadline
-// when it discards the bytes of an expired value. A negative deadline is in the past on every clock, and makes the
-// sibling lose a merge against a complete copy of itself.
+// Expiry returns the expiry time that a deadline represents, in Unix milliseconds, which is its absolute value.
+//
+// A replica negates the deadline when it discards the bytes of an expired value. The value then looks expired even
+// to a node with a slow clock. In a merge, a copy that still has the bytes wins.
 func Expiry(deadline int64) int64 { return max(deadline, -deadline) }
 
 // A Set is a replica's state for one key: the live siblings, and a history that contains them and every write they
@@ -47,7 +48,8 @@ func (s Set) IsPlain() bool {
 }
 
 // Join merges a and b. It keeps the siblings that are in both, and the siblings of each that the other has not
-// seen. It is commutative, associative and idempotent (invariant I2). It does not allocate if both sets are plain.
+// seen. It is commutative, associative and idempotent (invariant I2). It does not allocate if both sets are
+// last-writer-wins writes.
 //
 // A dot identifies one write (invariant I6). If two siblings with the same dot differ anyway, the greater content
 // wins, so that replicas still agree.
@@ -87,8 +89,8 @@ func Join(a, b Set) Set {
 	return j
 }
 
-// Write returns the set after the causal write w. The history seen is what w's author had read. Siblings in that
-// history are superseded, and the others remain alongside w.
+// Write returns the set after the causal write w. The argument seen is the history that the client read before
+// writing. Siblings in that history are superseded, and the others remain alongside w.
 //
 // w.Dot must be greater than s.Max() and seen.Max(); use Clock.Next to get such a timestamp. Otherwise Write
 // panics, because the dot would already count as seen and the write would be lost. The caller must store the result
@@ -113,7 +115,7 @@ func (s Set) Min() Dot {
 
 // Compare returns the causal order of s relative to t. The result is After if merging t into s changes nothing, but
 // merging s into t changes t.
-func (s Set) Compare(t Set) Order { return orderOf(s.covers(t), t.covers(s)) }
+func (s Set) Compare(t Set) Order { return causalOrder(s.covers(t), t.covers(s)) }
 
 // covers reports whether Join(s, t) equals s, ignoring sibling contents. That holds if s has seen every write in t
 // and keeps no sibling that t has superseded.

@@ -2,9 +2,9 @@ package vclock
 
 import "encoding/binary"
 
-// A singleWriteSet is inline storage for a set with one actor and one sibling. Strong writes and keys with a single
-// writer produce such sets. Each write decodes them many times, so they have a fast path that avoids the general
-// reader.
+// A singleWriteSet is inline storage for a set with one actor and one sibling. Paxos writes and keys with a single
+// writer produce such sets. They are decoded many times per write, so they have a fast path that avoids the general
+// decoder.
 type singleWriteSet struct {
 	floor   Dot
 	entry   [1]Dot
@@ -24,9 +24,9 @@ func (s *singleWriteSet) decode(b []byte) bool {
 	if len(b) < siblingAt+minSiblingBytes || b[0] != format || b[1] != 1 || b[countAt] != 1 {
 		return false
 	}
-	s.floor = dotAt(b[floorAt:])
-	s.entry[0] = dotAt(b[entryAt:])
-	sibling := Sibling{Dot: dotAt(b[siblingAt:])}
+	s.floor = decodeDot(b[floorAt:])
+	s.entry[0] = decodeDot(b[entryAt:])
+	sibling := Sibling{Dot: decodeDot(b[siblingAt:])}
 	flags := b[flagsAt]
 	rest := b[flagsAt+1:]
 	if flags == flagDeadline && len(rest) > 8 {
@@ -46,7 +46,7 @@ func (s *singleWriteSet) decode(b []byte) bool {
 	return sibling.Dot == s.entry[0] && s.floor.Less(sibling.Dot)
 }
 
-func dotAt(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])} }
+func decodeDot(b []byte) Dot { return Dot{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:])} }
 
 // supersedes reports whether s is a later write than t by the same actor, so that merging the two yields s.
 func (s *singleWriteSet) supersedes(t *singleWriteSet) bool {

@@ -10,7 +10,7 @@ import (
 var textEncoding = base64.RawURLEncoding.Strict()
 
 // MarshalText returns the canonical text form of h, which consists of letters, digits, '-' and '_'. It takes 24
-// characters for a plain write, and 64 more for every 3 entries of V.
+// characters for a last-writer-wins write, and 64 more for every 3 version vector entries.
 func (h History) MarshalText() ([]byte, error) {
 	return textEncoding.AppendEncode(nil, AppendHistory(nil, h)), nil
 }

@@ -1,11 +1,11 @@
 package vclock
 
-// A Version records which writes to a key one author has seen. Past is the history that the author read. Own is the
-// dot of the author's last write, if that write was made without seeing every sibling.
+// A Version records which writes to a key one client has seen. Past is the history that the client read. Own is the
+// dot of the client's last write, if that write was made without seeing every sibling.
 //
-// Own is separate because it cannot always be added to the history. A version vector entry covers all earlier dots
-// of its actor, which may include a sibling that another author wrote through the same node. If the version covered
-// that sibling, the author's next write would supersede a value that nobody had read.
+// Own cannot always be added to Past, because a version vector entry includes all earlier writes through the same
+// node. Suppose that clients A and then B write through one node without seeing each other. Adding B's dot to B's
+// history would also add A's, and B's next write would supersede a value that nobody had read.
 //
 // Invariant: Past does not contain Own, unless Own is zero (there is none).
 type Version struct {
@@ -13,7 +13,7 @@ type Version struct {
 	Own  Dot
 }
 
-// Contains reports whether the author has seen d.
+// Contains reports whether v includes the write d.
 func (v Version) Contains(d Dot) bool {
 	return d == v.Own || v.Past.Contains(d)
 }
@@ -24,7 +24,7 @@ func (v Version) Covers(w Version) bool {
 }
 
 // Compare returns the causal order of v relative to w.
-func (v Version) Compare(w Version) Order { return orderOf(v.Covers(w), w.Covers(v)) }
+func (v Version) Compare(w Version) Order { return causalOrder(v.Covers(w), w.Covers(v)) }
 
 // Equal reports whether v and w are the same version.
 func (v Version) Equal(w Version) bool { return v.Own == w.Own && v.Past.Equal(w.Past) }
@@ -37,7 +37,7 @@ func (v Version) Max() Dot {
 	return v.Own
 }
 
-// String formats the history, followed by a plus sign and the author's own dot if there is one.
+// String formats v.Past, followed by a plus sign and v.Own if that is set.
 func (v Version) String() string {
 	if v.Own.IsZero() {
 		return v.Past.String()
@@ -45,8 +45,9 @@ func (v Version) String() string {
 	return v.Past.String() + " + " + v.Own.String()
 }
 
-// Replace is like Write, but takes the Version that the author has seen. The new write w supersedes the values that
-// v covers. Replace also returns the author's new version, which covers w but no sibling that v did not cover.
+// Replace is like Write, but takes the Version that the client has seen. The new write w supersedes the values in
+// v. Replace also returns the client's new version, which includes w but none of the siblings that remain alongside
+// w.
 //
 // If this replica does not know v.Own, that value remains as a sibling of w until a
 // later write replaces both. No write is lost.
@@ -57,10 +58,11 @@ func (s Set) Replace(v Version, w Sibling) (Set, Version) {
 		past = past.Add(v.Own)
 	}
 	s = s.Write(v.Past, w)
-	// Adding a dot to a version vector also covers the earlier writes of the same actor. That is harmless if they
-	// are superseded, so the checks below only ensure that none is a live sibling.
+	// Add the new write to the client's history. This implicitly adds all earlier writes of the same actor, which
+	// is harmless if they are superseded. The checks below discard the result if one of them is still a live
+	// sibling.
 	past = past.Add(w.Dot)
-	// If the version vector of s has been pruned (see History.Retire), prune the author's version likewise to keep
+	// If the version vector of s has been pruned (see History.Retire), prune the client's version likewise to keep
 	// it short.
 	if short := past.Join(History{Floor: s.Floor}); len(short.V) < len(past.V) && s.hasNoOlderSiblingIn(short) {
 		return s, Version{Past: short}
