@@ -125,13 +125,13 @@ func (c *call) runInSession(ctx context.Context, work func(context.Context, *wir
 // reply sends p to the client. It waits if the connection's send queue is full.
 func (c *call) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
-		c.replyInTurn(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
+		c.replyAfterBlockedReplies(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// replyInTurn calls reply after the connection's other blocked replies have been sent. It gives up when the client
+// replyAfterBlockedReplies calls reply after the connection's other blocked replies have been sent. It gives up when the client
 // disconnects, at the client's deadline, or after MaxRequest.
-func (c *call) replyInTurn(reply func(context.Context)) {
+func (c *call) replyAfterBlockedReplies(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))

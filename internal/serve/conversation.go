@@ -18,8 +18,8 @@ const (
 	// closeGrace is how long a closing node waits for a client's Update callback to return, or for an admin
 	// operation to finish.
 	closeGrace = time.Second
-	// conversationIdleTimeout is how long a multi-step call waits for the client's next request.
-	conversationIdleTimeout = 10 * time.Minute
+	// stepIdleTimeout is how long a multi-step call waits for the client's next request.
+	stepIdleTimeout = 10 * time.Minute
 )
 
 var (
@@ -27,12 +27,12 @@ var (
 	errCallAbandoned = fmt.Errorf("%w: the node has abandoned the call because it is closing or has waited too long", errs.NotReady)
 )
 
-// A conversation is a multi-step call: an Update or an admin operation. Every reply except the last has More set,
+// A multiStepCall is a multi-step call: an Update or an admin operation. Every reply except the last has More set,
 // and the client responds with Next or Stop. A single worker goroutine owns the conversation.
 //
 // A Stop with IfUnchanged means that the Update's function returned an error. The node then still verifies the
 // value that the function saw, and calls the function again if the key turns out to hold a different value.
-type conversation struct {
+type multiStepCall struct {
 	*call                         // the request that started the conversation
 	unanswered *call              // the request that awaits a reply, or nil
 	cancel     context.CancelFunc // safe to call from any goroutine
@@ -46,11 +46,11 @@ type conversation struct {
 	steps chan *call
 }
 
-// startConversation starts a multi-step call. It runs on the connection's reader goroutine.
-func (c *call) startConversation() {
+// startMultiStepCall starts a multi-step call. It runs on the connection's reader goroutine.
+func (c *call) startMultiStepCall() {
 	ctx, cancel := context.WithCancel(c.conn.ctx)
-	t := &conversation{call: c, unanswered: c, cancel: cancel, steps: make(chan *call, 1)}
-	if _, taken := c.conn.conversations.LoadOrStore(c.q.Number, t); taken {
+	t := &multiStepCall{call: c, unanswered: c, cancel: cancel, steps: make(chan *call, 1)}
+	if _, taken := c.conn.multiStepCalls.LoadOrStore(c.q.Number, t); taken {
 		cancel()
 		c.refuse(wire.ErrMalformed)
 		return
@@ -58,19 +58,19 @@ func (c *call) startConversation() {
 	started := c.start(func(*call) { t.end(t.runSteps(ctx)) })
 	if !started {
 		cancel()
-		c.conn.conversations.Delete(c.q.Number)
+		c.conn.multiStepCalls.Delete(c.q.Number)
 	}
 }
 
-// continueConversation passes a Next or Stop request to its multi-step call. It runs on the connection's reader
+// continueMultiStepCall passes a Next or Stop request to its multi-step call. It runs on the connection's reader
 // goroutine.
-func (c *call) continueConversation() {
-	if t, ok := c.conn.conversations.Load(c.q.Number); !ok || !t.(*conversation).enqueueStep(c) {
+func (c *call) continueMultiStepCall() {
+	if t, ok := c.conn.multiStepCalls.Load(c.q.Number); !ok || !t.(*multiStepCall).enqueueStep(c) {
 		c.refuse(errCallAbandoned)
 	}
 }
 
-func (t *conversation) enqueueStep(step *call) bool {
+func (t *multiStepCall) enqueueStep(step *call) bool {
 	if step.q.Op == wire.Stop && !step.q.IfUnchanged {
 		defer t.cancel()
 	}
@@ -84,12 +84,12 @@ func (t *conversation) enqueueStep(step *call) bool {
 }
 
 // end finishes the conversation and sends the final reply to every unanswered request.
-func (t *conversation) end(last wire.Reply) {
+func (t *multiStepCall) end(last wire.Reply) {
 	// Echo the conversation's number, so that the client can distinguish the final reply from the refusal of a
 	// single step.
 	last.Number = t.q.Number
 	t.cancel()
-	t.conn.conversations.Delete(t.q.Number)
+	t.conn.multiStepCalls.Delete(t.q.Number)
 	t.mu.Lock()
 	t.mu.ended = true
 	t.mu.Unlock()
@@ -102,7 +102,7 @@ func (t *conversation) end(last wire.Reply) {
 }
 
 // replyAndAwaitStep sends p as an intermediate reply and waits for the client's next request.
-func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
+func (t *multiStepCall) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
 		// An earlier step has failed, so there is no request to reply to. This happens because Update reruns its
 		// callback when the key has changed, even if the callback returned an error.
@@ -115,7 +115,7 @@ func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err
 	case <-ctx.Done():
 		t.unanswered = nil
 		err = run.ContextErr(ctx)
-	case <-time.After(conversationIdleTimeout):
+	case <-time.After(stepIdleTimeout):
 		t.unanswered = nil
 		err = errCallAbandoned
 	case <-t.server.closing:
@@ -133,7 +133,7 @@ func (t *conversation) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err
 }
 
 // runSteps executes the multi-step call and returns its final reply.
-func (t *conversation) runSteps(ctx context.Context) wire.Reply {
+func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 	if !t.server.calls.Enter() {
 		return errorReply(errClosing)
 	}
@@ -175,7 +175,7 @@ func (t *conversation) runSteps(ctx context.Context) wire.Reply {
 
 // runAdminOperation runs a long admin operation and forwards its progress to the client. It sends empty replies as
 // heartbeats while there is no progress to report.
-func (t *conversation) runAdminOperation(ctx context.Context) wire.Reply {
+func (t *multiStepCall) runAdminOperation(ctx context.Context) wire.Reply {
 	steps := make(chan wire.Reply)
 	last := make(chan wire.Reply, 1)
 	var failedStep error

@@ -34,7 +34,7 @@ const (
 // read is repeated after the connection's other blocked replies have been sent.
 func (c *call) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
-		c.replyInTurn(c.readAndReplyWithRetry)
+		c.replyAfterBlockedReplies(c.readAndReplyWithRetry)
 	}
 }
 

@@ -78,14 +78,14 @@ type Server struct {
 
 // A conn is one connection of a client.
 type conn struct {
-	caller        *access.Caller
-	ctx           context.Context // cancelled when the connection closes
-	cancel        context.CancelFunc
-	running       atomic.Int64 // number of calls running on workers
-	conversations sync.Map     // *conversation by number
-	subscription  atomic.Pointer[subscription]
-	readBudget    *room.Budget
-	sizeEstimate  atomic.Int64 // expected size of the next value read
+	caller         *access.Caller
+	ctx            context.Context // cancelled when the connection closes
+	cancel         context.CancelFunc
+	running        atomic.Int64 // number of calls running on workers
+	multiStepCalls sync.Map     // *conversation by number
+	subscription   atomic.Pointer[subscription]
+	readBudget     *room.Budget
+	sizeEstimate   atomic.Int64 // expected size of the next value read
 	// blockedReplies counts the replies that found the send queue full. They retry one at a time, holding
 	// replyTurn.
 	blockedReplies atomic.Int64
@@ -178,11 +178,11 @@ func (s *Server) Handle(r *transport.Request) {
 	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxRequestBytes):
 		c.refuse(errBusy)
 	case q.Op == wire.Next, q.Op == wire.Stop:
-		c.continueConversation()
+		c.continueMultiStepCall()
 	case s.running.Load() >= maxRunning:
 		c.refuse(errBusy)
 	case q.Op.IsMultiStep():
-		c.startConversation()
+		c.startMultiStepCall()
 	default:
 		c.start((*call).run)
 	}
@@ -191,13 +191,13 @@ func (s *Server) Handle(r *transport.Request) {
 // start runs work on a worker. If too many calls are running, it refuses the call and returns false.
 func (c *call) start(work func(*call)) bool {
 	c.work = work
-	c.addToRunning(1)
+	c.adjustRunningTotals(1)
 	c.server.cluster.HoldSends()
 	if c.conn.running.Load() <= maxRunningPerConn && c.server.workers.tryRun(c) {
 		return true
 	}
 	c.server.cluster.ReleaseSends()
-	c.addToRunning(-1)
+	c.adjustRunningTotals(-1)
 	c.responder.Fail(uint8(replica.Overloaded), "too many calls")
 	return false
 }
@@ -205,11 +205,11 @@ func (c *call) start(work func(*call)) bool {
 func (c *call) runOnWorker() {
 	c.server.cluster.ReleaseSends()
 	c.work(c)
-	c.addToRunning(-1)
+	c.adjustRunningTotals(-1)
 }
 
-// addToRunning adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
-func (c *call) addToRunning(n int64) {
+// adjustRunningTotals adds the call to (n = 1) or removes it from (n = -1) the totals of running calls and bytes.
+func (c *call) adjustRunningTotals(n int64) {
 	c.conn.running.Add(n)
 	c.server.running.Add(n)
 	c.server.bytes.Add(n * c.size)

@@ -161,7 +161,7 @@ func (s *tokenOrderedList[T]) deleteFunc(drop func(T) bool) {
 
 // An expiryItem records the earliest expiry time among an entry's values.
 type expiryItem struct {
-	feed    *feed
+	cache   *watchCache
 	entry   *entry
 	expires int64 // in Unix milliseconds
 	index   int   // position in the expiryHeap
@@ -181,7 +181,7 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		if left > 0 {
 			return min(left, tick)
 		}
-		f := first.feed
+		f := first.cache
 		e := first.entry
 		h.mu.expiring.set(f, e, 0)
 		if !defences.WatchRenewal && f.storeStateLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
@@ -197,14 +197,14 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		}
 		since := now + left - lead
 		e.readAt = min(e.readAt, max(since, 1))
-		f.noteReportLocked(e.key, nil, since, now)
+		f.noteKeyChangedLocked(e.key, nil, since, now)
 	}
 	return tick
 }
 
 // set schedules the expiry of e, or cancels it if expires is 0. It reports whether e is now the first entry to
 // expire.
-func (d *expiryHeap) set(f *feed, e *entry, expires int64) (first bool) {
+func (d *expiryHeap) set(f *watchCache, e *entry, expires int64) (first bool) {
 	if e.expiry != nil {
 		heap.Remove(d, e.expiry.index)
 		e.expiry = nil
@@ -212,7 +212,7 @@ func (d *expiryHeap) set(f *feed, e *entry, expires int64) (first bool) {
 	if expires == 0 {
 		return false
 	}
-	e.expiry = &expiryItem{feed: f, entry: e, expires: expires}
+	e.expiry = &expiryItem{cache: f, entry: e, expires: expires}
 	heap.Push(d, e.expiry)
 	return e.expiry.index == 0
 }

@@ -18,8 +18,8 @@ const (
 	// deadKeyRetention is how long a key without a value is remembered after it was last reported. Reports of the
 	// same delete from other owners then cause no further read.
 	deadKeyRetention = 3 * time.Second
-	// feedBytes is the approximate memory used by an empty feed.
-	feedBytes = 600
+	// emptyCacheBytes is the approximate memory used by an empty feed.
+	emptyCacheBytes = 600
 	// entryBytes is the approximate memory used by an entry, excluding its key and value.
 	entryBytes = 350
 	// evictionFactor decides which feed ends when a growing feed exceeds the memory limit. Another feed is evicted
@@ -33,13 +33,13 @@ const (
 	minNotifyPause = 5 * time.Millisecond
 )
 
-// A feed is this node's cache of the keys that match a watch filter. It is guarded by Hub.mu.
-type feed struct {
+// A watchCache is this node's cache of the keys that match a watch filter. It is guarded by Hub.mu.
+type watchCache struct {
 	// quietUntil is the time before which tickLocked has nothing to do. It lets an idle feed skip most ticks.
 	quietUntil instant
 	ended      error
 
-	feedKey
+	cacheKey
 	hub      *Hub
 	id       uint64
 	began    instant
@@ -61,7 +61,7 @@ type feed struct {
 	announceScheduled bool
 
 	plan    *quorumPlan
-	sources []feedSource // one for each of plan.owners
+	sources []watchedOwner // one for each of plan.owners
 	// asOf is the time up to which the feed is known to reflect all acknowledged writes. It is 0 until the feed has
 	// first caught up.
 	asOf instant
@@ -86,53 +86,53 @@ type feed struct {
 	readErr           error // error from the most recent batch of reads
 }
 
-// findOrAddFeedLocked returns the feed for a filter and level, creating it if necessary.
-func (h *Hub) findOrAddFeedLocked(s feedKey, now instant) *feed {
-	h.followEpochLocked()
-	if f := h.mu.feeds[s]; f != nil {
+// findOrAddCacheLocked returns the feed for a filter and level, creating it if necessary.
+func (h *Hub) findOrAddCacheLocked(s cacheKey, now instant) *watchCache {
+	h.reconnectIfOwnersChangedLocked()
+	if f := h.mu.caches[s]; f != nil {
 		return f
 	}
-	f := &feed{feedKey: s, hub: h, id: h.nextSerialLocked(), began: now}
-	h.mu.feeds[s] = f
+	f := &watchCache{cacheKey: s, hub: h, id: h.nextSerialLocked(), began: now}
+	h.mu.caches[s] = f
 	h.mu.all = append(h.mu.all, f)
 	if len(h.mu.all) == 1 {
 		h.alarm.Set()
 	}
-	f.chargeMemoryLocked(int64(feedBytes + len(s.Key)))
+	f.chargeMemoryLocked(int64(emptyCacheBytes + len(s.Key)))
 	if f.ended == nil && h.mu.view != nil {
-		f.connectLocked()
+		f.connectToOwnersLocked()
 	}
 	return f
 }
 
 // endLocked shuts the feed down and frees its memory. Any remaining watchers fail with err.
-func (f *feed) endLocked(err error) {
-	if f.ended != nil {
+func (wc *watchCache) endLocked(err error) {
+	if wc.ended != nil {
 		return
 	}
-	h := f.hub
-	for i := range f.sources {
-		f.sources[i].link.removeFeedLocked(f)
+	h := wc.hub
+	for i := range wc.sources {
+		wc.sources[i].link.removeCacheLocked(wc)
 	}
-	for _, e := range f.entries.all() {
-		h.mu.expiring.set(f, e, 0)
+	for _, e := range wc.entries.all() {
+		h.mu.expiring.set(wc, e, 0)
 	}
-	delete(h.mu.feeds, f.feedKey)
-	h.mu.bytes -= f.bytes
-	f.ended = err
-	f.entries = entrySet{}
-	f.log = nil
-	f.dirty = nil
-	f.readQueue = nil
-	f.resumeListingsLocked()
-	f.wakeWatchersLocked()
+	delete(h.mu.caches, wc.cacheKey)
+	h.mu.bytes -= wc.bytes
+	wc.ended = err
+	wc.entries = entrySet{}
+	wc.log = nil
+	wc.dirty = nil
+	wc.readQueue = nil
+	wc.resumeScansLocked()
+	wc.wakeWatchersLocked()
 }
 
 // chargeMemoryLocked adds n bytes to the feed's memory usage. If the hub then exceeds its limit, it drops deleted
 // keys, and if necessary ends this feed or a much larger feed.
-func (f *feed) chargeMemoryLocked(n int64) {
-	h := f.hub
-	f.bytes += n
+func (wc *watchCache) chargeMemoryLocked(n int64) {
+	h := wc.hub
+	wc.bytes += n
 	h.mu.bytes += n
 	if n <= 0 || h.mu.bytes <= h.maxBytes {
 		return
@@ -140,19 +140,19 @@ func (f *feed) chargeMemoryLocked(n int64) {
 	for _, other := range h.mu.all {
 		other.forgetDeadKeysLocked(h.now())
 	}
-	for h.mu.bytes > h.maxBytes && f.ended == nil {
-		victim := f.feedToEvictLocked()
+	for h.mu.bytes > h.maxBytes && wc.ended == nil {
+		victim := wc.cacheToEvictLocked()
 		victim.endLocked(h.tooLargeError(victim.expectedBytesLocked()))
 	}
 }
 
-// feedToEvictLocked chooses the feed to end when f's growth exceeds the memory limit. It returns the largest feed
+// cacheToEvictLocked chooses the feed to end when f's growth exceeds the memory limit. It returns the largest feed
 // if that uses more than evictionFactor times what f needs, and otherwise f. Without the factor, feeds of similar
 // size would keep evicting each other as their watchers retried.
-func (f *feed) feedToEvictLocked() *feed {
-	victim := f
-	threshold := evictionFactor * f.expectedBytesLocked()
-	for _, other := range f.hub.mu.all {
+func (wc *watchCache) cacheToEvictLocked() *watchCache {
+	victim := wc
+	threshold := evictionFactor * wc.expectedBytesLocked()
+	for _, other := range wc.hub.mu.all {
 		if other.ended == nil && other.bytes > threshold {
 			victim = other
 			threshold = other.bytes
@@ -163,10 +163,10 @@ func (f *feed) feedToEvictLocked() *feed {
 
 // expectedBytesLocked returns the feed's current memory usage, or the final size that a running scan predicts,
 // whichever is larger.
-func (f *feed) expectedBytesLocked() int64 {
-	need := f.bytes
-	for i := range f.sources {
-		need = max(need, f.sources[i].expectedBytes)
+func (wc *watchCache) expectedBytesLocked() int64 {
+	need := wc.bytes
+	for i := range wc.sources {
+		need = max(need, wc.sources[i].expectedBytes)
 	}
 	return need
 }
@@ -179,90 +179,90 @@ func (h *Hub) tooLargeError(bytes int64) error {
 }
 
 // forgetDeadKeysLocked drops the keys that have no value and have not been reported since the given time.
-func (f *feed) forgetDeadKeysLocked(before instant) {
-	if f.dead == 0 {
+func (wc *watchCache) forgetDeadKeysLocked(before instant) {
+	if wc.dead == 0 {
 		return
 	}
-	f.dead = 0
-	f.entries.deleteFunc(func(e *entry) (forgotten bool) {
+	wc.dead = 0
+	wc.entries.deleteFunc(func(e *entry) (forgotten bool) {
 		switch {
 		case e.hasValue():
 			return false
-		case f.dirty[e] != nil || e.queued || e.reportedAt > before:
-			f.dead++
+		case wc.dirty[e] != nil || e.queued || e.reportedAt > before:
+			wc.dead++
 			return false
 		}
 		if e.readAt != 0 {
-			f.lastForgetAt = f.hub.now()
+			wc.lastForgetAt = wc.hub.now()
 		}
-		f.chargeMemoryLocked(-e.size())
+		wc.chargeMemoryLocked(-e.size())
 		return true
 	})
 }
 
 // logChangeLocked appends e to the change log that watchers follow, and trims the log. A small feed keeps a short
 // log, because comparing all its keys is as cheap as replaying the log.
-func (f *feed) logChangeLocked(e *entry) {
-	if f.asOf == 0 {
+func (wc *watchCache) logChangeLocked(e *entry) {
+	if wc.asOf == 0 {
 		// No watcher has started yet, and each watcher starts with a full snapshot.
 		return
 	}
-	f.log = append(f.log, e)
-	if keep := min(max(minLogLength, f.entries.len()/logLengthDivisor), 2*f.entries.len()); len(f.log) >= 2*keep {
-		f.logStart += uint64(len(f.log) - keep)
-		f.log = slices.Clone(f.log[len(f.log)-keep:])
+	wc.log = append(wc.log, e)
+	if keep := min(max(minLogLength, wc.entries.len()/logLengthDivisor), 2*wc.entries.len()); len(wc.log) >= 2*keep {
+		wc.logStart += uint64(len(wc.log) - keep)
+		wc.log = slices.Clone(wc.log[len(wc.log)-keep:])
 	}
 }
 
-func (f *feed) wakeWatchersLocked() {
-	for _, w := range f.watchers {
+func (wc *watchCache) wakeWatchersLocked() {
+	for _, w := range wc.watchers {
 		w.wake()
 	}
 }
 
 // announceChangesLocked wakes the watchers after a change. If notifications are paused, it schedules the wakeup for
 // pausedUntil.
-func (f *feed) announceChangesLocked(now instant) {
+func (wc *watchCache) announceChangesLocked(now instant) {
 	switch {
-	case f.announceScheduled:
-	case now < f.pausedUntil:
-		f.announceScheduled = f.hub.startTask(func() {
+	case wc.announceScheduled:
+	case now < wc.pausedUntil:
+		wc.announceScheduled = wc.hub.startTask(func() {
 			// pausedUntil can be read without the lock, because it does not change while announceScheduled is set.
-			f.hub.life.Pause(f.pausedUntil - now)
-			f.hub.mu.Lock()
-			defer f.hub.mu.Unlock()
-			f.announceScheduled = false
-			f.announceChangesLocked(f.pausedUntil)
+			wc.hub.life.Pause(wc.pausedUntil - now)
+			wc.hub.mu.Lock()
+			defer wc.hub.mu.Unlock()
+			wc.announceScheduled = false
+			wc.announceChangesLocked(wc.pausedUntil)
 		})
 	default:
-		f.announced = f.logStart + uint64(len(f.log))
-		f.wakeWatchersLocked()
-		if pause := notifyPausePerWatcher * time.Duration(len(f.watchers)); pause >= minNotifyPause {
-			f.pausedUntil = now + min(pause, tick)
+		wc.announced = wc.logStart + uint64(len(wc.log))
+		wc.wakeWatchersLocked()
+		if pause := notifyPausePerWatcher * time.Duration(len(wc.watchers)); pause >= minNotifyPause {
+			wc.pausedUntil = now + min(pause, tick)
 		}
 	}
 }
 
 // tickLocked does the feed's periodic work. It retries failed reads and listings, and wakes the watchers that are
 // due a CaughtUp or Stale event.
-func (f *feed) tickLocked(now instant) {
-	f.rereadDirtyLocked()
-	if now/deadKeyRetention != (now-tick)/deadKeyRetention || f.entries.len() <= 1 {
-		f.forgetDeadKeysLocked(now - deadKeyRetention)
+func (wc *watchCache) tickLocked(now instant) {
+	wc.rereadDirtyLocked()
+	if now/deadKeyRetention != (now-tick)/deadKeyRetention || wc.entries.len() <= 1 {
+		wc.forgetDeadKeysLocked(now - deadKeyRetention)
 	}
-	quiet := len(f.dirty) == 0 && f.dead == 0
-	for i := range f.sources {
-		f.sources[i].listIfDueLocked(now)
-		quiet = quiet && f.sources[i].listed
+	quiet := len(wc.dirty) == 0 && wc.dead == 0
+	for i := range wc.sources {
+		wc.sources[i].scanIfDueLocked(now)
+		quiet = quiet && wc.sources[i].listed
 	}
-	f.advanceAsOfLocked()
-	for _, w := range f.watchers {
+	wc.advanceCaughtUpTimeLocked()
+	for _, w := range wc.watchers {
 		if w.hasUpdateLocked(now) {
 			w.wake()
 		}
 		quiet = quiet && w.begun && !w.heartbeat && !w.stale
 	}
 	if quiet {
-		f.quietUntil = f.asOf + StaleAfter - 2*tick
+		wc.quietUntil = wc.asOf + StaleAfter - 2*tick
 	}
 }

@@ -21,8 +21,8 @@ const (
 	tick = 500 * time.Millisecond
 	// StaleAfter is how long a watch may be unable to confirm that it is up to date before it emits a Stale event.
 	StaleAfter = 3 * time.Second
-	// maxReadingFeeds is the maximum number of feeds that read keys concurrently.
-	maxReadingFeeds = 128
+	// maxReadingCaches is the maximum number of feeds that read keys concurrently.
+	maxReadingCaches = 128
 )
 
 // An instant is a time on this node's monotonic clock. It counts from one hour before the hub was created, so that
@@ -54,14 +54,14 @@ type Hub struct {
 	// mu guards all feeds, with their entries, sources, links and watchers. It is taken before tasks.
 	mu struct {
 		sync.Mutex
-		feeds map[feedKey]*feed
+		caches map[cacheKey]*watchCache
 		// all lists the feeds in creation order. Feeds that have ended are removed at the next tick.
-		all []*feed
+		all []*watchCache
 		// awaited lists the feeds that may have watchers waiting for their first snapshot.
-		awaited  []*feed
+		awaited  []*watchCache
 		view     *cluster.View
 		plans    map[planScope]*quorumPlan
-		links    map[uint64]*link // by the owner's UID
+		links    map[uint64]*longPollLink // by the owner's UID
 		expiring expiryHeap
 		// serial is the last serial number assigned to a feed, link or listing.
 		serial uint64
@@ -71,8 +71,8 @@ type Hub struct {
 	}
 }
 
-// A feedKey identifies a feed. Watchers with the same filter and consistency level share one feed.
-type feedKey struct {
+// A cacheKey identifies a feed. Watchers with the same filter and consistency level share one feed.
+type cacheKey struct {
 	wire.Filter
 	level coord.Level
 }
@@ -80,11 +80,11 @@ type feedKey struct {
 // New creates a node's Hub. maxBytes limits the total memory of all feeds.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
-		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReadingFeeds), loading: run.NewSemaphore(maxLoads)}
-	h.mu.feeds = map[feedKey]*feed{}
-	h.mu.links = map[uint64]*link{}
+		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReadingCaches), loading: run.NewSemaphore(maxLoads)}
+	h.mu.caches = map[cacheKey]*watchCache{}
+	h.mu.links = map[uint64]*longPollLink{}
 	h.reporter = reporter{life: life, store: st, cluster: cl, startTask: h.startTask}
-	h.reporter.mu.links = map[wire.LinkID]*servedLink{}
+	h.reporter.mu.links = map[wire.LinkID]*servedPollLink{}
 	return h
 }
 
@@ -136,8 +136,8 @@ func (h *Hub) runTimerLoop() {
 }
 
 func (h *Hub) tickLocked(now instant) {
-	h.mu.all = slices.DeleteFunc(h.mu.all, func(f *feed) bool { return f.ended != nil })
-	h.followEpochLocked()
+	h.mu.all = slices.DeleteFunc(h.mu.all, func(f *watchCache) bool { return f.ended != nil })
+	h.reconnectIfOwnersChangedLocked()
 	for _, f := range h.mu.all {
 		if now >= f.quietUntil {
 			f.tickLocked(now)
@@ -146,10 +146,10 @@ func (h *Hub) tickLocked(now instant) {
 	h.wakeStartingWatchersLocked()
 }
 
-// followEpochLocked reconnects all feeds and scans their owners again if a new epoch has changed any partition's
+// reconnectIfOwnersChangedLocked reconnects all feeds and scans their owners again if a new epoch has changed any partition's
 // owners. The scan is needed because a partition move copies whole tables, whose keys are not reported as changes
 // (rule: watch-epoch).
-func (h *Hub) followEpochLocked() {
+func (h *Hub) reconnectIfOwnersChangedLocked() {
 	v := h.cluster.View()
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {
 		return
@@ -166,7 +166,7 @@ func (h *Hub) followEpochLocked() {
 	for _, f := range h.mu.all {
 		if f.ended == nil {
 			f.sources = nil
-			f.connectLocked()
+			f.connectToOwnersLocked()
 		}
 	}
 }
@@ -198,7 +198,7 @@ func (h *Hub) Metrics() (m Metrics) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	m.Bytes = h.mu.bytes
-	for _, f := range h.mu.feeds {
+	for _, f := range h.mu.caches {
 		m.Watches += len(f.watchers)
 		if h.now()-max(f.asOf, f.began) > StaleAfter && (f.asOf > 0 || !f.isLoadingLocked(h.now())) {
 			m.Stale += len(f.watchers)

@@ -21,9 +21,9 @@ const (
 	minRetryBackoff = 10 * time.Millisecond
 )
 
-// A link is the watching node's end of a long poll for changed keys. All feeds share one link per owner. A link has
+// A longPollLink is the watching node's end of a long poll for changed keys. All feeds share one link per owner. A link has
 // one goroutine, and is closed at the latest when the owners change. It is guarded by Hub.mu.
-type link struct {
+type longPollLink struct {
 	hub    *Hub
 	uid    uint64
 	wakeup run.Signal
@@ -31,9 +31,9 @@ type link struct {
 
 	id            wire.LinkID
 	number, after uint64 // see wire.LinkRequest.Number and After
-	sources       map[uint64]*feedSource
-	// remoteFeeds counts the link's feeds that cover keys which this node does not store.
-	remoteFeeds int
+	sources       map[uint64]*watchedOwner
+	// remoteCaches counts the link's feeds that cover keys which this node does not store.
+	remoteCaches int
 	// changes holds the filter changes that the owner has not confirmed yet.
 	changes []wire.FilterChange
 	// pollNow makes the next request ask for an immediate reply.
@@ -50,19 +50,19 @@ type link struct {
 
 	// small and large queue the feeds that are waiting to scan this owner. Only feeds that are known to be small
 	// use the first queue.
-	small, large listingQueue
+	small, large scanQueue
 }
 
-// A linkResult is the reply to a link request, or its error.
-type linkResult struct {
+// A pollResult is the reply to a link request, or its error.
+type pollResult struct {
 	wire.LinkReply
 	err error
 }
 
-func (h *Hub) findOrAddLinkLocked(uid uint64) *link {
+func (h *Hub) findOrAddLinkLocked(uid uint64) *longPollLink {
 	l := h.mu.links[uid]
 	if l == nil {
-		l = &link{hub: h, uid: uid, wakeup: run.NewSignal(), sources: map[uint64]*feedSource{}}
+		l = &longPollLink{hub: h, uid: uid, wakeup: run.NewSignal(), sources: map[uint64]*watchedOwner{}}
 		l.id = wire.LinkID{Node: h.store.Self.UID, Serial: h.nextSerialLocked()}
 		h.mu.links[uid] = l
 		h.startTask(l.run)
@@ -70,7 +70,7 @@ func (h *Hub) findOrAddLinkLocked(uid uint64) *link {
 	return l
 }
 
-func (l *link) closeLocked() {
+func (l *longPollLink) closeLocked() {
 	delete(l.hub.mu.links, l.uid)
 	l.closed = true
 	l.small.waiting = nil
@@ -78,20 +78,20 @@ func (l *link) closeLocked() {
 	l.wakeup.Set()
 }
 
-func (l *link) addSourceLocked(s *feedSource) {
-	l.sources[s.feed.id] = s
-	if !s.feed.plan.local {
-		l.remoteFeeds++
+func (l *longPollLink) addSourceLocked(s *watchedOwner) {
+	l.sources[s.cache.id] = s
+	if !s.cache.plan.local {
+		l.remoteCaches++
 	}
-	l.changes = append(l.changes, wire.FilterChange{Feed: s.feed.id, Filter: s.feed.Filter})
+	l.changes = append(l.changes, wire.FilterChange{Feed: s.cache.id, Filter: s.cache.Filter})
 	l.wakeup.Set()
-	s.listIfDueLocked(l.hub.now())
+	s.scanIfDueLocked(l.hub.now())
 }
 
-func (l *link) removeFeedLocked(f *feed) {
+func (l *longPollLink) removeCacheLocked(f *watchCache) {
 	delete(l.sources, f.id)
 	if !f.plan.local {
-		l.remoteFeeds--
+		l.remoteCaches--
 	}
 	l.changes = append(l.changes, wire.FilterChange{Feed: f.id, End: true})
 	if len(l.changes) > 2*len(l.sources)+wire.MaxLinkEntries && l.failure != nil {
@@ -101,7 +101,7 @@ func (l *link) removeFeedLocked(f *feed) {
 	}
 }
 
-func (l *link) pollNowLocked() {
+func (l *longPollLink) pollNowLocked() {
 	l.pollNow = true
 	l.wakeup.Set()
 }
@@ -109,7 +109,7 @@ func (l *link) pollNowLocked() {
 // restartLocked gives the link a new ID and registers all filters again, for example after the owner has dropped
 // the link. Each feed then scans the owner again, to find the writes that went unreported in between (rule:
 // watch-relist).
-func (l *link) restartLocked() {
+func (l *longPollLink) restartLocked() {
 	l.id.Serial = l.hub.nextSerialLocked()
 	l.after = 0
 	l.changes = nil
@@ -117,13 +117,13 @@ func (l *link) restartLocked() {
 		s := l.sources[id]
 		s.listedAt = s.reportedUpTo()
 		s.confirmed = false
-		s.feed.quietUntil = 0
+		s.cache.quietUntil = 0
 		s.listed = s.listed && !defences.WatchRelist
-		l.changes = append(l.changes, wire.FilterChange{Feed: id, Filter: s.feed.Filter})
+		l.changes = append(l.changes, wire.FilterChange{Feed: id, Filter: s.cache.Filter})
 	}
 }
 
-func (l *link) run() {
+func (l *longPollLink) run() {
 	h := l.hub
 	var retry, pause time.Duration
 	for {
@@ -152,11 +152,11 @@ func (l *link) run() {
 
 // pauseAfterReply returns how long to wait before the next request, so that one reply covers many changes.
 // lastPause is the previous result.
-func (l *link) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.Duration {
+func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.Duration {
 	switch {
 	case len(p.Reports) == 0 || p.More:
 		return 0
-	case l.duplicatesLocalReports():
+	case l.isRedundantWithLocalStore():
 		return maxLinkPause
 	case p.Skipped:
 		// A key is changing faster than it is reported. Back off gradually, because most such bursts are short.
@@ -165,21 +165,21 @@ func (l *link) pauseAfterReply(p *wire.LinkReply, lastPause time.Duration) time.
 	return 0
 }
 
-// duplicatesLocalReports reports whether the link goes to another node although this node stores all the watched
+// isRedundantWithLocalStore reports whether the link goes to another node although this node stores all the watched
 // keys. Such a link can be polled less often, because the local store reports most changes first. It is still
 // needed for writes that this node missed, and to confirm that the feeds are up to date.
-func (l *link) duplicatesLocalReports() bool {
+func (l *longPollLink) isRedundantWithLocalStore() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
-	return l.uid != l.hub.store.Self.UID && l.remoteFeeds == 0
+	return l.uid != l.hub.store.Self.UID && l.remoteCaches == 0
 }
 
 // nextRequest builds the link's next request. ok is false if the link is closed or the node is stopping.
-func (l *link) nextRequest() (q wire.LinkRequest, ok bool) {
+func (l *longPollLink) nextRequest() (q wire.LinkRequest, ok bool) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.followEpochLocked()
+	h.reconnectIfOwnersChangedLocked()
 	if !l.closed && len(l.sources) == 0 && (len(l.changes) == 0 || l.failure != nil) {
 		l.closeLocked()
 	}
@@ -201,15 +201,15 @@ func (l *link) nextRequest() (q wire.LinkRequest, ok bool) {
 }
 
 // send sends q to the owner, and returns a channel that receives exactly one result.
-func (l *link) send(q *wire.LinkRequest) <-chan linkResult {
+func (l *longPollLink) send(q *wire.LinkRequest) <-chan pollResult {
 	h := l.hub
-	done := make(chan linkResult, 1)
+	done := make(chan pollResult, 1)
 	var err error
 	switch n := h.cluster.View().Node(l.uid); {
 	case n == nil || !n.Up():
 		err = errs.Down
 	case n.Local():
-		h.reporter.handleRequest(q, run.Now(), func(p wire.LinkReply, err error) { done <- linkResult{p, err} })
+		h.reporter.handleRequest(q, run.Now(), func(p wire.LinkReply, err error) { done <- pollResult{p, err} })
 	default:
 		err = h.cluster.Send(n, wire.OpLink, q.Append(nil), nil, run.Now().Add(StaleAfter), func(a cluster.Answer) {
 			if a.Err == errs.Invalid && a.Body == nil {
@@ -217,18 +217,18 @@ func (l *link) send(q *wire.LinkRequest) <-chan linkResult {
 				a.Err = errs.Older
 			}
 			p, err := cluster.Decode(a, wire.DecodeLinkReply)
-			done <- linkResult{p, err}
+			done <- pollResult{p, err}
 		})
 	}
 	if err != nil {
-		done <- linkResult{err: err}
+		done <- pollResult{err: err}
 	}
 	return done
 }
 
 // awaitResult waits for the result of q. It abandons a long poll, and returns false, as soon as there is a new
 // request to send. The owner then resends any reports from the abandoned reply.
-func (l *link) awaitResult(q *wire.LinkRequest, done <-chan linkResult) (out linkResult, ok bool) {
+func (l *longPollLink) awaitResult(q *wire.LinkRequest, done <-chan pollResult) (out pollResult, ok bool) {
 	wakeup := l.wakeup
 	if q.Wait == 0 {
 		wakeup = nil
@@ -243,7 +243,7 @@ func (l *link) awaitResult(q *wire.LinkRequest, done <-chan linkResult) (out lin
 }
 
 // handleResult processes the result of the request q, which was sent at the given time.
-func (l *link) handleResult(q *wire.LinkRequest, sent instant, out *linkResult) {
+func (l *longPollLink) handleResult(q *wire.LinkRequest, sent instant, out *pollResult) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -256,7 +256,7 @@ func (l *link) handleResult(q *wire.LinkRequest, sent instant, out *linkResult) 
 		l.unsupported = true
 		l.restartLocked()
 		for _, c := range l.changes {
-			l.sources[c.Feed].listIfDueLocked(now)
+			l.sources[c.Feed].scanIfDueLocked(now)
 		}
 		return
 	case out.err != nil:
@@ -272,13 +272,13 @@ func (l *link) handleResult(q *wire.LinkRequest, sent instant, out *linkResult) 
 		if s := l.sources[c.Feed]; s != nil {
 			s.confirmed = true
 			s.nextListingAt = 0
-			s.listIfDueLocked(now)
+			s.scanIfDueLocked(now)
 		}
 	}
 	h.Counts.Reports.Add(uint64(len(out.Reports)))
 	for i := range out.Reports {
 		if r := &out.Reports[i]; l.sources[r.Feed] != nil {
-			l.sources[r.Feed].feed.noteReportLocked(r.Key, &r.History, l.reportedUpTo, now)
+			l.sources[r.Feed].cache.noteKeyChangedLocked(r.Key, &r.History, l.reportedUpTo, now)
 		}
 	}
 	if !out.More {

@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	// maxListers limits how many feeds scan one owner concurrently, not counting initial loads and small feeds.
-	maxListers = 4
-	// maxSmallListers limits how many small feeds scan one owner concurrently. Together they fetch at most 2 MiB.
+	// maxScans limits how many feeds scan one owner concurrently, not counting initial loads and small feeds.
+	maxScans = 4
+	// maxSmallScans limits how many small feeds scan one owner concurrently. Together they fetch at most 2 MiB.
 	// The limit is high so that thousands of small feeds can rescan an owner within StaleAfter.
-	maxSmallListers = 128
-	// smallFeedBytes is the size up to which a feed counts as small.
-	smallFeedBytes = 16 << 10
+	maxSmallScans = 128
+	// smallCacheBytes is the size up to which a feed counts as small.
+	smallCacheBytes = 16 << 10
 	// relistAfter is the minimum delay before a failed scan resumes, or between scans of an owner that is too old
 	// to report changes.
 	relistAfter = 900 * time.Millisecond
@@ -35,10 +35,10 @@ const (
 	unreadMemoryDivisor = 16
 )
 
-// A feedSource tracks what one feed has learned from one owner. It is guarded by Hub.mu.
-type feedSource struct {
-	feed *feed
-	link *link
+// A watchedOwner tracks what one feed has learned from one owner. It is guarded by Hub.mu.
+type watchedOwner struct {
+	cache *watchCache
+	link  *longPollLink
 	// confirmed is set once the owner has acknowledged the feed's filter and reports its changes.
 	confirmed bool
 	// listed is set once the owner has been fully scanned while it was reporting changes. The scan finds the older
@@ -61,15 +61,15 @@ type feedSource struct {
 	// queued.
 	queueProgressAt *instant
 	// interrupted is the failed listing that should be resumed, or nil.
-	interrupted *listing
+	interrupted *ownerScan
 }
 
-// A listing records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
+// A ownerScan records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
 // takes longer than the interval between failures would otherwise never finish.
 //
 // Pausing misses no writes, because the owner keeps reporting its changes. If the owner is too old to report
 // changes, the scan is trusted only for writes stored before it began.
-type listing struct {
+type ownerScan struct {
 	// began is when the scan started.
 	began instant
 	// confirmed is true if the owner was already reporting changes when the scan started.
@@ -85,14 +85,14 @@ type listing struct {
 	entries []*entry
 }
 
-// A listingQueue holds the feeds that are waiting for their turn to scan one owner.
-type listingQueue struct {
-	waiting []*feedSource
+// A scanQueue holds the feeds that are waiting for their turn to scan one owner.
+type scanQueue struct {
+	waiting []*watchedOwner
 	listers int // number of goroutines serving the queue
 }
 
 // reportedUpTo returns the time up to which the feed has learned of every write that the owner stored.
-func (s *feedSource) reportedUpTo() instant {
+func (s *watchedOwner) reportedUpTo() instant {
 	if s.confirmed && (s.listed || !defences.WatchListed) {
 		return max(s.listedAt, s.link.reportedUpTo)
 	}
@@ -101,53 +101,53 @@ func (s *feedSource) reportedUpTo() instant {
 
 // isMakingProgress reports whether the scan of the owner has advanced recently, or is queued behind scans that are
 // advancing.
-func (s *feedSource) isMakingProgress(now instant) bool {
+func (s *watchedOwner) isMakingProgress(now instant) bool {
 	recent := func(at instant) bool { return now-at <= StaleAfter }
 	waits := s.queueProgressAt != nil && recent(*s.queueProgressAt) && recent(s.link.reportedUpTo)
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markDequeuedLocked records that the source's scan has left its queue. If the queue was advancing, the progress
+// markScanDequeuedLocked records that the source's scan has left its queue. If the queue was advancing, the progress
 // timer restarts, so the time spent in the queue does not make the watch stale.
-func (s *feedSource) markDequeuedLocked(now instant) {
+func (s *watchedOwner) markScanDequeuedLocked(now instant) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
 	}
 	s.queueProgressAt = nil
 }
 
-func (s *feedSource) listIfDueLocked(now instant) {
+func (s *watchedOwner) scanIfDueLocked(now instant) {
 	l := s.link
-	if s.feed.awaitingLoad {
-		s.feed.maybeStartLoadLocked(l)
+	if s.cache.awaitingLoad {
+		s.cache.maybeStartLoadLocked(l)
 	}
-	if s.feed.awaitingLoad || s.listed || s.listing || now < s.nextListingAt || (!s.confirmed && !l.unsupported) {
+	if s.cache.awaitingLoad || s.listed || s.listing || now < s.nextListingAt || (!s.confirmed && !l.unsupported) {
 		return
 	}
 	s.listing = true
 	s.queueProgressAt = &l.lastProgressAt
-	if s.feed.asOf > 0 && s.feed.bytes <= smallFeedBytes {
-		l.enqueueLocked(&l.small, s, maxSmallListers)
+	if s.cache.asOf > 0 && s.cache.bytes <= smallCacheBytes {
+		l.enqueueScanLocked(&l.small, s, maxSmallScans)
 	} else {
-		l.enqueueLocked(&l.large, s, maxListers)
+		l.enqueueScanLocked(&l.large, s, maxScans)
 	}
 }
 
-// enqueueLocked adds s to a listing queue, and starts another goroutine for the queue if fewer than limit are
+// enqueueScanLocked adds s to a listing queue, and starts another goroutine for the queue if fewer than limit are
 // running.
-func (l *link) enqueueLocked(q *listingQueue, s *feedSource, limit int) {
+func (l *longPollLink) enqueueScanLocked(q *scanQueue, s *watchedOwner, limit int) {
 	q.waiting = append(q.waiting, s)
 	if q.listers == limit {
 		return
 	}
-	started := l.hub.startTask(func() { l.runListings(q) })
+	started := l.hub.startTask(func() { l.runQueuedScans(q) })
 	if started {
 		q.listers++
 	}
 }
 
-// runListings runs the listings in q until the queue is empty.
-func (l *link) runListings(q *listingQueue) {
+// runQueuedScans runs the listings in q until the queue is empty.
+func (l *longPollLink) runQueuedScans(q *scanQueue) {
 	h := l.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -157,14 +157,14 @@ func (l *link) runListings(q *listingQueue) {
 		q.waiting = q.waiting[1:]
 		turn := h.now()
 		v := h.mu.view
-		pl := s.feed.plan
-		s.markDequeuedLocked(turn)
-		if s.feed.ended != nil {
+		pl := s.cache.plan
+		s.markScanDequeuedLocked(turn)
+		if s.cache.ended != nil {
 			continue
 		}
-		ls := s.nextListingLocked(turn)
+		ls := s.nextScanLocked(turn)
 		h.mu.Unlock()
-		err := s.listPartitions(v, pl, ls)
+		err := s.scanPartitions(v, pl, ls)
 		h.mu.Lock()
 		now := h.now()
 		s.listing = false
@@ -175,38 +175,38 @@ func (l *link) runListings(q *listingQueue) {
 			s.nextListingAt = now + relistAfter
 			continue
 		}
-		s.rereadMissingLocked(v, ls.entries, now)
-		s.finishListingLocked(ls.began, ls.confirmed && ls.link == l.id)
+		s.rereadMissingKeysLocked(v, ls.entries, now)
+		s.finishScanLocked(ls.began, ls.confirmed && ls.link == l.id)
 		if !s.confirmed {
 			s.nextListingAt = turn + max(relistAfter, relistFactor*(now-turn))
 		}
-		s.feed.wakeStartingWatchersLocked()
+		s.cache.wakeStartingWatchersLocked()
 	}
 	q.listers--
 }
 
-// nextListingLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its link has
+// nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its link has
 // restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
-func (s *feedSource) nextListingLocked(now instant) *listing {
+func (s *watchedOwner) nextScanLocked(now instant) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil
 	if old != nil && old.link == s.link.id && old.confirmed == s.confirmed {
 		return old
 	}
-	return &listing{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.feed.plan.first}
+	return &ownerScan{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.cache.plan.first}
 }
 
-// finishListingLocked records a completed scan of the owner. linked is true if the owner was reporting changes
+// finishScanLocked records a completed scan of the owner. linked is true if the owner was reporting changes
 // throughout the scan.
-func (s *feedSource) finishListingLocked(began instant, linked bool) {
-	s.feed.hub.Counts.Listings.Add(1)
+func (s *watchedOwner) finishScanLocked(began instant, linked bool) {
+	s.cache.hub.Counts.Listings.Add(1)
 	s.listedAt = max(s.listedAt, began)
 	s.listed = linked
 }
 
-// listPartitions scans the owner's partitions from the position in ls, and reports each key to the feed.
-func (s *feedSource) listPartitions(v *cluster.View, pl *quorumPlan, ls *listing) error {
-	lo, hi := s.feed.tokenRange()
+// scanPartitions scans the owner's partitions from the position in ls, and reports each key to the feed.
+func (s *watchedOwner) scanPartitions(v *cluster.View, pl *quorumPlan, ls *ownerScan) error {
+	lo, hi := s.cache.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
 		if !s.holdsPartition(v, p) {
 			continue
@@ -217,7 +217,7 @@ func (s *feedSource) listPartitions(v *cluster.View, pl *quorumPlan, ls *listing
 			p++
 		}
 		_, last := v.Ring.Range(p)
-		if err := s.listRange(v.Number, max(lo, first), min(hi, last), ls); err != nil {
+		if err := s.scanRange(v.Number, max(lo, first), min(hi, last), ls); err != nil {
 			return err
 		}
 		ls.after = nil
@@ -225,9 +225,9 @@ func (s *feedSource) listPartitions(v *cluster.View, pl *quorumPlan, ls *listing
 	return nil
 }
 
-func (s *feedSource) listRange(epoch, lo, hi uint64, ls *listing) error {
-	f := s.feed
-	h := s.feed.hub
+func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
+	f := s.cache
+	h := s.cache.hub
 	if ls.after != nil {
 		lo = ring.Token(string(ls.after))
 	}
@@ -244,11 +244,11 @@ func (s *feedSource) listRange(epoch, lo, hi uint64, ls *listing) error {
 		}
 		size.addPage(page.Records, reached, h.cluster.AgreedTime())
 		h.mu.Lock()
-		s.applyForecastLocked(size.bytes())
+		s.applySizeForecastLocked(size.bytes())
 		now := f.awaitReadsLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
-				ls.entries = append(ls.entries, s.noteListedRecordLocked(r, now))
+				ls.entries = append(ls.entries, s.noteScannedRecordLocked(r, now))
 			}
 		}
 		over := f.ended != nil || s.link.closed
@@ -273,39 +273,39 @@ func (s *feedSource) listRange(epoch, lo, hi uint64, ls *listing) error {
 //
 // A listed key uses memory until it is read, even if it turns out to be deleted. The owners' pages are therefore
 // admitted one at a time.
-func (f *feed) awaitReadsLocked(waiting ...*feedSource) (now instant) {
-	for h := f.hub; ; {
+func (wc *watchCache) awaitReadsLocked(waiting ...*watchedOwner) (now instant) {
+	for h := wc.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
 			s.lastProgressAt = now
 			s.link.lastProgressAt = now
 		}
 		h.mu.lastProgressAt = now
-		if int64(len(f.readQueue)) <= min(maxReadKeys, h.maxBytes/unreadMemoryDivisor/entryBytes) || f.ended != nil || h.life.Stopped() {
+		if int64(len(wc.readQueue)) <= min(maxReadKeys, h.maxBytes/unreadMemoryDivisor/entryBytes) || wc.ended != nil || h.life.Stopped() {
 			return now
 		}
-		if f.readQueueAdvanced == nil {
-			f.readQueueAdvanced = make(chan struct{})
+		if wc.readQueueAdvanced == nil {
+			wc.readQueueAdvanced = make(chan struct{})
 		}
-		taken := f.readQueueAdvanced
+		taken := wc.readQueueAdvanced
 		h.mu.Unlock()
 		_, _ = run.Wait(h.life.Context(), run.Now().Add(tick), taken) // The loop rechecks after any error.
 		h.mu.Lock()
 	}
 }
 
-func (f *feed) resumeListingsLocked() {
-	if f.readQueueAdvanced != nil {
-		close(f.readQueueAdvanced)
-		f.readQueueAdvanced = nil
+func (wc *watchCache) resumeScansLocked() {
+	if wc.readQueueAdvanced != nil {
+		close(wc.readQueueAdvanced)
+		wc.readQueueAdvanced = nil
 	}
 }
 
-// noteListedRecordLocked treats a scanned record as a change report, and returns the key's entry. The key is also
+// noteScannedRecordLocked treats a scanned record as a change report, and returns the key's entry. The key is also
 // read if the record is older than the cached state, because the owners may have lost that state, and the feed must
 // show what reads return.
-func (s *feedSource) noteListedRecordLocked(r *replica.KeyRecord, now instant) *entry {
-	f := s.feed
+func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now instant) *entry {
+	f := s.cache
 	key := string(r.Key)
 	history := historyOf(r.Record)
 	e := f.entries.find(key)
@@ -324,8 +324,8 @@ func (s *feedSource) noteListedRecordLocked(r *replica.KeyRecord, now instant) *
 }
 
 // fetchPage requests a scan page from the owner. After a timeout it retries with a longer timeout.
-func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error) {
-	h := s.feed.hub
+func (s *watchedOwner) fetchPage(q replica.ScanRequest) (replica.ScanReply, error) {
+	h := s.cache.hub
 	if q.To == h.store.Self.UID {
 		return h.readLocalPage(q)
 	}
@@ -335,7 +335,7 @@ func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error)
 	}
 	allowance := &owner.Health.Allowances.Listings
 	for step := allowance.Next(); ; step = allowance.After(step) {
-		a := h.askAcrossEpochs(q, func(q replica.ScanRequest) cluster.Answer {
+		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
 			return h.cluster.AskWithAdaptiveTimeout(h.life.Context(), step, q.To, q.Epoch, replica.OpScan, q.Append(nil))
 		})
 		h.cluster.UpdateAdaptiveTimeout(allowance, step, a)
@@ -345,9 +345,9 @@ func (s *feedSource) fetchPage(q replica.ScanRequest) (replica.ScanReply, error)
 	}
 }
 
-// askAcrossEpochs requests a page with ask, and repeats the request in each newer epoch that has changed no owners.
+// requestPageWithEpochRetry requests a page with ask, and repeats the request in each newer epoch that has changed no owners.
 // Every restart of a member makes such epochs. Links outlast them, so listings and loads can too.
-func (h *Hub) askAcrossEpochs(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
+func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
 	for {
 		a := ask(q)
 		v := h.cluster.View()
@@ -359,10 +359,10 @@ func (h *Hub) askAcrossEpochs(q replica.ScanRequest, ask func(replica.ScanReques
 }
 
 // isStillNeeded reports whether both the source's feed and its link are still open.
-func (s *feedSource) isStillNeeded() bool {
-	s.feed.hub.mu.Lock()
-	defer s.feed.hub.mu.Unlock()
-	return s.feed.ended == nil && !s.link.closed
+func (s *watchedOwner) isStillNeeded() bool {
+	s.cache.hub.mu.Lock()
+	defer s.cache.hub.mu.Unlock()
+	return s.cache.ended == nil && !s.link.closed
 }
 
 // readLocalPage reads a scan page from the local store.
@@ -373,28 +373,28 @@ func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	return h.owner.ScanPage(new(owner.Arena), &q, owner.PageOptions{}, run.Now().Add(h.life.MaxRequest))
 }
 
-// rereadMissingLocked schedules reads of the cached keys that this owner should hold but did not list.
-func (s *feedSource) rereadMissingLocked(v *cluster.View, listed []*entry, now instant) {
-	serial := s.feed.hub.nextSerialLocked()
+// rereadMissingKeysLocked schedules reads of the cached keys that this owner should hold but did not list.
+func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, listed []*entry, now instant) {
+	serial := s.cache.hub.nextSerialLocked()
 	for _, e := range listed {
 		e.listedIn = serial
 	}
 	held := func(key string) bool { return s.holdsPartition(v, v.Ring.Partition(ring.Token(key))) }
-	s.feed.rereadMissingLocked(serial, s.listedAt, now, held)
+	s.cache.rereadMissingKeysLocked(serial, s.listedAt, now, held)
 }
 
-// rereadMissingLocked schedules reads of the live or queued keys that the scan with the given serial number did not
+// rereadMissingKeysLocked schedules reads of the live or queued keys that the scan with the given serial number did not
 // return. Such a key may have been deleted and its tombstone purged (rule: watch-missing). Keys for which
 // ownersStoreKey returns false were outside the scan, and are skipped.
-func (f *feed) rereadMissingLocked(serial uint64, since, now instant, ownersStoreKey func(key string) bool) {
-	for _, e := range f.entries.all() {
+func (wc *watchCache) rereadMissingKeysLocked(serial uint64, since, now instant, ownersStoreKey func(key string) bool) {
+	for _, e := range wc.entries.all() {
 		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {
-			f.markDirtyLocked(e, nil, since, now)
+			wc.markDirtyLocked(e, nil, since, now)
 		}
 	}
 }
 
 // holdsPartition reports whether the owner stores the writes of partition p.
-func (s *feedSource) holdsPartition(v *cluster.View, p int) bool {
+func (s *watchedOwner) holdsPartition(v *cluster.View, p int) bool {
 	return slices.ContainsFunc(v.Holders(p), func(i int32) bool { return v.Nodes[i].UID == s.link.uid })
 }

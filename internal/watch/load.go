@@ -35,13 +35,13 @@ const (
 // An initialLoad fills a new feed. It scans a read quorum of owners in lockstep, so a record on which their pages
 // agree needs no separate read.
 type initialLoad struct {
-	feed    *feed
+	cache   *watchCache
 	view    *cluster.View
 	plan    *quorumPlan
 	serial  uint64
-	sources []feedSource  // all sources of the feed
-	members []*feedSource // the sources that are scanned in lockstep
-	links   []wire.LinkID // each member's link ID when the load began
+	sources []watchedOwner  // all sources of the feed
+	members []*watchedOwner // the sources that are scanned in lockstep
+	links   []wire.LinkID   // each member's link ID when the load began
 	size    sizeForecast
 }
 
@@ -63,44 +63,44 @@ func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.clust
 // maybeStartLoadLocked starts the initial load once a read quorum of owners is reporting the feed's changes. The
 // load thus uses the owners that answered fastest. If answeredLink goes to an owner that is too old to report
 // changes, each owner is scanned separately instead.
-func (f *feed) maybeStartLoadLocked(answeredLink *link) {
-	confirmed := func(s *feedSource) bool { return s.confirmed }
+func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
+	confirmed := func(s *watchedOwner) bool { return s.confirmed }
 	if answeredLink.unsupported {
-		f.awaitingLoad = false
+		wc.awaitingLoad = false
 		return
 	}
-	if slices.ContainsFunc(f.plan.quorums, func(q readQuorum) bool { return !q.isMetBy(f.sources, confirmed) }) {
+	if slices.ContainsFunc(wc.plan.quorums, func(q readQuorum) bool { return !q.isMetBy(wc.sources, confirmed) }) {
 		return
 	}
-	lo, hi := f.tokenRange()
+	lo, hi := wc.tokenRange()
 	l := &initialLoad{
-		feed:    f,
-		view:    f.hub.mu.view,
-		plan:    f.plan,
-		serial:  f.hub.nextSerialLocked(),
-		sources: f.sources,
-		size:    newSizeForecast(f.Key, lo, hi),
+		cache:   wc,
+		view:    wc.hub.mu.view,
+		plan:    wc.plan,
+		serial:  wc.hub.nextSerialLocked(),
+		sources: wc.sources,
+		size:    newSizeForecast(wc.Key, lo, hi),
 	}
-	for i := range f.sources {
-		s := &f.sources[i]
+	for i := range wc.sources {
+		s := &wc.sources[i]
 		s.listing = true
 		if s.confirmed {
-			s.queueProgressAt = &f.hub.mu.lastProgressAt
+			s.queueProgressAt = &wc.hub.mu.lastProgressAt
 			l.members = append(l.members, s)
 			l.links = append(l.links, s.link.id)
 		}
 	}
-	f.awaitingLoad = false
-	f.hub.startTask(l.run)
+	wc.awaitingLoad = false
+	wc.hub.startTask(l.run)
 }
 
 // run performs the load, and then schedules separate listings of the remaining owners. If the load fails, every
 // owner is listed separately.
 func (l *initialLoad) run() {
-	f := l.feed
-	h := l.feed.hub
+	f := l.cache
+	h := l.cache.hub
 	began := h.now()
-	err := l.listPartitions()
+	err := l.scanPartitions()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if f.ended != nil {
@@ -108,9 +108,9 @@ func (l *initialLoad) run() {
 	}
 	now := h.now()
 	if err == nil {
-		f.rereadMissingLocked(l.serial, 0, now, func(string) bool { return true })
+		f.rereadMissingKeysLocked(l.serial, 0, now, func(string) bool { return true })
 		for i, s := range l.members {
-			s.finishListingLocked(began, l.links[i] == s.link.id)
+			s.finishScanLocked(began, l.links[i] == s.link.id)
 		}
 	}
 	for i := range l.sources {
@@ -121,15 +121,15 @@ func (l *initialLoad) run() {
 			s.nextListingAt = now + tick
 		}
 		if !s.link.closed {
-			s.listIfDueLocked(now)
+			s.scanIfDueLocked(now)
 		}
 	}
 	f.wakeStartingWatchersLocked()
 }
 
-// listPartitions scans the feed's partitions. Consecutive partitions with the same owners are scanned as one range.
-func (l *initialLoad) listPartitions() error {
-	h := l.feed.hub
+// scanPartitions scans the feed's partitions. Consecutive partitions with the same owners are scanned as one range.
+func (l *initialLoad) scanPartitions() error {
+	h := l.cache.hub
 	if err := h.loading.LockBefore(h.life.Context(), run.Forever); err != nil {
 		return err
 	}
@@ -138,15 +138,15 @@ func (l *initialLoad) listPartitions() error {
 	if l.shouldAbandon() {
 		return errs.Stale
 	}
-	lo, hi := l.feed.tokenRange()
+	lo, hi := l.cache.tokenRange()
 	for p := l.plan.first; p <= l.plan.last; p++ {
-		holders := l.membersHolding(p)
+		holders := l.ownersOfPartition(p)
 		first, _ := l.view.Ring.Range(p)
-		for p < l.plan.last && slices.Equal(holders, l.membersHolding(p+1)) {
+		for p < l.plan.last && slices.Equal(holders, l.ownersOfPartition(p+1)) {
 			p++
 		}
 		_, last := l.view.Ring.Range(p)
-		if err := l.listRange(holders, max(lo, first), min(hi, last)); err != nil {
+		if err := l.scanRange(holders, max(lo, first), min(hi, last)); err != nil {
 			return err
 		}
 	}
@@ -154,40 +154,40 @@ func (l *initialLoad) listPartitions() error {
 }
 
 func (l *initialLoad) markDequeued() {
-	h := l.feed.hub
+	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.members {
-		s.markDequeuedLocked(h.now())
+		s.markScanDequeuedLocked(h.now())
 	}
 }
 
 // shouldAbandon reports whether the feed ended while the load was queued, or one of the load's owners has timed out
 // recently.
 func (l *initialLoad) shouldAbandon() bool {
-	h := l.feed.hub
+	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	late := func(s *feedSource) bool { return h.now() < s.link.pageTimedOutAt+lateOwnerPenalty }
-	return l.feed.ended != nil || slices.ContainsFunc(l.members, late)
+	late := func(s *watchedOwner) bool { return h.now() < s.link.pageTimedOutAt+lateOwnerPenalty }
+	return l.cache.ended != nil || slices.ContainsFunc(l.members, late)
 }
 
-func (l *initialLoad) noteLateOwner(s *feedSource) {
-	h := l.feed.hub
+func (l *initialLoad) noteOwnerTimedOut(s *watchedOwner) {
+	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.link.pageTimedOutAt = h.now()
 }
 
-func (l *initialLoad) membersHolding(p int) []*feedSource {
-	return slices.DeleteFunc(slices.Clone(l.members), func(s *feedSource) bool { return !s.holdsPartition(l.view, p) })
+func (l *initialLoad) ownersOfPartition(p int) []*watchedOwner {
+	return slices.DeleteFunc(slices.Clone(l.members), func(s *watchedOwner) bool { return !s.holdsPartition(l.view, p) })
 }
 
-// listRange scans the tokens from lo to hi on all holders. It requests the next pages before it applies the current
+// scanRange scans the tokens from lo to hi on all holders. It requests the next pages before it applies the current
 // pages.
-func (l *initialLoad) listRange(holders []*feedSource, lo, hi uint64) error {
-	h := l.feed.hub
-	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.feed.Key)}
+func (l *initialLoad) scanRange(holders []*watchedOwner, lo, hi uint64) error {
+	h := l.cache.hub
+	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.cache.Key)}
 	at := h.readClocks()
 	for asked := l.requestPages(holders, q); ; {
 		pages, last, err := l.awaitPages(holders, asked, q.After)
@@ -202,7 +202,7 @@ func (l *initialLoad) listRange(holders []*feedSource, lo, hi uint64) error {
 			q.Lo = reached
 			asked = l.requestPages(holders, q)
 		}
-		l.addToForecast(pages, reached, at.time)
+		l.addToSizeForecast(pages, reached, at.time)
 		if err := l.applyPages(holders, pages, at); err != nil || last == nil {
 			return err
 		}
@@ -212,14 +212,14 @@ func (l *initialLoad) listRange(holders []*feedSource, lo, hi uint64) error {
 
 // requestPages sends q to each holder. It returns one channel per holder, which receives one result unless the node
 // closes.
-func (l *initialLoad) requestPages(holders []*feedSource, q replica.ScanRequest) (asked []chan pageResult) {
+func (l *initialLoad) requestPages(holders []*watchedOwner, q replica.ScanRequest) (asked []chan pageResult) {
 	for _, s := range holders {
 		q := q
 		done := make(chan pageResult, 1)
 		q.To = s.link.uid
 		asked = append(asked, done)
-		l.feed.hub.startTask(func() {
-			page, err := l.feed.hub.fetchLoadPage(q)
+		l.cache.hub.startTask(func() {
+			page, err := l.cache.hub.fetchLoadPage(q)
 			done <- pageResult{page, err}
 		})
 	}
@@ -229,14 +229,14 @@ func (l *initialLoad) requestPages(holders []*feedSource, q replica.ScanRequest)
 // awaitPages waits for every holder's page, and truncates the pages so that they all cover the same key range. It
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(
-	holders []*feedSource, asked []chan pageResult, after []byte,
+	holders []*watchedOwner, asked []chan pageResult, after []byte,
 ) (pages []owner.ListReply, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
-		a, err := run.Wait(l.feed.hub.life.Context(), until, done)
+		a, err := run.Wait(l.cache.hub.life.Context(), until, done)
 		switch {
 		case err != nil:
-			l.noteLateOwner(holders[i])
+			l.noteOwnerTimedOut(holders[i])
 			return nil, nil, err
 		case a.err != nil:
 			return nil, nil, a.err
@@ -255,9 +255,9 @@ func (l *initialLoad) awaitPages(
 	return pages, last, nil
 }
 
-// addToForecast adds the smallest of the pages to the size forecast. Larger pages may come from owners that missed
+// addToSizeForecast adds the smallest of the pages to the size forecast. Larger pages may come from owners that missed
 // deletes.
-func (l *initialLoad) addToForecast(pages []owner.ListReply, reached uint64, now time.Time) {
+func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, reached uint64, now time.Time) {
 	before := l.size
 	for i := range pages {
 		after := before
@@ -270,13 +270,13 @@ func (l *initialLoad) addToForecast(pages []owner.ListReply, reached uint64, now
 
 // applyPages adds the records in the owners' scan pages to the feed. It fails if the feed has ended or the owners
 // have changed.
-func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.ListReply, requestedAt clockReadings) error {
-	f := l.feed
-	h := l.feed.hub
+func (l *initialLoad) applyPages(holders []*watchedOwner, pages []owner.ListReply, requestedAt clockReadings) error {
+	f := l.cache
+	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range l.members {
-		s.applyForecastLocked(l.size.bytes())
+		s.applySizeForecastLocked(l.size.bytes())
 	}
 	now := f.awaitReadsLocked(l.members...)
 	for f.ended == nil && !holders[0].link.closed {
@@ -298,7 +298,7 @@ func (l *initialLoad) applyPages(holders []*feedSource, pages []owner.ListReply,
 				continue
 			}
 			if !adopts {
-				e = holders[i].noteListedRecordLocked(&p.Records[0], now)
+				e = holders[i].noteScannedRecordLocked(&p.Records[0], now)
 			}
 			having++
 			p.Records = p.Records[1:]
@@ -339,13 +339,13 @@ func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed b
 
 // addAgreedRecordLocked adds a new key to the feed without reading it, using a record on which a read quorum
 // agrees.
-func (f *feed) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
-	e := f.addEntryLocked(key, true)
-	if f.ended == nil {
+func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
+	e := wc.addEntryLocked(key, true)
+	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.
 		r.Value = bytes.Clone(r.Value)
 		// No watcher has started yet, so the change need not be announced.
-		f.storeStateLocked(e, ReadResult{r, at})
+		wc.storeStateLocked(e, ReadResult{r, at})
 	}
 	return e
 }
@@ -355,7 +355,7 @@ func (f *feed) addAgreedRecordLocked(key string, r replica.Record, at time.Time)
 func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.ListReply, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
-		a := h.askAcrossEpochs(q, func(q replica.ScanRequest) cluster.Answer {
+		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
 			return h.cluster.AskWhileUp(q.To, q.Epoch, owner.OpList, q.Append(nil), deadline)
 		})
 		return cluster.Decode(a, owner.DecodeListReply)
@@ -396,7 +396,7 @@ func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now
 	stamp := vclock.NewStamp(now)
 	for i := range records {
 		r := &records[i]
-		if (!c.ofGroup && inGroup(r.Key)) || r.Deleted() || r.Gone(stamp) {
+		if (!c.ofGroup && isInKeyGroup(r.Key)) || r.Deleted() || r.Gone(stamp) {
 			continue
 		}
 		c.keys++
@@ -404,7 +404,7 @@ func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now
 	}
 }
 
-func inGroup(key []byte) bool {
+func isInKeyGroup(key []byte) bool {
 	_, _, ok := group.Split(string(key))
 	return ok
 }
@@ -417,13 +417,13 @@ func (c *sizeForecast) bytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applyForecastLocked records the feed size that a scan predicts, and ends the feed early if it clearly will not
+// applySizeForecastLocked records the feed size that a scan predicts, and ends the feed early if it clearly will not
 // fit in memory. The predictions of a read quorum must agree, because a minority of owners may have missed deletes
 // and overestimate the size.
-func (s *feedSource) applyForecastLocked(bytes int64) {
-	f := s.feed
+func (s *watchedOwner) applySizeForecastLocked(bytes int64) {
+	f := s.cache
 	s.expectedBytes = bytes
-	tooMuch := func(s *feedSource) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
+	tooMuch := func(s *watchedOwner) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
 	quorumAgrees := func(q readQuorum) bool { return q.isMetBy(f.sources, tooMuch) }
 	if len(f.sources) > 0 && tooMuch(s) && slices.ContainsFunc(f.plan.quorums, quorumAgrees) {
 		f.endLocked(f.hub.tooLargeError(bytes))

@@ -44,11 +44,11 @@ type readQuorum struct {
 }
 
 // tokenRange returns the lowest and highest token that a key of the feed can have.
-func (f *feed) tokenRange() (lo, hi uint64) {
-	if !f.Prefix {
-		return ring.Token(f.Key), ring.Token(f.Key)
+func (wc *watchCache) tokenRange() (lo, hi uint64) {
+	if !wc.Prefix {
+		return ring.Token(wc.Key), ring.Token(wc.Key)
 	}
-	lo, hi = group.TokenRange(f.Key)
+	lo, hi = group.TokenRange(wc.Key)
 	return lo, min(hi, store.LastToken)
 }
 
@@ -76,31 +76,31 @@ func newQuorumPlan(v *cluster.View, s planScope) *quorumPlan {
 	return pl
 }
 
-// connectLocked links the feed to all owners of its partitions in the hub's epoch.
-func (f *feed) connectLocked() {
-	h := f.hub
-	v := f.hub.mu.view
-	lo, hi := f.tokenRange()
-	s := planScope{v.Ring.Partition(lo), v.Ring.Partition(hi), f.level}
+// connectToOwnersLocked links the feed to all owners of its partitions in the hub's epoch.
+func (wc *watchCache) connectToOwnersLocked() {
+	h := wc.hub
+	v := wc.hub.mu.view
+	lo, hi := wc.tokenRange()
+	s := planScope{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
 	if h.mu.plans[s] == nil {
 		h.mu.plans[s] = newQuorumPlan(v, s)
 	}
-	f.plan = h.mu.plans[s]
-	f.quietUntil = 0
-	if errors.Is(f.plan.err, errs.Invalid) && f.asOf == 0 {
-		f.endLocked(f.plan.err)
+	wc.plan = h.mu.plans[s]
+	wc.quietUntil = 0
+	if errors.Is(wc.plan.err, errs.Invalid) && wc.asOf == 0 {
+		wc.endLocked(wc.plan.err)
 		return
 	}
-	f.sources = make([]feedSource, len(f.plan.owners))
-	f.awaitingLoad = f.Prefix && f.asOf == 0 && v.Move == nil
-	for i, uid := range f.plan.owners {
-		f.sources[i] = feedSource{feed: f, link: h.findOrAddLinkLocked(uid)}
-		f.sources[i].link.addSourceLocked(&f.sources[i])
+	wc.sources = make([]watchedOwner, len(wc.plan.owners))
+	wc.awaitingLoad = wc.Prefix && wc.asOf == 0 && v.Move == nil
+	for i, uid := range wc.plan.owners {
+		wc.sources[i] = watchedOwner{cache: wc, link: h.findOrAddLinkLocked(uid)}
+		wc.sources[i].link.addSourceLocked(&wc.sources[i])
 	}
 }
 
 // isMetBy reports whether the sources for which matches returns true form a read quorum.
-func (q *readQuorum) isMetBy(sources []feedSource, matches func(*feedSource) bool) bool {
+func (q *readQuorum) isMetBy(sources []watchedOwner, matches func(*watchedOwner) bool) bool {
 	var set uint64
 	for bit, i := range q.owners {
 		if matches(&sources[i]) {
@@ -112,63 +112,63 @@ func (q *readQuorum) isMetBy(sources []feedSource, matches func(*feedSource) boo
 
 // reportedUpTo returns the latest time up to which a read quorum has reported every stored write (rule:
 // watch-quorum).
-func (q *readQuorum) reportedUpTo(sources []feedSource) (latest instant) {
+func (q *readQuorum) reportedUpTo(sources []watchedOwner) (latest instant) {
 	for _, candidate := range q.owners {
 		at := sources[candidate].reportedUpTo()
-		if q.isMetBy(sources, func(s *feedSource) bool { return s.reportedUpTo() >= at }) || !defences.WatchQuorum {
+		if q.isMetBy(sources, func(s *watchedOwner) bool { return s.reportedUpTo() >= at }) || !defences.WatchQuorum {
 			latest = max(latest, at)
 		}
 	}
 	return latest
 }
 
-// advanceAsOfLocked advances f.asOf, the time up to which the feed is known to be up to date. A read quorum of each
+// advanceCaughtUpTimeLocked advances f.asOf, the time up to which the feed is known to be up to date. A read quorum of each
 // partition must have reported its writes up to that time, and the feed must have read the reported keys (rule:
 // watch-open).
-func (f *feed) advanceAsOfLocked() {
-	if len(f.sources) == 0 {
+func (wc *watchCache) advanceCaughtUpTimeLocked() {
+	if len(wc.sources) == 0 {
 		return
 	}
-	if len(f.hub.mu.expiring) > 0 {
+	if len(wc.hub.mu.expiring) > 0 {
 		// A value may have expired during a read. Mark its key dirty before asOf advances.
-		f.hub.rereadExpiredLocked(f.hub.now())
+		wc.hub.rereadExpiredLocked(wc.hub.now())
 	}
-	proven := f.plan.quorums[0].reportedUpTo(f.sources)
-	for i := 1; i < len(f.plan.quorums); i++ {
-		proven = min(proven, f.plan.quorums[i].reportedUpTo(f.sources))
+	proven := wc.plan.quorums[0].reportedUpTo(wc.sources)
+	for i := 1; i < len(wc.plan.quorums); i++ {
+		proven = min(proven, wc.plan.quorums[i].reportedUpTo(wc.sources))
 	}
-	for _, g := range f.dirty {
-		if proven <= f.asOf || !defences.WatchOpen {
+	for _, g := range wc.dirty {
+		if proven <= wc.asOf || !defences.WatchOpen {
 			break
 		}
 		proven = min(proven, g.since)
 	}
-	f.asOf = max(f.asOf, proven)
+	wc.asOf = max(wc.asOf, proven)
 }
 
 // pollOwnersForNewWatcherLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as
 // soon as possible.
-func (f *feed) pollOwnersForNewWatcherLocked(start instant) {
-	if f.newestWatcherStart == 0 {
-		f.hub.mu.awaited = append(f.hub.mu.awaited, f)
+func (wc *watchCache) pollOwnersForNewWatcherLocked(start instant) {
+	if wc.newestWatcherStart == 0 {
+		wc.hub.mu.awaited = append(wc.hub.mu.awaited, wc)
 	}
-	f.newestWatcherStart = start
-	f.quietUntil = 0
-	for i := range f.sources {
-		f.sources[i].link.pollNowLocked()
+	wc.newestWatcherStart = start
+	wc.quietUntil = 0
+	for i := range wc.sources {
+		wc.sources[i].link.pollNowLocked()
 	}
 }
 
 // wakeStartingWatchersLocked advances f.asOf and wakes the new watchers whose start time it has reached, so that
 // they need not wait for the next tick.
-func (f *feed) wakeStartingWatchersLocked() {
-	before := f.asOf
-	if f.ended != nil || before >= f.newestWatcherStart {
+func (wc *watchCache) wakeStartingWatchersLocked() {
+	before := wc.asOf
+	if wc.ended != nil || before >= wc.newestWatcherStart {
 		return
 	}
-	f.advanceAsOfLocked()
-	for _, w := range f.watchers {
-		if before < w.start && w.start <= f.asOf {
+	wc.advanceCaughtUpTimeLocked()
+	for _, w := range wc.watchers {
+		if before < w.start && w.start <= wc.asOf {
 			w.wake()
 		}
 	}
@@ -176,7 +176,7 @@ func (f *feed) wakeStartingWatchersLocked() {
 
 // wakeStartingWatchersLocked wakes the new watchers of every feed that has now caught up with their start time.
 func (h *Hub) wakeStartingWatchersLocked() {
-	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *feed) bool {
+	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *watchCache) bool {
 		f.wakeStartingWatchersLocked()
 		if f.ended != nil || f.asOf >= f.newestWatcherStart {
 			f.newestWatcherStart = 0
@@ -187,34 +187,34 @@ func (h *Hub) wakeStartingWatchersLocked() {
 
 // isLoadingLocked reports whether the feed is behind only because it has many keys to load: enough owners are
 // current or being scanned, and no read is failing.
-func (f *feed) isLoadingLocked(now instant) bool {
-	busy := func(s *feedSource) bool { return s.isMakingProgress(now) }
-	healthy := func(s *feedSource) bool { return busy(s) || now-s.reportedUpTo() <= StaleAfter }
+func (wc *watchCache) isLoadingLocked(now instant) bool {
+	busy := func(s *watchedOwner) bool { return s.isMakingProgress(now) }
+	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.reportedUpTo() <= StaleAfter }
 	// After the scans have finished, the keys from their last pages may still have to be read.
-	working := f.asOf == 0 && f.reading && len(f.dirty) > smallBatchKeys
-	for i := range f.sources {
-		working = working || busy(&f.sources[i])
+	working := wc.asOf == 0 && wc.reading && len(wc.dirty) > smallBatchKeys
+	for i := range wc.sources {
+		working = working || busy(&wc.sources[i])
 	}
-	unmet := func(q readQuorum) bool { return !q.isMetBy(f.sources, healthy) }
-	return working && len(f.sources) > 0 && f.readErr == nil && !slices.ContainsFunc(f.plan.quorums, unmet)
+	unmet := func(q readQuorum) bool { return !q.isMetBy(wc.sources, healthy) }
+	return working && len(wc.sources) > 0 && wc.readErr == nil && !slices.ContainsFunc(wc.plan.quorums, unmet)
 }
 
 // staleCauseLocked returns an error that explains why the feed is stale.
-func (f *feed) staleCauseLocked(now instant) error {
-	h := f.hub
+func (wc *watchCache) staleCauseLocked(now instant) error {
+	h := wc.hub
 	switch {
 	case !h.cluster.Ready():
 		return h.cluster.NotReadyError()
-	case f.readErr != nil:
-		return f.readErr
-	case f.plan != nil && f.plan.err != nil:
-		return fmt.Errorf("%w: the level %q cannot be met", errs.Unavailable, f.level)
-	case f.isLoadingLocked(now):
+	case wc.readErr != nil:
+		return wc.readErr
+	case wc.plan != nil && wc.plan.err != nil:
+		return fmt.Errorf("%w: the level %q cannot be met", errs.Unavailable, wc.level)
+	case wc.isLoadingLocked(now):
 		return fmt.Errorf("%w: the keys are being listed again", errs.Unavailable)
 	}
 	var silent []string
-	for i := range f.sources {
-		if s := &f.sources[i]; now-s.reportedUpTo() > StaleAfter-tick {
+	for i := range wc.sources {
+		if s := &wc.sources[i]; now-s.reportedUpTo() > StaleAfter-tick {
 			silent = append(silent, fmt.Sprintf("%s: %v", h.mu.view.Node(s.link.uid).ID, cmp.Or(s.link.failure, s.failure, errs.NoAnswer)))
 		}
 	}

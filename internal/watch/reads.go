@@ -47,107 +47,107 @@ type unreadWrites struct {
 	mustRead bool
 }
 
-// noteReportLocked records that an owner has stored the writes in history, and schedules a read of key if the feed
+// noteKeyChangedLocked records that an owner has stored the writes in history, and schedules a read of key if the feed
 // lacks them. If history is nil, the key is always read. The since argument is a lower bound on when the writes
 // were stored.
-func (f *feed) noteReportLocked(key string, history *vclock.History, since, now instant) {
-	e := f.entries.find(key)
+func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, since, now instant) {
+	e := wc.entries.find(key)
 	if e == nil {
-		e = f.addEntryLocked(key, false)
+		e = wc.addEntryLocked(key, false)
 	}
-	if f.ended == nil {
+	if wc.ended == nil {
 		e.weight = maxWeight
-		f.markDirtyLocked(e, history, since, now)
+		wc.markDirtyLocked(e, history, since, now)
 	}
 }
 
 // addEntryLocked creates the entry for a new key, which came from a listing if listed is true. The feed may end as
 // a result, if it exceeds the memory limit.
-func (f *feed) addEntryLocked(key string, listed bool) *entry {
+func (wc *watchCache) addEntryLocked(key string, listed bool) *entry {
 	// Set queued temporarily, so that chargeMemoryLocked does not drop the new entry to free memory.
 	e := &entry{key: key, queued: true}
-	if f.ended == nil {
-		f.entries.add(e, listed)
-		f.chargeMemoryLocked(e.size())
+	if wc.ended == nil {
+		wc.entries.add(e, listed)
+		wc.chargeMemoryLocked(e.size())
 	}
 	e.queued = false
 	return e
 }
 
 // markDirtyLocked marks e as dirty and schedules a read, unless e's state already covers history. See
-// noteReportLocked for the arguments.
-func (f *feed) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
+// noteKeyChangedLocked for the arguments.
+func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
 		return
 	}
-	if f.dirty == nil {
-		f.dirty = map[*entry]*unreadWrites{}
+	if wc.dirty == nil {
+		wc.dirty = map[*entry]*unreadWrites{}
 	}
-	g := f.dirty[e]
+	g := wc.dirty[e]
 	if g == nil {
 		g = &unreadWrites{since: since}
-		f.dirty[e] = g
+		wc.dirty[e] = g
 	}
 	g.since = max(min(since, g.since), e.readAt)
 	e.reports++
-	f.quietUntil = 0
+	wc.quietUntil = 0
 	if history == nil {
 		g.mustRead = true
 	} else {
 		g.reported = g.reported.Join(*history)
 	}
-	f.queueReadLocked(e)
+	wc.queueReadLocked(e)
 }
 
-func (f *feed) queueReadLocked(e *entry) {
+func (wc *watchCache) queueReadLocked(e *entry) {
 	if !e.queued {
 		e.queued = true
-		f.readQueue = append(f.readQueue, e)
+		wc.readQueue = append(wc.readQueue, e)
 	}
-	if !f.reading {
-		f.reading = f.hub.startTask(f.readQueuedKeys)
+	if !wc.reading {
+		wc.reading = wc.hub.startTask(wc.readQueuedKeys)
 	}
 }
 
 // readQueuedKeys reads queued keys until none are left. At most one goroutine per feed runs it, so the reads of a
 // key are sequential and the key's state never goes back in time.
-func (f *feed) readQueuedKeys() {
-	h := f.hub
+func (wc *watchCache) readQueuedKeys() {
+	h := wc.hub
 	for more := true; more && h.reading.LockBefore(h.life.Context(), run.Forever) == nil; {
 		h.mu.Lock()
-		b := newReadBatch(f.takeReadBatchLocked())
+		b := newReadBatch(wc.takeReadBatchLocked())
 		h.mu.Unlock()
 		// Evaluate expiry at the time before the read. A value whose deadline passes during the read may have been
 		// renewed without the read seeing it.
 		began := h.now()
 		at := h.cluster.AgreedTime()
 		got := make([]coord.Found, len(b.keys))
-		h.coord.GetMany(h.life.Context(), b.keys, f.level, coord.Unpacked, got, b.failed)
+		h.coord.GetMany(h.life.Context(), b.keys, wc.level, coord.Unpacked, got, b.failed)
 		h.reading.Unlock()
 
 		h.mu.Lock()
 		changed := false
-		f.readErr = nil
-		for i := 0; i < len(b.entries) && f.ended == nil; i++ {
+		wc.readErr = nil
+		for i := 0; i < len(b.entries) && wc.ended == nil; i++ {
 			e := b.entries[i]
 			if b.failed[i] != nil {
 				// The entry stays dirty, so the next tick retries the read.
-				f.readErr = b.failed[i]
+				wc.readErr = b.failed[i]
 				e.queued = false
 				continue
 			}
-			changed = f.storeStateLocked(e, ReadResult{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
-			f.finishReadLocked(e, began, e.reports != b.reports[i])
+			changed = wc.storeStateLocked(e, ReadResult{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
+			wc.finishReadLocked(e, began, e.reports != b.reports[i])
 		}
 		if changed {
-			f.announceChangesLocked(h.now())
+			wc.announceChangesLocked(h.now())
 		}
-		f.wakeStartingWatchersLocked()
-		more = len(f.readQueue) > 0
+		wc.wakeStartingWatchersLocked()
+		more = len(wc.readQueue) > 0
 		if !more {
-			f.reading = false
-			f.readQueue = nil
+			wc.reading = false
+			wc.readQueue = nil
 		}
 		h.mu.Unlock()
 	}
@@ -168,14 +168,14 @@ func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 }
 
 // takeReadBatchLocked removes the next batch of entries from the read queue and returns it.
-func (f *feed) takeReadBatchLocked() (batch []*entry) {
+func (wc *watchCache) takeReadBatchLocked() (batch []*entry) {
 	n := 0
-	for size := 0; n < min(len(f.readQueue), maxReadKeys) && size < maxReadBytes; n++ {
-		size += int(f.readQueue[n].weight)
+	for size := 0; n < min(len(wc.readQueue), maxReadKeys) && size < maxReadBytes; n++ {
+		size += int(wc.readQueue[n].weight)
 	}
-	batch = f.readQueue[:n:n]
-	f.readQueue = f.readQueue[n:]
-	f.resumeListingsLocked()
+	batch = wc.readQueue[:n:n]
+	wc.readQueue = wc.readQueue[n:]
+	wc.resumeScansLocked()
 	return batch
 }
 
@@ -197,7 +197,7 @@ func newReadBatch(entries []*entry) readBatch {
 }
 
 // storeStateLocked sets the state of e from a read, and reports whether the change is visible to watchers.
-func (f *feed) storeStateLocked(e *entry, r ReadResult) (changed bool) {
+func (wc *watchCache) storeStateLocked(e *entry, r ReadResult) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
 	// An expired value stays expired even if the clocks are set back. A changed record is evaluated at the new
@@ -211,18 +211,18 @@ func (f *feed) storeStateLocked(e *entry, r ReadResult) (changed bool) {
 		s.Deadline = expiredAt(old, r)
 	}
 	e.state.Store(s)
-	expiresFirst := f.hub.mu.expiring.set(f, e, expires)
+	expiresFirst := wc.hub.mu.expiring.set(wc, e, expires)
 	if expiresFirst {
-		f.hub.alarm.Set()
+		wc.hub.alarm.Set()
 	}
 	if s.Hash == 0 {
-		f.dead++
+		wc.dead++
 	}
 	changed = (old == nil && s.Hash != 0) || (old != nil && old.Hash != s.Hash)
 	if changed {
-		f.logChangeLocked(e)
+		wc.logChangeLocked(e)
 	}
-	f.chargeMemoryLocked(e.size() - size)
+	wc.chargeMemoryLocked(e.size() - size)
 	return changed
 }
 
@@ -282,48 +282,48 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 //
 // Waiting for another report would not be safe. A second owner could store the write, complete its quorum, and
 // become unreachable before reporting it.
-func (f *feed) finishReadLocked(e *entry, readStart instant, reportedMeanwhile bool) {
+func (wc *watchCache) finishReadLocked(e *entry, readStart instant, reportedMeanwhile bool) {
 	e.queued = false
 	e.readAt = readStart
-	if f.ended != nil {
+	if wc.ended != nil {
 		return
 	}
 	// g is not nil: only dirty entries are read, and only this function marks them clean.
-	g := f.dirty[e]
+	g := wc.dirty[e]
 	g.since = max(g.since, readStart)
 	g.mustRead = g.mustRead && reportedMeanwhile
 	switch {
 	case !g.mustRead && (e.history().Covers(g.reported) || (!defences.WatchCover && !reportedMeanwhile)):
-		delete(f.dirty, e)
-		if len(f.dirty) == 0 {
-			f.dirty = nil // Go maps do not shrink, so release the memory.
+		delete(wc.dirty, e)
+		if len(wc.dirty) == 0 {
+			wc.dirty = nil // Go maps do not shrink, so release the memory.
 		}
 	case reportedMeanwhile:
-		f.queueReadLocked(e)
+		wc.queueReadLocked(e)
 	}
 }
 
 // rereadDirtyLocked schedules another read of each dirty entry that is not already queued.
-func (f *feed) rereadDirtyLocked() {
+func (wc *watchCache) rereadDirtyLocked() {
 	var idle []*entry
-	for e := range f.dirty {
+	for e := range wc.dirty {
 		if !e.queued {
 			idle = append(idle, e)
 		}
 	}
 	slices.SortFunc(idle, func(a, b *entry) int { return strings.Compare(a.key, b.key) })
 	for _, e := range idle {
-		f.queueReadLocked(e)
+		wc.queueReadLocked(e)
 	}
-	if len(idle) > 0 && !f.readingAllOwners && f.readErr == nil {
-		f.readingAllOwners = f.hub.startTask(func() { f.readFromAllOwners(idle) })
+	if len(idle) > 0 && !wc.readingAllOwners && wc.readErr == nil {
+		wc.readingAllOwners = wc.hub.startTask(func() { wc.readFromAllOwners(idle) })
 	}
 }
 
 // readFromAllOwners reads the keys at level All, so that read repair replicates writes that only a minority has. A
 // reported write that even this read does not find has been purged or lost, and the feed stops waiting for it.
-func (f *feed) readFromAllOwners(entries []*entry) {
-	h := f.hub
+func (wc *watchCache) readFromAllOwners(entries []*entry) {
+	h := wc.hub
 	for batch := range slices.Chunk(entries, smallBatchKeys) {
 		h.mu.Lock()
 		b := newReadBatch(batch)
@@ -334,17 +334,17 @@ func (f *feed) readFromAllOwners(entries []*entry) {
 		cancel()
 		h.mu.Lock()
 		for i, e := range batch {
-			if g := f.dirty[e]; g != nil && b.failed[i] == nil && e.reports == b.reports[i] {
+			if g := wc.dirty[e]; g != nil && b.failed[i] == nil && e.reports == b.reports[i] {
 				g.reported = historyOf(got[i].Record)
 			}
 		}
-		over := f.ended != nil
+		over := wc.ended != nil
 		h.mu.Unlock()
 		if over || !slices.Contains(b.failed, nil) {
 			break
 		}
 	}
 	h.mu.Lock()
-	f.readingAllOwners = false
+	wc.readingAllOwners = false
 	h.mu.Unlock()
 }

@@ -37,20 +37,20 @@ type reporter struct {
 	// startTask starts a goroutine, or returns false if the node is closing.
 	startTask func(func()) bool
 
-	// mu must be acquired before servedLink.mu.
+	// mu must be acquired before servedPollLink.mu.
 	mu struct {
 		sync.RWMutex
-		links map[wire.LinkID]*servedLink
+		links map[wire.LinkID]*servedPollLink
 		index subscriptionIndex
 	}
 }
 
-// A servedLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
-type servedLink struct {
-	id         wire.LinkID
-	generation store.Generation
-	wakeup     run.Signal
-	feeds      map[uint64]*subscription // guarded by the reporter's mu
+// A servedPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
+type servedPollLink struct {
+	id            wire.LinkID
+	generation    store.Generation
+	wakeup        run.Signal
+	subscriptions map[uint64]*subscription // guarded by the reporter's mu
 
 	mu struct {
 		sync.Mutex
@@ -70,8 +70,8 @@ type servedLink struct {
 
 // A reportKey identifies a changed key within a feed. Waiting reports with the same reportKey are merged.
 type reportKey struct {
-	feed uint64
-	key  string
+	cacheID uint64
+	key     string
 }
 
 // A pendingRequest is a long poll that is waiting for its reply. Its answer callback must not block.
@@ -125,11 +125,11 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (
 	}
 	for _, c := range q.Changes {
 		// A retried request may repeat filter changes that were already applied.
-		if s := l.feeds[c.Feed]; s == nil && !c.End {
-			l.feeds[c.Feed] = &subscription{c.Filter, l, c.Feed}
-			o.mu.index.add(l.feeds[c.Feed])
+		if s := l.subscriptions[c.Feed]; s == nil && !c.End {
+			l.subscriptions[c.Feed] = &subscription{c.Filter, l, c.Feed}
+			o.mu.index.add(l.subscriptions[c.Feed])
 		} else if s != nil && c.End {
-			delete(l.feeds, c.Feed)
+			delete(l.subscriptions, c.Feed)
 			o.mu.index.remove(s)
 		}
 	}
@@ -148,8 +148,8 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (
 	return replaced, true
 }
 
-func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedLink {
-	l := &servedLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), feeds: map[uint64]*subscription{}}
+func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedPollLink {
+	l := &servedPollLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
 	started := o.startTask(func() { o.serveLink(l) })
 	if !started {
@@ -174,7 +174,7 @@ func (o *reporter) observeRecord(rec lsm.Record) {
 	history := historyOf(store.ToReplicaRecord(rec))
 	for _, s := range matched {
 		s.link.mu.Lock()
-		s.link.addReportLocked(wire.Report{Feed: s.feed, Key: key, History: history})
+		s.link.addReportLocked(wire.Report{Feed: s.cacheID, Key: key, History: history})
 		asked := s.link.mu.pending != nil
 		s.link.mu.Unlock()
 		if asked {
@@ -193,7 +193,7 @@ func historyOf(r replica.Record) vclock.History {
 	return set.History
 }
 
-func (l *servedLink) addReportLocked(r wire.Report) {
+func (l *servedPollLink) addReportLocked(r wire.Report) {
 	switch i, waits := l.mu.indexOf[reportKey{r.Feed, r.Key}]; {
 	case waits && !l.mu.waiting[i].History.Covers(r.History):
 		l.mu.waiting[i].History = l.mu.waiting[i].History.Join(r.History)
@@ -213,7 +213,7 @@ func (l *servedLink) addReportLocked(r wire.Report) {
 }
 
 // serveLink answers a link's requests until the link has to be dropped.
-func (o *reporter) serveLink(l *servedLink) {
+func (o *reporter) serveLink(l *servedPollLink) {
 	defer o.dropLink(l)
 	for {
 		now := run.Now()
@@ -233,7 +233,7 @@ func (o *reporter) serveLink(l *servedLink) {
 		default:
 			asked.answer(p, nil)
 		}
-		if mustDrop || o.life.Stopped() || (asked != nil && o.hasNoFeeds(l)) {
+		if mustDrop || o.life.Stopped() || (asked != nil && o.hasNoSubscriptions(l)) {
 			return
 		}
 		_, _ = run.Wait(o.life.Context(), next, l.wakeup)
@@ -243,7 +243,7 @@ func (o *reporter) serveLink(l *servedLink) {
 // takeDueReply returns the pending long poll and its reply, if there are reports or the poll has waited long
 // enough. The result next is when to call takeDueReply again. A next that is not in the future means that the link
 // must be dropped.
-func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
+func (l *servedPollLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	asked = l.mu.pending
@@ -275,17 +275,17 @@ func (l *servedLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.
 	return asked, p, next
 }
 
-func (o *reporter) hasNoFeeds(l *servedLink) bool {
+func (o *reporter) hasNoSubscriptions(l *servedPollLink) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
-	return len(l.feeds) == 0
+	return len(l.subscriptions) == 0
 }
 
 // dropLink removes a link. After the last link is removed, the engine stops calling observeRecord.
-func (o *reporter) dropLink(l *servedLink) {
+func (o *reporter) dropLink(l *servedPollLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
-	for _, s := range l.feeds {
+	for _, s := range l.subscriptions {
 		o.mu.index.remove(s)
 	}
 	if len(o.mu.links) == 0 {
@@ -304,8 +304,8 @@ func (o *reporter) dropLink(l *servedLink) {
 // A subscription routes the changes that match a filter to one feed on a watching node.
 type subscription struct {
 	wire.Filter
-	link *servedLink
-	feed uint64
+	link    *servedPollLink
+	cacheID uint64
 }
 
 // A subscriptionIndex finds the subscriptions that match a key. It needs one map lookup, plus one for each distinct

@@ -23,7 +23,7 @@ const maxSortedKeys = 1 << 14
 
 // A Watcher is one consumer's position in a feed's change log. It is guarded by Hub.mu.
 type Watcher struct {
-	feed      *feed
+	cache     *watchCache
 	wake      func()
 	heartbeat bool
 	start     instant
@@ -46,8 +46,8 @@ func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
-	f := h.findOrAddFeedLocked(feedKey{filter, level}, now)
-	w := &Watcher{feed: f, wake: wake, heartbeat: heartbeat, start: now, notifiedAt: now}
+	f := h.findOrAddCacheLocked(cacheKey{filter, level}, now)
+	w := &Watcher{cache: f, wake: wake, heartbeat: heartbeat, start: now, notifiedAt: now}
 	f.watchers = append(f.watchers, w)
 	f.pollOwnersForNewWatcherLocked(now)
 	return w
@@ -55,7 +55,7 @@ func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake 
 
 // Close stops the watcher. Closing a feed's last watcher also ends the feed.
 func (w *Watcher) Close() {
-	f := w.feed
+	f := w.cache
 	f.hub.mu.Lock()
 	defer f.hub.mu.Unlock()
 	f.watchers = removeElement(f.watchers, w)
@@ -98,7 +98,7 @@ func (w *Watcher) Poll() (n Update[ReadResult], changes Changes, ok bool, err er
 // Await blocks until Poll returns an update or an error, ctx ends, or the node stops. The wake callback that was
 // passed to Watch must set woken.
 func (w *Watcher) Await(ctx context.Context, woken run.Signal) (Update[ReadResult], error) {
-	for life := w.feed.hub.life; !life.Stopped(); {
+	for life := w.cache.hub.life; !life.Stopped(); {
 		if err := run.ContextErr(ctx); err != nil {
 			return Update[ReadResult]{}, err
 		}
@@ -117,8 +117,8 @@ func (w *Watcher) Await(ctx context.Context, woken run.Signal) (Update[ReadResul
 // takeUpdate fills in n except for States, and returns the changed entries. It does both under one lock, so that
 // CaughtUp is never delivered before the changes that it covers.
 func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, err error) {
-	f := w.feed
-	h := w.feed.hub
+	f := w.cache
+	h := w.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if f.ended != nil {
@@ -126,10 +126,10 @@ func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, 
 	}
 	now := h.now()
 	if w.isStaleLocked(now) {
-		f.advanceAsOfLocked()
+		f.advanceCaughtUpTimeLocked()
 	}
 	turnsStale := !w.stale && w.isStaleLocked(now)
-	n.CaughtUp = w.isCaughtUpDueLocked(now)
+	n.CaughtUp = w.isCaughtUpEventDueLocked(now)
 	if n.CaughtUp || (w.begun && (turnsStale || w.next < f.announced)) {
 		entries, n.Whole = w.takeChangesLocked()
 	}
@@ -156,7 +156,7 @@ func (w *Watcher) takeUpdate(n *Update[ReadResult]) (entries []*entry, ok bool, 
 // takeChangesLocked returns the entries that have changed since the previous call. It returns all entries if the
 // watcher is new or has fallen behind the change log.
 func (w *Watcher) takeChangesLocked() (entries []*entry, all bool) {
-	f := w.feed
+	f := w.cache
 	from := w.next
 	w.next = f.logStart + uint64(len(f.log))
 	if w.begun && (from >= f.logStart || !defences.WatchLog) {
@@ -166,36 +166,36 @@ func (w *Watcher) takeChangesLocked() (entries []*entry, all bool) {
 	return f.entries.all(), true
 }
 
-// mayBeginLocked reports whether the feed is current as of the watcher's start. Before that, the feed may be older
+// isFirstSnapshotReadyLocked reports whether the feed is current as of the watcher's start. Before that, the feed may be older
 // than what the consumer has already read elsewhere (rule: watch-start).
-func (w *Watcher) mayBeginLocked() bool {
-	return w.feed.asOf >= w.start || (!defences.WatchStart && w.feed.asOf > 0)
+func (w *Watcher) isFirstSnapshotReadyLocked() bool {
+	return w.cache.asOf >= w.start || (!defences.WatchStart && w.cache.asOf > 0)
 }
 
 // isStaleLocked reports whether the feed was last known to be up to date more than StaleAfter ago. A new watcher is
 // not stale while the initial load makes progress. Otherwise a client would switch to another node and start
 // loading again.
 func (w *Watcher) isStaleLocked(now instant) bool {
-	return now-max(w.feed.asOf, w.start) > StaleAfter && (w.begun || !w.feed.isLoadingLocked(now))
+	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }
 
 // isLoadingNoticeDueLocked reports whether it is time to tell the consumer that the initial load is still running.
 func (w *Watcher) isLoadingNoticeDueLocked(now instant) bool {
-	return !w.begun && now-w.notifiedAt >= minHeartbeatInterval && w.feed.isLoadingLocked(now)
+	return !w.begun && now-w.notifiedAt >= minHeartbeatInterval && w.cache.isLoadingLocked(now)
 }
 
-func (w *Watcher) isCaughtUpDueLocked(now instant) bool {
+func (w *Watcher) isCaughtUpEventDueLocked(now instant) bool {
 	switch {
 	case !w.begun:
-		return w.mayBeginLocked()
-	case w.isStaleLocked(now) || w.feed.asOf == w.asOf:
+		return w.isFirstSnapshotReadyLocked()
+	case w.isStaleLocked(now) || w.cache.asOf == w.asOf:
 		return false
 	}
 	return w.stale || (w.heartbeat && now-w.notifiedAt >= minHeartbeatInterval)
 }
 
 func (w *Watcher) hasUpdateLocked(now instant) bool {
-	return w.isCaughtUpDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
+	return w.isCaughtUpEventDueLocked(now) || w.isLoadingNoticeDueLocked(now) || (!w.stale && w.isStaleLocked(now))
 }
 
 // FilterOf returns the filter for a watch's options. An empty argument means that the option was not set.

@@ -68,19 +68,19 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	n.Horizon = b.horizon
 	n.Uploaded = b.upload != nil
 	n.Recovering = last.forced
-	n.HasBase = !slices.ContainsFunc(c.intervals, func(t ownershipInterval) bool { return t.invalidatesBase(b) })
+	n.HasBase = !slices.ContainsFunc(c.intervals, func(t ownershipInterval) bool { return t.invalidatesBaseBackup(b) })
 
 	if b.upload == nil {
-		n.Suspect = c.history.holesUntil > 0 || c.history.Origin.Partial
+		n.Suspect = c.history.legacyLogEnd > 0 || c.history.Origin.Partial
 	} else {
-		n.Suspect = b.upload.From <= c.history.holesUntil
+		n.Suspect = b.upload.From <= c.history.legacyLogEnd
 	}
 
 	// A log segment contains writes to all of a node's partitions. To compare sizes, scale the base backup to the
 	// same number of partitions.
 	r := c.history.Epoch.Ring
 	token, _ := r.Range(c.partition)
-	p := c.planFromBase(b, token, never)
+	p := c.planReadFromBaseBackup(b, token, never)
 	owners := 0
 	for _, m := range c.history.Epoch.Members {
 		if m.Weight > 0 {

@@ -128,9 +128,9 @@ func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, 
 	}
 }
 
-// readTries returns how often a read is tried. RetryReadsLonger raises the number only after the bucket has
+// maxReadAttempts returns how often a read is tried. RetryReadsLonger raises the number only after the bucket has
 // answered once, so that a wrong address or credential is reported quickly.
-func (r *Remote) readTries() int {
+func (r *Remote) maxReadAttempts() int {
 	if r.RetryReadsLonger && r.hasAnswered.Load() {
 		return manyTries
 	}
@@ -194,11 +194,11 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 		return nil, err
 	}
 	defer r.gets.Unlock()
-	t := bucketRequest{verb: "read", link: &r.downlink, bytes: length, tries: r.readTries()}
+	t := bucketRequest{verb: "read", link: &r.downlink, bytes: length, tries: r.maxReadAttempts()}
 	data, err := requestWithRetries(ctx, r, t, func(ctx context.Context) ([]byte, error) {
 		data, err := r.bucket.Get(ctx, name.String(), int64(offset), length)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, cmp.Or(r.checkUnlisted(ctx, name.String()), err)
+			return nil, cmp.Or(r.confirmObjectMissing(ctx, name.String()), err)
 		}
 		return data, err
 	})
@@ -214,9 +214,9 @@ func (r *Remote) get(ctx context.Context, name Name, offset, length int) ([]byte
 
 var errStillListed = errors.New("an object is listed, but not found")
 
-// checkUnlisted returns an error unless the bucket's listing confirms that an object is missing. A proxy may
+// confirmObjectMissing returns an error unless the bucket's listing confirms that an object is missing. A proxy may
 // briefly answer "not found" while its server is down, and the error makes the caller retry the read.
-func (r *Remote) checkUnlisted(ctx context.Context, name string) error {
+func (r *Remote) confirmObjectMissing(ctx context.Context, name string) error {
 	page, err := r.bucket.List(ctx, name[:len(name)-1])
 	switch {
 	case err != nil:
@@ -245,7 +245,7 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 		after = page[len(page)-1]
 		if pages == nextProbe && stopAtName == "" {
 			nextProbe *= 2
-			stopAtName, err = r.probeListingEnd(ctx, after, run.Since(began))
+			stopAtName, err = r.findNameToStopListingAt(ctx, after, run.Since(began))
 		}
 		if err != nil {
 			return nil, err
@@ -254,10 +254,10 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 	return all, nil
 }
 
-// probeListingEnd returns a name at which a listing can stop, or "" if it finds none. Without such a limit, a
+// findNameToStopListingAt returns a name at which a listing can stop, or "" if it finds none. Without such a limit, a
 // listing would never end while log segments arrive faster than the bucket lists them. The candidate is the name of
 // a log segment that ends lookahead after lastName. It is returned if no object sorts after it yet.
-func (r *Remote) probeListingEnd(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
+func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != Tail {
 		return "", nil
@@ -271,6 +271,6 @@ func (r *Remote) probeListingEnd(ctx context.Context, lastName string, lookahead
 }
 
 func (r *Remote) listPage(ctx context.Context, after string) ([]string, error) {
-	t := bucketRequest{verb: "listed", link: &r.downlink, bytes: listPageBytes, tries: r.readTries(), sizeIsEstimate: true}
+	t := bucketRequest{verb: "listed", link: &r.downlink, bytes: listPageBytes, tries: r.maxReadAttempts(), sizeIsEstimate: true}
 	return requestWithRetries(ctx, r, t, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, after) })
 }

@@ -95,10 +95,10 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 	next.unreadable = c.unreadable
 	next.lost = c.lost
 	var uploads []*Upload
-	for names := next.headNames(); len(names) > 0; {
+	for names := next.headObjectNames(); len(names) > 0; {
 		var first []Name
-		first, names = splitRedundantHeads(names)
-		read, err := next.readHeads(ctx, first, c.heads)
+		first, names = splitRedundantUploads(names)
+		read, err := next.readUploadHeaders(ctx, first, c.heads)
 		if err != nil {
 			return nil, err
 		}
@@ -116,15 +116,15 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 }
 
 // List returns a catalog that contains only object names. It reads no headers.
-func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listThrough(ctx, "") }
+func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listUpToName(ctx, "") }
 
 // ListUpTo is like List, but saves a request by stopping after the page that contains newest. In rare cases it
 // misses names.
 func (r *Remote) ListUpTo(ctx context.Context, newest Name) (*Catalog, error) {
-	return r.listThrough(ctx, newest.String())
+	return r.listUpToName(ctx, newest.String())
 }
 
-func (r *Remote) listThrough(ctx context.Context, name string) (*Catalog, error) {
+func (r *Remote) listUpToName(ctx context.Context, name string) (*Catalog, error) {
 	texts, err := r.list(ctx, name)
 	if err != nil {
 		return nil, err
@@ -162,7 +162,7 @@ func (c *Catalog) HasCluster(cluster string) bool {
 
 // NewestUpload returns the name of the latest upload that matches, or the zero Name.
 func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
-	for _, n := range c.headNames() {
+	for _, n := range c.headObjectNames() {
 		if n.Through >= newest.Through && matches(n) {
 			newest = n
 		}
@@ -170,8 +170,8 @@ func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
 	return newest
 }
 
-// headNames returns the names of all head objects, sorted so that an upload precedes the uploads that it includes.
-func (c *Catalog) headNames() []Name {
+// headObjectNames returns the names of all head objects, sorted so that an upload precedes the uploads that it includes.
+func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
@@ -191,9 +191,9 @@ func (n Name) includes(other Name) bool {
 		(n.Kind == Placement || (n.Kind == Tail && n.From <= other.From && other.Through <= n.Through))
 }
 
-// splitRedundantHeads splits sorted names into the uploads to read first, and the redundant copies that are needed
+// splitRedundantUploads splits sorted names into the uploads to read first, and the redundant copies that are needed
 // only if one of the first is defective.
-func splitRedundantHeads(names []Name) (first, copies []Name) {
+func splitRedundantUploads(names []Name) (first, copies []Name) {
 	for _, n := range names {
 		if len(first) > 0 && first[len(first)-1].includes(n) {
 			copies = append(copies, n)
@@ -204,9 +204,9 @@ func splitRedundantHeads(names []Name) (first, copies []Name) {
 	return first, copies
 }
 
-// readHeads reads the named headers that are not in known. It returns the uploads without a known defect, and adds
+// readUploadHeaders reads the named headers that are not in known. It returns the uploads without a known defect, and adds
 // the defects of the others to c.Defects.
-func (c *Catalog) readHeads(ctx context.Context, names []Name, known map[Name]*Upload) (intact []*Upload, err error) {
+func (c *Catalog) readUploadHeaders(ctx context.Context, names []Name, known map[Name]*Upload) (intact []*Upload, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
@@ -257,7 +257,7 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 		if h := newHistory(clusterUploads); len(h.Tails) > 0 {
 			c.Histories = append(c.Histories, h)
 		} else {
-			c.addMissingUploads(h.findMissingUploads(latest))
+			c.recordMissingUploads(h.findMissingUploads(latest))
 		}
 	}
 	slices.SortFunc(c.Histories, func(a, b *History) int {
@@ -271,17 +271,17 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 		if continuesParent && parent.Covered.latestUpTo(h.Origin.At) >= h.Origin.Reached && parent.Covered.contains(h.Origin.Reached) {
 			h.parent = parent
 		}
-		h.computeCoverage()
-		c.addMissingUploads(h.findMissingUploads(latest))
+		h.computeRestorableTimes()
+		c.recordMissingUploads(h.findMissingUploads(latest))
 	}
 	slices.SortFunc(c.Defects, func(a, b *Defect) int {
 		return cmp.Or(cmp.Compare(a.name.Through, b.name.Through), cmp.Compare(a.text, b.text))
 	})
 }
 
-// addMissingUploads records defects for uploads that should exist. If such an upload exists but is unusable, the
+// recordMissingUploads records defects for uploads that should exist. If such an upload exists but is unusable, the
 // defect reports that cause instead.
-func (c *Catalog) addMissingUploads(absent []*Defect) {
+func (c *Catalog) recordMissingUploads(absent []*Defect) {
 	known := c.Defects
 	for _, a := range absent {
 		for _, f := range known {

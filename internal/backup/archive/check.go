@@ -29,7 +29,7 @@ func (r *Remote) Check(ctx context.Context, cluster string) (c *Catalog, objects
 		return r.EmptyCatalog(), 0, 0, err
 	}
 	defects := map[Name]*Defect{}
-	for _, n := range c.headNames() {
+	for _, n := range c.headObjectNames() {
 		u := c.heads[n]
 		err := error(nil)
 		if u == nil {
@@ -63,7 +63,7 @@ func (c *Catalog) checkRestorable(cluster string) error {
 		return err
 	}
 	defects := c.Defects
-	for _, n := range c.headNames() {
+	for _, n := range c.headObjectNames() {
 		// The catalog skips redundant uploads, so their defects have to be added here.
 		if f := c.unreadable[n.partName(0)]; f != nil {
 			defects = append(defects, f.attributedTo(n))

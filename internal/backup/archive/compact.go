@@ -55,7 +55,7 @@ func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Uplo
 // delete its inputs.
 func (r *Remote) CompactTails(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
-		checkTailsContiguous(tails)
+		checkSegmentsContiguous(tails)
 	}
 	last := tails[len(tails)-1]
 	name := last.Name
@@ -80,7 +80,7 @@ func (r *Remote) CompactTails(ctx context.Context, tails []*Upload, random uint6
 	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
 	for _, u := range tails {
-		w.Marks = appendMarkers(w.Marks, u.Marks)
+		w.Marks = appendEpochMarkers(w.Marks, u.Marks)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
 		cursors = append(cursors, f.open(u, allTokens, compactionReadAheadBytes/TailsPerCompaction))

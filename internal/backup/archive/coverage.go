@@ -29,11 +29,11 @@ import (
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
-//	timesArchivedBy ─┬─ timesWithReadQuorum ── computeCompleteTimes ── baseBackup.covered  for restores and pruning
+//	fullyArchivedTimesOfOwner ─┬─ timesWithReadQuorum ── timesWithNoWriteMissing ── baseBackup.covered  for restores and pruning
 //	                 └─ caughtUpOwners ── baseBackup.caughtUpOwners                        for the status
 //
-// So any change to which owners count belongs in timesArchivedBy. If that function uses more facts about a
-// partition, History.partitionSignature must hash them, or checkLastPartition fails. checkCaughtUpOwners fails if
+// So any change to which owners count belongs in fullyArchivedTimesOfOwner. If that function uses more facts about a
+// partition, History.partitionSignature must hash them, or checkSameRestorableTimes fails. checkCaughtUpOwners fails if
 // the two branches disagree. No assertion can see which writes a gap has lost, so each race below names a test that
 // reproduces it, and TestSimArchive compares restores with the writes.
 //
@@ -84,28 +84,28 @@ type baseBackup struct {
 	caughtUpOwners []uint64
 }
 
-// newClass computes the times to which partition p can be restored. placements lists, in ascending order, the
+// newPartitionClass computes the times to which partition p can be restored. placements lists, in ascending order, the
 // numbers of the archived ownership assignments.
-func (h *History) newClass(p int, placements []uint64) *partitionClass {
+func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass {
 	c := &partitionClass{history: h, partition: p}
 	for _, number := range placements {
-		c.addInterval(h.placements[number])
+		c.addOwnershipInterval(h.placements[number])
 	}
-	c.addBasesAndPatches()
+	c.collectBackups()
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.complete, b.caughtUpOwners = c.computeCompleteTimes(b, asUploaded)
+		b.complete, b.caughtUpOwners = c.timesWithNoWriteMissing(b, asUploaded)
 		b.covered = b.dropTimesBeforeSnapshot(b.complete)
 		c.covered = union(c.covered, b.covered)
 
-		completeIfIdle, _ := c.computeCompleteTimes(b, asIdle)
+		completeIfIdle, _ := c.timesWithNoWriteMissing(b, asIdle)
 		c.coveredIfIdle = union(c.coveredIfIdle, b.dropTimesBeforeSnapshot(completeIfIdle))
 	}
 	return c
 }
 
-// addBasesAndPatches collects the bases and patches that contain the class's partitions.
-func (c *partitionClass) addBasesAndPatches() {
+// collectBackups collects the bases and patches that contain the class's partitions.
+func (c *partitionClass) collectBackups() {
 	beganEmpty := c.history.Origin.Cluster == ""
 	if beganEmpty || c.history.parent != nil {
 		c.bases = append(c.bases, baseBackup{ended: c.history.Tails[0].Began})
@@ -135,9 +135,9 @@ func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 	return times.Since(b.ended)
 }
 
-// computeCompleteTimes returns the times at which the base backup b and the later uploads contain every
+// timesWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
 // acknowledged write. It also returns the owners whose next log segments will extend these times.
-func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTailAssumption) (complete Spans, counting []uint64) {
+func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivityAssumption) (complete Spans, counting []uint64) {
 	if b.upload == nil {
 		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
@@ -146,7 +146,7 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTa
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
-		if t.invalidatesBase(b) {
+		if t.invalidatesBaseBackup(b) {
 			return complete, nil
 		}
 
@@ -168,7 +168,7 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTa
 		//  3. Their new tails span the whole new interval, but only a patch or a base can archive the write.
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
-		held, logged := c.timesArchivedByOwners(t, b, assumed)
+		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
 		// noneMissing extends to infinity once a read quorum has archived the earlier intervals to their end. Each
 		// iteration overwrites the variable counting, so the function returns the owners of the last interval.
 		hasEarlierIntervals := noneMissing.contains(never)
@@ -176,7 +176,7 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTa
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
 			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
-			// A forced recovery may discard acknowledged writes. See ownershipInterval.invalidatesBase.
+			// A forced recovery may discard acknowledged writes. See ownershipInterval.invalidatesBaseBackup.
 			noneMissing = nil
 		}
 		complete = union(complete, intersection(noneMissing, c.timesIntervalWasCurrent(i, assumed)))
@@ -184,15 +184,15 @@ func (c *partitionClass) computeCompleteTimes(b *baseBackup, assumed afterLastTa
 	return complete, counting
 }
 
-// timesArchivedByOwners calls timesArchivedBy for each owner of the interval t. The results are keyed by member
+// fullyArchivedTimesPerOwner calls fullyArchivedTimesOfOwner for each owner of the interval t. The results are keyed by member
 // index.
-func (c *partitionClass) timesArchivedByOwners(
-	t *ownershipInterval, b *baseBackup, assumed afterLastTailAssumption,
+func (c *partitionClass) fullyArchivedTimesPerOwner(
+	t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged map[int32]Spans) {
 	held = map[int32]Spans{}
 	logged = map[int32]Spans{}
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
-		held[owner], logged[owner] = c.timesArchivedBy(t.epoch.Members[owner].UID, t, b, assumed)
+		held[owner], logged[owner] = c.fullyArchivedTimesOfOwner(t.epoch.Members[owner].UID, t, b, assumed)
 	}
 	return held, logged
 }
@@ -227,7 +227,7 @@ func (c *partitionClass) timesWithReadQuorum(r *ring.Ring, timesByOwner map[int3
 		for _, owner := range owners {
 			each = append(each, timesByOwner[owner])
 		}
-		ofGroups = append(ofGroups, timesInAtLeast(ReadQuorum(len(owners)), each...))
+		ofGroups = append(ofGroups, timesInAtLeastNSets(ReadQuorum(len(owners)), each...))
 	}
 	return intersection(ofGroups...)
 }

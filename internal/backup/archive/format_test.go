@@ -213,7 +213,7 @@ func TestAtLeastCountsEachTime(t *testing.T) {
 			}
 		}
 		for at, n := range count {
-			require.Equal(t, n >= 2, timesInAtLeast(2, sets...).contains(int64(at)))
+			require.Equal(t, n >= 2, timesInAtLeastNSets(2, sets...).contains(int64(at)))
 		}
 	}
 }

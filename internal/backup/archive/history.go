@@ -37,7 +37,7 @@ type History struct {
 	// placementByEpoch maps each epoch that a tail mentions to its placement number.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's chains of tails, oldest first, by UID.
-	chains            map[uint64][]*tailChain
+	chains            map[uint64][]*logSegmentChain
 	missingPlacements []missingPlacement
 	classes           []*partitionClass
 	classOf           []*partitionClass // indexed by partition
@@ -45,12 +45,12 @@ type History struct {
 	highestStamp uint64
 	// bootstrappedAt is the time at which the cluster was created, or 0 if no tail shows it.
 	bootstrappedAt int64
-	// holesUntil is the end time of the last tail written by version 0.4.0 (see MayHaveHoles), or 0.
-	holesUntil int64
+	// legacyLogEnd is the end time of the last tail written by version 0.4.0 (see MayHaveHoles), or 0.
+	legacyLogEnd int64
 }
 
-// appendMarkers appends the epoch markers of the next tail, skipping epochs that are already marked.
-func appendMarkers(marks, next []EpochMarker) []EpochMarker {
+// appendEpochMarkers appends the epoch markers of the next tail, skipping epochs that are already marked.
+func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	for _, m := range next {
 		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
 			marks = append(marks, m)
@@ -73,7 +73,7 @@ func newHistory(uploads []*Upload) *History {
 		Cluster:          uploads[0].Cluster,
 		placements:       map[uint64]*topology.Epoch{},
 		placementByEpoch: map[uint64]uint64{},
-		chains:           map[uint64][]*tailChain{},
+		chains:           map[uint64][]*logSegmentChain{},
 	}
 	for _, u := range uploads {
 		if u.Kind != Placement || (h.Epoch != nil && h.Epoch.Ring.Partitions() != u.epoch.Ring.Partitions()) {
@@ -88,7 +88,7 @@ func newHistory(uploads []*Upload) *History {
 	for _, u := range uploads {
 		switch {
 		case u.Kind == Tail:
-			h.addTail(u)
+			h.addLogSegment(u)
 		case u.Kind == Base || u.Kind == Patch:
 			h.basesAndPatches = append(h.basesAndPatches, u)
 		}
@@ -97,10 +97,10 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// markersWithPlacement returns the usable epoch markers of a log segment. If a marker refers to a placement
+// usableEpochMarkers returns the usable epoch markers of a log segment. If a marker refers to a placement
 // (ownership assignment) that is not in the bucket, that marker and all earlier ones are dropped, and the placement
 // is added to h.missingPlacements.
-func (h *History) markersWithPlacement(u *Upload) []EpochMarker {
+func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
 			continue
@@ -118,25 +118,25 @@ func (h *History) markersWithPlacement(u *Upload) []EpochMarker {
 	return u.Marks
 }
 
-// addTail appends a log segment to the gapless chain that it continues, or starts a new chain. It uses only the
-// epochs that markersWithPlacement accepts.
-func (h *History) addTail(u *Upload) {
-	marks := h.markersWithPlacement(u)
+// addLogSegment appends a log segment to the gapless chain that it continues, or starts a new chain. It uses only the
+// epochs that usableEpochMarkers accepts.
+func (h *History) addLogSegment(u *Upload) {
+	marks := h.usableEpochMarkers(u)
 	if len(marks) == 0 || h.Epoch == nil {
 		return
 	}
 	h.Tails = append(h.Tails, u)
 	if u.MayHaveHoles() {
-		h.holesUntil = u.Through
+		h.legacyLogEnd = u.Through
 	}
-	i := slices.IndexFunc(h.chains[u.UID], func(c *tailChain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
+	i := slices.IndexFunc(h.chains[u.UID], func(c *logSegmentChain) bool { return c.last.Stream == u.Stream && c.last.Through >= u.From })
 	if i < 0 || len(marks) < len(u.Marks) {
 		i = len(h.chains[u.UID])
-		h.chains[u.UID] = append(h.chains[u.UID], &tailChain{first: u})
+		h.chains[u.UID] = append(h.chains[u.UID], &logSegmentChain{first: u})
 	}
 	c := h.chains[u.UID][i]
 	c.last = u
-	c.markers = appendMarkers(c.markers, marks)
+	c.markers = appendEpochMarkers(c.markers, marks)
 	for _, m := range marks {
 		if m.Epoch > 0 {
 			h.placementByEpoch[m.Epoch] = m.Placement
@@ -147,8 +147,8 @@ func (h *History) addTail(u *Upload) {
 	}
 }
 
-// computeCoverage groups the partitions into classes and computes the times that can be restored.
-func (h *History) computeCoverage() {
+// computeRestorableTimes groups the partitions into classes and computes the times that can be restored.
+func (h *History) computeRestorableTimes() {
 	placements := slices.Compact(slices.Sorted(maps.Values(h.placementByEpoch)))
 	bySignature := map[uint64]*partitionClass{}
 	h.Covered = spanBetween(1, never)
@@ -157,7 +157,7 @@ func (h *History) computeCoverage() {
 		signature := h.partitionSignature(p, placements)
 		c := bySignature[signature]
 		if c == nil {
-			c = h.newClass(p, placements)
+			c = h.newPartitionClass(p, placements)
 			bySignature[signature] = c
 			h.classes = append(h.classes, c)
 			h.Covered = intersection(h.Covered, c.covered)

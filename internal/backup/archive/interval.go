@@ -24,9 +24,9 @@ type ownershipInterval struct {
 	forced bool
 }
 
-// addInterval starts a new ownership interval if the partitions' owners changed in e. It must be called in epoch
+// addOwnershipInterval starts a new ownership interval if the partitions' owners changed in e. It must be called in epoch
 // order.
-func (c *partitionClass) addInterval(e *topology.Epoch) {
+func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 	t := ownershipInterval{first: e.Ring.Changed(c.partition), next: never, epoch: e, began: never}
 	t.followsPrevious = t.first == 1
 	if len(c.intervals) > 0 {
@@ -48,7 +48,7 @@ func (c *partitionClass) addInterval(e *topology.Epoch) {
 	c.intervals = append(c.intervals, t)
 }
 
-// invalidatesBase reports whether b is unusable from this interval on, because it was read before a forced recovery
+// invalidatesBaseBackup reports whether b is unusable from this interval on, because it was read before a forced recovery
 // had ended:
 //
 //  1. A and B acknowledge a write, which C misses. They archive it, and are lost.
@@ -56,11 +56,13 @@ func (c *partitionClass) addInterval(e *topology.Epoch) {
 //  3. An earlier base with all tails would give a state that has the write, which the cluster never had again.
 //
 // TestAForcedRecoveryIsFinal in package archiver reproduces this.
-func (t *ownershipInterval) invalidatesBase(b *baseBackup) bool { return t.forced && b.epoch < t.next }
+func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
+	return t.forced && b.epoch < t.next
+}
 
 // timesIntervalWasCurrent returns the times at which the i-th interval had begun and no later interval can have acknowledged a
 // write.
-func (c *partitionClass) timesIntervalWasCurrent(i int, assumed afterLastTailAssumption) Spans {
+func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssumption) Spans {
 	t := &c.intervals[i]
 	later := c.intervals[i+1:]
 	times := spanBetween(t.began, never)
@@ -79,20 +81,20 @@ func (c *partitionClass) timesIntervalWasCurrent(i int, assumed afterLastTailAss
 	// the same for the owners of one data centre.
 	mayHaveMoved := t.epoch.Moving(c.partition) && !c.wasMoveAborted(t, later)
 	if mayHaveMoved || unknownFollows {
-		times = intersection(times, c.timesNewOwnersInInterval(t, assumed))
+		times = intersection(times, c.timesBeforeNewOwnersTookOver(t, assumed))
 	}
 	return times
 }
 
-// timesNewOwnersInInterval returns the times at which a read quorum of the new owners had not yet left the interval
+// timesBeforeNewOwnersTookOver returns the times at which a read quorum of the new owners had not yet left the interval
 // t. At these times the other owners are too few to acknowledge a write in the next interval.
-func (c *partitionClass) timesNewOwnersInInterval(t *ownershipInterval, assumed afterLastTailAssumption) Spans {
+func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
 		var last int64
 		for _, ch := range c.history.chains[t.epoch.Members[owner].UID] {
 			if ch.markers[0].Epoch < t.next {
-				last = max(last, min(c.history.chainEndTime(ch, assumed), ch.epochEntryTime(t.next)))
+				last = max(last, min(c.history.logCompleteUntil(ch, assumed), ch.epochEntryTime(t.next)))
 			}
 		}
 		in[owner] = spanBetween(0, last)

@@ -14,7 +14,7 @@ import (
 // checkCoverage asserts the invariants of each partition class after coverage has been computed.
 func (h *History) checkCoverage(placements []uint64) {
 	for _, c := range h.classes {
-		c.checkLastPartition(placements)
+		c.checkSameRestorableTimes(placements)
 		c.checkCaughtUpOwners()
 		for _, span := range c.covered {
 			c.checkReadQuorum(span.From)
@@ -23,14 +23,14 @@ func (h *History) checkCoverage(placements []uint64) {
 	}
 }
 
-// checkLastPartition asserts that the class's last partition, computed separately, has the same coverage as its
+// checkSameRestorableTimes asserts that the class's last partition, computed separately, has the same coverage as its
 // first partition.
-func (c *partitionClass) checkLastPartition(placements []uint64) {
+func (c *partitionClass) checkSameRestorableTimes(placements []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
 		p--
 	}
-	own := c.history.newClass(p, placements)
+	own := c.history.newPartitionClass(p, placements)
 	invariants.Check(slices.Equal(own.covered, c.covered), "archive-covers",
 		"partition %d is covered at %v, but its class at %v", p, own.covered, c.covered)
 }
@@ -45,7 +45,7 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 			continue
 		}
 		isSilent := func(owner int32) bool {
-			return !slices.ContainsFunc(c.history.chains[t.epoch.Members[owner].UID], func(ch *tailChain) bool {
+			return !slices.ContainsFunc(c.history.chains[t.epoch.Members[owner].UID], func(ch *logSegmentChain) bool {
 				return ch.last.Through >= at || ch.epochEntryTime(t.next) < never
 			})
 		}
@@ -123,7 +123,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 		if i == len(c.Histories)-1 {
 			from = min(from, h.Covered.Last())
 		}
-		h.checkRetainedCoverage(proven.History(h.Cluster), from, isDeleted)
+		h.checkRestorableAfterPruning(proven.History(h.Cluster), from, isDeleted)
 	}
 }
 
@@ -135,9 +135,9 @@ func (c *Catalog) withoutUploads(isGone func(*Upload) bool) *Catalog {
 	return left
 }
 
-// checkRetainedCoverage asserts that pruning changes neither the restorable times from the given time on, nor the
+// checkRestorableAfterPruning asserts that pruning changes neither the restorable times from the given time on, nor the
 // records that they restore. left is the history after pruning, and may be nil.
-func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted func(*Upload) bool) {
+func (h *History) checkRestorableAfterPruning(left *History, from int64, isDeleted func(*Upload) bool) {
 	kept := h.Covered.Since(from)
 	if kept == nil {
 		return
@@ -162,7 +162,7 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 				continue
 			}
 			byNewer = union(byNewer, times)
-			for _, s := range h.classOf[c.partition].sourcesAboveBase(&b, times.Last()) {
+			for _, s := range h.classOf[c.partition].uploadsToReplay(&b, times.Last()) {
 				invariants.Check(!isDeleted(s.Upload), "archive-keeps",
 					"%v is deleted, but has records above the horizon %d of a base that readers take", s.Name, StampMillis(b.horizon))
 			}
@@ -170,9 +170,9 @@ func (h *History) checkRetainedCoverage(left *History, from int64, isDeleted fun
 	}
 }
 
-// checkTailsContiguous asserts that the inputs of a compaction belong to one stream and have no gap, because the
+// checkSegmentsContiguous asserts that the inputs of a compaction belong to one stream and have no gap, because the
 // output's name claims their whole time span.
-func checkTailsContiguous(tails []*Upload) {
+func checkSegmentsContiguous(tails []*Upload) {
 	for i, next := range tails[1:] {
 		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers",
 			"a compacted tail hides the gap between %v and %v", tails[i].Name, next.Name)

@@ -57,7 +57,7 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 	var bucketAnswers bool
 	probing.Go(func() {
 		defer endTry()
-		bucketAnswers = r.probeUntilSilent(try, usual+baseRequestTimeout-probeTimeout)
+		bucketAnswers = r.probeBucketUntilTimeout(try, usual+baseRequestTimeout-probeTimeout)
 	})
 	value, err := callWithTimeout(try, r, baseRequestTimeout+step.Time(usual), call)
 	endTry()
@@ -73,9 +73,9 @@ func callWithAdaptiveTimeout[T any](ctx context.Context, r *Remote, t *bucketReq
 	return value, err
 }
 
-// probeUntilSilent distinguishes a slow link from an outage. After each pause it requests an empty listing, until
+// probeBucketUntilTimeout distinguishes a slow link from an outage. After each pause it requests an empty listing, until
 // ctx ends or a listing times out. It reports whether the last listing that ctx did not interrupt succeeded.
-func (r *Remote) probeUntilSilent(ctx context.Context, pause time.Duration) (succeeded bool) {
+func (r *Remote) probeBucketUntilTimeout(ctx context.Context, pause time.Duration) (succeeded bool) {
 	for run.Pause(ctx, pause) == nil {
 		_, err := callWithTimeout(ctx, r, probeTimeout, func(ctx context.Context) ([]string, error) { return r.bucket.List(ctx, "~") })
 		switch {

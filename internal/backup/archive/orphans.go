@@ -14,7 +14,7 @@ const orphanTimeout = 24 * time.Hour
 // bucket.
 func (c *Catalog) findOrphans() map[string]Name {
 	hasHead := map[Name]bool{}
-	for _, n := range c.headNames() {
+	for _, n := range c.headObjectNames() {
 		hasHead[n.partName(0)] = true
 	}
 	orphans := maps.Clone(c.unfinished)

@@ -30,16 +30,16 @@ func (v *View) planRead(token uint64) readPlan {
 	if v.usesEarliestBase {
 		basedBy = v.Reached
 	}
-	return c.planFromBase(c.baseFor(v.Reached, basedBy), token, v.At)
+	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// baseFor chooses the base backup for a view that is complete up to the time reached, and includes records up to
+// chooseBaseBackup chooses the base backup for a view that is complete up to the time reached, and includes records up to
 // the time at. The time reached must be restorable.
 //
 // It returns the newest base that can restore a time in that range, or was taken within it. The second kind may
 // hold writes that are in no log segment, for example if its node's upload buffer overflowed just before shutdown.
-func (c *partitionClass) baseFor(reached, at int64) *baseBackup {
-	incomplete := c.incompleteBases(reached, at)
+func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
+	incomplete := c.incompleteBaseBackups(reached, at)
 	i := len(c.bases) - 1
 	for ; c.bases[i].covered.latestUpTo(at) < reached; i-- {
 		if b := &c.bases[i]; b.upload != nil && reached < b.ended && b.ended <= at && !slices.Contains(incomplete, b.upload) {
@@ -49,10 +49,10 @@ func (c *partitionClass) baseFor(reached, at int64) *baseBackup {
 	return &c.bases[i]
 }
 
-// incompleteBases returns the newer base backups that a restore must not use, because they may lack writes made
+// incompleteBaseBackups returns the newer base backups that a restore must not use, because they may lack writes made
 // before the time reached. Such a write may exist only in another owner's older base
 // (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
-func (c *partitionClass) incompleteBases(reached, at int64) (found []*Upload) {
+func (c *partitionClass) incompleteBaseBackups(reached, at int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {
 		case b.upload == nil:
@@ -65,21 +65,21 @@ func (c *partitionClass) incompleteBases(reached, at int64) (found []*Upload) {
 	return nil
 }
 
-func (c *partitionClass) planFromBase(b *baseBackup, token uint64, at int64) readPlan {
+func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, at int64) readPlan {
 	p := readPlan{hi: store.LastToken, base: b.upload, horizon: b.horizon, ended: b.ended}
 	if b.upload == nil && c.history.parent != nil {
 		p = (&View{At: c.history.Origin.At, Reached: c.history.Origin.Reached, history: c.history.parent}).planRead(token)
 	}
 	_, hi := c.history.Epoch.Ring.Range(c.history.Epoch.Ring.Partition(token))
 	p.hi = min(p.hi, hi)
-	p.sources = append(p.sources, c.sourcesAboveBase(b, at)...)
+	p.sources = append(p.sources, c.uploadsToReplay(b, at)...)
 	return p
 }
 
-// sourcesAboveBase returns the log segments and patches to replay on top of the base backup b, up to the given
+// uploadsToReplay returns the log segments and patches to replay on top of the base backup b, up to the given
 // time. It includes the uploads of all owners, not just a quorum, because any of them may have writes made at a
 // lower consistency level.
-func (c *partitionClass) sourcesAboveBase(b *baseBackup, at int64) (found []recordSource) {
+func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recordSource) {
 	holders := map[uint64]bool{}
 	for _, t := range c.intervals {
 		for _, i := range t.epoch.Holders(c.partition) {
@@ -91,15 +91,15 @@ func (c *partitionClass) sourcesAboveBase(b *baseBackup, at int64) (found []reco
 		}
 	}
 	for _, u := range slices.Concat(c.history.Tails, c.patches) {
-		if holders[u.UID] && u.mayHaveRecordsAbove(b.horizon, at) {
+		if holders[u.UID] && u.mayHaveRecordsNewerThan(b.horizon, at) {
 			found = append(found, recordSource{u, at})
 		}
 	}
 	return found
 }
 
-// mayHaveRecordsAbove reports whether a tail or patch may contain records above the horizon that were logged by the
+// mayHaveRecordsNewerThan reports whether a tail or patch may contain records above the horizon that were logged by the
 // time at.
-func (u *Upload) mayHaveRecordsAbove(horizon uint64, at int64) bool {
+func (u *Upload) mayHaveRecordsNewerThan(horizon uint64, at int64) bool {
 	return u.Highest > horizon && u.From <= at && (u.Kind == Tail || u.Through <= at)
 }

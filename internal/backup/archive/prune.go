@@ -35,7 +35,7 @@ import (
 
 // A Pruner deletes the objects that are not needed to restore any time within Keep. Several pruners may run at
 // once, for example during a network partition, if their retention windows start at most one GracePeriod apart. See
-// basesToKeep.
+// baseBackupsToKeep.
 type Pruner struct {
 	Keep time.Duration
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
@@ -74,7 +74,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 	keepFrom := p.RetentionStart(c, now)
 	obsolete, replacements := c.findObsolete(keepFrom, GracePeriod(p.Keep).Milliseconds())
-	obsolete, err := p.withoutPlacementCopies(ctx, c, obsolete, replacements)
+	obsolete, err := p.keepSpareTopologyCopies(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
@@ -154,11 +154,11 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// withoutPlacementCopies removes spare copies of retained placements (ownership assignments) from the obsolete
+// keepSpareTopologyCopies removes spare copies of retained placements (ownership assignments) from the obsolete
 // list. Recent spares are kept in case the copy in use gets corrupted. A spare is still deleted if it is defective,
 // or if it uses an old encryption key, which could otherwise never be retired
 // (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
-func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
+func (p *Pruner) keepSpareTopologyCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {
@@ -168,7 +168,7 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 			rest = append(rest, n)
 			continue
 		}
-		sealedWith, isIntact, err := p.placementCopyKey(ctx, c, n)
+		sealedWith, isIntact, err := p.encryptionKeyOfTopologyCopy(ctx, c, n)
 		switch {
 		case err != nil:
 			return nil, err
@@ -182,8 +182,8 @@ func (p *Pruner) withoutPlacementCopies(ctx context.Context, c *Catalog, obsolet
 	return rest, nil
 }
 
-// placementCopyKey returns the encryption key of a placement copy. isIntact is false if the copy is defective.
-func (p *Pruner) placementCopyKey(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
+// encryptionKeyOfTopologyCopy returns the encryption key of a placement copy. isIntact is false if the copy is defective.
+func (p *Pruner) encryptionKeyOfTopologyCopy(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
 	}

@@ -97,7 +97,7 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 		r.blockRecords = nil
 		if p.base != nil && p.base.lastToken() >= lo {
 			base := r.cursorFor(p.base, max(r.view.memberCount(), 2))
-			if err := r.seekBasePage(base, lo); err != nil {
+			if err := r.seekBaseBackupPage(base, lo); err != nil {
 				return err
 			}
 			if !base.done && base.lo <= hi {
@@ -122,9 +122,9 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	return nil
 }
 
-// seekBasePage moves a base's cursor to the first page that ends at or after token. If the sink does not accept
+// seekBaseBackupPage moves a base's cursor to the first page that ends at or after token. If the sink does not accept
 // blocks, it decodes them and sorts their records in with the page's other records.
-func (r *Reader) seekBasePage(c *cursor, token uint64) error {
+func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 	if c.done || (c.size > 0 && c.hi >= token) {
 		return nil
 	}

@@ -14,9 +14,9 @@ import (
 //	tails  go   | stay
 
 // findObsolete returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
-// also returns the bases and placements that replace them. See basesToKeep for spacing.
+// also returns the bases and placements that replace them. See baseBackupsToKeep for spacing.
 func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
-	heads := c.headNames()
+	heads := c.headObjectNames()
 	// inherited maps a cluster to the earliest of its times that a restored cluster still depends on.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
@@ -81,7 +81,7 @@ type retentionPlan struct {
 func (h *History) planRetention(from, spacing int64) *retentionPlan {
 	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, tailsFrom: from}
 	for _, c := range h.classes {
-		for _, b := range c.basesToKeep(from, spacing) {
+		for _, b := range c.baseBackupsToKeep(from, spacing) {
 			if b.upload == nil {
 				r.keepsInitialState = true
 			} else {
@@ -135,12 +135,12 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 
-// basesToKeep chooses the base backups needed to keep all restorable times from the given time on. Other bases only
+// baseBackupsToKeep chooses the base backups needed to keep all restorable times from the given time on. Other bases only
 // speed up a restore. Of these it keeps the newest, and one per spacing milliseconds.
 //
 // Two concurrent pruners are safe if their start times differ by at most spacing. For every time that both retain,
 // they then keep a common base.
-func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
+func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil
 	}
@@ -152,8 +152,8 @@ func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
 	//  3. B keeps the times since 21, relies on the base of 20, and deletes the base of 15. No time before 90 would be left.
 	//
 	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn reproduces this.
-	first := c.oldestNeededBase(since)
-	soonFirst := c.oldestNeededBase(since + spacing)
+	first := c.oldestNeededBaseBackup(since)
+	soonFirst := c.oldestNeededBaseBackup(since + spacing)
 	kept = slices.Clone(c.bases[first : soonFirst+1])
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
@@ -176,9 +176,9 @@ func (c *partitionClass) basesToKeep(since, spacing int64) (kept []baseBackup) {
 	return kept
 }
 
-// oldestNeededBase returns the index of the oldest base backup that is needed to keep all restorable times from the
+// oldestNeededBaseBackup returns the index of the oldest base backup that is needed to keep all restorable times from the
 // given time on.
-func (c *partitionClass) oldestNeededBase(since int64) int {
+func (c *partitionClass) oldestNeededBaseBackup(since int64) int {
 	needed := c.covered.Since(since)
 	i := len(c.bases) - 1
 	for covered := c.bases[i].covered; !covered.includes(needed); covered = union(covered, c.bases[i].covered) {

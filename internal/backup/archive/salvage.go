@@ -30,8 +30,8 @@ type salvageSet struct {
 	expelled map[uint64]uint64
 }
 
-// salvageClusters returns a salvageSet for each cluster that has data, with the newest cluster last.
-func (c *Catalog) salvageClusters() (all []*salvageSet) {
+// salvageableClusters returns a salvageSet for each cluster that has data, with the newest cluster last.
+func (c *Catalog) salvageableClusters() (all []*salvageSet) {
 	byCluster := map[string]*salvageSet{}
 	uploads := slices.DeleteFunc(slices.Collect(maps.Values(c.heads)), func(u *Upload) bool { return u == nil })
 	slices.SortFunc(uploads, func(a, b *Upload) int {
@@ -104,7 +104,7 @@ func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readP
 	epoch := uint64(0)
 	var incomplete []*Upload
 	if h := c.History(r.cluster); h != nil {
-		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBases(reached, at)
+		incomplete = h.classOf[h.Epoch.Ring.Partition(token)].incompleteBaseBackups(reached, at)
 	}
 	for _, u := range slices.Backward(r.bases) {
 		x := u.extentOf(partition)
@@ -127,7 +127,7 @@ func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readP
 	}
 	for _, u := range r.tailsAndPatches {
 		givenUp := cmp.Or(r.expelled[u.UID], never) < epoch
-		if u.mayHaveRecordsAbove(p.horizon, at) && !givenUp {
+		if u.mayHaveRecordsNewerThan(p.horizon, at) && !givenUp {
 			p.sources = append(p.sources, recordSource{u, at})
 		}
 	}
@@ -136,14 +136,14 @@ func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readP
 
 // PartialView is like View, but returns whatever can be read, even if writes are known to be missing.
 func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
-	covered, err := c.coveredView(cluster, at, now)
+	covered, err := c.restorableView(cluster, at, now)
 	if err == nil && at != 0 {
 		covered.partial = true
 		return c.ViewOfOrigin(covered.Origin(false))
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
-	all := slices.DeleteFunc(c.salvageClusters(), func(r *salvageSet) bool {
+	all := slices.DeleteFunc(c.salvageableClusters(), func(r *salvageSet) bool {
 		return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo
 	})
 	if isBeyondHelp || len(all) == 0 {
@@ -157,9 +157,9 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// withoutLostPages returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
+// catalogWithoutLostPages returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
 // whole upload, so that each defective upload causes at most one retry of a partial read.
-func (v *View) withoutLostPages(ctx context.Context, defect *Defect) (*Catalog, error) {
+func (v *View) catalogWithoutLostPages(ctx context.Context, defect *Defect) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
 	next.lost = map[Name]lostTokenRanges{upload: {{0, endToken}}}

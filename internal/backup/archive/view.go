@@ -46,18 +46,18 @@ func classifiedErrorf(kind error, format string, a ...any) error {
 // View returns the state at the given time, or the latest archived state if at is 0. cluster is a prefix of a
 // cluster ID. It is needed only if two clusters have written to the archive concurrently.
 func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
-	v, err := c.coveredView(cluster, at, now)
+	v, err := c.restorableView(cluster, at, now)
 	if err != nil {
 		return nil, err
 	}
 	if err := v.checkDefects(cluster); err != nil || at != 0 {
 		return v, err
 	}
-	return v, v.checkLag()
+	return v, v.checkUploadLag()
 }
 
-// coveredView is like View, but does not check whether writes after View.Reached are missing.
-func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
+// restorableView is like View, but does not check whether writes after View.Reached are missing.
+func (c *Catalog) restorableView(cluster string, at, now int64) (*View, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func (c *Catalog) coveredView(cluster string, at, now int64) (*View, error) {
 	upTo := cmp.Or(at, never)
 	v := &View{At: min(upTo, h.endTime()), Reached: h.Covered.latestUpTo(upTo), catalog: c, history: h}
 	if v.Reached == 0 || (at != 0 && (at > now || !h.coveredIfIdle.contains(at))) {
-		return nil, c.notCoveredError(histories, at)
+		return nil, c.notRestorableError(histories, at)
 	}
 	return v, nil
 }
@@ -96,7 +96,7 @@ func (v *View) checkDefects(cluster string) error {
 	}
 	h := v.history
 	o := v.history.Origin
-	inherits := slices.ContainsFunc(h.classes, func(c *partitionClass) bool { return c.baseFor(v.Reached, v.At).upload == nil })
+	inherits := slices.ContainsFunc(h.classes, func(c *partitionClass) bool { return c.chooseBaseBackup(v.Reached, v.At).upload == nil })
 	switch {
 	case h.parent == nil || !inherits || o.Partial:
 		return nil
@@ -107,14 +107,14 @@ func (v *View) checkDefects(cluster string) error {
 	return err
 }
 
-// checkLag returns an error if some nodes kept writing long after other nodes stopped uploading without a clean
+// checkUploadLag returns an error if some nodes kept writing long after other nodes stopped uploading without a clean
 // shutdown.
-func (v *View) checkLag() error {
+func (v *View) checkUploadLag() error {
 	written := StampMillis(v.history.highestStamp)
 	enough := written - (maxCoverageLag + v.catalog.MaxTailInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
-			complete, _ := c.computeCompleteTimes(&b, asClosed)
+			complete, _ := c.timesWithNoWriteMissing(&b, asClosed)
 			return b.dropTimesBeforeSnapshot(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
@@ -139,7 +139,7 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 		return nil, classifiedErrorf(errs.Corrupt, "in the archive, all objects with data are missing, so no time can be restored; "+
 			"if its cluster has just started, try again in a few seconds; if the cluster has ended in its first second, empty the archive")
 	case len(c.Histories) == 0:
-		return nil, c.notCoveredError(nil, 0)
+		return nil, c.notRestorableError(nil, 0)
 	case cluster == "":
 		return c.Histories, c.CheckNotForked()
 	case len(named) != 1:
@@ -152,24 +152,24 @@ func (c *Catalog) matchingHistories(cluster string) ([]*History, error) {
 // RestorableTimes returns the times to which the named cluster can be restored. An empty name stands for all clusters.
 func (c *Catalog) RestorableTimes(cluster string) Spans {
 	histories, _ := c.matchingHistories(cluster)
-	return coveredBy(histories)
+	return restorableTimesOf(histories)
 }
 
-func coveredBy(histories []*History) (all Spans) {
+func restorableTimesOf(histories []*History) (all Spans) {
 	for _, h := range histories {
 		all = union(all, h.Covered)
 	}
 	return all
 }
 
-// notCoveredError returns an error that explains why a time cannot be restored, and names the nearest times that
+// notRestorableError returns an error that explains why a time cannot be restored, and names the nearest times that
 // can.
-func (c *Catalog) notCoveredError(histories []*History, at int64) error {
+func (c *Catalog) notRestorableError(histories []*History, at int64) error {
 	what := "its latest state"
 	if at != 0 {
 		what = FormatTime(at)
 	}
-	all := coveredBy(histories)
+	all := restorableTimesOf(histories)
 	at = cmp.Or(at, never)
 	before := all.latestUpTo(at)
 	after := intersection(all, spanBetween(at, never))
@@ -196,7 +196,7 @@ func (c *Catalog) notCoveredError(histories []*History, at int64) error {
 	if kind == errs.Incompatible {
 		nearest += " with this key"
 	}
-	if kind == errs.Corrupt && len(c.salvageClusters()) > 0 {
+	if kind == errs.Corrupt && len(c.salvageableClusters()) > 0 {
 		return classifiedErrorf(kind, "the archive cannot give %s: %s; "+
 			"%s, or restore all that is left {with AllowPartial|with --allow-partial}", what, cause, nearest)
 	}
@@ -231,16 +231,16 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 // ViewOfOrigin returns the view that o describes. It fails if the archive has lost objects that the view needs.
 func (c *Catalog) ViewOfOrigin(o Origin) (*View, error) {
 	if !o.Partial {
-		return c.coveredViewOf(o)
+		return c.restorableViewOfOrigin(o)
 	}
-	r := findSalvageSet(c.salvageClusters(), o.Cluster)
+	r := findSalvageSet(c.salvageableClusters(), o.Cluster)
 	if r == nil {
-		return nil, c.notCoveredError(c.Histories, o.At)
+		return nil, c.notRestorableError(c.Histories, o.At)
 	}
 	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
-func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
+func (c *Catalog) restorableViewOfOrigin(o Origin) (*View, error) {
 	histories, err := c.matchingHistories(o.Cluster)
 	if err != nil {
 		return nil, err
@@ -248,7 +248,7 @@ func (c *Catalog) coveredViewOf(o Origin) (*View, error) {
 	v := &View{At: o.At, Reached: o.Reached, catalog: c, history: histories[0], partial: o.Partial, exact: o.At == o.Reached}
 	switch {
 	case !v.history.Covered.contains(o.Reached):
-		return nil, c.notCoveredError(c.Histories, o.At)
+		return nil, c.notRestorableError(c.Histories, o.At)
 	case o.Partial:
 		return v, nil
 	}
@@ -285,7 +285,7 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 		return nil, failed
 	}
 	if v.salvage != nil {
-		c, err := v.withoutLostPages(ctx, defect)
+		c, err := v.catalogWithoutLostPages(ctx, defect)
 		if err != nil {
 			return nil, err
 		}
@@ -295,7 +295,7 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 	if err != nil {
 		return nil, err
 	}
-	next, err := c.coveredViewOf(v.Origin(false))
+	next, err := c.restorableViewOfOrigin(v.Origin(false))
 	if err == nil {
 		next.usesEarliestBase = v.usesEarliestBase
 	}

@@ -39,7 +39,7 @@ type Archiver struct {
 	cluster *cluster.Cluster
 
 	collector   recordCollector
-	tails       tailUploader
+	tails       logUploader
 	maintenance maintenance
 	idCounter   atomic.Uint64
 	opened      time.Time
@@ -82,12 +82,12 @@ const (
 // cluster.Listen.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
-	a.tails = tailUploader{
+	a.tails = logUploader{
 		archiver:    a,
 		busy:        run.NewSemaphore(1),
 		wake:        run.NewSignal(),
 		previousRun: st.Hold.Resume(),
-		free:        new(tailBatch),
+		free:        new(logBatch),
 	}
 	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
@@ -101,7 +101,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 func (a *Archiver) Start() {
 	a.life.Go(a.tails.loop)
 	a.life.Go(a.maintenance.loop)
-	a.life.Go(a.releasePinOnLowDisk)
+	a.life.Go(a.releaseTombstonesOnLowDisk)
 }
 
 // Close uploads the remaining writes. The node must have stopped writing. Close retries until ctx ends, and then
@@ -142,14 +142,14 @@ var errWritesDropped = errors.New("kvstore: the bucket has not kept up with the 
 // StopRetrying makes Close return at its next error.
 func (a *Archiver) StopRetrying() { a.noRetries.Store(true) }
 
-// releasePinOnLowDisk stops retaining tombstones for the archive if archiving is stuck and disk space is low.
+// releaseTombstonesOnLowDisk stops retaining tombstones for the archive if archiving is stuck and disk space is low.
 // Compactions may then purge deletes that were never uploaded, so the archive will need new base backups.
-func (a *Archiver) releasePinOnLowDisk() {
+func (a *Archiver) releaseTombstonesOnLowDisk() {
 	const every = 10 * time.Second
 	var before *store.PinPoint
 	for a.life.Pause(every + a.store.Self.Jitter()) {
 		held := a.store.Hold.PinnedPoint()
-		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastTail().Stream)
+		stuck := held != nil && held == before && (a.stageError(stageSend) != nil || held.Stream != a.lastLogSegment().Stream)
 		if stuck && a.DiskIsShort() {
 			err := a.store.Hold.Release()
 			a.life.Logger.Warn("kvstore: disk space is low while the archive is behind; "+
@@ -193,8 +193,8 @@ func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) a
 	}
 }
 
-// lastTail returns the newest tail uploaded since the node started, or an empty Upload.
-func (a *Archiver) lastTail() *archive.Upload {
+// lastLogSegment returns the newest tail uploaded since the node started, or an empty Upload.
+func (a *Archiver) lastLogSegment() *archive.Upload {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.mu.last == nil {

@@ -76,7 +76,7 @@ var errVanished = errors.New("kvstore: objects that this node has just written a
 // v.Nodes, and may be nil.
 func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
 	err := m.archiver.tails.flush(ctx, flushAlways)
-	last := m.archiver.lastTail()
+	last := m.archiver.lastLogSegment()
 	now := auditScope{last.Stream, archive.PlacementNumberOf(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
@@ -94,24 +94,24 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	}
 	m.catalog = catalog
 	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
-	if s.history == nil || !s.streamReaches(last.Stream, last.Through) {
+	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// Force a reconnect, which uploads the placement again.
 		m.archiver.tails.connected.Store(false)
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
 	}
 	m.ownTails = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
-	if held := m.archiver.store.Hold.PinnedPoint(); held != nil && held.Stream != last.Stream && s.streamReaches(held.Stream, held.Through) {
+	if held := m.archiver.store.Hold.PinnedPoint(); held != nil && held.Stream != last.Stream && s.isLogArchivedThrough(held.Stream, held.Through) {
 		s.gap = held
 	}
 	m.archiver.recordStageResult(stageAudit, cmp.Or(s.findHealthyUploaders(reports), m.checkArchiveHealth(s.history)))
 	m.checkRestoreSource(ctx, last)
-	s.hasLegacyWriter = s.expectsLegacyTails(reports, last.Through)
+	s.hasLegacyWriter = s.mayHaveLegacyUploader(reports, last.Through)
 	return s, nil
 }
 
-// streamReaches reports whether the archive contains a tail of the stream that ends at or after the given time.
-func (s *auditSnapshot) streamReaches(stream uint64, through int64) bool {
+// isLogArchivedThrough reports whether the archive contains a tail of the stream that ends at or after the given time.
+func (s *auditSnapshot) isLogArchivedThrough(stream uint64, through int64) bool {
 	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
 
@@ -134,9 +134,9 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 	return err
 }
 
-// expectsLegacyTails reports whether a member may still upload log segments with version 0.4.0. That version could
+// mayHaveLegacyUploader reports whether a member may still upload log segments with version 0.4.0. That version could
 // omit writes, so each of its uploads would call for new base backups again.
-func (s *auditSnapshot) expectsLegacyTails(reports []memberReport, now int64) bool {
+func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
 	for i, n := range s.Nodes {
@@ -192,9 +192,9 @@ func (m *maintenance) logHarmlessDefect() {
 	}
 }
 
-// caughtUpStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
+// fullyArchivedLogStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
 // the other owners.
-func (s *auditSnapshot) caughtUpStreams() (streams, uncounted []uint64) {
+func (s *auditSnapshot) fullyArchivedLogStreams() (streams, uncounted []uint64) {
 	isUncounted := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
 		counting := s.history.CaughtUpOwners(p)
@@ -214,10 +214,10 @@ func (s *auditSnapshot) caughtUpStreams() (streams, uncounted []uint64) {
 
 func (s *auditSnapshot) isPruner() bool { return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0 }
 
-// isBaseUploader reports whether this node should upload the base backup of partition p. The work is divided among
+// shouldUploadBaseBackup reports whether this node should upload the base backup of partition p. The work is divided among
 // the healthy owners that are not in excludedUIDs. Each gets a contiguous range of partitions, so that a restore
 // reads long runs of one node's blocks.
-func (s *auditSnapshot) isBaseUploader(p int, excludedUIDs []uint64) bool {
+func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) bool {
 	owners := slices.DeleteFunc(s.Owners(p), func(uid uint64) bool {
 		return uid != s.self && (!slices.Contains(s.healthyUploaders, uid) || slices.Contains(excludedUIDs, uid))
 	})
@@ -276,9 +276,9 @@ type backfillConditions struct {
 	lastChance bool
 	// leavesToOthers is set if this node should not upload, because another owner may still do so.
 	leavesToOthers bool
-	// awaitsRound is set if the node has so much data that it should wait for the tombstone GC horizon to advance.
+	// awaitsGCHorizon is set if the node has so much data that it should wait for the tombstone GC horizon to advance.
 	// Only one owner then has to upload that data.
-	awaitsRound bool
+	awaitsGCHorizon bool
 	// tailsBegan is the start of this node's current stream of tails, in Unix milliseconds.
 	tailsBegan int64
 	// rolledBackAt is nonzero if the node runs on a stale data directory. See savedState.PutBack.
@@ -289,7 +289,7 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
-	c.tailsBegan = m.archiver.lastTail().Began
+	c.tailsBegan = m.archiver.lastLogSegment().Began
 	// A closing node leaves base backups to the other owners, unless its upload buffer overflowed. In that case it
 	// uploads an incremental backup first, which is also usable with a base that another owner uploads later.
 	c.lastChance = c.closing && m.archiver.tails.overflowStream.Load() != 0 && !s.Alone()
@@ -297,7 +297,7 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
 		large := int64(engine.TableBytes)+engine.MemtableBytes > smallStoreBytes
 		isDown := func(n cluster.Node) bool { return !n.Up() }
-		c.awaitsRound = waited < maxHorizonWait && large && !slices.ContainsFunc(s.Nodes, isDown)
+		c.awaitsGCHorizon = waited < maxHorizonWait && large && !slices.ContainsFunc(s.Nodes, isDown)
 	}
 	c.rolledBackAt = m.archiver.LocalState.get().PutBack
 	return c
@@ -317,10 +317,10 @@ type partitionState struct {
 	missedOwnerChange bool
 }
 
-// chooseRenewalAction chooses the action for a partition that this node has fully archived. Such a partition needs
+// chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition needs
 // at most a newer base.
-func (c *backfillConditions) chooseRenewalAction(s *auditSnapshot, state *partitionState) backfillAction {
-	makesBase := func() bool { return !c.closing && s.isBaseUploader(state.partition, nil) }
+func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *partitionState) backfillAction {
+	makesBase := func() bool { return !c.closing && s.shouldUploadBaseBackup(state.partition, nil) }
 	switch {
 	case state.Suspect && !s.hasLegacyWriter && makesBase():
 		return makeBase
@@ -340,7 +340,7 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	// restore would revive them, unless it starts from a base backup whose horizon is later than the rollback.
 	mayRevive := c.rolledBackAt != 0 && archive.StampMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
 	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
-	roundIsDue := c.awaitsRound && archive.StampMillis(state.ownHorizon) <= c.tailsBegan
+	roundIsDue := c.awaitsGCHorizon && archive.StampMillis(state.ownHorizon) <= c.tailsBegan
 	patchSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
 	switch {
 	case mayRevive && archive.StampMillis(state.ownHorizon) <= c.rolledBackAt:
@@ -358,7 +358,7 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 	case patchSuffices:
 		return makePatch
 	}
-	if s.isBaseUploader(p, state.caughtUpOwners) {
+	if s.shouldUploadBaseBackup(p, state.caughtUpOwners) {
 		return makeBase
 	}
 	return leaveAlone
@@ -404,7 +404,7 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 		}
 		var todo backfillAction
 		if counts {
-			todo = c.chooseRenewalAction(s, &state)
+			todo = c.chooseBackupRenewalAction(s, &state)
 		} else {
 			todo = c.chooseCatchUpAction(s, &state, m.patched.Has(p))
 		}
@@ -422,7 +422,7 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 		}
 	}
 	if wakes && !c.closing {
-		m.triggerHorizonRounds()
+		m.triggerGCHorizonAdvance()
 	}
 	if hasMadeUp {
 		m.archiver.tails.overflowStream.CompareAndSwap(m.audited.stream, 0)
@@ -434,9 +434,9 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 	return []uploadTask{bridge, patch, base, renewal}, isCaughtUp
 }
 
-// triggerHorizonRounds makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a
+// triggerGCHorizonAdvance makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a
 // write would. It also schedules an early audit of the bucket.
-func (m *maintenance) triggerHorizonRounds() {
+func (m *maintenance) triggerGCHorizonAdvance() {
 	// If this fails, the next audit tries again.
 	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
 	m.wroteAt = run.Now()
@@ -456,7 +456,7 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	if isCaughtUp {
 		m.behindSince = time.Time{}
 		next.since = s.history.LastChange()
-		next.caughtUpStreams, _ = s.caughtUpStreams()
+		next.caughtUpStreams, _ = s.fullyArchivedLogStreams()
 		m.archiver.LocalState.update(func(r *savedState) { r.PutBack = 0 })
 	}
 	m.archiver.mu.Lock()

@@ -16,41 +16,41 @@ import (
 // partition that was bridged during one stream gets its next patch from the end of that stream, and the partitions
 // that are furthest behind go first.
 
-// A streamEnd records how far one stream of log segments has been uploaded. If the stream breaks off, an
+// A logUploadProgress records how far one stream of log segments has been uploaded. If the stream breaks off, an
 // incremental backup can start from that point.
-type streamEnd struct {
+type logUploadProgress struct {
 	stream uint64
 	point  atomic.Pointer[store.PinPoint] // nil until a point is recorded
 }
 
-// A gapBridge describes a partition's latest incremental backup that filled a gap in the archived log.
-type gapBridge struct {
+// A logGapBackup describes a partition's latest incremental backup that filled a gap in the archived log.
+type logGapBackup struct {
 	from    *store.PinPoint
-	into    *streamEnd
+	into    *logUploadProgress
 	through int64 // when the patch ended
 }
 
-// gapBridges tracks the incremental backups with which this process has filled gaps in the archived log. The
+// logGapBackups tracks the incremental backups with which this process has filled gaps in the archived log. The
 // entries are valid only while the tombstone retention pin stays at the same point.
-type gapBridges struct {
+type logGapBackups struct {
 	pin         *store.PinPoint
-	byPartition map[int]gapBridge
+	byPartition map[int]logGapBackup
 }
 
-// recordPatch records an incremental backup of the given partitions. It discards the earlier entries if the
+// recordBackup records an incremental backup of the given partitions. It discards the earlier entries if the
 // retention pin has moved.
-func (bs *gapBridges) recordPatch(pin *store.PinPoint, partitions ring.Set, b gapBridge) {
+func (bs *logGapBackups) recordBackup(pin *store.PinPoint, partitions ring.Set, b logGapBackup) {
 	if bs.pin != pin {
 		bs.pin = pin
-		bs.byPartition = map[int]gapBridge{}
+		bs.byPartition = map[int]logGapBackup{}
 	}
 	for p := range partitions.All() {
 		bs.byPartition[p] = b
 	}
 }
 
-// nextPatchStart returns the point from which the next patch of partition p must start.
-func (bs *gapBridges) nextPatchStart(s *auditSnapshot, p int) *store.PinPoint {
+// nextBackupStart returns the point from which the next patch of partition p must start.
+func (bs *logGapBackups) nextBackupStart(s *auditSnapshot, p int) *store.PinPoint {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.pin != s.gap {
 		return s.gap
@@ -59,7 +59,7 @@ func (bs *gapBridges) nextPatchStart(s *auditSnapshot, p int) *store.PinPoint {
 	if end == nil || end.Stream == s.history.LastTail(s.self).Stream {
 		return b.from
 	}
-	if !s.streamReaches(end.Stream, max(end.Through, b.through)) {
+	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
 		// The previous patch is unusable, because the archived log does not reach the time at which it ended.
 		// Repeat it.
 		return b.from
@@ -69,10 +69,10 @@ func (bs *gapBridges) nextPatchStart(s *auditSnapshot, p int) *store.PinPoint {
 
 // oldestGap returns the earliest gap of the given partitions, and the partitions that have this gap. gap is nil if
 // the set is empty.
-func (bs *gapBridges) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
+func (bs *logGapBackups) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {
-		own := bs.nextPatchStart(s, p)
+		own := bs.nextBackupStart(s, p)
 		if gap == nil || own.Through < gap.Through {
 			gap = own
 			behind = s.Ring.NewSet()

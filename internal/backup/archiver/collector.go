@@ -19,8 +19,8 @@ const maxEpochMarkers = 256
 // record.
 const clockReadInterval = 250 * time.Microsecond
 
-// A tailBatch buffers the records of one tail (log segment) until they are uploaded.
-type tailBatch struct {
+// A logBatch buffers the records of one tail (log segment) until they are uploaded.
+type logBatch struct {
 	archive.Buffer
 	markers []archive.EpochMarker
 	// epochs holds the topology for each entry of markers.
@@ -41,7 +41,7 @@ type recordCollector struct {
 	a  *Archiver
 	mu struct {
 		sync.Mutex
-		batch *tailBatch
+		batch *logBatch
 		time  int64 // the last reading of the clock
 		// readAt is when addRecord last read the clock.
 		readAt               time.Time
@@ -57,7 +57,7 @@ type recordCollector struct {
 
 func (c *recordCollector) init(a *Archiver, after int64) {
 	c.a = a
-	c.mu.batch = new(tailBatch)
+	c.mu.batch = new(logBatch)
 	c.mu.time = after
 }
 
@@ -160,14 +160,14 @@ func (c *recordCollector) endBatchLocked() {
 }
 
 // swapBatch ends and returns the current batch, and starts a new batch that reuses the memory of next.
-func (c *recordCollector) swapBatch(next *tailBatch) *tailBatch {
+func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.markEpochLocked()
 	b := c.mu.batch
 	next.Reset()
 	b.full = b.through != 0
-	*next = tailBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
+	*next = logBatch{Buffer: next.Buffer, follows: !b.full, epochs: []*topology.Epoch{c.mu.place.Epoch}}
 	c.endBatchLocked()
 	next.markers = []archive.EpochMarker{{Time: c.mu.time, Epoch: c.mu.place.Number, Placement: c.mu.placementNumber}}
 	c.mu.batch = next
@@ -193,7 +193,7 @@ func (c *recordCollector) hasUnarchivedChanges() bool {
 	return c.mu.unsent || c.mu.batch.hasUnarchivedChanges()
 }
 
-func (b *tailBatch) hasUnarchivedChanges() bool {
+func (b *logBatch) hasUnarchivedChanges() bool {
 	return b.Bytes() > 0 || len(b.markers) > 1 || !b.follows
 }
 

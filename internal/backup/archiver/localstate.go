@@ -117,7 +117,7 @@ var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of 
 
 // detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. last names
 // the node's newest tail, or is zero.
-func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
+func (t *logUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
 	known := t.archiver.LocalState.get()
 	if known.Start == t.archiver.store.Self.Actor {
 		return nil
@@ -160,7 +160,7 @@ func (t *tailUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 
 // checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change.
 // New bases cannot fix that, because the archive would still expect tails from the later owners.
-func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
+func (t *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	catalog, err := t.archiver.Remote.EmptyCatalog().Refresh(ctx)
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func (t *tailUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 // warnIfArchiveVanished warns if this node has archived before but the bucket has no objects of the cluster. A
 // different bucket is assumed to be intended, and is only logged. The same directory is reported as an error,
 // because its volume is probably not mounted.
-func (t *tailUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
+func (t *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
 	known := t.archiver.LocalState.get()
 	dir := t.archiver.Remote.Directory()
 	switch {

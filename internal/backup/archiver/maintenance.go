@@ -61,7 +61,7 @@ type maintenance struct {
 	// ownTails lists the tails of this node's audited stream.
 	ownTails []*archive.Upload
 
-	bridges gapBridges
+	bridges logGapBackups
 	// uploads adapts the size limit of bases and patches to recent failures.
 	uploads pace.Allowance
 
@@ -78,7 +78,7 @@ type maintenance struct {
 }
 
 func (a *Archiver) auditScope() auditScope {
-	return auditScope{a.lastTail().Stream, a.collector.placementNumber()}
+	return auditScope{a.lastLogSegment().Stream, a.collector.placementNumber()}
 }
 
 func (m *maintenance) loop() {
@@ -102,10 +102,10 @@ func (m *maintenance) loop() {
 		} else if !m.remindAt.IsZero() && !run.Now().Before(m.remindAt) {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
-		m.takeNewTails()
+		m.takeNewLogSegments()
 		if archive.NextTailsToCompact(m.ownTails, false, m.archiver.Keep) != nil {
 			var err error
-			m.ownTails, err = m.compactTails(ctx, m.ownTails, false)
+			m.ownTails, err = m.compactLogSegments(ctx, m.ownTails, false)
 			m.handleCleanupResult(ctx, err)
 		}
 	}
@@ -115,7 +115,7 @@ func (m *maintenance) loop() {
 // reports whether another cluster has written to the bucket, or an upload has disappeared. Other nodes' log
 // segments are ignored, because they disappear whenever they are compacted.
 func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
-	last := m.archiver.lastTail()
+	last := m.archiver.lastLogSegment()
 	if !last.Idle || min(run.Since(m.auditedAt), run.Since(m.polledAt)) < archive.Heartbeat/2 {
 		return false
 	}
@@ -171,7 +171,7 @@ func (m *maintenance) auditAndRepair(ctx context.Context) {
 		return
 	}
 	if m.madeBase {
-		_, m.toNotify = s.caughtUpStreams()
+		_, m.toNotify = s.fullyArchivedLogStreams()
 		m.madeBase = false
 	}
 	m.requestUploadsFromMembers(ctx, v, 0)
@@ -235,15 +235,15 @@ func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *a
 	}
 	for _, stream := range slices.Sorted(maps.Keys(ended)) {
 		left := slices.DeleteFunc(ended[stream], func(t *archive.Upload) bool { return m.pruner.WasDeleted(t.Name) })
-		if _, err := m.compactTails(ctx, left, true); err != nil {
+		if _, err := m.compactLogSegments(ctx, left, true); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// takeNewTails adds the recently uploaded tails to ownTails.
-func (m *maintenance) takeNewTails() {
+// takeNewLogSegments adds the recently uploaded tails to ownTails.
+func (m *maintenance) takeNewLogSegments() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
 	for _, t := range m.archiver.mu.newTails {
@@ -257,8 +257,8 @@ func (m *maintenance) takeNewTails() {
 	m.archiver.mu.newTails = nil
 }
 
-// compactTails compacts the tails of one stream, deletes the inputs, and returns the tails that remain.
-func (m *maintenance) compactTails(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+// compactLogSegments compacts the tails of one stream, deletes the inputs, and returns the tails that remain.
+func (m *maintenance) compactLogSegments(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
 		inputs := archive.NextTailsToCompact(tails, ended, m.archiver.Keep)
 		if inputs == nil {

@@ -55,7 +55,7 @@ type Restorer struct {
 	// loaders is the number of partition ranges that are loaded concurrently.
 	loaders  int
 	choosing sync.Once
-	choice   atomic.Pointer[originChoice]
+	choice   atomic.Pointer[restorePointChoice]
 	catalog  *archive.Catalog // owned by the goroutine that runs chooseOrigin
 	// quietCatalog is the last catalog after which the bucket was watched and no new tail arrived.
 	quietCatalog   *archive.Catalog
@@ -73,7 +73,7 @@ func NewRestorer(life *run.Lifecycle, st *store.Store, memoryBytes int64) *Resto
 	return &Restorer{Life: life, Store: st, loaders: loaders, backups: run.NewSemaphore(1), becameMember: run.NewSignal()}
 }
 
-type originChoice struct {
+type restorePointChoice struct {
 	origin archive.Origin
 	err    error
 }
@@ -90,7 +90,7 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 		return "", 0, nil
 	}
 	r.choosing.Do(func() {
-		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is looking at the archive or the backups")}})
+		r.choice.Store(&restorePointChoice{err: notReadyError{errors.New("it is looking at the archive or the backups")}})
 		if mayWait {
 			r.chooseOrigin()
 		} else {
@@ -117,7 +117,7 @@ func (r *Restorer) chooseOriginLoop() {
 }
 
 func (r *Restorer) chooseOrigin() {
-	var c originChoice
+	var c restorePointChoice
 	ctx := r.Life.Context()
 	switch {
 	case r.Source == nil:
@@ -257,9 +257,9 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 		return nil
 	}
 	began := run.Now()
-	wasQuiet := r.quietCatalog != nil && !hasNewTails(r.catalog, r.quietCatalog)
+	wasQuiet := r.quietCatalog != nil && !hasNewLogSegments(r.catalog, r.quietCatalog)
 	if !wasQuiet && r.choice.Load().err == nil {
-		r.choice.Store(&originChoice{err: notReadyError{errors.New("it is checking whether a cluster still writes to the archive")}})
+		r.choice.Store(&restorePointChoice{err: notReadyError{errors.New("it is checking whether a cluster still writes to the archive")}})
 	}
 	if !wasQuiet && r.Store.Place() == nil {
 		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.MaxTailInterval())
@@ -280,13 +280,13 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if hasNewTails(listing, r.catalog) {
+	if hasNewLogSegments(listing, r.catalog) {
 		return notReadyError{wording.Errorf("a cluster still writes to the archive, and " + advice)}
 	}
 	r.quietCatalog = r.catalog
 	return nil
 }
 
-func hasNewTails(now, before *archive.Catalog) bool {
+func hasNewLogSegments(now, before *archive.Catalog) bool {
 	return now.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && !before.HasObject(n) }).Cluster != ""
 }

@@ -52,14 +52,14 @@ func (m *maintenance) runUploadTask(ctx context.Context, place *store.Place, c u
 	end := m.archiver.tails.end.Load()
 	done, err := m.uploadPartitions(ctx, &s, place, c, uploadLimit(step))
 	if err != nil {
-		m.shrinkUploads(s.Bytes)
+		m.lowerUploadSizeLimit(s.Bytes)
 		return nil, err
 	}
 	if s.Bytes >= uploadLimit(step) {
 		m.uploads.Answered(step, run.Since(began), uploadTime)
 	}
 	if c.gap != nil && end.stream == m.audited.stream {
-		m.bridges.recordPatch(c.pin, done, gapBridge{from: c.gap, into: end, through: s.Through})
+		m.bridges.recordBackup(c.pin, done, logGapBackup{from: c.gap, into: end, through: s.Through})
 	}
 	return done, nil
 }
@@ -69,9 +69,9 @@ func uploadLimit(step pace.Step) int64 {
 	return int64(size)
 }
 
-// shrinkUploads limits the next uploads to half the size at which an upload failed. Otherwise an upload that takes
+// lowerUploadSizeLimit limits the next uploads to half the size at which an upload failed. Otherwise an upload that takes
 // longer than the time between two write bursts or outages would never finish.
-func (m *maintenance) shrinkUploads(failedAt int64) {
+func (m *maintenance) lowerUploadSizeLimit(failedAt int64) {
 	for step := m.uploads.Next(); failedAt > 0 && uploadLimit(step) > failedAt/2 && !step.IsLast(); step = m.uploads.Next() {
 		m.uploads.TimedOut(step)
 	}

@@ -53,14 +53,14 @@ type memberReport struct {
 }
 
 func (a *Archiver) localReport() memberReport {
-	last := a.lastTail()
+	last := a.lastLogSegment()
 	known := a.auditResult()
 	r := memberReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
 		// Read the time before checking for writes, so that no earlier write is overlooked.
 		now := a.collector.now()
-		if !a.collector.hasUnarchivedChanges() && a.lastTail() == last {
+		if !a.collector.hasUnarchivedChanges() && a.lastLogSegment() == last {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
@@ -83,10 +83,10 @@ func (a *Archiver) localReport() memberReport {
 
 func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	if len(key) >= 8 {
-		a.requestTailThrough(int64(binary.LittleEndian.Uint64(key)))
+		a.requestLogUploadThrough(int64(binary.LittleEndian.Uint64(key)))
 	}
 	for i := 8; i+8 <= len(key); i += 8 {
-		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastTail().Through != 0 {
+		if binary.LittleEndian.Uint64(key[i:]) == a.store.Self.UID && a.lastLogSegment().Through != 0 {
 			a.maintenance.auditWanted.Store(true)
 			a.maintenance.wake.Set()
 		}
@@ -96,10 +96,10 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	return append(head.AppendHead(nil), text...)
 }
 
-// requestTailThrough makes this node upload a tail that reaches the given time. The time is capped to what another
+// requestLogUploadThrough makes this node upload a tail that reaches the given time. The time is capped to what another
 // member's clock could show.
-func (a *Archiver) requestTailThrough(through int64) {
-	if last := a.lastTail().Through; last != 0 && through > max(last, a.tails.requestedThrough.Load()) {
+func (a *Archiver) requestLogUploadThrough(through int64) {
+	if last := a.lastLogSegment().Through; last != 0 && through > max(last, a.tails.requestedThrough.Load()) {
 		a.tails.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
 		a.tails.wake.Set()
 	}
@@ -213,14 +213,14 @@ func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func
 				times[j] = archivedUntil(&r)
 			}
 		}
-		until = max(until, reachedByQuorum(v, times))
+		until = max(until, timeArchivedByQuorum(v, times))
 	}
 	return until
 }
 
-// reachedByQuorum returns the latest time that a read quorum of every partition's owners has reached. reached is in
+// timeArchivedByQuorum returns the latest time that a read quorum of every partition's owners has reached. reached is in
 // the order of v.Nodes.
-func reachedByQuorum(v *cluster.View, reached []int64) int64 {
+func timeArchivedByQuorum(v *cluster.View, reached []int64) int64 {
 	until := int64(math.MaxInt64)
 	var times []int64
 	seen := map[uint64]bool{}

@@ -34,8 +34,8 @@ const (
 	flushAtClose
 )
 
-// A tailUploader uploads the collector's batches as tails (log segments), one at a time.
-type tailUploader struct {
+// A logUploader uploads the collector's batches as tails (log segments), one at a time.
+type logUploader struct {
 	archiver *Archiver
 	wake     run.Signal
 	// requestedThrough is the time through which a member has asked this node to upload a tail.
@@ -49,7 +49,7 @@ type tailUploader struct {
 	// records are archived.
 	overflowStream atomic.Uint64
 	// end records how far the current log stream has been uploaded while an earlier gap remains unfilled.
-	end atomic.Pointer[streamEnd]
+	end atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
 	// upload its placement again.
 	connected atomic.Bool
@@ -61,13 +61,13 @@ type tailUploader struct {
 	// stream describes the current stream, as far as it is uploaded.
 	stream        store.ArchivedTail
 	lastPlacement uint64
-	sending, free *tailBatch
+	sending, free *logBatch
 	// emptyTailCount is the number of consecutive tails without changes.
 	emptyTailCount       int
 	sentAt, pinSampledAt time.Time
 }
 
-func (t *tailUploader) loop() {
+func (t *logUploader) loop() {
 	ctx := t.archiver.life.Context()
 	retry := minRetryDelay
 	for !t.archiver.life.Stopped() {
@@ -75,7 +75,7 @@ func (t *tailUploader) loop() {
 		var err error
 		switch {
 		case !t.archiver.collector.hasEverStoredPartitions():
-		case t.archiver.cluster.Ready() || t.archiver.lastTail().Through != 0:
+		case t.archiver.cluster.Ready() || t.archiver.lastLogSegment().Through != 0:
 			err = t.flush(ctx, flushIfDue)
 			t.archiver.recordStageResult(stageSend, err)
 		default:
@@ -96,7 +96,7 @@ func (t *tailUploader) loop() {
 }
 
 // flush uploads everything that the node has logged so far.
-func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
+func (t *logUploader) flush(ctx context.Context, when flushMode) error {
 	if err := t.busy.LockBefore(ctx, run.Forever); err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 		hold = t.archiver.store.Hold.CapturePoint()
 		t.pinSampledAt = run.Now()
 	}
-	if when == flushIfDue && !t.isDue() {
+	if when == flushIfDue && !t.isUploadDue() {
 		t.advanceRetentionPin(hold)
 		return nil
 	}
@@ -129,12 +129,12 @@ func (t *tailUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	t.wake.Clear()
 	if !t.sending.follows {
-		t.beginStream(t.sending)
+		t.beginLogStream(t.sending)
 	}
 	return t.send(ctx, when == flushAtClose)
 }
 
-func (t *tailUploader) isDue() bool {
+func (t *logUploader) isUploadDue() bool {
 	pause := t.archiver.Every<<t.emptyTailCount - t.archiver.Every/2
 	if t.emptyTailCount == emptyTailsUntilIdle {
 		pause = archive.Heartbeat
@@ -143,7 +143,7 @@ func (t *tailUploader) isDue() bool {
 }
 
 // connect checks that the bucket belongs to this cluster and matches the data directory.
-func (t *tailUploader) connect(ctx context.Context) error {
+func (t *logUploader) connect(ctx context.Context) error {
 	if t.connected.Load() {
 		return nil
 	}
@@ -171,8 +171,8 @@ func (t *tailUploader) connect(ctx context.Context) error {
 	return nil
 }
 
-// beginStream starts a new stream of tails with b, or resumes the stream that the previous run closed cleanly.
-func (t *tailUploader) beginStream(b *tailBatch) {
+// beginLogStream starts a new stream of tails with b, or resumes the stream that the previous run closed cleanly.
+func (t *logUploader) beginLogStream(b *logBatch) {
 	stream := t.archiver.newRandomID()
 	if t.stream.Stream != 0 {
 		t.overflowStream.Store(stream)
@@ -185,12 +185,12 @@ func (t *tailUploader) beginStream(b *tailBatch) {
 		b.markers[0].Time = t.previousRun.Through
 	}
 	t.previousRun = store.ArchivedTail{}
-	t.end.Store(&streamEnd{stream: t.stream.Stream})
+	t.end.Store(&logUploadProgress{stream: t.stream.Stream})
 }
 
-func (t *tailUploader) send(ctx context.Context, closed bool) error {
+func (t *logUploader) send(ctx context.Context, closed bool) error {
 	b := t.sending
-	if err := t.sendPlacements(ctx, b); err != nil {
+	if err := t.uploadNewTopologies(ctx, b); err != nil {
 		return err
 	}
 	empty := min(t.emptyTailCount+1, emptyTailsUntilIdle)
@@ -226,7 +226,7 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	t.emptyTailCount = empty
 	t.sentAt = run.Now()
 	if u.Idle {
-		t.free = new(tailBatch)
+		t.free = new(logBatch)
 	}
 	t.archiver.mu.Lock()
 	t.archiver.mu.last = u
@@ -243,9 +243,9 @@ func (t *tailUploader) send(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// sendPlacements uploads the new placements that the batch refers to. Reading them back verifies, at each startup,
+// uploadNewTopologies uploads the new placements that the batch refers to. Reading them back verifies, at each startup,
 // that the bucket stores data correctly.
-func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
+func (t *logUploader) uploadNewTopologies(ctx context.Context, b *logBatch) error {
 	for i, m := range b.markers {
 		if m.Placement <= t.lastPlacement {
 			continue
@@ -263,7 +263,7 @@ func (t *tailUploader) sendPlacements(ctx context.Context, b *tailBatch) error {
 
 // advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. The pin
 // stays in place while a gap in the tails is not bridged.
-func (t *tailUploader) advanceRetentionPin(to *store.PinPoint) {
+func (t *logUploader) advanceRetentionPin(to *store.PinPoint) {
 	old := t.archiver.store.Hold.PinnedPoint()
 	switch {
 	case to == nil:
