@@ -66,7 +66,8 @@ func authorize(q *wire.Request) error {
 	case q.Op != wire.GetMany && q.Op != wire.Apply:
 		return caller.Check(name, q.Entry.Class(q.Op), q.Key)
 	case q.Key != "":
-		// Only the keys in q.Entries are checked below, but Request.Keys would also return q.Key.
+		// Reject a multi-key request that also sets q.Key. Only q.Entries is authorized below, so that key would
+		// escape the check.
 		return wire.ErrMalformed
 	}
 	for i := range q.Entries {

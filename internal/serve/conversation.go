@@ -28,12 +28,12 @@ var (
 )
 
 // A multiStepCall is a multi-step call: an Update or an admin operation. Every reply except the last has More set,
-// and the client responds with Next or Stop. A single worker goroutine owns the conversation.
+// and the client responds with Next or Stop. A single worker goroutine owns the call.
 //
 // A Stop with IfUnchanged means that the Update's function returned an error. The node then still verifies the
 // value that the function saw, and calls the function again if the key turns out to hold a different value.
 type multiStepCall struct {
-	*call                         // the request that started the conversation
+	*call                         // the first request of the call
 	unanswered *call              // the request that awaits a reply, or nil
 	cancel     context.CancelFunc // safe to call from any goroutine
 
@@ -83,10 +83,9 @@ func (t *multiStepCall) enqueueStep(step *call) bool {
 	return true
 }
 
-// end finishes the conversation and sends the final reply to every unanswered request.
+// end finishes the multi-step call and sends the final reply to every unanswered request.
 func (t *multiStepCall) end(last wire.Reply) {
-	// Echo the conversation's number, so that the client can distinguish the final reply from the refusal of a
-	// single step.
+	// Echo the call's number, so that the client can distinguish the final reply from the refusal of a single step.
 	last.Number = t.q.Number
 	t.cancel()
 	t.conn.multiStepCalls.Delete(t.q.Number)

@@ -82,7 +82,7 @@ type conn struct {
 	ctx            context.Context // cancelled when the connection closes
 	cancel         context.CancelFunc
 	running        atomic.Int64 // number of calls running on workers
-	multiStepCalls sync.Map     // *conversation by number
+	multiStepCalls sync.Map     // *multiStepCall by number
 	subscription   atomic.Pointer[subscription]
 	readBudget     *room.Budget
 	sizeEstimate   atomic.Int64 // expected size of the next value read
@@ -250,8 +250,8 @@ func (c *call) awaitLayout() {
 		wait := until.Sub(run.Now())
 		layout.Clock = s.clock.id
 		layout.Watches = true
-		// Only clients with access to all keys may bundle calls. Otherwise one denied key would fail the other
-		// calls in its bundle.
+		// Only clients with access to all keys may combine separate calls into one request. Otherwise one denied
+		// key would fail the other calls too.
 		layout.Bundles = layout.Bundles && c.conn.caller.HasAll()
 		p := wire.Reply{Number: layoutDigest(layout)}
 		if p.Number != c.q.Number {

@@ -16,8 +16,8 @@ import (
 // A State is the contents of a watched key. It is immutable.
 type State[T any] struct {
 	Key string
-	// Hash is computed from the key and from the dots and deadlines of its live values. It is the same on every
-	// node, and is 0 only if the key has no live value.
+	// Hash is computed from the key and from the write IDs (dots) and expiry times of its live values. It is the
+	// same on every node, and is 0 only if the key has no live value.
 	Hash uint64
 	// Deadline is when the last live value expires, in Unix milliseconds, or 0 for never. If the key has no live
 	// value, Deadline is when the value expired, or 0 if it was deleted.

@@ -1,30 +1,32 @@
 // Package watch implements watches. Owners report which keys have changed, and the watching node reads those keys.
 //
+// The data flows as follows:
+//
 //	owner                          watching node
-//	engine ─> reporter ═ link ═> feed ─> Watcher ─> Differ ─> events
-//	Owner.ScanPage ─── listing ─> │
+//	engine ─> reporter ═ link ═> watchCache ─> Watcher ─> Differ ─> events
+//	Owner.ScanPage ──── scan ───> │
 //	                              └─ quorum reads, through coord
 //
-// A feed is a node's cache of the keys that match a filter. A link is a long poll on which an owner reports changed
-// keys. A listing is a scan of one owner's data.
+// A watch cache holds the keys that match a filter. A link is a long poll on which an owner reports changed keys. A
+// scan of one owner's data is also called a listing.
 //
 // Rules:
-//   - A feed is updated only by reads, or by scan pages on which a read quorum agrees. A report only says which key
-//     to read.
-//   - A feed is current as of time T if a read quorum has reported everything that it had stored by T, and each
-//     reported key has been read since T or already reflects the reported writes.
-//   - Links and listings are valid until an epoch changes the owners.
+//   - A watch cache is updated only by reads, or by scan pages on which a read quorum agrees. A report only says
+//     which key to read.
+//   - A watch cache is current as of time T if a read quorum has reported everything that it had stored by T, and
+//     each reported key has been read since T or already reflects the reported writes.
+//   - Links and scans are valid until an epoch changes the owners.
 //   - No events are queued for a watcher.
 //
 // DESIGN.md explains the reasons.
 //
 //	the owner's side                              reporter.go
-//	all feeds of a node                           hub.go
-//	one feed and its keys                         feed.go, reads.go, entries.go
-//	proving that a feed is current                proof.go
+//	all caches of a node                          hub.go
+//	one cache and its keys                        feed.go, reads.go, entries.go
+//	proving that a cache is current               proof.go
 //	learning of changes from owners               link.go, listing.go
 //	the initial load and its size forecast        load.go
-//	one consumer's position in a feed             watcher.go
+//	one consumer's position in a cache            watcher.go
 //	turning states into events, also in clients   differ.go
 //
 // The root package, serve and client may call this package.

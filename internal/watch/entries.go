@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An entry is one cached key of a feed. A feed may have millions of entries, so data that only a few keys need is
-// stored outside this struct.
+// An entry is one cached key of a watch cache. A cache may have millions of entries, so data that only a few keys
+// need is stored outside this struct.
 type entry struct {
 	key string
 	// state is nil until the key has been read. Watchers load it without holding Hub.mu.
@@ -21,8 +21,8 @@ type entry struct {
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
 	readAt     instant
 	reportedAt instant
-	// listedIn is the serial number of the last scan of an owner that returned the key. It is used to find cached
-	// keys that a scan did not return.
+	// listedIn is the serial number of the last scan that returned the key. It is used to find cached keys that an
+	// owner no longer has.
 	listedIn uint64
 	// expiry is nil unless one of the key's values will expire.
 	expiry *expiryItem
@@ -31,7 +31,7 @@ type entry struct {
 	reports uint32
 	// weight is the number of bytes that the key's next read counts towards maxReadBytes.
 	weight uint16
-	// queued is set while the key is in feed.readQueue or is being read.
+	// queued is set while the key is in watchCache.readQueue or is being read.
 	queued bool
 }
 
@@ -58,7 +58,7 @@ func (e *entry) size() int64 {
 	return int64(size)
 }
 
-// An entrySet holds the entries of a feed. The zero value is an empty set.
+// An entrySet holds the entries of a watch cache. The zero value is an empty set.
 type entrySet struct {
 	listed tokenOrderedList[*entry]
 	// others holds the entries that are not in listed, in arrival order.
@@ -167,7 +167,7 @@ type expiryItem struct {
 	index   int   // position in the expiryHeap
 }
 
-// An expiryHeap is a min-heap of the upcoming expiries in all feeds.
+// An expiryHeap is a min-heap of the upcoming expiries in all watch caches.
 type expiryHeap []*expiryItem
 
 // rereadExpiredLocked schedules a read of each key whose earliest expiry time has passed. The read is needed
@@ -187,12 +187,12 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		if !defences.WatchRenewal && f.storeStateLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
-		// A node with a faster clock may have seen the value expire slightly earlier, and a watcher that started
-		// after that must not receive the value. Backdate the change by the possible clock skew.
+		// Backdate the expiry by the possible clock skew. A node with a faster clock may have seen the value expire
+		// earlier, and a watcher that started after that must not receive the value.
 		lead := h.life.MaxClockOffset
 		if f.asOf >= f.newestWatcherStart {
-			// No watcher is waiting to start, so backdate by at most one tick. Backdating holds back f.asOf, and a
-			// feed with frequent expiries would otherwise be reported as stale.
+			// No watcher is waiting to start, so backdate the expiry by at most one tick. Backdating makes the
+			// cache seem further behind, and frequent expiries would otherwise make it look stale.
 			lead = min(lead, tick)
 		}
 		since := now + left - lead

@@ -9,25 +9,25 @@ import (
 )
 
 const (
-	// minLogLength is how many changes a watcher may fall behind before it needs a full snapshot. Small feeds allow
-	// fewer: see logChangeLocked.
+	// minLogLength is how many changes a watcher may fall behind before it needs a full snapshot. Small watch
+	// caches allow fewer: see logChangeLocked.
 	minLogLength = 4096
-	// logLengthDivisor lets a large feed log one change per logLengthDivisor keys. A large snapshot takes long to
-	// deliver, and more changes accumulate in the meantime.
+	// logLengthDivisor sizes the change log of a large watch cache: its length is the number of keys divided by
+	// this value. A large snapshot takes long to deliver, and more changes accumulate in the meantime.
 	logLengthDivisor = 4
 	// deadKeyRetention is how long a key without a value is remembered after it was last reported. Reports of the
 	// same delete from other owners then cause no further read.
 	deadKeyRetention = 3 * time.Second
-	// emptyCacheBytes is the approximate memory used by an empty feed.
+	// emptyCacheBytes is the approximate memory used by an empty watch cache.
 	emptyCacheBytes = 600
 	// entryBytes is the approximate memory used by an entry, excluding its key and value.
 	entryBytes = 350
-	// evictionFactor decides which feed ends when a growing feed exceeds the memory limit. Another feed is evicted
-	// only if it is more than evictionFactor times as large.
+	// evictionFactor decides which watch cache ends when a growing cache exceeds the memory limit. Another cache is
+	// evicted only if it is more than evictionFactor times as large.
 	evictionFactor = 2
-	// notifyPausePerWatcher rate-limits notifications: after a change, a feed pauses this long per watcher, up to
-	// one tick in total. The value is about the CPU cost of notifying a remote watcher, so a busy feed uses about
-	// one core at most.
+	// notifyPausePerWatcher rate-limits notifications: after a change, a watch cache pauses this long per watcher,
+	// up to one tick in total. The value is about the CPU cost of notifying a remote watcher, so a busy cache uses
+	// about one core at most.
 	notifyPausePerWatcher = 25 * time.Microsecond
 	// minNotifyPause is the shortest pause between notifications that is worth taking. Shorter pauses are skipped.
 	minNotifyPause = 5 * time.Millisecond
@@ -35,7 +35,8 @@ const (
 
 // A watchCache is this node's cache of the keys that match a watch filter. It is guarded by Hub.mu.
 type watchCache struct {
-	// quietUntil is the time before which tickLocked has nothing to do. It lets an idle feed skip most ticks.
+	// quietUntil is the time before which tickLocked has nothing to do. It lets an idle watch cache skip most
+	// ticks.
 	quietUntil instant
 	ended      error
 
@@ -62,20 +63,20 @@ type watchCache struct {
 
 	plan    *quorumPlan
 	sources []watchedOwner // one for each of plan.owners
-	// asOf is the time up to which the feed is known to reflect all acknowledged writes. It is 0 until the feed has
-	// first caught up.
+	// asOf is the time up to which the watch cache is known to reflect all acknowledged writes. It is 0 until the
+	// cache has first caught up.
 	asOf instant
 	// newestWatcherStart is the start time of the newest watcher. It is reset to 0 after asOf has reached it.
 	newestWatcherStart instant
 
-	// awaitingLoad is set until a read quorum of owners has started to report the feed's changes. The initial scan
-	// must not start earlier.
+	// awaitingLoad is set until a read quorum of owners has started to report the watch cache's changes. The
+	// initial scan must not start earlier.
 	awaitingLoad bool
-	// lastForgetAt is when the feed last dropped a key that a read had found deleted. A scan page requested before
-	// then may still contain the key's old value.
+	// lastForgetAt is when the watch cache last dropped a key that a read had found deleted. A scan page requested
+	// before then may still contain the key's old value.
 	lastForgetAt instant
 
-	// dirty holds the keys for which an owner has reported a write that the feed has not yet seen in a read.
+	// dirty holds the keys for which an owner has reported a write that the watch cache has not yet seen in a read.
 	dirty     map[*entry]*unreadWrites
 	readQueue []*entry
 	// readQueueAdvanced is closed when a batch is taken from readQueue. It is nil unless a scan is waiting for the
@@ -86,7 +87,7 @@ type watchCache struct {
 	readErr           error // error from the most recent batch of reads
 }
 
-// findOrAddCacheLocked returns the feed for a filter and level, creating it if necessary.
+// findOrAddCacheLocked returns the watch cache for a filter and level, creating it if necessary.
 func (h *Hub) findOrAddCacheLocked(s cacheKey, now instant) *watchCache {
 	h.reconnectIfOwnersChangedLocked()
 	if f := h.mu.caches[s]; f != nil {
@@ -105,7 +106,7 @@ func (h *Hub) findOrAddCacheLocked(s cacheKey, now instant) *watchCache {
 	return f
 }
 
-// endLocked shuts the feed down and frees its memory. Any remaining watchers fail with err.
+// endLocked shuts the watch cache down and frees its memory. Any remaining watchers fail with err.
 func (wc *watchCache) endLocked(err error) {
 	if wc.ended != nil {
 		return
@@ -128,8 +129,8 @@ func (wc *watchCache) endLocked(err error) {
 	wc.wakeWatchersLocked()
 }
 
-// chargeMemoryLocked adds n bytes to the feed's memory usage. If the hub then exceeds its limit, it drops deleted
-// keys, and if necessary ends this feed or a much larger feed.
+// chargeMemoryLocked adds n bytes to the watch cache's memory usage. If the hub then exceeds its limit, it drops
+// deleted keys, and if necessary ends this cache or a much larger cache.
 func (wc *watchCache) chargeMemoryLocked(n int64) {
 	h := wc.hub
 	wc.bytes += n
@@ -146,9 +147,9 @@ func (wc *watchCache) chargeMemoryLocked(n int64) {
 	}
 }
 
-// cacheToEvictLocked chooses the feed to end when f's growth exceeds the memory limit. It returns the largest feed
-// if that uses more than evictionFactor times what f needs, and otherwise f. Without the factor, feeds of similar
-// size would keep evicting each other as their watchers retried.
+// cacheToEvictLocked chooses the watch cache to end when wc's growth exceeds the memory limit. It returns the
+// largest cache if that uses more than evictionFactor times what wc needs, and otherwise wc. Without the factor,
+// caches of similar size would keep evicting each other as their watchers retried.
 func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	victim := wc
 	threshold := evictionFactor * wc.expectedBytesLocked()
@@ -161,8 +162,8 @@ func (wc *watchCache) cacheToEvictLocked() *watchCache {
 	return victim
 }
 
-// expectedBytesLocked returns the feed's current memory usage, or the final size that a running scan predicts,
-// whichever is larger.
+// expectedBytesLocked returns the watch cache's current memory usage, or the final size that a running scan
+// predicts, whichever is larger.
 func (wc *watchCache) expectedBytesLocked() int64 {
 	need := wc.bytes
 	for i := range wc.sources {
@@ -171,7 +172,8 @@ func (wc *watchCache) expectedBytesLocked() int64 {
 	return need
 }
 
-// tooLargeError returns the error for a feed that needs the given number of bytes and does not fit into memory.
+// tooLargeError returns the error for a watch cache that needs the given number of bytes and does not fit into
+// memory.
 func (h *Hub) tooLargeError(bytes int64) error {
 	return wording.Errorf("%w: the watches of this node may hold %d bytes of keys and values together, and this one needs about %d or more; "+
 		"watch fewer keys, or raise {Options.WatchBytes|--watch-bytes}",
@@ -200,11 +202,11 @@ func (wc *watchCache) forgetDeadKeysLocked(before instant) {
 	})
 }
 
-// logChangeLocked appends e to the change log that watchers follow, and trims the log. A small feed keeps a short
-// log, because comparing all its keys is as cheap as replaying the log.
+// logChangeLocked appends e to the change log that watchers follow, and trims the log. A small watch cache keeps a
+// short log, because comparing all its keys is as cheap as replaying the log.
 func (wc *watchCache) logChangeLocked(e *entry) {
 	if wc.asOf == 0 {
-		// No watcher has started yet, and each watcher starts with a full snapshot.
+		// Skip the log, because no watcher has started yet and each starts with a full snapshot.
 		return
 	}
 	wc.log = append(wc.log, e)
@@ -243,8 +245,8 @@ func (wc *watchCache) announceChangesLocked(now instant) {
 	}
 }
 
-// tickLocked does the feed's periodic work. It retries failed reads and listings, and wakes the watchers that are
-// due a CaughtUp or Stale event.
+// tickLocked does the watch cache's periodic work. It retries failed reads and scans, and wakes the watchers that
+// are due a CaughtUp or Stale event.
 func (wc *watchCache) tickLocked(now instant) {
 	wc.rereadDirtyLocked()
 	if now/deadKeyRetention != (now-tick)/deadKeyRetention || wc.entries.len() <= 1 {

@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// tick is the interval of periodic work on feeds. It is also how long an owner holds a long poll when it has
-	// nothing to report.
+	// tick is the interval of periodic work on watch caches. It is also how long an owner holds a long poll when it
+	// has nothing to report.
 	tick = 500 * time.Millisecond
 	// StaleAfter is how long a watch may be unable to confirm that it is up to date before it emits a Stale event.
 	StaleAfter = 3 * time.Second
-	// maxReadingCaches is the maximum number of feeds that read keys concurrently.
+	// maxReadingCaches is the maximum number of watch caches that read keys concurrently.
 	maxReadingCaches = 128
 )
 
@@ -51,33 +51,34 @@ type Hub struct {
 		closed bool
 		all    sync.WaitGroup
 	}
-	// mu guards all feeds, with their entries, sources, links and watchers. It is taken before tasks.
+	// mu guards all watch caches, with their entries, sources, long-poll links and watchers. It is taken before
+	// tasks.
 	mu struct {
 		sync.Mutex
 		caches map[cacheKey]*watchCache
-		// all lists the feeds in creation order. Feeds that have ended are removed at the next tick.
+		// all lists the watch caches in creation order. Caches that have ended are removed at the next tick.
 		all []*watchCache
-		// awaited lists the feeds that may have watchers waiting for their first snapshot.
+		// awaited lists the watch caches that may have watchers waiting for their first snapshot.
 		awaited  []*watchCache
 		view     *cluster.View
 		plans    map[planScope]*quorumPlan
 		links    map[uint64]*longPollLink // by the owner's UID
 		expiring expiryHeap
-		// serial is the last serial number assigned to a feed, link or listing.
+		// serial is the last serial number assigned to a watch cache, long-poll link or scan.
 		serial uint64
 		bytes  int64
-		// lastProgressAt is when any feed's scan of an owner last made progress.
+		// lastProgressAt is when any watch cache's scan of an owner last made progress.
 		lastProgressAt instant
 	}
 }
 
-// A cacheKey identifies a feed. Watchers with the same filter and consistency level share one feed.
+// A cacheKey identifies a watch cache. Watchers with the same filter and consistency level share one cache.
 type cacheKey struct {
 	wire.Filter
 	level coord.Level
 }
 
-// New creates a node's Hub. maxBytes limits the total memory of all feeds.
+// New creates a node's Hub. maxBytes limits the total memory of all watch caches.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Owner, co *coord.Coordinator, maxBytes int64) *Hub {
 	h := &Hub{life: life, store: st, cluster: cl, owner: ow, coord: co, maxBytes: maxBytes, origin: run.Now().Add(-time.Hour),
 		alarm: run.NewSignal(), reading: run.NewSemaphore(maxReadingCaches), loading: run.NewSemaphore(maxLoads)}
@@ -146,9 +147,9 @@ func (h *Hub) tickLocked(now instant) {
 	h.wakeStartingWatchersLocked()
 }
 
-// reconnectIfOwnersChangedLocked reconnects all feeds and scans their owners again if a new epoch has changed any partition's
-// owners. The scan is needed because a partition move copies whole tables, whose keys are not reported as changes
-// (rule: watch-epoch).
+// reconnectIfOwnersChangedLocked reconnects all watch caches and scans their owners again if a new epoch has
+// changed any partition's owners. The scan is needed because a partition move copies whole tables, whose keys are
+// not reported as changes (rule: watch-epoch).
 func (h *Hub) reconnectIfOwnersChangedLocked() {
 	v := h.cluster.View()
 	if v == nil || (h.mu.view != nil && (h.mu.view.Number == v.Number || !defences.WatchEpoch)) {

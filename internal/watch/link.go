@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// minLinkPause is the shortest pause between a busy link's requests. Pausing lets one reply cover many changes.
+	// minLinkPause is the shortest pause between a busy long-poll link's requests. Pausing lets one reply cover
+	// many changes.
 	minLinkPause = time.Millisecond
-	// maxLinkPause is the longest pause between a busy link's requests.
+	// maxLinkPause is the longest pause between a busy long-poll link's requests.
 	maxLinkPause = 20 * time.Millisecond
 	// minRetryBackoff is the shortest pause between failed requests. The pause doubles up to one tick.
 	minRetryBackoff = 10 * time.Millisecond
 )
 
-// A longPollLink is the watching node's end of a long poll for changed keys. All feeds share one link per owner. A link has
-// one goroutine, and is closed at the latest when the owners change. It is guarded by Hub.mu.
+// A longPollLink is the watching node's end of a long poll for changed keys. All watch caches share one link per
+// owner. A link has one goroutine, and is closed at the latest when the owners change. It is guarded by Hub.mu.
 type longPollLink struct {
 	hub    *Hub
 	uid    uint64
@@ -32,7 +33,7 @@ type longPollLink struct {
 	id            wire.LinkID
 	number, after uint64 // see wire.LinkRequest.Number and After
 	sources       map[uint64]*watchedOwner
-	// remoteCaches counts the link's feeds that cover keys which this node does not store.
+	// remoteCaches counts the watch caches that poll this owner and include keys which this node does not store.
 	remoteCaches int
 	// changes holds the filter changes that the owner has not confirmed yet.
 	changes []wire.FilterChange
@@ -48,12 +49,12 @@ type longPollLink struct {
 	lastProgressAt instant
 	failure        error
 
-	// small and large queue the feeds that are waiting to scan this owner. Only feeds that are known to be small
-	// use the first queue.
+	// small and large queue the watch caches that are waiting to scan this owner. Only caches that are known to be
+	// small use the first queue.
 	small, large scanQueue
 }
 
-// A pollResult is the reply to a link request, or its error.
+// A pollResult is the reply to a long-poll link request, or its error.
 type pollResult struct {
 	wire.LinkReply
 	err error
@@ -106,9 +107,9 @@ func (l *longPollLink) pollNowLocked() {
 	l.wakeup.Set()
 }
 
-// restartLocked gives the link a new ID and registers all filters again, for example after the owner has dropped
-// the link. Each feed then scans the owner again, to find the writes that went unreported in between (rule:
-// watch-relist).
+// restartLocked gives the long-poll link a new ID and registers all filters again, for example after the owner has
+// dropped the link. Each watch cache then scans the owner again, to find the writes that went unreported in between
+// (rule: watch-relist).
 func (l *longPollLink) restartLocked() {
 	l.id.Serial = l.hub.nextSerialLocked()
 	l.after = 0
@@ -165,16 +166,16 @@ func (l *longPollLink) pauseAfterReply(p *wire.LinkReply, lastPause time.Duratio
 	return 0
 }
 
-// isRedundantWithLocalStore reports whether the link goes to another node although this node stores all the watched
-// keys. Such a link can be polled less often, because the local store reports most changes first. It is still
-// needed for writes that this node missed, and to confirm that the feeds are up to date.
+// isRedundantWithLocalStore reports whether the long-poll link goes to another node although this node stores all
+// the watched keys. Such a link can be polled less often, because the local store reports most changes first. It is
+// still needed for writes that this node missed, and to confirm that the watch caches are up to date.
 func (l *longPollLink) isRedundantWithLocalStore() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	return l.uid != l.hub.store.Self.UID && l.remoteCaches == 0
 }
 
-// nextRequest builds the link's next request. ok is false if the link is closed or the node is stopping.
+// nextRequest builds the long-poll link's next request. ok is false if the link is closed or the node is stopping.
 func (l *longPollLink) nextRequest() (q wire.LinkRequest, ok bool) {
 	h := l.hub
 	h.mu.Lock()

@@ -17,64 +17,64 @@ import (
 )
 
 const (
-	// maxScans limits how many feeds scan one owner concurrently, not counting initial loads and small feeds.
+	// maxScans limits how many watch caches scan one owner concurrently, not counting initial loads and small
+	// caches.
 	maxScans = 4
-	// maxSmallScans limits how many small feeds scan one owner concurrently. Together they fetch at most 2 MiB.
-	// The limit is high so that thousands of small feeds can rescan an owner within StaleAfter.
+	// maxSmallScans limits how many small watch caches scan one owner concurrently. Together they fetch at most 2
+	// MiB. The limit is high so that thousands of small caches can rescan an owner within StaleAfter.
 	maxSmallScans = 128
-	// smallCacheBytes is the size up to which a feed counts as small.
+	// smallCacheBytes is the size up to which a watch cache counts as small.
 	smallCacheBytes = 16 << 10
-	// relistAfter is the minimum delay before a failed scan resumes, or between scans of an owner that is too old
-	// to report changes.
+	// relistAfter is the minimum delay before a failed scan resumes, or between scans of an owner that runs a
+	// version too old to report changes.
 	relistAfter = 900 * time.Millisecond
-	// relistFactor limits the cost of polling an owner that is too old to report changes. The interval between
-	// scans is at least relistFactor times the duration of a scan.
+	// relistFactor limits the cost of polling an owner that runs a version too old to report changes. The interval
+	// between scans is at least relistFactor times the duration of a scan.
 	relistFactor = 10
-	// unreadMemoryDivisor provides backpressure: a scan pauses while the keys in its feed's read queue use more
-	// than 1/unreadMemoryDivisor of the hub's memory limit.
+	// unreadMemoryDivisor provides backpressure: a scan pauses while the keys in its watch cache's read queue use
+	// more than 1/unreadMemoryDivisor of the hub's memory limit.
 	unreadMemoryDivisor = 16
 )
 
-// A watchedOwner tracks what one feed has learned from one owner. It is guarded by Hub.mu.
+// A watchedOwner tracks what one watch cache has learned from one owner. It is guarded by Hub.mu.
 type watchedOwner struct {
 	cache *watchCache
 	link  *longPollLink
-	// confirmed is set once the owner has acknowledged the feed's filter and reports its changes.
+	// confirmed is set once the owner has acknowledged the watch cache's filter and reports its changes.
 	confirmed bool
 	// listed is set once the owner has been fully scanned while it was reporting changes. The scan finds the older
 	// writes and the reports cover the newer writes, so none is missed (rule: watch-listed).
 	listed bool
 	// listing is set while a scan of the owner is queued or running.
 	listing bool
-	// listedAt is the time up to which finished scans and earlier links have told the feed of every write that the
-	// owner stored. It stays valid if the current link fails.
+	// listedAt is a time up to which the watch cache has learned of every write that the owner stored. It comes
+	// from finished scans and earlier polls, so it stays valid if the current long poll fails.
 	listedAt      instant
 	nextListingAt instant
-	failure       error // error from the last listing
-	// lastProgressAt is when the scan of the owner last received a page or waited for the feed's read queue to
-	// shrink.
+	failure       error // error from the last scan
+	// lastProgressAt is when the scan of the owner last received a page or waited for the watch cache's read queue
+	// to shrink.
 	lastProgressAt instant
-	// expectedBytes is the feed's final size as predicted by the running scan, or 0.
+	// expectedBytes is the watch cache's final size as predicted by the running scan, or 0.
 	expectedBytes int64
-	// queueProgressAt points to the time at which the scans queued ahead of this source last made progress. That is
-	// the hub's lastProgressAt for an initial load, and otherwise the link's. It is nil unless the source is
-	// queued.
+	// queueProgressAt points to the time at which the scans queued ahead of this one last made progress. It is nil
+	// unless this scan is queued. Initial loads share one such time per node, and other scans one per owner.
 	queueProgressAt *instant
-	// interrupted is the failed listing that should be resumed, or nil.
+	// interrupted is the failed scan that should be resumed, or nil.
 	interrupted *ownerScan
 }
 
-// A ownerScan records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
+// An ownerScan records the progress of a scan of one owner's data. It resumes after a failed page, because a scan that
 // takes longer than the interval between failures would otherwise never finish.
 //
-// Pausing misses no writes, because the owner keeps reporting its changes. If the owner is too old to report
-// changes, the scan is trusted only for writes stored before it began.
+// Pausing misses no writes, because the owner keeps reporting its changes. If the owner runs a version too old to
+// report changes, the scan is trusted only for writes stored before it began.
 type ownerScan struct {
 	// began is when the scan started.
 	began instant
 	// confirmed is true if the owner was already reporting changes when the scan started.
 	confirmed bool
-	// link is the ID that the owner's link had when the scan started.
+	// link is the ID that the owner's long-poll link had when the scan started.
 	link wire.LinkID
 
 	// partition is the start of the range of consecutive partitions that is being scanned.
@@ -85,13 +85,13 @@ type ownerScan struct {
 	entries []*entry
 }
 
-// A scanQueue holds the feeds that are waiting for their turn to scan one owner.
+// A scanQueue holds the watch caches that are waiting for their turn to scan one owner.
 type scanQueue struct {
 	waiting []*watchedOwner
 	listers int // number of goroutines serving the queue
 }
 
-// reportedUpTo returns the time up to which the feed has learned of every write that the owner stored.
+// reportedUpTo returns the time up to which the watch cache has learned of every write that the owner stored.
 func (s *watchedOwner) reportedUpTo() instant {
 	if s.confirmed && (s.listed || !defences.WatchListed) {
 		return max(s.listedAt, s.link.reportedUpTo)
@@ -107,8 +107,8 @@ func (s *watchedOwner) isMakingProgress(now instant) bool {
 	return s.failure == nil && (recent(s.lastProgressAt) || waits)
 }
 
-// markScanDequeuedLocked records that the source's scan has left its queue. If the queue was advancing, the progress
-// timer restarts, so the time spent in the queue does not make the watch stale.
+// markScanDequeuedLocked records that the scan of this owner has left its queue. If the queue was advancing, the
+// progress timer restarts, so that the wait does not make the watch stale.
 func (s *watchedOwner) markScanDequeuedLocked(now instant) {
 	if s.isMakingProgress(now) {
 		s.lastProgressAt = now
@@ -133,7 +133,7 @@ func (s *watchedOwner) scanIfDueLocked(now instant) {
 	}
 }
 
-// enqueueScanLocked adds s to a listing queue, and starts another goroutine for the queue if fewer than limit are
+// enqueueScanLocked adds s to a scan queue, and starts another goroutine for the queue if fewer than limit are
 // running.
 func (l *longPollLink) enqueueScanLocked(q *scanQueue, s *watchedOwner, limit int) {
 	q.waiting = append(q.waiting, s)
@@ -146,7 +146,7 @@ func (l *longPollLink) enqueueScanLocked(q *scanQueue, s *watchedOwner, limit in
 	}
 }
 
-// runQueuedScans runs the listings in q until the queue is empty.
+// runQueuedScans runs the scans in q until the queue is empty.
 func (l *longPollLink) runQueuedScans(q *scanQueue) {
 	h := l.hub
 	h.mu.Lock()
@@ -185,8 +185,8 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 	q.listers--
 }
 
-// nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its link has
-// restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
+// nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its long-poll
+// link has restarted, because writes to the keys already scanned may have gone unreported (rule: watch-relist).
 func (s *watchedOwner) nextScanLocked(now instant) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil
@@ -204,7 +204,7 @@ func (s *watchedOwner) finishScanLocked(began instant, linked bool) {
 	s.listed = linked
 }
 
-// scanPartitions scans the owner's partitions from the position in ls, and reports each key to the feed.
+// scanPartitions scans the owner's partitions from the position in ls, and reports each key to the watch cache.
 func (s *watchedOwner) scanPartitions(v *cluster.View, pl *quorumPlan, ls *ownerScan) error {
 	lo, hi := s.cache.tokenRange()
 	for p := ls.partition; p <= pl.last; p++ {
@@ -261,17 +261,17 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		case (len(q.After) > 0 && store.CompareKeys(page.Last, q.After) <= 0) || len(page.Last) == 0:
 			return replica.ErrMalformed
 		}
-		// Clone the key so that an interrupted listing does not keep the whole page in memory.
+		// Clone the key so that an interrupted scan does not keep the whole page in memory.
 		ls.after = bytes.Clone(page.Last)
 		q.After = ls.after
 		q.Lo = reached
 	}
 }
 
-// awaitReadsLocked blocks while the feed has too many unread keys, and returns the current time. It releases Hub.mu
-// while it waits, and the waiting sources count as making progress.
+// awaitReadsLocked pauses a scan while too many keys are waiting to be read, and returns the current time. It
+// releases Hub.mu meanwhile. The scans of the given owners do not count as stalled during the pause.
 //
-// A listed key uses memory until it is read, even if it turns out to be deleted. The owners' pages are therefore
+// A scanned key uses memory until it is read, even if it turns out to be deleted. The owners' pages are therefore
 // admitted one at a time.
 func (wc *watchCache) awaitReadsLocked(waiting ...*watchedOwner) (now instant) {
 	for h := wc.hub; ; {
@@ -301,9 +301,9 @@ func (wc *watchCache) resumeScansLocked() {
 	}
 }
 
-// noteScannedRecordLocked treats a scanned record as a change report, and returns the key's entry. The key is also
-// read if the record is older than the cached state, because the owners may have lost that state, and the feed must
-// show what reads return.
+// noteScannedRecordLocked schedules a read of a scanned key if the record's version differs from the cached one,
+// and returns the key's entry. Even an older record causes a read, because the owners may have lost the newer
+// write, and a watch must show what reads return.
 func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now instant) *entry {
 	f := s.cache
 	key := string(r.Key)
@@ -345,8 +345,9 @@ func (s *watchedOwner) fetchPage(q replica.ScanRequest) (replica.ScanReply, erro
 	}
 }
 
-// requestPageWithEpochRetry requests a page with ask, and repeats the request in each newer epoch that has changed no owners.
-// Every restart of a member makes such epochs. Links outlast them, so listings and loads can too.
+// requestPageWithEpochRetry requests a scan page with ask. It retries if the request is refused because of a new
+// epoch in which the owners are unchanged. Every restart of a member creates such epochs. Change reports continue
+// across them, so the scan can safely continue too.
 func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.ScanRequest) cluster.Answer) cluster.Answer {
 	for {
 		a := ask(q)
@@ -358,7 +359,7 @@ func (h *Hub) requestPageWithEpochRetry(q replica.ScanRequest, ask func(replica.
 	}
 }
 
-// isStillNeeded reports whether both the source's feed and its link are still open.
+// isStillNeeded reports whether the watch cache and its long poll to this owner are both still open.
 func (s *watchedOwner) isStillNeeded() bool {
 	s.cache.hub.mu.Lock()
 	defer s.cache.hub.mu.Unlock()
@@ -373,7 +374,8 @@ func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 	return h.owner.ScanPage(new(owner.Arena), &q, owner.PageOptions{}, run.Now().Add(h.life.MaxRequest))
 }
 
-// rereadMissingKeysLocked schedules reads of the cached keys that this owner should hold but did not list.
+// rereadMissingKeysLocked schedules reads of the cached keys that this owner should store but that its scan did not
+// return.
 func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, listed []*entry, now instant) {
 	serial := s.cache.hub.nextSerialLocked()
 	for _, e := range listed {

@@ -21,27 +21,27 @@ const (
 	// loadPageTimeout is how long an initial load waits for a page. After a timeout each owner is scanned
 	// separately, so that a hung owner does not delay the others.
 	loadPageTimeout = 2 * tick
-	// lateOwnerPenalty is how long new feeds avoid scanning an owner in lockstep with others after that owner has
-	// timed out. They scan each owner separately instead.
+	// lateOwnerPenalty is how long initial loads distrust an owner that has timed out. During that time they scan
+	// each owner separately instead of in lockstep.
 	lateOwnerPenalty = 10 * tick
 	// maxLoads is the maximum number of concurrent initial loads. Each load holds two pages per owner.
 	maxLoads = 8
 	// largeLoadKeys is the number of keys above which an initial load counts as large. After a large load, the
 	// owners outside its quorum are scanned one tick later, to leave the watchers CPU time to consume the snapshot.
-	// The feed is up to date without those owners.
+	// The watch cache is up to date without those owners.
 	largeLoadKeys = 1 << 16
 )
 
-// An initialLoad fills a new feed. It scans a read quorum of owners in lockstep, so a record on which their pages
-// agree needs no separate read.
+// An initialLoad fills a new watch cache. It scans a read quorum of owners in lockstep, so a record on which their
+// pages agree needs no separate read.
 type initialLoad struct {
 	cache   *watchCache
 	view    *cluster.View
 	plan    *quorumPlan
 	serial  uint64
-	sources []watchedOwner  // all sources of the feed
-	members []*watchedOwner // the sources that are scanned in lockstep
-	links   []wire.LinkID   // each member's link ID when the load began
+	sources []watchedOwner  // all owners of the watched keys
+	members []*watchedOwner // the owners that are scanned in lockstep
+	links   []wire.LinkID   // the ID of each scanned owner's long poll when the load began
 	size    sizeForecast
 }
 
@@ -60,9 +60,9 @@ type clockReadings struct {
 
 func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.cluster.AgreedTime()} }
 
-// maybeStartLoadLocked starts the initial load once a read quorum of owners is reporting the feed's changes. The
-// load thus uses the owners that answered fastest. If answeredLink goes to an owner that is too old to report
-// changes, each owner is scanned separately instead.
+// maybeStartLoadLocked starts the initial load once a read quorum of owners is reporting the watch cache's changes.
+// The load thus uses the owners that answered fastest. If answeredLink goes to an owner that runs a version too old
+// to report changes, each owner is scanned separately instead.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	confirmed := func(s *watchedOwner) bool { return s.confirmed }
 	if answeredLink.unsupported {
@@ -94,8 +94,8 @@ func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	wc.hub.startTask(l.run)
 }
 
-// run performs the load, and then schedules separate listings of the remaining owners. If the load fails, every
-// owner is listed separately.
+// run performs the initial load, and then schedules separate scans of the remaining owners. If the load fails,
+// every owner is scanned separately.
 func (l *initialLoad) run() {
 	f := l.cache
 	h := l.cache.hub
@@ -127,7 +127,8 @@ func (l *initialLoad) run() {
 	f.wakeStartingWatchersLocked()
 }
 
-// scanPartitions scans the feed's partitions. Consecutive partitions with the same owners are scanned as one range.
+// scanPartitions scans the watch cache's partitions. Consecutive partitions with the same owners are scanned as one
+// range.
 func (l *initialLoad) scanPartitions() error {
 	h := l.cache.hub
 	if err := h.loading.LockBefore(h.life.Context(), run.Forever); err != nil {
@@ -162,8 +163,8 @@ func (l *initialLoad) markDequeued() {
 	}
 }
 
-// shouldAbandon reports whether the feed ended while the load was queued, or one of the load's owners has timed out
-// recently.
+// shouldAbandon reports whether the watch cache ended while the load was queued, or one of the load's owners has
+// timed out recently.
 func (l *initialLoad) shouldAbandon() bool {
 	h := l.cache.hub
 	h.mu.Lock()
@@ -268,8 +269,8 @@ func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, reached uint64,
 	}
 }
 
-// applyPages adds the records in the owners' scan pages to the feed. It fails if the feed has ended or the owners
-// have changed.
+// applyPages adds the records in the owners' scan pages to the watch cache. It fails if the cache has ended or the
+// owners have changed.
 func (l *initialLoad) applyPages(holders []*watchedOwner, pages []owner.ListReply, requestedAt clockReadings) error {
 	f := l.cache
 	h := l.cache.hub
@@ -337,7 +338,7 @@ func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed b
 	return first, agreed
 }
 
-// addAgreedRecordLocked adds a new key to the feed without reading it, using a record on which a read quorum
+// addAgreedRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
 // agrees.
 func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
 	e := wc.addEntryLocked(key, true)
@@ -372,7 +373,8 @@ const (
 	minSampleKeys = 512
 	// maxSampleBytes caps the size that one key adds to a forecast, so that a few large values do not dominate it.
 	maxSampleBytes = 1 << 10
-	// forecastMargin is the factor by which a size forecast must exceed the hub's memory limit to end a feed early.
+	// forecastMargin is the factor by which a size forecast must exceed the hub's memory limit to end a watch cache
+	// early.
 	forecastMargin = 1.5
 )
 
@@ -389,8 +391,8 @@ func newSizeForecast(prefix string, lo, hi uint64) sizeForecast {
 	return sizeForecast{lo: lo, hi: hi, ofGroup: ofGroup}
 }
 
-// addPage adds the live keys of a page that ends at endToken. Unless the watch covers a single group, keys in
-// groups are ignored, because they are not spread evenly over the token range.
+// addPage adds the live keys of a page that ends at endToken to the sample. Keys that belong to a key group are
+// stored together and would skew the sample, so they are ignored unless the watch is on that one group.
 func (c *sizeForecast) addPage(records []replica.KeyRecord, endToken uint64, now time.Time) {
 	c.reached = endToken
 	stamp := vclock.NewStamp(now)
@@ -417,9 +419,9 @@ func (c *sizeForecast) bytes() int64 {
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applySizeForecastLocked records the feed size that a scan predicts, and ends the feed early if it clearly will not
-// fit in memory. The predictions of a read quorum must agree, because a minority of owners may have missed deletes
-// and overestimate the size.
+// applySizeForecastLocked records the watch cache size that a scan predicts, and ends the cache early if it clearly
+// will not fit in memory. The predictions of a read quorum must agree, because a minority of owners may have missed
+// deletes and overestimate the size.
 func (s *watchedOwner) applySizeForecastLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes

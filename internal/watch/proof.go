@@ -17,14 +17,14 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A planScope is the range of partitions that a feed covers, together with its consistency level.
+// A planScope is the range of partitions that a watch cache covers, together with its consistency level.
 type planScope struct {
 	first, last int
 	level       coord.Level
 }
 
-// A quorumPlan lists the owners that must report their changes to a feed in one epoch. It is immutable, and feeds
-// with the same planScope share it.
+// A quorumPlan lists the owners that must report their changes to a watch cache in one epoch. It is immutable, and
+// caches with the same planScope share it.
 type quorumPlan struct {
 	planScope
 	owners []uint64 // UIDs
@@ -43,7 +43,7 @@ type readQuorum struct {
 	need   replica.Need
 }
 
-// tokenRange returns the lowest and highest token that a key of the feed can have.
+// tokenRange returns the lowest and highest token that a key of the watch cache can have.
 func (wc *watchCache) tokenRange() (lo, hi uint64) {
 	if !wc.Prefix {
 		return ring.Token(wc.Key), ring.Token(wc.Key)
@@ -76,7 +76,7 @@ func newQuorumPlan(v *cluster.View, s planScope) *quorumPlan {
 	return pl
 }
 
-// connectToOwnersLocked links the feed to all owners of its partitions in the hub's epoch.
+// connectToOwnersLocked asks all current owners of the watched partitions to report their changes to this cache.
 func (wc *watchCache) connectToOwnersLocked() {
 	h := wc.hub
 	v := wc.hub.mu.view
@@ -99,7 +99,7 @@ func (wc *watchCache) connectToOwnersLocked() {
 	}
 }
 
-// isMetBy reports whether the sources for which matches returns true form a read quorum.
+// isMetBy reports whether the owners for which matches returns true form a read quorum.
 func (q *readQuorum) isMetBy(sources []watchedOwner, matches func(*watchedOwner) bool) bool {
 	var set uint64
 	for bit, i := range q.owners {
@@ -122,15 +122,16 @@ func (q *readQuorum) reportedUpTo(sources []watchedOwner) (latest instant) {
 	return latest
 }
 
-// advanceCaughtUpTimeLocked advances f.asOf, the time up to which the feed is known to be up to date. A read quorum of each
-// partition must have reported its writes up to that time, and the feed must have read the reported keys (rule:
-// watch-open).
+// advanceCaughtUpTimeLocked advances wc.asOf, the time up to which the cache is known to be up to date. A read
+// quorum of each partition must have reported its writes up to that time, and the reported keys must have been read
+// (rule: watch-open).
 func (wc *watchCache) advanceCaughtUpTimeLocked() {
 	if len(wc.sources) == 0 {
 		return
 	}
 	if len(wc.hub.mu.expiring) > 0 {
-		// A value may have expired during a read. Mark its key dirty before asOf advances.
+		// Mark expired keys dirty before declaring the cache up to date, because a value may have expired during a
+		// read.
 		wc.hub.rereadExpiredLocked(wc.hub.now())
 	}
 	proven := wc.plan.quorums[0].reportedUpTo(wc.sources)
@@ -146,8 +147,8 @@ func (wc *watchCache) advanceCaughtUpTimeLocked() {
 	wc.asOf = max(wc.asOf, proven)
 }
 
-// pollOwnersForNewWatcherLocked polls all owners immediately, so that f.asOf reaches a new watcher's start time as
-// soon as possible.
+// pollOwnersForNewWatcherLocked polls all owners immediately. A new watcher gets its first snapshot only after a
+// read quorum has reported all writes up to the watcher's start.
 func (wc *watchCache) pollOwnersForNewWatcherLocked(start instant) {
 	if wc.newestWatcherStart == 0 {
 		wc.hub.mu.awaited = append(wc.hub.mu.awaited, wc)
@@ -159,8 +160,8 @@ func (wc *watchCache) pollOwnersForNewWatcherLocked(start instant) {
 	}
 }
 
-// wakeStartingWatchersLocked advances f.asOf and wakes the new watchers whose start time it has reached, so that
-// they need not wait for the next tick.
+// wakeStartingWatchersLocked wakes the new watchers whose first snapshot is ready, so that they need not wait for
+// the next tick. It first updates how far the cache has caught up.
 func (wc *watchCache) wakeStartingWatchersLocked() {
 	before := wc.asOf
 	if wc.ended != nil || before >= wc.newestWatcherStart {
@@ -174,7 +175,8 @@ func (wc *watchCache) wakeStartingWatchersLocked() {
 	}
 }
 
-// wakeStartingWatchersLocked wakes the new watchers of every feed that has now caught up with their start time.
+// wakeStartingWatchersLocked wakes the new watchers of every watch cache that has now caught up with their start
+// time.
 func (h *Hub) wakeStartingWatchersLocked() {
 	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *watchCache) bool {
 		f.wakeStartingWatchersLocked()
@@ -185,8 +187,8 @@ func (h *Hub) wakeStartingWatchersLocked() {
 	})
 }
 
-// isLoadingLocked reports whether the feed is behind only because it has many keys to load: enough owners are
-// current or being scanned, and no read is failing.
+// isLoadingLocked reports whether the watch cache is behind only because it has many keys to load: enough owners
+// are current or being scanned, and no read is failing.
 func (wc *watchCache) isLoadingLocked(now instant) bool {
 	busy := func(s *watchedOwner) bool { return s.isMakingProgress(now) }
 	healthy := func(s *watchedOwner) bool { return busy(s) || now-s.reportedUpTo() <= StaleAfter }
@@ -199,7 +201,7 @@ func (wc *watchCache) isLoadingLocked(now instant) bool {
 	return working && len(wc.sources) > 0 && wc.readErr == nil && !slices.ContainsFunc(wc.plan.quorums, unmet)
 }
 
-// staleCauseLocked returns an error that explains why the feed is stale.
+// staleCauseLocked returns an error that explains why the watch cache is stale.
 func (wc *watchCache) staleCauseLocked(now instant) error {
 	h := wc.hub
 	switch {

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// maxReadKeys is the maximum number of keys that a feed reads at a time. It equals a scan page, so that reads
-	// keep pace with listings.
+	// maxReadKeys is the maximum number of keys that a watch cache reads at a time. It equals a scan page, so that
+	// reads keep pace with scans.
 	maxReadKeys = owner.PageRecords
-	// maxReadBytes limits the estimated size of the keys and values that a feed reads at a time.
+	// maxReadBytes limits the estimated size of the keys and values that a watch cache reads at a time.
 	maxReadBytes = owner.PageBytes
 	// smallBatchKeys is the number of keys that are read at a time if the values are large or of unknown size.
 	smallBatchKeys = 128
@@ -47,9 +47,9 @@ type unreadWrites struct {
 	mustRead bool
 }
 
-// noteKeyChangedLocked records that an owner has stored the writes in history, and schedules a read of key if the feed
-// lacks them. If history is nil, the key is always read. The since argument is a lower bound on when the writes
-// were stored.
+// noteKeyChangedLocked records that an owner has stored the writes in history, and schedules a read of key if the
+// watch cache lacks them. If history is nil, the key is always read. The since argument is a lower bound on when
+// the writes were stored.
 func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, since, now instant) {
 	e := wc.entries.find(key)
 	if e == nil {
@@ -61,8 +61,8 @@ func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, 
 	}
 }
 
-// addEntryLocked creates the entry for a new key, which came from a listing if listed is true. The feed may end as
-// a result, if it exceeds the memory limit.
+// addEntryLocked creates the entry for a new key, which came from a scan if listed is true. The watch cache may end
+// as a result, if it exceeds the memory limit.
 func (wc *watchCache) addEntryLocked(key string, listed bool) *entry {
 	// Set queued temporarily, so that chargeMemoryLocked does not drop the new entry to free memory.
 	e := &entry{key: key, queued: true}
@@ -74,8 +74,8 @@ func (wc *watchCache) addEntryLocked(key string, listed bool) *entry {
 	return e
 }
 
-// markDirtyLocked marks e as dirty and schedules a read, unless e's state already covers history. See
-// noteKeyChangedLocked for the arguments.
+// markDirtyLocked marks e as dirty and schedules a read, unless the cached state already includes the writes in
+// history. See noteKeyChangedLocked for the arguments.
 func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, now instant) {
 	e.reportedAt = now
 	if history != nil && e.history().Covers(*history) {
@@ -110,8 +110,8 @@ func (wc *watchCache) queueReadLocked(e *entry) {
 	}
 }
 
-// readQueuedKeys reads queued keys until none are left. At most one goroutine per feed runs it, so the reads of a
-// key are sequential and the key's state never goes back in time.
+// readQueuedKeys reads queued keys until none are left. At most one goroutine per watch cache runs it, so the reads
+// of a key are sequential and the key's state never goes back in time.
 func (wc *watchCache) readQueuedKeys() {
 	h := wc.hub
 	for more := true; more && h.reading.LockBefore(h.life.Context(), run.Forever) == nil; {
@@ -248,9 +248,9 @@ func stateOf(key string, r ReadResult) (s *State[ReadResult], expires int64) {
 	return s, expires
 }
 
-// expiredAt returns the time at which a key's value expired, or 0 if the value was deleted. It needs the old state
-// because the new record may not show the difference: a strong call deletes a value that it finds expired, and
-// compaction purges expired values.
+// expiredAt returns the time at which a key's value expired, or 0 if the value was deleted. It needs the old state,
+// because an expiry can look like a delete: a Paxos operation deletes a value that it finds expired, and compaction
+// purges expired values.
 func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 	set, _ := r.Record.Set()
 	gone := r.At
@@ -267,7 +267,8 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 			return r.At.UnixMilli()
 		}
 		if !newest.Dot.IsZero() {
-			// A zero dot marks a Paxos no-op on an absent key, which has no deletion time.
+			// Use the tombstone's timestamp as the deletion time. A Paxos no-op on an absent key has no timestamp,
+			// and is skipped.
 			gone = vclock.StampTime(newest.Dot.Stamp)
 		}
 	}
@@ -321,7 +322,8 @@ func (wc *watchCache) rereadDirtyLocked() {
 }
 
 // readFromAllOwners reads the keys at level All, so that read repair replicates writes that only a minority has. A
-// reported write that even this read does not find has been purged or lost, and the feed stops waiting for it.
+// reported write that even this read does not find has been purged or lost, and the watch cache stops waiting for
+// it.
 func (wc *watchCache) readFromAllOwners(entries []*entry) {
 	h := wc.hub
 	for batch := range slices.Chunk(entries, smallBatchKeys) {

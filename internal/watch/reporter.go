@@ -17,14 +17,15 @@ import (
 )
 
 const (
-	// linkIdleTimeout is how long an owner keeps a link that sends no requests. After a link is dropped, the
-	// watching node scans the owner again.
+	// linkIdleTimeout is how long an owner keeps a long-poll link that sends no requests. After a link is dropped,
+	// the watching node scans the owner again.
 	linkIdleTimeout = 30 * time.Second
-	// maxWaitingReports is the number of unsent reports above which an owner drops a link.
+	// maxWaitingReports is the number of unsent reports above which an owner drops a long-poll link.
 	maxWaitingReports = 1 << 16
-	// maxWaitingBytes is the total key size of unsent reports above which an owner drops a link.
+	// maxWaitingBytes is the total key size of unsent reports above which an owner drops a long-poll link.
 	maxWaitingBytes = 16 << 20
-	// maxMessageBytes limits the total size of the keys in one link request or reply. The last key may exceed it.
+	// maxMessageBytes limits the total size of the keys in one long-poll link request or reply. The last key may
+	// exceed it.
 	maxMessageBytes = 512 << 10
 )
 
@@ -68,7 +69,7 @@ type servedPollLink struct {
 	}
 }
 
-// A reportKey identifies a changed key within a feed. Waiting reports with the same reportKey are merged.
+// A reportKey identifies a changed key within a watch cache. Waiting reports with the same reportKey are merged.
 type reportKey struct {
 	cacheID uint64
 	key     string
@@ -95,8 +96,8 @@ func (o *reporter) serve(r cluster.Request) {
 	})
 }
 
-// handleRequest makes q the pending request of its link, without blocking. The answer callback is called exactly
-// once.
+// handleRequest makes q the pending request of its long-poll link, without blocking. The answer callback is called
+// exactly once.
 func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer func(wire.LinkReply, error)) {
 	replaced, ok := o.registerRequest(q, &pendingRequest{arrived, arrived.Add(q.Wait), answer})
 	if !ok {
@@ -106,8 +107,8 @@ func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer 
 	}
 }
 
-// registerRequest applies the filter changes in q, makes q the link's pending request, and returns the request that
-// q replaces. ok is false if the link is unknown or has already received a later request.
+// registerRequest applies the filter changes in q, makes q the long-poll link's pending request, and returns the
+// request that q replaces. ok is false if the link is unknown or has already received a later request.
 func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (replaced *pendingRequest, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -160,8 +161,8 @@ func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedPollLink {
 	return l
 }
 
-// observeRecord queues a report for each feed whose filter matches rec. The engine calls it for every record that
-// becomes visible.
+// observeRecord queues a report for each watch cache whose filter matches rec. The engine calls it for every record
+// that becomes visible.
 func (o *reporter) observeRecord(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
@@ -212,7 +213,7 @@ func (l *servedPollLink) addReportLocked(r wire.Report) {
 	}
 }
 
-// serveLink answers a link's requests until the link has to be dropped.
+// serveLink answers a long-poll link's requests until the link has to be dropped.
 func (o *reporter) serveLink(l *servedPollLink) {
 	defer o.dropLink(l)
 	for {
@@ -281,7 +282,7 @@ func (o *reporter) hasNoSubscriptions(l *servedPollLink) bool {
 	return len(l.subscriptions) == 0
 }
 
-// dropLink removes a link. After the last link is removed, the engine stops calling observeRecord.
+// dropLink removes a long-poll link. After the last link is removed, the engine stops calling observeRecord.
 func (o *reporter) dropLink(l *servedPollLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
@@ -301,7 +302,7 @@ func (o *reporter) dropLink(l *servedPollLink) {
 	}
 }
 
-// A subscription routes the changes that match a filter to one feed on a watching node.
+// A subscription routes the changes that match a filter to one watch cache on a watching node.
 type subscription struct {
 	wire.Filter
 	link    *servedPollLink

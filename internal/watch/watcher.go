@@ -21,7 +21,7 @@ const minHeartbeatInterval = time.Second - tick/2
 // snapshot would take longer than scanning it.
 const maxSortedKeys = 1 << 14
 
-// A Watcher is one consumer's position in a feed's change log. It is guarded by Hub.mu.
+// A Watcher is one consumer's position in a watch cache's change log. It is guarded by Hub.mu.
 type Watcher struct {
 	cache     *watchCache
 	wake      func()
@@ -32,7 +32,7 @@ type Watcher struct {
 	begun bool
 	// next is the sequence number of the first change that the consumer has not received.
 	next uint64
-	// asOf is the feed's asOf time in the consumer's last CaughtUp update.
+	// asOf is the time that the consumer's last CaughtUp update reported.
 	asOf instant
 	// notifiedAt is when the consumer last received a CaughtUp update, or an empty update during the initial load.
 	notifiedAt instant
@@ -53,7 +53,7 @@ func (h *Hub) Watch(filter wire.Filter, level coord.Level, heartbeat bool, wake 
 	return w
 }
 
-// Close stops the watcher. Closing a feed's last watcher also ends the feed.
+// Close stops the watcher. Closing a watch cache's last watcher also ends the cache.
 func (w *Watcher) Close() {
 	f := w.cache
 	f.hub.mu.Lock()
@@ -85,7 +85,7 @@ func (c Changes) All(yield func(*State[ReadResult]) bool) {
 }
 
 // Poll returns the next update without waiting. ok is false if there is none. n.States iterates over changes. An
-// empty update means that the initial load is still running. Poll returns an error if the feed has ended.
+// empty update means that the initial load is still running. Poll returns an error if the watch cache has ended.
 func (w *Watcher) Poll() (n Update[ReadResult], changes Changes, ok bool, err error) {
 	changes, ok, err = w.takeUpdate(&n)
 	if n.Whole && len(changes) <= maxSortedKeys {
@@ -166,15 +166,15 @@ func (w *Watcher) takeChangesLocked() (entries []*entry, all bool) {
 	return f.entries.all(), true
 }
 
-// isFirstSnapshotReadyLocked reports whether the feed is current as of the watcher's start. Before that, the feed may be older
-// than what the consumer has already read elsewhere (rule: watch-start).
+// isFirstSnapshotReadyLocked reports whether the watch cache is current as of the watcher's start. Before that, the
+// cache may be older than what the consumer has already read elsewhere (rule: watch-start).
 func (w *Watcher) isFirstSnapshotReadyLocked() bool {
 	return w.cache.asOf >= w.start || (!defences.WatchStart && w.cache.asOf > 0)
 }
 
-// isStaleLocked reports whether the feed was last known to be up to date more than StaleAfter ago. A new watcher is
-// not stale while the initial load makes progress. Otherwise a client would switch to another node and start
-// loading again.
+// isStaleLocked reports whether the watch cache was last known to be up to date more than StaleAfter ago. A new
+// watcher is not stale while the initial load makes progress. Otherwise a client would switch to another node and
+// start loading again.
 func (w *Watcher) isStaleLocked(now instant) bool {
 	return now-max(w.cache.asOf, w.start) > StaleAfter && (w.begun || !w.cache.isLoadingLocked(now))
 }

@@ -34,16 +34,17 @@ type LinkID struct{ Node, Serial uint64 }
 type LinkRequest struct {
 	To, Epoch uint64
 	Link      LinkID
-	// Number increases with each request on the link.
+	// Number increases with each poll that has the same LinkID.
 	Number uint64
-	// After is the Number of the last request whose reply was processed. The owner opens an unknown link only if
-	// After is 0.
+	// After is the Number of the last request whose reply was processed. The owner accepts an unknown LinkID only
+	// if After is 0.
 	After   uint64
 	Wait    time.Duration
 	Changes []FilterChange
 }
 
-// A FilterChange asks an owner to start or stop reporting changes of the keys that match a filter.
+// A FilterChange asks an owner to start or stop reporting changes of the keys that match a filter. Feed is the ID
+// of the watch cache that receives the reports.
 type FilterChange struct {
 	Feed uint64
 	Filter
@@ -55,7 +56,7 @@ type FilterChange struct {
 //
 //	flags 1 | held | count | (feed | key | history)*
 type LinkReply struct {
-	// Gone is true if the owner does not know the link or has dropped it.
+	// Gone is true if the owner does not know the request's LinkID, or has stopped collecting changes for it.
 	Gone bool
 	// More is true if some reports did not fit into this reply.
 	More bool

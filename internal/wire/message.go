@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxSessionDots limits the total number of individual dots (session.KeyHistory.Own) in one message.
+// maxSessionDots limits how many IDs of a session's own writes (session.KeyHistory.Own) one message may carry.
 const maxSessionDots = 1 << 18
 
 const (
@@ -52,7 +52,7 @@ type Request struct {
 //	flags 1 | name prefix
 type ScanOptions struct {
 	KeysOnly bool
-	// NamePrefix restricts the scan of a group to the names that start with this prefix.
+	// NamePrefix restricts the scan of a key group to the keys whose names within the group start with this prefix.
 	NamePrefix string
 }
 
@@ -330,7 +330,8 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 	}
 }
 
-// appendSession appends a session excerpt, which may be nil. The encoding is:
+// appendSession appends the part of a client's session that concerns the request's keys, which may be nil. The
+// encoding is:
 //
 //	present 1 | count | (key | history | count | dots)...
 func appendSession(b []byte, e *session.Excerpt) []byte {

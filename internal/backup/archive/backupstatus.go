@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A new base backup is due when the log segments and patches that it would replace cost more to read than the base
-// itself, plus slackBytes. The cost of reading an upload is its size plus requestBytes.
+// A new base backup is due when the log segments and incremental backups that it would replace cost more to read
+// than the base itself, plus slackBytes. The cost of reading an upload is its size plus requestBytes.
 const (
 	slackBytes   = 8 << 20
 	requestBytes = 64 << 10
@@ -18,13 +18,14 @@ type BackupStatus struct {
 	HasBase bool
 	// Horizon is the timestamp up to which the base backup contains every write.
 	Horizon uint64
-	// Uploaded is set if an owner has uploaded the base. It is false if the base is only the cluster's initial
-	// state.
+	// Uploaded is set if an owner has uploaded the base backup. It is false if the base is only the cluster's
+	// initial state.
 	Uploaded bool
-	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Data that they uploaded in
-	// earlier epochs does not help to make new times restorable.
+	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Only their uploads from this
+	// epoch on can make new times restorable.
 	OwnersSinceEpoch uint64
-	// Recovering is set during a forced recovery. A base made before the recovery ends would be unusable.
+	// Recovering is set while the cluster recovers from the forced removal of an owner. A base backup taken before
+	// the recovery ends would be unusable.
 	Recovering bool
 	// Outdated is set if a new base backup is due, because the current base is too old, is encrypted with a former
 	// key, or is smaller than the log to replay on top of it.
@@ -39,7 +40,7 @@ type BackupStatus struct {
 }
 
 // BackupStatusFunc returns a memoizing function that computes the BackupStatus of partition p for an owner with the
-// given horizon.
+// given tombstone GC horizon.
 func (c *Catalog) BackupStatusFunc(h *History, now int64, keep time.Duration) func(p int, horizon uint64) BackupStatus {
 	type question struct {
 		*partitionClass
@@ -98,8 +99,8 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Log segments cannot be pruned until a newer base backup contains all their writes. Until then they retain
-	// deleted values and may require an old encryption key.
+	// Check whether the current base backup keeps log segments from being pruned. Such segments retain deleted
+	// values and may need an old encryption key, which are reasons to take a new base backup.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
 		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)
 	})
@@ -108,8 +109,9 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	return n
 }
 
-// CaughtUpOwners returns the UIDs of the owners of partition p whose data is fully archived, from the newest base
-// up to their newest tail. Only these owners count towards the read quorum that covers new times.
+// CaughtUpOwners returns the UIDs of the owners of partition p whose data is archived without a gap since the
+// newest base backup. A new time becomes restorable when a read quorum of these owners has uploaded its log that
+// far.
 func (h *History) CaughtUpOwners(p int) []uint64 {
 	bases := h.classOf[p].bases
 	if len(bases) == 0 {
@@ -118,7 +120,7 @@ func (h *History) CaughtUpOwners(p int) []uint64 {
 	return bases[len(bases)-1].caughtUpOwners
 }
 
-// partitionCount returns the number of partitions in a base, but at least 1.
+// partitionCount returns the number of partitions in a base backup, but at least 1.
 func (h *Header) partitionCount() (n int64) {
 	for _, x := range h.Extents {
 		n += int64(x.Last - x.First + 1)

@@ -27,7 +27,7 @@ type Bucket interface {
 const (
 	// maxRequests limits concurrent requests, and so the number of goroutines that a hanging bucket can block.
 	maxRequests = 16
-	// maxGets limits concurrent reads, so that some request slots stay free for uploading tails.
+	// maxGets limits concurrent reads, so that some request slots stay free for uploading log segments.
 	maxGets = maxRequests * 3 / 4
 	// The delay between two tries of a request starts at minRetryDelay and doubles up to maxRetryDelay.
 	minRetryDelay = 50 * time.Millisecond
@@ -36,13 +36,13 @@ const (
 
 // These constants set how often a request is tried before its error is returned.
 const (
-	// fewTries is for requests that the caller can repeat cheaply.
+	// fewTries is the number of attempts for a request that the caller can repeat cheaply.
 	fewTries = 3
-	// someTries is for a step of a longer job. The tries span about 5 s, so that the job survives a bucket that
-	// throttles.
+	// someTries is the number of attempts for a request within a longer job. They span about 5 s, so that the job
+	// survives a bucket that throttles.
 	someTries = 8
-	// manyTries is for a reader that would have to start over after an error. The tries span about a minute, and
-	// are allowed only after the bucket has answered once.
+	// manyTries is the number of attempts for a reader that would have to start over after an error. They span
+	// about a minute, and are allowed only after the bucket has answered once.
 	manyTries = 36
 	// triesPerTimeout is the number of tries that a request uses up when it times out.
 	triesPerTimeout = 4
@@ -228,7 +228,7 @@ func (r *Remote) confirmObjectMissing(ctx context.Context, name string) error {
 	return nil
 }
 
-// list returns the sorted names of all objects. If through is not empty, the listing stops after the page that
+// list returns the sorted names of all objects. If stopAtName is not empty, the listing stops after the page that
 // reaches that name.
 func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err error) {
 	began := run.Now()
@@ -254,9 +254,9 @@ func (r *Remote) list(ctx context.Context, stopAtName string) (all []string, err
 	return all, nil
 }
 
-// findNameToStopListingAt returns a name at which a listing can stop, or "" if it finds none. Without such a limit, a
-// listing would never end while log segments arrive faster than the bucket lists them. The candidate is the name of
-// a log segment that ends lookahead after lastName. It is returned if no object sorts after it yet.
+// findNameToStopListingAt returns an object name that sorts after everything now in the bucket, or "" if it finds
+// none. Without such a limit, a listing would never end while log segments arrive faster than they are listed. It
+// makes one guess, by adding lookahead to the time in lastName.
 func (r *Remote) findNameToStopListingAt(ctx context.Context, lastName string, lookahead time.Duration) (string, error) {
 	n, ok := ParseName(lastName)
 	if !ok || n.Kind != Tail {

@@ -31,9 +31,11 @@ type Catalog struct {
 	uploads []*Upload
 	// unreadable holds the defects that were found while reading pages. The key is the upload's partName(0).
 	unreadable map[Name]*Defect
-	// lost holds the unreadable token ranges that a partial view has found. The key is the upload's partName(0).
+	// lost holds the unreadable token ranges that a partial restore has found in each upload. The key is the
+	// upload's partName(0).
 	lost map[Name]lostTokenRanges
-	// compactedTails lists the tails that are redundant because they were compacted into another, intact tail.
+	// compactedTails lists the log segments that are redundant because they were compacted into another, intact
+	// segment.
 	compactedTails []Name
 }
 
@@ -69,7 +71,7 @@ func (c *Catalog) RefreshUntilCovered(ctx context.Context, at int64, now func() 
 	}
 }
 
-// MaxTailInterval returns an upper bound on the time between two tail uploads of a node that is not idle.
+// MaxTailInterval returns an upper bound on the time between two log uploads of a node that is not idle.
 func (c *Catalog) MaxTailInterval() time.Duration {
 	var every int64
 	for _, h := range c.Histories {
@@ -170,12 +172,13 @@ func (c *Catalog) NewestUpload(matches func(Name) bool) (newest Name) {
 	return newest
 }
 
-// headObjectNames returns the names of all head objects, sorted so that an upload precedes the uploads that it includes.
+// headObjectNames returns the name of each upload's head object, which holds its header. An upload sorts before
+// those that it makes redundant, such as the inputs of a compaction.
 func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// Sort the newest copy of a placement first, because it uses the newest encryption key.
+			// Sort the newest copy of an ownership assignment first, because it uses the newest encryption key.
 			a.From = 0
 			b.From = 0
 		}
@@ -296,8 +299,8 @@ func (c *Catalog) recordMissingUploads(absent []*Defect) {
 }
 
 // IsHarmless reports whether a defect needs no action, because the object is gone and every time that it would help
-// to restore is restorable without it. For a log segment these are the times that it spans. For a base or patch
-// they are all later times.
+// to restore is restorable without it. For a log segment these are the times that it spans. For a base or
+// incremental backup they are all later times.
 func (c *Catalog) IsHarmless(f *Defect) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {
@@ -306,7 +309,8 @@ func (c *Catalog) IsHarmless(f *Defect) bool {
 	from := f.name.Through
 	through := h.Covered.Last()
 	if f.name.Kind == Tail {
-		// A cluster's first tails begin before the first covered time, so ignore that part.
+		// Ignore the part of the log segment that precedes the first restorable time. A cluster's first segments
+		// begin before that time even if nothing is lost.
 		from = max(f.name.From, h.Covered[0].From)
 		through = f.name.Through
 	}
@@ -321,8 +325,8 @@ func (c *Catalog) History(cluster string) *History {
 	return nil
 }
 
-// CheckNotForked returns an error if two clusters have written to the archive concurrently, so that the newest does
-// not succeed all the others.
+// CheckNotForked returns an error if two clusters have written to the archive concurrently, instead of one after
+// the other.
 func (c *Catalog) CheckNotForked() error {
 	for i := 0; i < len(c.Histories)-1; i++ {
 		h := c.Histories[i]

@@ -8,7 +8,7 @@ import (
 // This file computes the times at which one owner's data is archived. coverage.go describes the model and combines
 // the owners.
 
-// A logSegmentChain is a sequence of one node's tails (log segments) without a gap. It contains everything that the node
+// A logSegmentChain is a sequence of one node's log segments without a gap. It contains everything that the node
 // logged from first.From through last.Through. A crash, a full buffer or a lost object ends a chain, and pruning
 // shortens it at the front.
 type logSegmentChain struct {
@@ -17,8 +17,8 @@ type logSegmentChain struct {
 	markers []EpochMarker
 }
 
-// epochEntryTime returns when the node first entered the given epoch or a later one. It returns never if the chain
-// shows neither.
+// epochEntryTime returns when the node first entered the given epoch or a later one. It returns the constant never
+// if these log segments show no such epoch.
 func (c *logSegmentChain) epochEntryTime(epoch uint64) int64 {
 	if i := slices.IndexFunc(c.markers, func(m EpochMarker) bool { return m.Epoch >= epoch }); i >= 0 {
 		return c.markers[i].Time
@@ -26,16 +26,16 @@ func (c *logSegmentChain) epochEntryTime(epoch uint64) int64 {
 	return never
 }
 
-// wasRecordingDuringBackup reports whether the node took the given base or incremental backup while this chain of log segments
-// was running, and within the ownership interval t. If so, the chain contains the writes that came too late for
-// that backup.
+// wasRecordingDuringBackup reports whether these log segments span the whole time in which the node took the given
+// backup. If so, they contain the writes that came too late for it. The backup must also lie within the ownership
+// interval t.
 func (c *logSegmentChain) wasRecordingDuringBackup(upload *Upload, t *ownershipInterval) bool {
 	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
 	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
 }
 
-// reachesStartOfIncrementalBackup reports whether this chain of log segments extends to the time at which the given incremental backup
-// takes over.
+// reachesStartOfIncrementalBackup reports whether these log segments extend to the time at which the given
+// incremental backup takes over.
 func (c *logSegmentChain) reachesStartOfIncrementalBackup(patch *Upload) bool {
 	return c.first.Stream == patch.GapStream && c.first.From <= patch.GapFrom && patch.GapFrom <= c.last.Through
 }
@@ -45,7 +45,7 @@ func (c *logSegmentChain) reachesStartOfIncrementalBackup(patch *Upload) bool {
 type inactivityAssumption int
 
 const (
-	// asUploaded assumes nothing about the time after the last tail.
+	// asUploaded assumes nothing about the time after the last log segment.
 	asUploaded inactivityAssumption = iota
 	// asIdle assumes that an idle node stays idle until its next heartbeat.
 	asIdle
@@ -53,7 +53,8 @@ const (
 	asClosed
 )
 
-// logCompleteUntil returns the time up to which a chain contains its node's writes, under the given assumption.
+// logCompleteUntil returns the time up to which the log segments in ch contain all of their node's writes. This is
+// later than the last segment if the node is assumed to have stayed idle or shut down.
 func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssumption) int64 {
 	last := ch.last
 	switch {
@@ -65,13 +66,13 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssump
 	return last.Through
 }
 
-// fullyArchivedSince records from when a chain of log segments completes a node's archived data. From the time held,
-// the archive has all data that the node stored. From the time logged, it has at least the writes that the node
-// received in one ownership interval. A time that is not reached has the value never.
+// fullyArchivedSince holds two times from which the archive is complete for one node. From the time in the field
+// held, the archive has all data that the node stored. From the time in the field logged, it has at least the
+// writes that the node received in one ownership interval. Either may be the constant never.
 type fullyArchivedSince struct{ held, logged int64 }
 
 // fullyArchivedTimesOfOwner returns the times at which one owner's data is fully archived, on top of the base backup b:
-//   - held: the archive has every record newer than b's horizon that the owner stored.
+//   - held: the archive has every record newer than b's tombstone GC horizon that the owner stored.
 //   - logged: the archive has at least the writes that the owner received during the ownership interval t. This is
 //     a superset of held.
 func (c *partitionClass) fullyArchivedTimesOfOwner(
@@ -82,8 +83,8 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	for _, ch := range c.history.chains[uid] {
 		from := fullyArchivedSince{held: c.storedDataArchivedSince(ch, t, b), logged: never}
 
-		// A chain that began before the interval contains every write that the node logged in it, unless the node
-		// enters the interval a second time:
+		// If the node's archived log is unbroken since before this ownership interval, it contains every write that
+		// the node logged in the interval. The exception is a node that enters the interval a second time:
 		//
 		//  1. A's directory is copied. A then enters the interval, and acknowledges a write that it does not upload.
 		//  2. A is started on the copy, and begins a new chain in the epoch before the interval.
@@ -100,7 +101,8 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.epochEntryTime(t.next) < never {
-			// The owner has left the interval, so it logs no more writes in it.
+			// The owner has moved on to a later ownership interval, so its log for this interval stays complete
+			// forever.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -109,24 +111,25 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	return held, logged
 }
 
-// storedDataArchivedSince returns the time from which the archive has all of a node's records that are newer than b's
-// horizon. It considers one chain of log segments, and the backups taken during that chain. If there is no such
-// time, it returns the constant never.
+// storedDataArchivedSince returns the time from which the archive has all of a node's records that the base backup
+// b may lack. It considers the log segments in ch, and the backups taken during them. If there is no such time, it
+// returns the constant never.
 func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// No record is logged before its timestamp. So if the chain was already recording this interval before the
-	// base's horizon, it contains every record that is newer than that horizon.
+	// The base backup has every write up to b.horizon. If the archived log of this ownership interval starts before
+	// that time, it has all newer records, because no record is logged before its timestamp.
 	if ch.epochEntryTime(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}
 	if b.upload != nil && ch.wasRecordingDuringBackup(b.upload, t) {
 		since = min(since, b.ended)
 	}
-	// A patch must reach down to the horizon of the base:
+	// Use an incremental backup only if it starts at or before b.horizon, up to which the base backup is complete.
+	// Otherwise the writes in between may be in neither:
 	//
-	//  1. A uploads a base with the horizon 10, and nothing after that.
-	//  2. At 15 the owners acknowledge a write, which none of them uploads.
-	//  3. The horizon rises to 20, and B and C upload patches from there. Neither these nor the base have the write.
+	//   1. A uploads a base backup that is complete up to time 10, and nothing after that.
+	//   2. At 15 the owners acknowledge a write, which none of them uploads.
+	//   3. B and C upload incremental backups that start at 20. No upload has the write.
 	//
 	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches reproduces this.
 	for _, patch := range c.patches {
@@ -137,13 +140,13 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	return since
 }
 
-// fillLogGapsFromBackups treats ch as the continuation of an earlier chain of log segments if a patch (incremental
-// backup) fills the gap between them. The slice earlier holds the start times of the node's previous chains. Times
-// before the end of the patch still cannot be restored from ch:
+// fillLogGapsFromBackups treats the log segments in ch as the continuation of the node's earlier log, if an
+// incremental backup fills the gap between them. The parameter earlier holds the results for the node's previous
+// runs of segments. Times within the gap still cannot be restored from ch:
 //
-//  1. A's tails reach to 20. A logs a write at 25, overwrites it at 28, and crashes.
-//  2. At 40 A uploads a patch of what it holds above the horizons that it had at 20 (rule: archive-hold).
-//  3. The patch has the second write and not the first, and does not record when either was logged.
+//  1. A's archived log reaches time 20. A logs a write at 25, overwrites it at 28, and crashes.
+//  2. At 40 A uploads an incremental backup that includes its changes since 20 (rule: archive-hold).
+//  3. The backup has the second write and not the first, and does not record when either was logged.
 //
 // TestAPatchBridgesAGapFromItsEndOn reproduces this.
 func (c *partitionClass) fillLogGapsFromBackups(
@@ -156,8 +159,8 @@ func (c *partitionClass) fillLogGapsFromBackups(
 		}
 		for i, before := range earlier {
 			if chains[i].reachesStartOfIncrementalBackup(patch) {
-				// A bridging patch takes effect once the earlier chain has started and the patch has ended. Use the
-				// earliest such time.
+				// The node is fully archived once the log before the gap is complete and the incremental backup has
+				// finished. Keep the earliest such time.
 				from.held = min(from.held, max(before.held, patch.Through))
 				from.logged = min(from.logged, max(before.logged, patch.Through))
 			}

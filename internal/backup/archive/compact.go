@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// TailsPerCompaction is the number of tails of one level that are compacted into one tail of the next level.
+	// TailsPerCompaction is the number of log segments of one level that are compacted into one segment of the next
+	// level.
 	TailsPerCompaction = 16
 	// maxCompactionBytes limits the total size of the log segments that are compacted into one.
 	maxCompactionBytes = 1 << 30
@@ -23,8 +24,8 @@ const (
 // compacted log segment, so that the segment can be pruned on schedule.
 func GracePeriod(keep time.Duration) time.Duration { return min(keep/7, 24*time.Hour) }
 
-// NextTailsToCompact chooses consecutive tails (log segments) of one node to compact, or returns nil. It normally
-// combines only tails of the same compaction level. If ended is true, no more tails will follow, so levels may be
+// NextTailsToCompact chooses consecutive log segments of one node to compact, or returns nil. It normally combines
+// only segments of the same compaction level. If ended is true, no more segments will follow, so levels may be
 // mixed.
 func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Upload {
 	for first := range tails {
@@ -51,8 +52,8 @@ func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Uplo
 	return nil
 }
 
-// CompactTails uploads one tail that contains all the records of the given tails, and reads it back. It does not
-// delete its inputs.
+// CompactTails uploads one log segment that contains all the records of the given segments, and reads it back. It
+// does not delete its inputs.
 func (r *Remote) CompactTails(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
 		checkSegmentsContiguous(tails)

@@ -29,8 +29,9 @@ import (
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
-//	fullyArchivedTimesOfOwner ─┬─ timesWithReadQuorum ── timesWithNoWriteMissing ── baseBackup.covered  for restores and pruning
-//	                 └─ caughtUpOwners ── baseBackup.caughtUpOwners                        for the status
+//	fullyArchivedTimesOfOwner
+//	 ├─ timesWithReadQuorum ── timesWithNoWriteMissing ── baseBackup.covered  for restores and pruning
+//	 └─ caughtUpOwners ── baseBackup.caughtUpOwners                           for the status
 //
 // So any change to which owners count belongs in fullyArchivedTimesOfOwner. If that function uses more facts about a
 // partition, History.partitionSignature must hash them, or checkSameRestorableTimes fails. checkCaughtUpOwners fails if
@@ -57,11 +58,11 @@ type partitionClass struct {
 	history *History
 	// partition is the first partition of the class. It represents all the others.
 	partition int
-	// intervals, bases and patches are ordered from oldest to newest.
+	// The three lists below are ordered from oldest to newest.
 	intervals []ownershipInterval
 	bases     []baseBackup
 	patches   []*Upload
-	// covered holds the times that can be restored from some base. coveredIfIdle adds the times that can be
+	// covered holds the times that can be restored from some base backup. coveredIfIdle adds the times that can be
 	// restored if idle nodes have stayed idle.
 	covered, coveredIfIdle Spans
 }
@@ -70,22 +71,22 @@ type partitionClass struct {
 type baseBackup struct {
 	// upload is nil for the cluster's initial state, which is either empty or restored from its parent cluster.
 	upload *Upload
-	// horizon is the timestamp up to which the base contains every write.
+	// horizon is the timestamp up to which the base backup contains every write.
 	horizon uint64
-	// epoch is the epoch in which the owner read the base from its disk, and ended is the time at which it
+	// epoch is the epoch in which the owner read the base backup from its disk, and ended is the time at which it
 	// finished.
 	epoch uint64
 	ended int64
-	// complete holds the times at which this base and the later uploads contain every acknowledged write. covered
-	// holds the times that can actually be restored, which excludes those before the snapshot was taken.
+	// complete holds the times at which this base backup and the later uploads contain every acknowledged write.
+	// covered holds the times that can actually be restored, which excludes those before the snapshot was taken.
 	complete, covered Spans
-	// caughtUpOwners lists the UIDs of the current owners whose data is fully archived, from this base up to their
-	// newest log segment.
+	// caughtUpOwners lists the UIDs of the current owners whose data is fully archived, from this base backup up to
+	// their newest log segment.
 	caughtUpOwners []uint64
 }
 
-// newPartitionClass computes the times to which partition p can be restored. placements lists, in ascending order, the
-// numbers of the archived ownership assignments.
+// newPartitionClass computes the times to which partition p can be restored. The parameter placements lists, in
+// ascending order, the numbers of the archived ownership assignments.
 func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass {
 	c := &partitionClass{history: h, partition: p}
 	for _, number := range placements {
@@ -104,7 +105,7 @@ func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass 
 	return c
 }
 
-// collectBackups collects the bases and patches that contain the class's partitions.
+// collectBackups collects the base and incremental backups that contain these partitions.
 func (c *partitionClass) collectBackups() {
 	beganEmpty := c.history.Origin.Cluster == ""
 	if beganEmpty || c.history.parent != nil {
@@ -121,11 +122,12 @@ func (c *partitionClass) collectBackups() {
 	}
 }
 
-// dropTimesBeforeSnapshot removes the times before an uploaded base was read, because the base may contain later writes:
+// dropTimesBeforeSnapshot removes the times before the base backup was taken. They cannot be restored from it,
+// because it may contain later writes:
 //
-//  1. At 20 a key has the value x.
+//  1. At time 20 a key has the value x.
 //  2. At 25 the owners overwrite it with y.
-//  3. At 30 A reads a base. It lacks no write of the time 20, but it has y, and a reader cannot take that out.
+//  3. At 30 A takes a base backup. A restore to time 20 from that backup would wrongly return y.
 //
 // TestABaseCoversNoTimeBeforeItWasRead reproduces this.
 func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
@@ -142,7 +144,7 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// noneMissing holds the times at which no write of the intervals visited so far is missing.
+	// noneMissing holds the times at which the archive has every write of the ownership intervals visited so far.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -150,33 +152,35 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 			return complete, nil
 		}
 
-		// An ownership interval that no tail mentions may have had writes:
+		// Assume that writes are missing if the partition may have had owners that the archive does not know of:
 		//
-		//  1. While the bucket is unreachable, the partition gets other owners, which acknowledge a write.
-		//  2. It moves on to A, B and C, which stream that write. The tails of step 1 never arrive.
-		//  3. The tails of A, B and C have all that they log as owners. The write is in none of them.
+		//   1. While the bucket is unreachable, the partition gets other owners, which acknowledge a write.
+		//   2. The partition moves on to A, B and C, which copy that write. The logs of step 1 are never uploaded.
+		//   3. A, B and C upload their whole logs, but copied data is not logged, so the archive lacks the write.
 		//
 		// TestATermWithoutTailsBreaksTheSequence reproduces this.
 		if !t.followsPrevious {
 			noneMissing = nil
 		}
 
-		// What a quorum has logged is sufficient only together with the earlier intervals:
+		// The owners' logs for this ownership interval suffice only if the earlier intervals are fully archived
+		// too:
 		//
-		//  1. A and B acknowledge a write, and crash before they upload it.
-		//  2. A new interval begins. The owners have the write on their disks, and do not log it again.
-		//  3. Their new tails span the whole new interval, but only a patch or a base can archive the write.
+		//   1. A and B acknowledge a write, and crash before they upload it.
+		//   2. A new interval begins. The owners have the write on their disks, and do not log it again.
+		//   3. Their logs span the whole new interval, but only a backup can still archive the write.
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
-		// noneMissing extends to infinity once a read quorum has archived the earlier intervals to their end. Each
-		// iteration overwrites the variable counting, so the function returns the owners of the last interval.
+		// Check whether a read quorum has archived all earlier ownership intervals to their end. In that case
+		// noneMissing extends to infinity. Only the last iteration's caught-up owners are returned.
 		hasEarlierIntervals := noneMissing.contains(never)
 		counting = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
 			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
-			// A forced recovery may discard acknowledged writes. See ownershipInterval.invalidatesBaseBackup.
+			// Treat writes as missing, because the forced removal of an owner may discard acknowledged writes. See
+			// ownershipInterval.invalidatesBaseBackup.
 			noneMissing = nil
 		}
 		complete = union(complete, intersection(noneMissing, c.timesIntervalWasCurrent(i, assumed)))
@@ -184,8 +188,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 	return complete, counting
 }
 
-// fullyArchivedTimesPerOwner calls fullyArchivedTimesOfOwner for each owner of the interval t. The results are keyed by member
-// index.
+// fullyArchivedTimesPerOwner returns, by member index, the times at which each owner's data is fully archived. See
+// fullyArchivedTimesOfOwner for the two results.
 func (c *partitionClass) fullyArchivedTimesPerOwner(
 	t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged map[int32]Spans) {
@@ -197,8 +201,8 @@ func (c *partitionClass) fullyArchivedTimesPerOwner(
 	return held, logged
 }
 
-// caughtUpOwners returns the UIDs of the interval's owners whose data is fully archived up to their newest tail.
-// hasEarlierIntervals is true if the archive contains every write of the earlier intervals.
+// caughtUpOwners returns the UIDs of the interval's owners whose data is fully archived up to their newest log
+// segment. hasEarlierIntervals is true if the archive contains every write of the earlier intervals.
 func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[int32]Spans, hasEarlierIntervals bool) (uids []uint64) {
 	for _, owner := range t.epoch.Ring.Owners(c.partition) {
 		last := c.history.LastTail(t.epoch.Members[owner].UID)
@@ -216,7 +220,7 @@ func (c *partitionClass) caughtUpOwners(t *ownershipInterval, held, logged map[i
 // and in each data centre. Fewer owners may all have missed a write:
 //
 //  1. A and B acknowledge a write, which C misses.
-//  2. C uploads a tail that ends after the write, and does not have it.
+//  2. C uploads a log segment that ends after the write, and does not have it.
 //  3. A and B are lost before they upload theirs.
 //
 // TestATimeIsCoveredOnceAReadQuorumHasArchivedIt reproduces this.

@@ -13,14 +13,14 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// Heartbeat is the interval at which an idle node uploads an empty tail.
+// Heartbeat is the interval at which an idle node uploads an empty log segment.
 const Heartbeat = 20 * time.Minute
 
 // A History holds the uploads of one cluster and the times that can be restored from them.
 type History struct {
 	Cluster string
 	Origin  Origin
-	// Epoch is the cluster's topology according to the newest placement upload.
+	// Epoch is the newest cluster topology in the archive.
 	Epoch *topology.Epoch
 	// Tails lists the cluster's log segments. Like all lists of uploads, it is sorted by end time (Through).
 	Tails []*Upload
@@ -29,27 +29,27 @@ type History struct {
 
 	// coveredIfIdle is like Covered, but assumes that idle nodes have stayed idle.
 	coveredIfIdle Spans
-	// parent is the cluster that this cluster was restored from, or nil if the archive no longer covers the
+	// parent is the cluster that this cluster was restored from, or nil if the archive no longer contains the
 	// restored state.
 	parent          *History
 	basesAndPatches []*Upload
 	placements      map[uint64]*topology.Epoch
-	// placementByEpoch maps each epoch that a tail mentions to its placement number.
+	// placementByEpoch maps each epoch that a log segment mentions to the number of its ownership assignment.
 	placementByEpoch map[uint64]uint64
-	// chains holds each node's chains of tails, oldest first, by UID.
+	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
 	missingPlacements []missingPlacement
 	classes           []*partitionClass
 	classOf           []*partitionClass // indexed by partition
 	// highestStamp is the highest record timestamp that an upload's header reports.
 	highestStamp uint64
-	// bootstrappedAt is the time at which the cluster was created, or 0 if no tail shows it.
+	// bootstrappedAt is the time at which the cluster was created, or 0 if no log segment shows it.
 	bootstrappedAt int64
-	// legacyLogEnd is the end time of the last tail written by version 0.4.0 (see MayHaveHoles), or 0.
+	// legacyLogEnd is the end time of the last log segment written by version 0.4.0 (see MayHaveHoles), or 0.
 	legacyLogEnd int64
 }
 
-// appendEpochMarkers appends the epoch markers of the next tail, skipping epochs that are already marked.
+// appendEpochMarkers appends the epoch markers of the next log segment, skipping epochs that are already marked.
 func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	for _, m := range next {
 		if len(marks) == 0 || m.Epoch > marks[len(marks)-1].Epoch {
@@ -59,15 +59,15 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	return marks
 }
 
-// A missingPlacement records that a log segment refers to a placement (ownership assignment) that is not in the
-// bucket. The field until is the last time for which the placement is needed. If that time has been pruned, nothing
-// is wrong, because a late compaction or upload can reintroduce references to pruned placements.
+// A missingPlacement records that a log segment refers to an ownership assignment that is not in the bucket. The
+// field until is the last time for which the assignment is needed. This is harmless if that time has been pruned: a
+// slow upload or compaction may deliver a segment after its assignment was deleted.
 type missingPlacement struct {
 	*Defect
 	until, keep int64
 }
 
-// newHistory builds the History of one cluster from its uploads. It does not compute coverage.
+// newHistory builds the History of one cluster from its uploads. It does not compute the restorable times.
 func newHistory(uploads []*Upload) *History {
 	h := &History{
 		Cluster:          uploads[0].Cluster,
@@ -97,9 +97,9 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// usableEpochMarkers returns the usable epoch markers of a log segment. If a marker refers to a placement
-// (ownership assignment) that is not in the bucket, that marker and all earlier ones are dropped, and the placement
-// is added to h.missingPlacements.
+// usableEpochMarkers returns the epoch markers of a log segment for which the partition owners are known. If an
+// epoch's ownership assignment is not in the bucket, its marker and all earlier ones are dropped, and the loss is
+// recorded in h.missingPlacements.
 func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
@@ -170,7 +170,7 @@ func (h *History) computeRestorableTimes() {
 	}
 }
 
-// partitionSignature returns a hash of everything that the coverage of partition p depends on.
+// partitionSignature returns a hash of everything that determines the times to which partition p can be restored.
 func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 	for _, number := range placements {
 		e := h.placements[number]
@@ -217,7 +217,8 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 			n.Through = c.first.From
 			prunedUntil := prunable
 			if i > 0 {
-				// Pruning deletes the oldest tails first, but a late compaction can bring some of them back.
+				// Do not report a gap that pruning may have made. Pruning deletes the oldest log segments first,
+				// but a slow compaction can upload some of them again, which leaves a gap after them.
 				n.From = max(n.From, chains[i-1].last.Through)
 				prunedUntil = min(prunable, now-chains[i-1].last.Keep)
 			}
@@ -286,7 +287,7 @@ func (h *History) LastChange() (last int64) {
 	return last
 }
 
-// LastTail returns the newest tail of a node, or nil.
+// LastTail returns the newest log segment of a node, or nil.
 func (h *History) LastTail(uid uint64) *Upload {
 	for _, u := range slices.Backward(h.Tails) {
 		if u.UID == uid {

@@ -15,7 +15,7 @@ type ownershipInterval struct {
 	first, next uint64
 	// epoch is the topology of one of the interval's epochs.
 	epoch *topology.Epoch
-	// began is the earliest time at which a tail shows any node in this interval or a later one.
+	// began is the earliest time at which a log segment shows any node in this ownership interval or a later one.
 	began int64
 	// followsPrevious is set if the archive proves that there was no other change of owners between the previous
 	// interval and this one.
@@ -48,20 +48,20 @@ func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 	c.intervals = append(c.intervals, t)
 }
 
-// invalidatesBaseBackup reports whether b is unusable from this interval on, because it was read before a forced recovery
-// had ended:
+// invalidatesBaseBackup reports whether b is unusable from this interval on, because it was taken before the forced
+// removal of an owner had finished:
 //
 //  1. A and B acknowledge a write, which C misses. They archive it, and are lost.
 //  2. C expels them by force, and goes on without the write.
-//  3. An earlier base with all tails would give a state that has the write, which the cluster never had again.
+//  3. Replaying the logs on an earlier base backup would bring back a write that the cluster no longer has.
 //
 // TestAForcedRecoveryIsFinal in package archiver reproduces this.
 func (t *ownershipInterval) invalidatesBaseBackup(b *baseBackup) bool {
 	return t.forced && b.epoch < t.next
 }
 
-// timesIntervalWasCurrent returns the times at which the i-th interval had begun and no later interval can have acknowledged a
-// write.
+// timesIntervalWasCurrent returns the times at which the i-th ownership interval was certainly in force. It
+// excludes any time at which later owners may already have acknowledged a write.
 func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssumption) Spans {
 	t := &c.intervals[i]
 	later := c.intervals[i+1:]
@@ -71,11 +71,12 @@ func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssump
 		times = spanBetween(t.began, later[0].began-1)
 	}
 
-	// The new owners of a move may begin the next interval before any owner whose tails are archived:
+	// During a partition move, require the new owners' logs to show that they had not taken over yet. The old
+	// owners may learn of the takeover late:
 	//
-	//  1. The partition moves from A, B and C to A, D and E.
-	//  2. At 30 D and E learn that the move has ended, and acknowledge a write. Their tails do not arrive.
-	//  3. A, B and C learn it at 50. By their tails the move has lasted until then, and they have all of its writes.
+	//   1. The partition moves from A, B and C to A, D and E.
+	//   2. At time 30 D and E learn that the move has ended, and acknowledge a write. Their logs are not uploaded.
+	//   3. A, B and C learn it at 50. Their logs seem complete until then, but lack the write.
 	//
 	// TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt reproduces this, and TestAMoveIsCoveredOnlyWhileEachCentreWasInIt
 	// the same for the owners of one data centre.
@@ -86,8 +87,8 @@ func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssump
 	return times
 }
 
-// timesBeforeNewOwnersTookOver returns the times at which a read quorum of the new owners had not yet left the interval
-// t. At these times the other owners are too few to acknowledge a write in the next interval.
+// timesBeforeNewOwnersTookOver returns the times at which the partition's next owners cannot have acknowledged a
+// write on their own. That is certain while a read quorum of them has not left the ownership interval t.
 func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
@@ -119,7 +120,7 @@ func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipI
 	return false
 }
 
-// ownerUIDs returns the sorted UIDs of the class's owners in r, which is one of e's rings.
+// ownerUIDs returns the sorted UIDs of these partitions' owners in r, which is one of e's rings.
 func (c *partitionClass) ownerUIDs(e *topology.Epoch, r *ring.Ring) (uids []uint64) {
 	for _, owner := range r.Owners(c.partition) {
 		uids = append(uids, e.Members[owner].UID)

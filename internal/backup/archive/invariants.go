@@ -11,7 +11,7 @@ import (
 // This file asserts the invariants of coverage.go and prune.go when the build tag "invariants" is set. Each check
 // computes its answer differently from the code that it checks. The checks use only the headers in memory.
 
-// checkCoverage asserts the invariants of each partition class after coverage has been computed.
+// checkCoverage asserts that the restorable times computed for each partitionClass satisfy their invariants.
 func (h *History) checkCoverage(placements []uint64) {
 	for _, c := range h.classes {
 		c.checkSameRestorableTimes(placements)
@@ -23,8 +23,7 @@ func (h *History) checkCoverage(placements []uint64) {
 	}
 }
 
-// checkSameRestorableTimes asserts that the class's last partition, computed separately, has the same coverage as its
-// first partition.
+// checkSameRestorableTimes asserts that the first and the last partition in c can be restored to the same times.
 func (c *partitionClass) checkSameRestorableTimes(placements []uint64) {
 	p := len(c.history.classOf) - 1
 	for c.history.classOf[p] != c {
@@ -78,7 +77,7 @@ func (c *partitionClass) checkCaughtUpOwners() {
 	}
 }
 
-// hasMajority reports whether the owners that match are a majority of any group.
+// hasMajority reports whether the matching owners form a majority in at least one of the given sets of owners.
 func hasMajority(groups [][]int32, matches func(owner int32) bool) bool {
 	return slices.ContainsFunc(groups, func(owners []int32) bool {
 		others := slices.DeleteFunc(slices.Clone(owners), matches)
@@ -116,7 +115,7 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	for _, f := range left.Defects {
 		invariants.Check(len(c.Defects) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
-	// An unverified base may be corrupt, so the retained times must be restorable without it.
+	// An unverified base backup may be corrupt, so the retained times must be restorable without it.
 	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })
 	for i, h := range c.Histories {
 		from := keepFrom
@@ -154,7 +153,7 @@ func (h *History) checkRestorableAfterPruning(left *History, from int64, isDelet
 	// Pruning uses the times in object names, but a reader uses record timestamps and takes records from every
 	// owner. Check that no upload that a reader would use is deleted.
 	for _, c := range left.classes {
-		// byNewer holds the times that newer bases cover. A reader uses the newest base that covers its time.
+		// byNewer holds the times that can be restored from newer base backups, which a restore prefers.
 		var byNewer Spans
 		for _, b := range slices.Backward(c.bases) {
 			times := intersection(b.covered, kept)
@@ -170,8 +169,8 @@ func (h *History) checkRestorableAfterPruning(left *History, from int64, isDelet
 	}
 }
 
-// checkSegmentsContiguous asserts that the inputs of a compaction belong to one stream and have no gap, because the
-// output's name claims their whole time span.
+// checkSegmentsContiguous asserts that the log segments to compact follow each other without a gap. The output is
+// named after their whole time span, and would hide a gap.
 func checkSegmentsContiguous(tails []*Upload) {
 	for i, next := range tails[1:] {
 		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers",

@@ -11,7 +11,8 @@ type lostTokenRanges []tokenRange
 
 type tokenRange struct{ lo, hi uint64 }
 
-// lookup reports whether a token is lost. The same answer holds at least up to the token through.
+// lookup reports whether a token lies in an unreadable range. The second result is a token up to which the answer
+// stays the same.
 func (l lostTokenRanges) lookup(token uint64) (isLost bool, through uint64) {
 	through = endToken
 	for _, r := range l {

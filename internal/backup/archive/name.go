@@ -39,8 +39,8 @@ type Name struct {
 	Kind          Kind
 	From, Through int64
 	UID           uint64
-	// Stream identifies a sequence of tails that follow each other without a gap. In a Placement it holds the
-	// placement number.
+	// Stream identifies a sequence of log segments without a gap. If Kind is Placement, it holds the number of the
+	// ownership assignment instead.
 	Stream uint64
 	// Random is a random ID that an upload's head object and parts share.
 	Random uint64
@@ -48,8 +48,8 @@ type Name struct {
 	N int
 }
 
-// String returns the object's name in the bucket. A compacted tail sorts after its inputs, so a listing that misses
-// the deleted inputs still finds the compacted tail.
+// String returns the object's name in the bucket. A compacted log segment sorts after its inputs, so a listing that
+// misses the deleted inputs still finds the compacted segment.
 func (n Name) String() string {
 	return fmt.Sprintf("%s-%s-%012x-%012x-%016x-%016x-%016x-%x%s", n.Cluster, n.Kind, n.Through, n.Through-n.From, n.UID,
 		n.Stream, n.Random, n.N, suffix)

@@ -9,11 +9,12 @@ type Origin struct {
 	Cluster string `json:"cluster"`
 	// Asked is the restore time that the user requested, or 0 for the latest state.
 	Asked int64 `json:"asked,omitempty"`
-	// At and Reached are copied from the restored View. At is 0 for a restore from backup directories.
+	// At is the time up to which records were restored, or 0 for a restore from backup directories. Reached is the
+	// time up to which every quorum write was restored.
 	At      int64 `json:"at,omitempty"`
 	Reached int64 `json:"reached"`
-	// Ceiling is an upper bound on all timestamps in the archive, including those after At, so that fencing tokens
-	// never decrease.
+	// Ceiling is an upper bound on all timestamps in the archive, including those after At. The new cluster's
+	// clocks start above it, so that fencing tokens never decrease.
 	Ceiling uint64 `json:"ceiling"`
 	// Partial records whether kvstore.RestoreFrom.AllowPartial was set.
 	Partial bool `json:"partial,omitempty"`

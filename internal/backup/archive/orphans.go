@@ -29,9 +29,10 @@ func (c *Catalog) findOrphans() map[string]Name {
 // expiredOrphans records when this pruner first saw each orphan, and returns the orphans that have timed out. The
 // time in an object's name does not show whether its upload has failed:
 //
-//  1. A compacts tails that are days old. It stores the first part, whose name has the time of the oldest tail.
+//  1. A compacts log segments that are days old. It stores the first part, whose name has the time of the oldest
+//     segment.
 //  2. B lists the bucket, and finds a part that is days old and has no head.
-//  3. A stores the head, and deletes the tails. If B deleted the part, their records would be gone.
+//  3. A stores the head, and deletes the log segments. If B deleted the part, their records would be gone.
 //
 // TestOnlyPartsThatStayWithoutAHeadAreDeleted reproduces this.
 func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
@@ -40,8 +41,8 @@ func (p *Pruner) expiredOrphans(c *Catalog, now int64) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(orphans)) {
 		seenSince[name] = cmp.Or(p.orphans[name], now)
 		timeout := orphanTimeout
-		// Nodes may never run for a whole day, so a part far older than the retention period gets a shorter
-		// timeout.
+		// Use a shorter timeout for an object far older than the retention period. The timeout restarts with the
+		// process, so nodes that restart daily would otherwise never delete the object.
 		if now-orphans[name].From > (3*p.Keep + orphanTimeout).Milliseconds() {
 			timeout = time.Hour
 		}

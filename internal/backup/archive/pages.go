@@ -175,7 +175,8 @@ func (p *pageReader) open() (err error) {
 
 func (p *pageReader) corruptionError() error { return newDefect(p.window.name, isDamaged) }
 
-// decodePage splits a page into its blocks and records. It decompresses the records into the buffer memory.
+// decodePage splits a page into its table blocks and records. The parameter memory is a buffer for the decompressed
+// records.
 func decodePage(page, memory []byte) (blocks, records []byte, ok bool) {
 	if len(page) < 4 || uint64(binary.LittleEndian.Uint32(page)) > uint64(len(page)-4) {
 		return nil, nil, false

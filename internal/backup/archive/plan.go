@@ -15,7 +15,8 @@ type readPlan struct {
 	sources []recordSource
 }
 
-// A recordSource is a tail or patch to read. Records that were logged after the time cutoff are ignored.
+// A recordSource is a log segment or incremental backup to read. Records that were logged after the time cutoff are
+// ignored.
 type recordSource struct {
 	*Upload
 	cutoff int64
@@ -33,11 +34,12 @@ func (v *View) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup chooses the base backup for a view that is complete up to the time reached, and includes records up to
-// the time at. The time reached must be restorable.
+// chooseBaseBackup chooses the base backup for a restore. The parameters are View.Reached, which must be a
+// restorable time, and View.At.
 //
-// It returns the newest base that can restore a time in that range, or was taken within it. The second kind may
-// hold writes that are in no log segment, for example if its node's upload buffer overflowed just before shutdown.
+// It returns the newest backup that can restore a time between the two, or was taken between them. The second kind
+// may hold writes that are in no log segment, for example if its node's upload buffer overflowed just before
+// shutdown.
 func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(reached, at)
 	i := len(c.bases) - 1
@@ -76,9 +78,9 @@ func (c *partitionClass) planReadFromBaseBackup(b *baseBackup, token uint64, at 
 	return p
 }
 
-// uploadsToReplay returns the log segments and patches to replay on top of the base backup b, up to the given
-// time. It includes the uploads of all owners, not just a quorum, because any of them may have writes made at a
-// lower consistency level.
+// uploadsToReplay returns the log segments and incremental backups to replay on top of the base backup b, up to the
+// given time. It includes the uploads of all owners, not just a quorum, because any of them may have writes made at
+// a lower consistency level.
 func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recordSource) {
 	holders := map[uint64]bool{}
 	for _, t := range c.intervals {
@@ -86,7 +88,7 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
-			// Ignore the earlier owners, whose tails may contain writes that the forced recovery discarded.
+			// Ignore the earlier owners, whose log segments may contain writes that the forced recovery discarded.
 			clear(holders)
 		}
 	}
@@ -98,8 +100,8 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 	return found
 }
 
-// mayHaveRecordsNewerThan reports whether a tail or patch may contain records above the horizon that were logged by the
-// time at.
+// mayHaveRecordsNewerThan reports whether the upload may contain records whose timestamps exceed horizon. It
+// ignores records logged after the given restore time.
 func (u *Upload) mayHaveRecordsNewerThan(horizon uint64, at int64) bool {
 	return u.Highest > horizon && u.From <= at && (u.Kind == Tail || u.Through <= at)
 }

@@ -45,15 +45,16 @@ type Pruner struct {
 	// monotonic clock.
 	firstCallMillis int64
 	firstCallAt     time.Time
-	// verified records when each replacement upload was read. partlyVerified records the progress of interrupted
-	// reads.
+	// verified records when each upload was last read to check its integrity. partlyVerified records the progress
+	// of interrupted checks.
 	verified       map[Name]int64
 	partlyVerified map[Name]verifyProgress
-	// verifyDuration is the time spent reading replacements since Prune last ran to completion.
+	// verifyDuration is the time spent checking the integrity of uploads since Prune last ran to completion.
 	verifyDuration time.Duration
 	// orphans records when each orphaned object was first seen.
 	orphans map[string]int64
-	// placementCopies caches the encryption keys of retained placement copies, so that each copy is read only once.
+	// placementCopies caches the encryption key of each spare copy of an ownership assignment, so that the copy is
+	// read only once.
 	placementCopies map[Name]encryptionKey
 	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
@@ -79,13 +80,14 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		return err
 	}
 	if len(obsolete) == 0 {
-		// Bases are large, so verify them only if there is something to delete.
+		// Base backups are large, so verify them only if there is something to delete.
 		replacements = nil
 	}
 
-	// A catalog has read only headers, so it may rely on uploads whose pages are corrupt:
+	// Read the newer uploads in full before deleting those that they replace. The catalog has checked only their
+	// headers:
 	//
-	//  1. A uploads a base or a compacted tail. Later one of its pages is corrupted in the bucket.
+	//  1. A uploads a base backup or a compacted log segment. Later one of its pages is corrupted in the bucket.
 	//  2. B's catalog has the intact header, by which the older uploads are not needed.
 	//  3. If B deleted those, the only readable copy of their records would be gone.
 	//
@@ -115,12 +117,13 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 // must have succeeded.
 func (p *Pruner) WasDeleted(n Name) bool { return p.deleted[n] }
 
-// mayBePrunedBy reports whether the given cluster can safely decide what to delete. It cannot if it lacks the
-// encryption key of some upload, or if it is not the sole successor of all other clusters:
+// mayBePrunedBy reports whether the given cluster can safely decide what to delete. It must have the encryption
+// keys of all uploads and be the newest cluster. Also, no two clusters may have written to the archive
+// concurrently:
 //
-//  1. A's cluster still runs when D's is restored from its archive. Both go on writing there.
-//  2. A's cluster stops. It is not the newest, so its latest time is not kept beyond Keep.
-//  3. D would then delete the writes that A's cluster took after the restore, which no other cluster has.
+//  1. Cluster Y is restored from the archive while cluster X still runs. Both go on writing there.
+//  2. X stops. It is not the newest cluster, so its final state expires with the retention period.
+//  3. Y would then delete the only copy of the writes that X accepted after the restore.
 //
 // TestOnlyTheSoleSuccessorPrunes reproduces this.
 func (c *Catalog) mayBePrunedBy(cluster string) bool {
@@ -132,8 +135,9 @@ func (c *Catalog) mayBePrunedBy(cluster string) bool {
 // RetentionStart returns the earliest time that must stay restorable. It guards against two mistakes that would delete
 // history:
 //
-//   - A's clock leaps ahead by a month. So time passes here no faster than by the monotonic clock since the first call.
-//   - A is started without the option Keep, or with a shorter one. So each tail stays for the Keep that it was written with.
+//   - The wall clock jumps ahead. To ignore the jump, now is capped by the monotonic time since the first call.
+//   - A node is started with a shorter retention period, or the default. Each log segment is therefore kept for the
+//     period that it was written with.
 //
 // TestAShorterKeepOrALeapOfTheClockPrunesNoHistory in package archiver reproduces both.
 func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
@@ -154,10 +158,10 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// keepSpareTopologyCopies removes spare copies of retained placements (ownership assignments) from the obsolete
-// list. Recent spares are kept in case the copy in use gets corrupted. A spare is still deleted if it is defective,
-// or if it uses an old encryption key, which could otherwise never be retired
-// (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in package archiver).
+// keepSpareTopologyCopies removes spare copies of retained ownership assignments from the obsolete list. Recent
+// spares are kept in case the copy in use gets corrupted. A spare is still deleted if it is defective, or if it
+// uses an old encryption key, which could otherwise never be retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in
+// package archiver).
 func (p *Pruner) keepSpareTopologyCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
@@ -182,7 +186,8 @@ func (p *Pruner) keepSpareTopologyCopies(ctx context.Context, c *Catalog, obsole
 	return rest, nil
 }
 
-// encryptionKeyOfTopologyCopy returns the encryption key of a placement copy. isIntact is false if the copy is defective.
+// encryptionKeyOfTopologyCopy returns the encryption key of an ownership assignment copy. isIntact is false if the
+// copy is defective.
 func (p *Pruner) encryptionKeyOfTopologyCopy(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
@@ -222,9 +227,9 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 	return nil
 }
 
-// verifyRemainingParts reads an upload's header, and the parts that earlier calls have not read. Only finished
-// parts add to verifyDuration. That duration extends the validity of earlier verifications, which endless failed
-// attempts must not do.
+// verifyRemainingParts reads an upload's header, and the parts that earlier calls have not read. The time spent on
+// finished parts postpones the expiry of earlier verifications. Failed attempts do not, or repeated failures would
+// keep old verifications valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {
@@ -256,7 +261,7 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 	return nil
 }
 
-// compactionOutputs returns the tails that replace c.compactedTails.
+// compactionOutputs returns the log segments that replace c.compactedTails.
 func (c *Catalog) compactionOutputs() (found []*Upload) {
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {
@@ -268,8 +273,8 @@ func (c *Catalog) compactionOutputs() (found []*Upload) {
 	return found
 }
 
-// objectNamesOfUpload returns the names of an upload's objects in deletion order. The head comes first, because parts without
-// a head are harmless orphans, while a head without its parts is a defect.
+// objectNamesOfUpload returns the names of an upload's objects in deletion order. The head comes first, because
+// parts without a head are harmless orphans, while a head without its parts is a defect.
 func (c *Catalog) objectNamesOfUpload(head Name) []string {
 	names := []string{head.String()}
 	for i := 0; c.listed[head.partName(i)]; i++ {

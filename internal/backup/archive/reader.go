@@ -13,14 +13,15 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// readAheadBytes is a reader's total prefetch budget for tails. Bases have a separate budget of the same size.
+// readAheadBytes is a reader's total prefetch budget for log segments. Base backups have a separate budget of the
+// same size.
 const readAheadBytes = 8 << 20
 
 // A Sink receives the records of a view in scan order, including tombstones. It must not retain their memory.
 type Sink struct {
 	Record func(*replica.KeyRecord) error
-	// Blocks, if not nil, receives the table blocks of bases without decoding. The sink must then merge them with
-	// the records passed to Record.
+	// Blocks, if not nil, receives the table blocks of base backups without decoding. The sink must then merge them
+	// with the records passed to Record.
 	Blocks func(lsm.Blocks) error
 }
 
@@ -33,7 +34,7 @@ type Reader struct {
 
 	sink    Sink
 	horizon uint64
-	// blocks holds the current base page's blocks, which were passed to the sink.
+	// blocks holds the table blocks in the current page of the base backup. They were already passed to the sink.
 	blocks lsm.Blocks
 	// blockRecords holds the decoded records of blocks, by key. It is nil until a record is needed.
 	blockRecords map[string]replica.Record
@@ -122,8 +123,8 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 	return nil
 }
 
-// seekBaseBackupPage moves a base's cursor to the first page that ends at or after token. If the sink does not accept
-// blocks, it decodes them and sorts their records in with the page's other records.
+// seekBaseBackupPage moves a base backup's cursor to the first page that ends at or after token. If the sink does
+// not accept blocks, it decodes them and sorts their records in with the page's other records.
 func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 	if c.done || (c.size > 0 && c.hi >= token) {
 		return nil
@@ -161,9 +162,10 @@ func (r *Reader) seekBaseBackupPage(c *cursor, token uint64) error {
 	return err
 }
 
-// mergeRecord merges the cursor's record into the versions of its key. A record from a log segment or patch is
-// skipped if it was logged after the restore time. It is also skipped if it is at or below the base's tombstone GC
-// horizon, because the base already reflects it, and replaying it could resurrect a deleted key.
+// mergeRecord merges the cursor's record into the versions of its key. A record from a log segment or incremental
+// backup is skipped if it was logged after the restore time. It is also skipped if it is at or below the base
+// backup's tombstone GC horizon, because the base already reflects it, and replaying it could resurrect a deleted
+// key.
 func (r *Reader) mergeRecord(c *cursor) error {
 	inBase := c.upload.Kind == Base
 	if !inBase && (c.Dot.Stamp <= r.horizon || StampMillis(c.Dot.Stamp)+c.lag > c.cutoff) {

@@ -14,7 +14,7 @@ import (
 //	tails  go   | stay
 
 // findObsolete returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
-// also returns the bases and placements that replace them. See baseBackupsToKeep for spacing.
+// also returns the retained uploads that replace them. See baseBackupsToKeep for spacing.
 func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headObjectNames()
 	// inherited maps a cluster to the earliest of its times that a restored cluster still depends on.
@@ -31,11 +31,11 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 		}
 		r := h.planRetention(from, spacing)
 
-		// A restored cluster has no base of its own at first:
+		// Keep the parent cluster's uploads until the restored cluster has base backups of its own:
 		//
-		//  1. A's cluster ends at 20. D's is restored from that time, and uploads only tails.
-		//  2. Keep passes, so that no time of A's cluster is to be kept for its own sake.
-		//  3. D's tails still give a state only together with A's at 20.
+		//   1. Cluster X ends at time 20. Cluster Y is restored from that time, and uploads only log segments.
+		//   2. The retention period passes, so X itself no longer has to be restorable.
+		//   3. Y's log can still be replayed only on top of X's state at 20.
 		//
 		// TestAParentStaysWhileItsChildBuildsOnIt reproduces this.
 		if r.keepsInitialState && h.parent != nil {
@@ -56,9 +56,10 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 	return names, replacements
 }
 
-// sortForDeleting sorts each upload before the uploads that it depends on: bases first, then tails and patches,
-// then placements, each from oldest to newest. An interrupted pruner then leaves no defect in the retained times,
-// because chains only shrink at the front and no tail loses its placement (TestAPrunerMayStopAfterAnyDelete).
+// sortForDeleting orders uploads so that pruning can safely stop after any delete
+// (TestAPrunerMayStopAfterAnyDelete). Base backups come first, then log segments and incremental backups,
+// then the ownership assignments that the segments refer to. Each kind is deleted oldest first, which leaves no gap
+// in a log.
 func sortForDeleting(names []Name) {
 	rank := map[Kind]int{Base: 0, Tail: 1, Patch: 1, Placement: 2}
 	slices.SortStableFunc(names, func(a, b Name) int {
@@ -69,11 +70,12 @@ func sortForDeleting(names []Name) {
 // A retentionPlan describes which uploads of one cluster are retained.
 type retentionPlan struct {
 	history *History
-	// bases holds the base backups that some partition class retains.
+	// bases holds the base backups that are retained for at least one partition.
 	bases map[*Upload]bool
-	// keepsInitialState is set if some partition class still uses the cluster's initial state as its base.
+	// keepsInitialState is set if some partition still replays its log on the cluster's initial state, instead of
+	// on an uploaded base backup.
 	keepsInitialState bool
-	// tailsFrom is the time from which tails and patches are retained.
+	// tailsFrom is the time from which log segments and incremental backups are retained.
 	tailsFrom int64
 }
 
@@ -87,11 +89,12 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 			} else {
 				r.bases[b.upload] = true
 			}
-			// A base needs the tails since its horizon, and not only those since it was read:
+			// Keep the log from b.horizon, up to which the base backup is complete. Keeping it only from when the
+			// backup was taken would lose writes:
 			//
-			//  1. At 25 B and C acknowledge a write, which A misses. So the horizon stays below 25.
-			//  2. At 40 A reads a base, which lacks the write.
-			//  3. The write is only in tails of B and C that have ended before 40.
+			//   1. At time 25 B and C acknowledge a write, which A misses. So b.horizon stays below 25.
+			//   2. At 40 A takes a base backup, which lacks the write.
+			//   3. The write is only in log segments of B and C that ended before 40.
 			//
 			// TestTailsStayFromTheHorizonOfABase reproduces this.
 			r.tailsFrom = min(r.tailsFrom, StampMillis(b.horizon))
@@ -100,7 +103,8 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 	return r
 }
 
-// reliesOn reports whether u is a retained base, or a placement that a retained tail may need.
+// reliesOn reports whether u is a retained base backup, or an ownership assignment that a retained log segment may
+// need.
 func (r *retentionPlan) reliesOn(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
@@ -111,8 +115,9 @@ func (r *retentionPlan) reliesOn(u *Upload) bool {
 	})
 }
 
-// isObsolete reports whether the upload named n, which the plan does not rely on, can be deleted. u is nil if the
-// header is unread or defective. A defective base is deleted only when it is old, because its coverage is unknown.
+// isObsolete reports whether the upload named n can be deleted, given that reliesOn is false for it. u is nil if
+// the header is unread or defective. A defective base backup is deleted only when it is old, because its contents
+// are unknown.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.tailsFrom
 	if n.Kind != Base {
@@ -122,13 +127,14 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
 }
 
-// wouldBeReportedMissing reports whether a check would report a base as lost if the base were deleted:
+// wouldBeReportedMissing reports whether deleting a base backup would make the archive look damaged:
 //
-//  1. B uploads a base at 20. Its tails name that as its latest base or patch.
-//  2. A uploads a base of the same partitions at 30, which makes B's obsolete.
-//  3. Another partition is covered only until 18. History.findMissingUploads must assume that B's base contained it.
+//  1. B uploads a base backup at time 20. Its log segments refer to it as B's latest backup.
+//  2. A uploads a base backup of the same partitions at 30, which makes B's obsolete.
+//  3. Another partition is restorable only until 18. History.findMissingUploads would blame B's deleted backup.
 //
-// TestTheLastBaseOfANodeStaysUntilAllIsCovered reproduces this. If the node's tails are deleted too, nothing refers to the base.
+// TestTheLastBaseOfANodeStaysUntilAllIsCovered reproduces this. If the node's log segments are deleted too, nothing
+// refers to the base backup.
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastTail(base.UID)
 	isNamed := last != nil && last.Through >= r.tailsFrom && base.Through >= last.Scanned
@@ -139,17 +145,18 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 // speed up a restore. Of these it keeps the newest, and one per spacing milliseconds.
 //
 // Two concurrent pruners are safe if their start times differ by at most spacing. For every time that both retain,
-// they then keep a common base.
+// they then keep a common base backup.
 func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil
 	}
 
-	// Keep a base that will soon be the oldest one needed, because another pruner may already rely on it:
+	// Keep a base backup that will soon be the oldest one needed, because another pruner may already rely on it:
 	//
-	//  1. There are bases of the times 15, 20 and 90. A and B list the bucket, and both act as the pruner.
-	//  2. A keeps the times since 19. The base of 15 covers these, so A would delete the base of 20.
-	//  3. B keeps the times since 21, relies on the base of 20, and deletes the base of 15. No time before 90 would be left.
+	//  1. There are base backups of the times 15, 20 and 90. A and B list the bucket, and both act as the pruner.
+	//  2. A keeps the times since 19. The base backup of 15 covers these, so A would delete the base of 20.
+	//  3. B keeps the times since 21, relies on the base backup of 20, and deletes the base of 15. No time before
+	//     90 would be left.
 	//
 	// TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn reproduces this.
 	first := c.oldestNeededBaseBackup(since)
@@ -158,11 +165,12 @@ func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBac
 	covered := c.bases[soonFirst].covered
 	for i := soonFirst + 1; i < len(c.bases); i++ {
 		b := c.bases[i]
-		// A newer base that covers no time yet does not replace an older base:
+		// When looking for the newest base backup, ignore those from which nothing can be restored yet:
 		//
-		//  1. A uploads a base, which covers the present.
-		//  2. B uploads one with a lower horizon, for which no other owner counts yet.
-		//  3. If A's base were deleted, readers would be left with an older one and all tails since.
+		//   1. A uploads a base backup, from which the present can be restored.
+		//   2. B uploads one that is complete only up to an earlier time. The other owners' uploads do not reach
+		//     back to it yet.
+		//   3. If A's backup were deleted, a restore would need an older one and the whole log since.
 		//
 		// TestABaseThatCoversNothingReplacesNoOther reproduces this.
 		isNewest := !slices.ContainsFunc(c.bases[i+1:], func(next baseBackup) bool { return next.covered != nil })

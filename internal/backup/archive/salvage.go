@@ -13,8 +13,9 @@ import (
 	"example.com/kvstore/internal/store"
 )
 
-// This file implements AllowPartial, which reads an archive regardless of coverage. Each token is read from the
-// newest base in which its page is intact, and merged with every readable page of the tails and patches.
+// This file implements AllowPartial, which reads an archive even if writes are missing. Each token is read from the
+// newest base backup in which its page is intact, and merged with every readable page of the log segments and
+// incremental backups.
 
 // A salvageSet holds all of one cluster's uploads whose headers are readable, even if their pages are not.
 type salvageSet struct {
@@ -22,11 +23,12 @@ type salvageSet struct {
 	origin     Origin
 	parent     *salvageSet
 	begin, end int64
-	// hasPlacement is set if a placement upload has survived. Otherwise origin, partitions and members are guesses.
+	// hasPlacement is set if the archive still has a record of the cluster's topology. Otherwise origin, partitions
+	// and members are guesses.
 	hasPlacement           bool
 	partitions, members    int
 	bases, tailsAndPatches []*Upload // sorted by end time
-	// expelled maps the UID of an expelled node to the first placement that shows it as expelled.
+	// expelled maps the UID of an expelled node to the first ownership assignment that shows it as expelled.
 	expelled map[uint64]uint64
 }
 

@@ -22,7 +22,8 @@ const (
 	entryBytes     = 20
 )
 
-// An Upload describes one tail, base, patch or placement. It is stored as a head object and zero or more parts.
+// An Upload describes one log segment, base backup, incremental backup or ownership assignment. It is stored as a
+// head object and zero or more parts.
 type Upload struct {
 	Name
 	Header
@@ -42,29 +43,30 @@ type Header struct {
 	Idle bool `json:"idle,omitempty"`
 	// Closed is set in the last log segment before the node shuts down.
 	Closed bool `json:"closed,omitempty"`
-	// Every is the node's interval between tails, in milliseconds.
+	// Every is the node's interval between log segments, in milliseconds.
 	Every int64 `json:"every,omitempty"`
 	// Keep is the node's retention period in milliseconds. A pruner with a shorter setting still respects it.
 	Keep int64 `json:"keep,omitempty"`
-	// Scanned is the end time of the node's latest base or patch, so that the loss of that upload can be detected.
+	// Scanned is the end time of the node's latest base or incremental backup, so that the loss of that upload can
+	// be detected.
 	Scanned int64 `json:"scanned,omitempty"`
 	// Start is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
 	Start uint64 `json:"start,omitempty"`
 	// Reached is a clock timestamp that the node had made durable. If the node later starts with a lower stored
 	// clock, its data directory is a stale copy.
 	Reached uint64 `json:"reached,omitempty"`
-	// Level counts how often the tail's records have been compacted.
+	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
 
-	// Epoch is the epoch in which a base or patch was read. Extents lists its partitions.
+	// Epoch is the epoch in which a base or incremental backup was read. Extents lists its partitions.
 	Epoch   uint64   `json:"epoch,omitempty"`
 	Extents []Extent `json:"extents,omitempty"`
-	// GapStream and GapFrom identify where a patch (incremental backup) takes over from the log: the ID of the
-	// interrupted stream of log segments, and a time up to which that stream was uploaded.
+	// GapStream and GapFrom identify where an incremental backup takes over from the log: the ID of the interrupted
+	// stream of log segments, and a time up to which that stream was uploaded.
 	GapStream uint64 `json:"gap_stream,omitempty"`
 	GapFrom   int64  `json:"gap_from,omitempty"`
 
-	// Topology is the encoded epoch of a placement.
+	// Topology is the encoded cluster topology. It is set only in an upload of kind Placement.
 	Topology []byte `json:"topology,omitempty"`
 
 	// Highest is the highest timestamp of the records that are not in table blocks. Clock is the highest timestamp
@@ -87,14 +89,15 @@ type EpochMarker struct {
 	Placement uint64 `json:"placement"`
 }
 
-// An Extent is a run of partitions in a base or patch.
+// An Extent is a run of partitions in a base or incremental backup.
 type Extent struct {
 	First int `json:"first"`
 	Last  int `json:"last"`
-	// Horizon is a timestamp. In a base backup it is the partitions' tombstone GC horizon when they were read. In a
-	// patch it is the timestamp above which all of the node's records are included.
+	// Horizon is a timestamp. In a base backup it is the partitions' tombstone GC horizon when they were read. In
+	// an incremental backup it is the timestamp above which all of the node's records are included.
 	Horizon uint64 `json:"floor"`
-	// Bridges is set if a patch accounts for everything that its node has logged since Header.GapFrom.
+	// Bridges is set if this incremental backup fills the gap in its node's archived log that began at
+	// Header.GapFrom.
 	Bridges bool `json:"bridges,omitempty"`
 }
 
@@ -107,15 +110,15 @@ type Part struct {
 	IndexBytes int    `json:"index_bytes"`
 }
 
-// MayHaveHoles reports whether a tail was written by version 0.4.0, whose patches could omit writes after a buffer
-// overflow.
+// MayHaveHoles reports whether a log segment was written by version 0.4.0, whose incremental backups could omit
+// writes after a buffer overflow.
 func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
 
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// PlacementNumberOf returns e's placement number, which is the last epoch up to e in which the owners of any partition
-// changed.
+// PlacementNumberOf returns the number of e's ownership assignment, which is the last epoch up to e in which the
+// owners of any partition changed.
 func PlacementNumberOf(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))

@@ -24,7 +24,7 @@ type View struct {
 	history *History // may be nil if salvage is set
 	// salvage, if not nil, is read instead of history. It is set in partial views.
 	salvage *salvageSet
-	// exact is set if the caller asked for the time At, and the archive covers it.
+	// exact is set if the caller asked for the time At, and exactly that time can be restored.
 	exact bool
 	// partial is set if defects after the time Reached are tolerated.
 	partial bool
@@ -255,9 +255,9 @@ func (c *Catalog) restorableViewOfOrigin(o Origin) (*View, error) {
 	return v, v.checkDefects(o.Cluster)
 }
 
-// ViewsSince returns views that together contain all records that the named cluster and its ancestors wrote since
-// v's time, including tombstones that later bases have purged. It fails if a restore has gone back to before v's
-// time.
+// ViewsSince returns views that together contain all records written since v's time, including tombstones that
+// later backups have purged. They span the named cluster and the clusters that it was restored from. It fails if
+// one of these restores went back to before v's time.
 func (c *Catalog) ViewsSince(v *View, cluster string) (views []*View, err error) {
 	at := int64(never)
 	newest := c.History(cmp.Or(cluster, v.history.Cluster))
@@ -302,7 +302,8 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 	return next, err
 }
 
-// Scan visits each key with a token from lo to hi once, in order, even if tails are compacted during the scan.
+// Scan visits each key with a token from lo to hi once, in order, even if log segments are compacted during the
+// scan.
 func (v *View) Scan(ctx context.Context, lo, hi uint64, visit func(*replica.KeyRecord) error) error {
 	return v.scan(ctx, lo, hi, allTokens, visit)
 }

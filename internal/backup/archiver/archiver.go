@@ -20,8 +20,8 @@ import (
 type Config struct {
 	Remote      *archive.Remote
 	Keep, Every time.Duration
-	// BufferBytes limits the buffer that collects the next tail (log segment). A second buffer may be uploading at
-	// the same time.
+	// BufferBytes limits the buffer that collects the next log segment. A second buffer may be uploading at the
+	// same time.
 	BufferBytes int
 	// DiskIsShort reports whether the node needs the disk space that tombstones occupy.
 	DiskIsShort func() bool
@@ -47,9 +47,9 @@ type Archiver struct {
 
 	mu struct {
 		sync.Mutex
-		// last is the newest tail uploaded since the node started.
+		// last is the newest log segment uploaded since the node started.
 		last *archive.Upload
-		// newTails lists the uploaded tails that the maintenance loop has not seen yet.
+		// newTails lists the uploaded log segments that the maintenance loop has not seen yet.
 		newTails []*archive.Upload
 		// auditResult is the result of the last audit of the bucket.
 		auditResult auditResult
@@ -57,10 +57,10 @@ type Archiver struct {
 		// reportedUntil is the highest restorable time that Status has derived from the members' reports. An audit
 		// that finds lost objects may reset it.
 		reportedUntil int64
-		// uploadedUntil is like reportedUntil, but excludes the time for which nodes were idle after their last
-		// tail.
+		// uploadedUntil is like reportedUntil, but excludes the time for which nodes were idle after their last log
+		// segment.
 		uploadedUntil int64
-		// streams lists the stream IDs of the members that answered the last Status call.
+		// streams identifies the archived log stream of each member that answered the last Status call.
 		streams []uint64
 	}
 }
@@ -120,7 +120,8 @@ func (a *Archiver) Close(ctx context.Context) error {
 		if err == nil {
 			err = a.tails.flush(ctx, flushAtClose)
 		}
-		// If this node no longer owns partitions, the new owners archive the writes that it dropped.
+		// Writes dropped from the upload buffer are an error only if this node still owns partitions. Otherwise the
+		// new owners archive them.
 		isOwner := a.store.Place().Owned.Len() > 0
 		if err == nil && isOwner && a.tails.overflowStream.Load() != 0 {
 			return errWritesDropped
@@ -193,7 +194,7 @@ func (a *Archiver) newUploadName(kind archive.Kind, stream uint64, from int64) a
 	}
 }
 
-// lastLogSegment returns the newest tail uploaded since the node started, or an empty Upload.
+// lastLogSegment returns the newest log segment uploaded since the node started, or an empty Upload.
 func (a *Archiver) lastLogSegment() *archive.Upload {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -33,22 +33,22 @@ type auditSnapshot struct {
 	*cluster.View
 	self    uint64
 	history *archive.History
-	// healthyUploaders lists the sorted UIDs of the members that could upload a base.
+	// healthyUploaders lists the sorted UIDs of the members that could upload a base backup.
 	healthyUploaders []uint64
 	// gap is the point at which this node's archived log broke off. It is nil if there is no gap that an
 	// incremental backup can fill.
 	gap *store.PinPoint
 	// bucketIsShared is set if all archiving members write to this bucket.
 	bucketIsShared bool
-	// hasLegacyWriter is set if a member may still upload tails with version 0.4.0.
+	// hasLegacyWriter is set if a member may still upload log segments with version 0.4.0.
 	hasLegacyWriter bool
 }
 
-// An auditResult holds the findings of an audit that Status needs.
+// An auditResult holds the findings of a bucket audit that Status needs.
 type auditResult struct {
 	auditScope
-	// caughtUpStreams lists the log stream IDs of the members whose data is fully archived. It is nil unless this
-	// node is one of them.
+	// caughtUpStreams identifies the members whose data is fully archived, by the IDs of their log streams. It is
+	// nil unless this node is one of them.
 	caughtUpStreams []uint64
 	// since is the time from which caughtUpStreams is valid, or 0 if this node's data is not fully archived.
 	since int64
@@ -64,7 +64,7 @@ func (a *Archiver) auditResult() auditResult {
 }
 
 // IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last
-// tail.
+// log segment.
 func (a *Archiver) IsCaughtUp() bool {
 	known := a.auditResult()
 	return known.since != 0 && known.auditScope == a.auditScope()
@@ -72,8 +72,8 @@ func (a *Archiver) IsCaughtUp() bool {
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
 
-// auditBucket uploads a tail, refreshes the catalog and checks the archive's health. reports is in the order of
-// v.Nodes, and may be nil.
+// auditBucket uploads a log segment, refreshes the catalog and checks the archive's health. reports is in the order
+// of v.Nodes, and may be nil.
 func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
 	err := m.archiver.tails.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
@@ -95,7 +95,7 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	m.catalog = catalog
 	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
-		// Force a reconnect, which uploads the placement again.
+		// Force a reconnect, which uploads the ownership assignment again.
 		m.archiver.tails.connected.Store(false)
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
@@ -110,7 +110,7 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	return s, nil
 }
 
-// isLogArchivedThrough reports whether the archive contains a tail of the stream that ends at or after the given time.
+// isLogArchivedThrough reports whether the given log stream has been uploaded at least up to the given time.
 func (s *auditSnapshot) isLogArchivedThrough(stream uint64, through int64) bool {
 	return slices.ContainsFunc(s.history.Tails, func(t *archive.Upload) bool { return t.Stream == stream && t.Through >= through })
 }
@@ -134,8 +134,9 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 	return err
 }
 
-// mayHaveLegacyUploader reports whether a member may still upload log segments with version 0.4.0. That version could
-// omit writes, so each of its uploads would call for new base backups again.
+// mayHaveLegacyUploader reports whether a member may still upload log segments with version 0.4.0, which could omit
+// writes. The base backups that repair such omissions are postponed meanwhile, because they would have to be
+// repeated after each such upload.
 func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
@@ -225,7 +226,7 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 	return owners[p*len(owners)/s.Ring.Partitions()] == s.self
 }
 
-// An uploadTask is a set of partitions for which this node must upload a base or a patch.
+// An uploadTask is a set of partitions for which this node must upload a base or incremental backup.
 type uploadTask struct {
 	kind archive.Kind
 	job  pace.Job
@@ -255,7 +256,7 @@ func (m *maintenance) backfill(ctx context.Context, s *auditSnapshot) error {
 	return nil
 }
 
-// A backfillAction is what this node does about one partition after an audit.
+// A backfillAction is what this node does about one partition after a bucket audit.
 type backfillAction uint8
 
 const (
@@ -279,7 +280,7 @@ type backfillConditions struct {
 	// awaitsGCHorizon is set if the node has so much data that it should wait for the tombstone GC horizon to advance.
 	// Only one owner then has to upload that data.
 	awaitsGCHorizon bool
-	// tailsBegan is the start of this node's current stream of tails, in Unix milliseconds.
+	// tailsBegan is the start of this node's current stream of log segments, in Unix milliseconds.
 	tailsBegan int64
 	// rolledBackAt is nonzero if the node runs on a stale data directory. See savedState.PutBack.
 	rolledBackAt int64
@@ -290,8 +291,9 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
 	c.tailsBegan = m.archiver.lastLogSegment().Began
-	// A closing node leaves base backups to the other owners, unless its upload buffer overflowed. In that case it
-	// uploads an incremental backup first, which is also usable with a base that another owner uploads later.
+	// A node that shuts down normally leaves backups to the other owners. If its upload buffer overflowed, it must
+	// save the dropped writes itself. It starts with an incremental backup, which stays usable if another owner
+	// uploads a base backup later.
 	c.lastChance = c.closing && m.archiver.tails.overflowStream.Load() != 0 && !s.Alone()
 	if !s.Alone() && !c.lastChance {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
@@ -303,7 +305,7 @@ func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
 	return c
 }
 
-// A partitionState describes how well the archive covers one partition that this node owns.
+// A partitionState describes how completely one of this node's partitions is archived.
 type partitionState struct {
 	archive.BackupStatus
 	partition int
@@ -317,8 +319,8 @@ type partitionState struct {
 	missedOwnerChange bool
 }
 
-// chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition needs
-// at most a newer base.
+// chooseBackupRenewalAction chooses the action for a partition that this node has fully archived. Such a partition
+// needs at most a newer base backup.
 func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *partitionState) backfillAction {
 	makesBase := func() bool { return !c.closing && s.shouldUploadBaseBackup(state.partition, nil) }
 	switch {
@@ -333,7 +335,7 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 }
 
 // chooseCatchUpAction chooses the action for a partition that this node has not fully archived. patched is true if
-// the node has already uploaded a patch for it.
+// the node has already uploaded an incremental backup for it.
 func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, patched bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster no longer has. A
@@ -391,12 +393,12 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 		counts := need.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !counts {
 			isCaughtUp = false
-			// A node that has missed a change of owners cannot catch up fully. One incremental backup is all that
-			// it can do, and contains the writes that it dropped.
+			// Count the writes dropped from the upload buffer as saved if an incremental backup has them and this
+			// node has missed a change of owners. Such a node cannot do more to catch up.
 			hasMadeUp = hasMadeUp && state.missedOwnerChange && m.patched.Has(p)
 		}
 		if need.Suspect {
-			// Treat the node as busy, so that the next audit comes soon.
+			// Treat the node as busy, so that the next bucket audit comes soon.
 			m.wroteAt = run.Now()
 		}
 		if incomplete.Has(p) || need.Recovering {
@@ -437,18 +439,18 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 // triggerGCHorizonAdvance makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a
 // write would. It also schedules an early audit of the bucket.
 func (m *maintenance) triggerGCHorizonAdvance() {
-	// If this fails, the next audit tries again.
+	// If this fails, the next bucket audit tries again.
 	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
 	m.wroteAt = run.Now()
 }
 
-// publishAuditResult makes the result of an audit available to Status. s is nil if the audit did not find this
-// node's tails.
+// publishAuditResult makes the result of a bucket audit available to Status. s is nil if the audit did not find
+// this node's log segments.
 func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	next := auditResult{auditScope: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
-		// Leave out earlier times, which may be pruned before the next audit.
+		// Leave out earlier times, which may be pruned before the next bucket audit.
 		kept := min(m.pruner.RetentionStart(m.catalog, next.at), last)
 		next.covered = m.catalog.RestorableTimes("").Since(kept).UpTo(last)
 	}

@@ -7,14 +7,14 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// When the upload buffer overflows, the node's stream of log segments ends, and a new stream starts after a gap. A
-// patch (incremental backup) bridges the gap by uploading the records written since. Meanwhile the retention pin
-// keeps the store from purging the tombstones that patches need (rule: archive-hold).
+// When the upload buffer overflows, the node's archived log gets a gap. An incremental backup fills the gap by
+// uploading the records written since it began. Meanwhile a retention pin keeps the store from purging the
+// tombstones that the backup needs (rule: archive-hold).
 //
-// The pin advances only when all partitions are bridged within one stream. If write bursts end each stream before
-// that, patches that always started at the pin would never catch up. So this file tracks progress per partition. A
-// partition that was bridged during one stream gets its next patch from the end of that stream, and the partitions
-// that are furthest behind go first.
+// The pin advances only if all partitions are backed up before the next overflow. With frequent write bursts,
+// backups that always started at the pin would never catch up. So this file tracks progress per partition. Once a
+// partition's gap is filled, its next backup starts at the next gap. The partitions that are furthest behind go
+// first.
 
 // A logUploadProgress records how far one stream of log segments has been uploaded. If the stream breaks off, an
 // incremental backup can start from that point.
@@ -27,7 +27,7 @@ type logUploadProgress struct {
 type logGapBackup struct {
 	from    *store.PinPoint
 	into    *logUploadProgress
-	through int64 // when the patch ended
+	through int64 // when the backup finished
 }
 
 // logGapBackups tracks the incremental backups with which this process has filled gaps in the archived log. The
@@ -49,7 +49,7 @@ func (bs *logGapBackups) recordBackup(pin *store.PinPoint, partitions ring.Set, 
 	}
 }
 
-// nextBackupStart returns the point from which the next patch of partition p must start.
+// nextBackupStart returns the point from which the next incremental backup of partition p must start.
 func (bs *logGapBackups) nextBackupStart(s *auditSnapshot, p int) *store.PinPoint {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.pin != s.gap {
@@ -60,15 +60,15 @@ func (bs *logGapBackups) nextBackupStart(s *auditSnapshot, p int) *store.PinPoin
 		return b.from
 	}
 	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
-		// The previous patch is unusable, because the archived log does not reach the time at which it ended.
-		// Repeat it.
+		// The previous incremental backup is unusable, because the archived log does not reach the time at which it
+		// ended. Repeat it.
 		return b.from
 	}
 	return end
 }
 
-// oldestGap returns the earliest gap of the given partitions, and the partitions that have this gap. gap is nil if
-// the set is empty.
+// oldestGap returns the earliest unfilled gap in the archived log of the given partitions, and the partitions that
+// have this gap. gap is nil if the set is empty.
 func (bs *logGapBackups) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {

@@ -19,7 +19,7 @@ const maxEpochMarkers = 256
 // record.
 const clockReadInterval = 250 * time.Microsecond
 
-// A logBatch buffers the records of one tail (log segment) until they are uploaded.
+// A logBatch buffers the records of one log segment until they are uploaded.
 type logBatch struct {
 	archive.Buffer
 	markers []archive.EpochMarker
@@ -48,7 +48,7 @@ type recordCollector struct {
 		place                *store.Place
 		placementNumber      uint64
 		everStoredPartitions bool
-		// idle is set if the last tail declared the node idle.
+		// idle is set if the last log segment declared the node idle.
 		idle bool
 		// unsent is set while a batch has been swapped out but not yet uploaded.
 		unsent bool
@@ -90,8 +90,8 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 }
 
 // nowLocked returns the current time, which is never before an earlier result or a logged record's timestamp. It
-// also sets the time of undated epoch markers. Markers stay undated until the node knows the cluster's time,
-// because its own clock may be wrong.
+// also assigns this time to recorded epoch changes that have none yet. They get no time until the node knows the
+// cluster's time, because its own clock may be wrong.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampAndSyncState(c.a.cluster.Ready())
@@ -124,7 +124,8 @@ func (c *recordCollector) markEpochLocked() {
 		return
 	}
 	if !c.mu.everStoredPartitions && len(b.markers) > 1 {
-		// A standby has no data, so the archive does not need its epochs.
+		// Drop the epoch changes recorded so far, except the first. The node has stored no data yet, so the archive
+		// does not need them.
 		b.markers = b.markers[:1]
 		b.epochs = b.epochs[:1]
 	}
@@ -135,7 +136,7 @@ func (c *recordCollector) markEpochLocked() {
 	c.mu.place = place
 	c.mu.placementNumber = archive.PlacementNumberOf(place.Epoch)
 	c.mu.everStoredPartitions = c.mu.everStoredPartitions || place.Held.Len() > 0
-	// Make the next record read the clock, which dates the new marker.
+	// Make the next record read the clock, which also assigns a time to this epoch change.
 	c.mu.readAt = time.Time{}
 	if len(b.markers) >= maxEpochMarkers {
 		c.endBatchLocked()
@@ -151,7 +152,7 @@ func (c *recordCollector) markEpochLocked() {
 }
 
 // endBatchLocked closes the current batch to new records. A batch spans at least a millisecond, so that the names
-// of tails are strictly ascending.
+// of log segments are strictly ascending.
 func (c *recordCollector) endBatchLocked() {
 	b := c.mu.batch
 	now := c.nowLocked()
@@ -186,7 +187,8 @@ func (c *recordCollector) markBatchSent(idle bool) {
 	}
 }
 
-// hasUnarchivedChanges reports whether there are writes, epoch changes or a gap that no uploaded tail records yet.
+// hasUnarchivedChanges reports whether there are writes, epoch changes or a gap that no uploaded log segment
+// records yet.
 func (c *recordCollector) hasUnarchivedChanges() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -177,8 +177,8 @@ func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ri
 	})
 }
 
-// loadConcurrently calls load for all shares at once. The first error cancels the other calls, unless it is a
-// failed bucket request. On a slow link, cancelling them could waste minutes of work.
+// loadConcurrently calls load concurrently for each set of partitions. The first error cancels the other calls. A
+// failed bucket request does not, because on a slow network that could waste minutes of work.
 func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

@@ -39,7 +39,8 @@ type savedState struct {
 	Ceiling uint64
 	// Closing is set once the last archiving process has begun its final upload at shutdown.
 	Closing bool
-	// Stored is set once a tail has been uploaded. Directory is the archive's path if the bucket is a directory.
+	// Stored is set once a log segment has been uploaded. Directory is the archive's path if the bucket is a
+	// directory.
 	Stored    bool
 	Directory string
 	// Missed is set once the node has reported that it was started without its archive. The next upload clears it.
@@ -57,7 +58,7 @@ func OpenLocalState(st *store.Store) *LocalState {
 	l := &LocalState{store: st}
 	// The key is absent if the node has never archived, which leaves the zero state.
 	_ = json.Unmarshal(st.Keys.Get(keyLocalState), &l.mu.savedState)
-	// Versions up to 0.5.0 saved the path as the user wrote it.
+	// Normalize the path, which versions up to 0.5.0 saved as the user wrote it.
 	l.mu.Directory = filename.Portable(l.mu.Directory)
 	l.update(func(r *savedState) {
 		r.IsBackup = r.IsBackup || st.Self.FromCopy
@@ -98,12 +99,12 @@ func (l *LocalState) update(edit func(*savedState)) {
 	}
 }
 
-// isOlderThan reports whether the data directory is older than the directory from which this node wrote the given
-// tail.
+// isOlderThan reports whether the data directory was rolled back to a state from before this node uploaded the
+// given log segment.
 func (r savedState) isOlderThan(tail *archive.Upload) bool {
 	switch tail.Start {
 	case 0:
-		// Version 0.4.0 did not record which run wrote a tail.
+		// Version 0.4.0 did not record which run wrote a log segment.
 		return false
 	case r.Start:
 		return tail.Reached > r.Ceiling || (tail.Closed && !r.Closing)
@@ -116,7 +117,7 @@ var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of 
 	"these follow within minutes if all owners are up")
 
 // detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. last names
-// the node's newest tail, or is zero.
+// the node's newest log segment, or is zero.
 func (t *logUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
 	known := t.archiver.LocalState.get()
 	if known.Start == t.archiver.store.Self.Actor {
@@ -136,8 +137,8 @@ func (t *logUploader) detectStaleDirectory(ctx context.Context, last archive.Nam
 		}
 	}
 	if isOlder {
-		// Release the tombstone retention pin, so that no incremental backup continues a log whose writes were
-		// rolled back.
+		// Forget the log position from which the next incremental backup would continue, and release its
+		// tombstones. That log contains writes that were rolled back.
 		if err := t.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
@@ -159,7 +160,7 @@ func (t *logUploader) detectStaleDirectory(ctx context.Context, last archive.Nam
 }
 
 // checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change.
-// New bases cannot fix that, because the archive would still expect tails from the later owners.
+// New base backups cannot fix that, because the archive would still expect log segments from the later owners.
 func (t *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	catalog, err := t.archiver.Remote.EmptyCatalog().Refresh(ctx)
 	if err != nil {

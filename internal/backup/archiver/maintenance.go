@@ -17,33 +17,33 @@ import (
 )
 
 const (
-	// The time between two audits is one of these intervals multiplied by the number of owners, because an audit
-	// reads the new headers of all owners.
+	// The time between two audits is one of these intervals multiplied by the number of owners, because a bucket
+	// audit reads the new headers of all owners.
 	busyAuditInterval = 15 * time.Second
 	idleAuditInterval = 8 * time.Hour
 	// minRecheckDelay and maxRecheckDelay limit the backoff of a node that is not fully archived, or that waits for
-	// a member's tail.
+	// a member's log segment.
 	minRecheckDelay = 250 * time.Millisecond
 	maxRecheckDelay = time.Minute
-	// busyFor is how long a node is considered busy after a write. By then the horizon has normally passed the
-	// write.
+	// busyFor is how long a node is considered busy after a write. By then the tombstone GC horizon has normally
+	// passed the write.
 	busyFor = 2 * time.Minute
 )
 
-// errInterrupted ends routine work when an audit is more urgent.
+// errInterrupted ends routine work when a bucket audit is more urgent.
 var errInterrupted = errors.New("kvstore: interrupted")
 
 // An auditScope identifies this node's current log stream and the current ownership assignment. When either
 // changes, the bucket must be audited again.
 type auditScope struct{ stream, placement uint64 }
 
-// maintenance audits the bucket, uploads bases and patches, compacts tails and prunes. Its fields are owned by
-// loop, and by Close after loop has returned.
+// maintenance audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
+// are owned by loop, and by Close after loop has returned.
 type maintenance struct {
 	archiver *Archiver
 	wake     run.Signal
-	// auditWanted requests an audit, because an upload has failed or another member has uploaded a base. Any
-	// goroutine may set it.
+	// auditWanted requests a bucket audit, because an upload has failed or another member has uploaded a base
+	// backup. Any goroutine may set it.
 	auditWanted atomic.Bool
 
 	catalog *archive.Catalog
@@ -54,20 +54,23 @@ type maintenance struct {
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
 	wroteAt     time.Time
-	// unfinished is set if the last audit left work to do.
+	// unfinished is set if the last bucket audit left work to do.
 	unfinished bool
-	// patched holds the partitions for which this node has uploaded a patch in the current auditScope.
+	// patched holds the partitions for which this node has uploaded an incremental backup since its log last broke
+	// off or the owners changed.
 	patched ring.Set
-	// ownTails lists the tails of this node's audited stream.
+	// ownTails lists this node's uploaded log segments, from the log stream that the last bucket audit examined.
 	ownTails []*archive.Upload
 
 	bridges logGapBackups
-	// uploads adapts the size limit of bases and patches to recent failures.
+	// uploads adapts the size limit of base and incremental backups to recent failures.
 	uploads pace.Allowance
 
-	// madeBase is set if this node has started a base upload since the last audit that left no work.
+	// madeBase is set when this node starts to upload a base backup. It is cleared once the node has nothing left
+	// to upload.
 	madeBase bool
-	// toNotify lists the members that may not know yet that they must catch up with this node's new base.
+	// toNotify lists the members to tell about this node's new base backup, because they must upload their own
+	// changes on top of it.
 	toNotify []uint64
 	// remindAt is when requestUploadsFromMembers runs next, or zero.
 	remindAt time.Time
@@ -122,7 +125,7 @@ func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 	m.polledAt = run.Now()
 	listing, err := m.archiver.Remote.ListUpTo(ctx, last.Name)
 	if err != nil {
-		// The next heartbeat upload reports a failing bucket.
+		// Ignore the error. If the bucket keeps failing, the next heartbeat upload reports that.
 		return false
 	}
 	foreign := listing.NewestUpload(func(n archive.Name) bool { return n.Cluster != last.Cluster && !m.catalog.HasObject(n) })
@@ -152,8 +155,8 @@ func backOff(lasted time.Duration) time.Duration {
 	return min(max(lasted/4, minRecheckDelay), maxRecheckDelay)
 }
 
-// auditAndRepair audits the archive and uploads at most one missing base or patch. If nothing is missing, one node
-// of the cluster also prunes.
+// auditAndRepair audits the archive and uploads at most one missing base or incremental backup. If nothing is
+// missing, one node of the cluster also prunes.
 func (m *maintenance) auditAndRepair(ctx context.Context) {
 	defer func() { m.auditedAt = run.Now() }()
 	v := m.archiver.cluster.View()
@@ -180,9 +183,10 @@ func (m *maintenance) auditAndRepair(ctx context.Context) {
 	}
 }
 
-// requestUploadsFromMembers asks the members to upload their logs up to the latest change that the last audit
-// found, and asks those in toNotify to audit the bucket. An idle member would do neither for a long time, so a
-// member that is still behind is asked again later. waited is how long this node has been asking.
+// requestUploadsFromMembers asks the members to upload their logs up to History.LastChange, so that later times can
+// become restorable. It also asks those in toNotify to check the bucket for missing data. Idle members would do
+// neither for a long time. A member that stays behind is asked again later; waited is how long this node has been
+// asking.
 func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.auditResult().since
 	isOwed := false
@@ -200,8 +204,8 @@ func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.
 	}
 }
 
-// handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules
-// an audit to replace the data.
+// handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules a
+// bucket audit to replace the data.
 func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 	if defect, ok := errors.AsType[*archive.Defect](err); ok {
 		var without *archive.Catalog
@@ -213,8 +217,8 @@ func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 	m.archiver.recordStageResult(stageCleanup, err)
 }
 
-// pruneAndCompact prunes the archive, and compacts the tails of streams that have ended, including the streams of
-// earlier clusters.
+// pruneAndCompact prunes the archive, and compacts the segments of logs that are no longer written to, including
+// those of earlier clusters.
 func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
 	m.pruner.Pause = m.newInterruptiblePacer(ctx, pace.Routine)
 	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.auditResult().at); err != nil {
@@ -242,7 +246,7 @@ func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *a
 	return nil
 }
 
-// takeNewLogSegments adds the recently uploaded tails to ownTails.
+// takeNewLogSegments adds the recently uploaded log segments to ownTails.
 func (m *maintenance) takeNewLogSegments() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
@@ -257,7 +261,8 @@ func (m *maintenance) takeNewLogSegments() {
 	m.archiver.mu.newTails = nil
 }
 
-// compactLogSegments compacts the tails of one stream, deletes the inputs, and returns the tails that remain.
+// compactLogSegments compacts the log segments of one stream, deletes the inputs, and returns the segments that
+// remain.
 func (m *maintenance) compactLogSegments(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
 		inputs := archive.NextTailsToCompact(tails, ended, m.archiver.Keep)
@@ -279,8 +284,8 @@ func (m *maintenance) compactLogSegments(ctx context.Context, tails []*archive.U
 	}
 }
 
-// newInterruptiblePacer is like newPacer, but its function returns errInterrupted when the last audit is out of
-// date. It also speeds the job up while tails are waiting to be compacted.
+// newInterruptiblePacer is like newPacer, but its function returns errInterrupted when the last bucket audit is out
+// of date. It also speeds the job up while log segments are waiting to be compacted.
 func (m *maintenance) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
 	pause := m.archiver.newPacer(ctx)
 	return func() error {

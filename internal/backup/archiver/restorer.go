@@ -43,8 +43,8 @@ type Source struct {
 	IfArchived, AllowPartial bool
 }
 
-// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.InitialDataSource. Its exported fields
-// must be set before cluster.Listen.
+// A Restorer chooses and loads the initial data of a new cluster. It implements cluster.InitialDataSource. Its
+// exported fields must be set before cluster.Listen.
 type Restorer struct {
 	Life     *run.Lifecycle
 	Store    *store.Store
@@ -57,7 +57,7 @@ type Restorer struct {
 	choosing sync.Once
 	choice   atomic.Pointer[restorePointChoice]
 	catalog  *archive.Catalog // owned by the goroutine that runs chooseOrigin
-	// quietCatalog is the last catalog after which the bucket was watched and no new tail arrived.
+	// quietCatalog is the bucket's contents when the old cluster was last confirmed to have stopped uploading.
 	quietCatalog   *archive.Catalog
 	lastLoadError  atomic.Pointer[error]
 	partialWarning atomic.Pointer[string]
@@ -240,13 +240,14 @@ func (r *Restorer) checkSourceIsCurrent(ctx context.Context, target *archive.Cat
 }
 
 // checkOldClusterStopped returns an error if the archived cluster is still running, that is, if one of its members
-// answers or a new tail arrives.
+// answers or a new log segment arrives.
 func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	const advice = "it is not restored a second time: " +
 		"stop it, or join it through {Options.Seeds|--seeds}, or give this cluster another {Options.Archive|--archive}, " +
 		"or none if this is a rehearsal"
 	if len(r.catalog.Histories) == 0 {
-		// A partial restore found no placement. A running cluster would have uploaded it again.
+		// The archive lacks the old cluster's topology, which only a partial restore tolerates. Treat that cluster
+		// as stopped, because it would otherwise have uploaded the topology again.
 		return nil
 	}
 	h := r.catalog.Histories[len(r.catalog.Histories)-1]

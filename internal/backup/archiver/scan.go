@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// uploadBytes is the size at which a base or patch stops adding partitions, so that an error wastes little
-	// work. The limit shrinks when uploads are interrupted, and grows again when they take a small fraction of
-	// uploadTime.
+	// uploadBytes is the size at which a base or incremental backup stops adding partitions, so that an error
+	// wastes little work. The limit shrinks when uploads are interrupted, and grows again when they take a small
+	// fraction of uploadTime.
 	uploadBytes = 256 << 20
 	uploadTime  = 10 * time.Second
 	// basePageBytes is the size of a base backup's pages.
@@ -39,8 +39,8 @@ type partitionScanner struct {
 	blocks     []byte
 }
 
-// runUploadTask uploads one base or patch with the first partitions of a task, and returns the partitions that it
-// included.
+// runUploadTask uploads one base or incremental backup with the first partitions of a task, and returns the
+// partitions that it included.
 func (m *maintenance) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
 	s := partitionScanner{
 		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())),
@@ -140,7 +140,8 @@ func (s *partitionScanner) scanPartition(place *store.Place, p int, gap *store.P
 		lo = page.Hi + 1
 	}
 	if s.Kind == archive.Patch && gap == nil {
-		// The horizon may have advanced during the scan, and tombstones below it may have been purged.
+		// Read the tombstone GC horizon again. If it advanced during the scan, older tombstones may have been
+		// purged, so the backup is complete only above the new value.
 		horizon = max(horizon, s.store.Horizons.ForPartition(p).Recorded)
 	}
 	s.AddPartition(p, horizon, gap != nil)
@@ -164,8 +165,8 @@ func (s *partitionScanner) scanPage(lo, hi, horizon uint64) (page lsm.Blocks, er
 	return page, err
 }
 
-// addRecords adds the scanned records that are above the horizon to the page, and returns the last token that it
-// has finished.
+// addRecords adds the scanned records whose timestamps exceed horizon to the page, and returns the last token that
+// it has finished.
 func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon, hi uint64) (uint64, error) {
 	limit := archive.PageBytes
 	recordsLeft := maxRecordsScannedPerPage
@@ -180,7 +181,7 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 			return rec.Token - 1, nil
 		}
 		if err == nil && rec.Kind == lsm.Causal && horizon > 0 && rec.Max.Stamp > horizon {
-			// The record may have siblings in tables that the scan skipped.
+			// Read the key again, because it may have siblings in tables that the scan skipped.
 			rec, err = s.store.ReadWithAllSiblings(rec)
 		}
 		if err != nil {

@@ -20,33 +20,34 @@ import (
 )
 
 // opArchive asks a member how far it has archived. It is encoded as a read request. The key is an 8-byte time
-// through which the member should upload a tail, followed by the UIDs of any members that should audit the bucket.
-// The reply head is followed by a memberReport in JSON.
+// through which the member should upload a log segment, followed by the UIDs of any members that should audit the
+// bucket. The reply head is followed by a memberReport in JSON.
 const opArchive replica.Op = 52
 
 const (
 	reportTimeout = 500 * time.Millisecond
-	// maxSpans limits the number of covered time spans in a report. The oldest spans are left out.
+	// maxSpans limits the number of restorable time spans in a report. The oldest spans are left out.
 	maxSpans = 32
 )
 
 // A memberReport describes one member's archiving progress. Its times are Unix milliseconds.
 type memberReport struct {
-	// Through is the end time of the member's last tail. Current is the same, or the current time if the member has
-	// been idle since.
+	// Through is the end time of the member's last log segment. Current is the same, or the current time if the
+	// member has been idle since.
 	Through, Current int64
-	// Stream is the stream ID of the member's last tail. Version 0.4.0 sends neither Stream nor Counting.
+	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
+	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the time from which Counting is valid. It is 0 unless the member's last audit of the bucket is
-	// current and found the member fully archived.
+	// Since is the time from which the list in Counting is valid. It is 0 if the member is not fully archived, or
+	// if its last check of the bucket is out of date.
 	Since int64
-	// Counting lists the log stream IDs of the members that the audit found fully archived.
+	// Counting identifies the members whose data was found fully archived, by the IDs of their log streams.
 	Counting []uint64 `json:"Witnesses"`
 	// Placement is the number of the ownership assignment that was audited.
 	Placement uint64
-	// Able is set if the member could upload a base.
+	// Able is set if the member could upload a base backup.
 	Able bool
-	// Covered holds the restorable times that the member's audit found at the time Audited.
+	// Covered holds the restorable times that the member's bucket audit found at the time Audited.
 	Covered archive.Spans
 	Audited int64 `json:"Surveyed"`
 	Fault   string
@@ -96,8 +97,8 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	return append(head.AppendHead(nil), text...)
 }
 
-// requestLogUploadThrough makes this node upload a tail that reaches the given time. The time is capped to what another
-// member's clock could show.
+// requestLogUploadThrough makes this node upload a log segment that reaches the given time. The time is capped to
+// what another member's clock could show.
 func (a *Archiver) requestLogUploadThrough(through int64) {
 	if last := a.lastLogSegment().Through; last != 0 && through > max(last, a.tails.requestedThrough.Load()) {
 		a.tails.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
@@ -164,8 +165,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 		a.mu.uploadedUntil = 0
 	}
 	a.mu.uploadedUntil = max(a.mu.uploadedUntil, uploaded)
-	// The time since an idle node's last upload was reported as restorable on the node's word. Withdraw that time
-	// if the node has crashed or the bucket has failed.
+	// Fall back to the time that was actually uploaded if a node has crashed or the bucket has failed. Any later
+	// time was reported as restorable only because idle nodes said that they had no new writes.
 	hasEnded := func(stream uint64) bool { return !slices.Contains(streams, stream) }
 	if s.Fault != "" || slices.ContainsFunc(a.mu.streams, hasEnded) {
 		a.mu.reportedUntil = a.mu.uploadedUntil
@@ -191,10 +192,11 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 }
 
 // restorableUntil returns the latest time up to which a read quorum of caught-up owners has archived its writes.
-// Each member's audit says which owners are caught up. The audits are evaluated separately, because they may rely
-// on different base backups.
+// Each member's bucket audit says which owners are caught up. The audits are evaluated separately, because they may
+// rely on different base backups.
 func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
-	// A member of version 0.4.0 reports no stream ID to match against an audit, so its own audit is trusted.
+	// Trust a member of version 0.4.0 when it says that it is fully archived. It reports no log stream ID, which is
+	// needed to compare that with the other members' findings.
 	var sinceOfOlder int64
 	for _, r := range reports {
 		if r.Stream == 0 {

@@ -18,14 +18,15 @@ const (
 	maxRetryDelay = 2 * time.Second
 	// refusedRetryDelay is the delay after an error that needs an operator, such as a wrong key.
 	refusedRetryDelay = time.Minute
-	// emptyTailsUntilIdle is the number of empty tails that are uploaded after the last write, at doubling
+	// emptyTailsUntilIdle is the number of empty log segments that are uploaded after the last write, at doubling
 	// intervals. The last of them declares the node idle.
 	emptyTailsUntilIdle = 3
-	// minPinInterval is the minimum time between two advances of the retention pin. Each advance writes a file.
+	// minPinInterval is the minimum time between two updates of the point up to which the store may purge
+	// tombstones. Each update writes a file.
 	minPinInterval = 10 * time.Second
 )
 
-// A flushMode says under which condition flush uploads a tail.
+// A flushMode says under which condition flush uploads a log segment.
 type flushMode int
 
 const (
@@ -34,35 +35,35 @@ const (
 	flushAtClose
 )
 
-// A logUploader uploads the collector's batches as tails (log segments), one at a time.
+// A logUploader uploads the collector's batches as log segments, one at a time.
 type logUploader struct {
 	archiver *Archiver
 	wake     run.Signal
-	// requestedThrough is the time through which a member has asked this node to upload a tail.
+	// requestedThrough is the time through which a member has asked this node to upload a log segment.
 	requestedThrough atomic.Int64
-	// lastScanEnd is the end time of this node's latest base or patch.
+	// lastScanEnd is the end time of this node's latest base or incremental backup.
 	lastScanEnd atomic.Int64
 	// bridgedStream is the ID of the latest log stream whose preceding gaps have all been filled by incremental
 	// backups.
 	bridgedStream atomic.Uint64
-	// overflowStream is the ID of the stream that began after records were dropped. It is reset to 0 once these
-	// records are archived.
+	// overflowStream is the ID of the log stream that began after the upload buffer overflowed. It is reset to 0
+	// once the dropped records are archived.
 	overflowStream atomic.Uint64
 	// end records how far the current log stream has been uploaded while an earlier gap remains unfilled.
 	end atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
-	// upload its placement again.
+	// upload its ownership assignment again.
 	connected atomic.Bool
 
 	// busy is held during an upload, and guards the fields below.
 	busy run.Semaphore
-	// previousRun is where the tails of the node's previous run ended.
+	// previousRun is where the log segments of the node's previous run ended.
 	previousRun store.ArchivedTail
-	// stream describes the current stream, as far as it is uploaded.
+	// stream describes the current gapless sequence of log segments, as far as it is uploaded.
 	stream        store.ArchivedTail
 	lastPlacement uint64
 	sending, free *logBatch
-	// emptyTailCount is the number of consecutive tails without changes.
+	// emptyTailCount is the number of consecutive log segments without changes.
 	emptyTailCount       int
 	sentAt, pinSampledAt time.Time
 }
@@ -123,8 +124,8 @@ func (t *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	t.sending = t.archiver.collector.swapBatch(t.free)
 	if !t.sending.full {
-		// Advance the tombstone retention pin only if the buffer did not overflow. The incremental backup that
-		// makes up for dropped records starts at the pin, and would miss them if the pin had moved on.
+		// Let the store purge tombstones up to this point only if the buffer did not overflow. After an overflow,
+		// an incremental backup must start from the old point to include the dropped records.
 		t.sending.pinPoint = hold
 	}
 	t.wake.Clear()
@@ -159,7 +160,8 @@ func (t *logUploader) connect(ctx context.Context) error {
 	if err := listing.CheckMayWrite(ctx, archive.ClusterIDOf(epoch), origin); err != nil {
 		return err
 	}
-	// The data directory may be a stale copy, or the bucket may have changed since the last run.
+	// Find this node's newest log segment, to detect a stale data directory or a bucket that has changed since the
+	// last run.
 	last := listing.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
 	t.warnIfArchiveVanished(listing, archive.ClusterIDOf(epoch))
 	if err := t.detectStaleDirectory(ctx, last); err != nil {
@@ -171,7 +173,8 @@ func (t *logUploader) connect(ctx context.Context) error {
 	return nil
 }
 
-// beginLogStream starts a new stream of tails with b, or resumes the stream that the previous run closed cleanly.
+// beginLogStream starts a new stream of log segments with b, or resumes the stream that the previous run closed
+// cleanly.
 func (t *logUploader) beginLogStream(b *logBatch) {
 	stream := t.archiver.newRandomID()
 	if t.stream.Stream != 0 {
@@ -243,8 +246,8 @@ func (t *logUploader) send(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// uploadNewTopologies uploads the new placements that the batch refers to. Reading them back verifies, at each startup,
-// that the bucket stores data correctly.
+// uploadNewTopologies uploads the new ownership assignments that the batch refers to. Reading them back verifies,
+// at each startup, that the bucket stores data correctly.
 func (t *logUploader) uploadNewTopologies(ctx context.Context, b *logBatch) error {
 	for i, m := range b.markers {
 		if m.Placement <= t.lastPlacement {
@@ -261,8 +264,8 @@ func (t *logUploader) uploadNewTopologies(ctx context.Context, b *logBatch) erro
 	return nil
 }
 
-// advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. The pin
-// stays in place while a gap in the tails is not bridged.
+// advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. It
+// keeps the old point while a gap in the archived log still awaits an incremental backup.
 func (t *logUploader) advanceRetentionPin(to *store.PinPoint) {
 	old := t.archiver.store.Hold.PinnedPoint()
 	switch {

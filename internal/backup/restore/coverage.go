@@ -20,8 +20,8 @@ import (
 // A write at Quorum is stored on a majority of its owners, so at least one of any N−W+1 complete owners has it. The
 // recovery of an incomplete owner uses the same rule.
 type Coverage struct {
-	// Missing counts the partitions for which no backed-up owner has kept its data. Short counts the other
-	// partitions that have too few complete owners.
+	// Missing counts the partitions whose data is in none of the backups. Short counts the other partitions for
+	// which too few owners have an intact backup.
 	Missing, Short int
 	// AsOf is the time before which no write at Quorum can be missing. It is zero if there are Gaps.
 	AsOf time.Time
@@ -44,8 +44,8 @@ func CheckCoverage(copies []*store.DirSummary) (Coverage, error) {
 		}
 	}
 	if v.newest.Place.Alone() && len(copies) > 1 {
-		// A single node does not record up to when it has purged tombstones, so a restore could not tell which keys
-		// of an older backup were deleted.
+		// Refuse several backups of a single-node cluster. Such a node does not record up to when it has purged
+		// tombstones, so a restore could not tell which keys of an older backup were deleted.
 		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
@@ -124,7 +124,8 @@ func QuorumGroups(r *ring.Ring, p int) [][]int32 {
 	return all
 }
 
-// describeGaps sets v.Gaps and adds the remaining v.Notes.
+// describeGaps explains in v.Gaps why acknowledged writes may be missing, and adds less serious findings to
+// v.Notes.
 func (v *Coverage) describeGaps(copies []*store.DirSummary, byMember [][]*store.DirSummary) {
 	var absent []string
 	for i, memberCopies := range byMember {
@@ -200,7 +201,7 @@ func checkSourcesSuffice(copies []*store.DirSummary, o Options, log *slog.Logger
 	return nil
 }
 
-// Err returns an error that lists the gaps, or nil if there are none.
+// Err returns an error that lists the reasons why writes may be missing, or nil if there are none.
 func (v *Coverage) Err() error {
 	if v.Gaps == nil {
 		return nil

@@ -46,7 +46,7 @@ func (b tableOverlayFS) add(srcPath, dstPath string) error {
 	return errors.Join(err, r.Close(), w.Close())
 }
 
-// addColdTables adds the tables of a cold directory, in which each engine has a directory of its own.
+// addColdTables adds the tables from a cold storage directory, which has one subdirectory per engine.
 func (b tableOverlayFS) addColdTables(from, to string) error {
 	engines, err := b.List(from)
 	for _, engine := range engines {

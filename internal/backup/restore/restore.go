@@ -120,7 +120,8 @@ func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from
 	for _, src := range sources {
 		format = max(format, src.store.Format())
 	}
-	// A fencing token is a timestamp, and may have been issued for a record that no source contains.
+	// Start the new clock above the sources' clocks, so that fencing tokens never decrease. A token is a timestamp,
+	// and may have been issued for a record that no source contains.
 	if format >= 3 {
 		ceiling = max(ceiling, c.ClockUpperBound())
 	}

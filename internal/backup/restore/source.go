@@ -32,9 +32,9 @@ type source struct {
 	// borrowed is set if the caller closes the store.
 	borrowed bool
 	contents *store.DirSummary
-	// horizonValid holds the partitions for which the source's horizon can be trusted.
+	// horizonValid holds the partitions for which this backup's tombstone GC horizon can be used to infer deletes.
 	horizonValid ring.Set
-	// handedOver holds the partitions that the node had handed over but not yet deleted.
+	// handedOver holds the partitions that had moved to other nodes, but whose data this node had not yet deleted.
 	handedOver ring.Set
 }
 
