@@ -91,9 +91,9 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		// promises that it forgot. If all nodes have crashed, the ballot must be retried until the clock catches
 		// up.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
-		err = c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
+		err = c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
-	return paxos.PrepareResult{}, c.failureOrPreempted(ctx, f, deadline, err)
+	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
 }
 
 // mergeMinorityWrites reads all live owners and merges their records into found, so that a no-op does not supersede
@@ -140,9 +140,9 @@ func (c *Coordinator) chooseAcceptors(ctx context.Context, b *ballot, f *Failure
 	return err
 }
 
-// followEpochOrFail handles a failed prepare or accept. It returns nil if a retry may succeed, after catching up
+// awaitNewerEpochOrFail handles a failed prepare or accept. It returns nil if a retry may succeed, after catching up
 // with any newer epoch.
-func (c *Coordinator) followEpochOrFail(
+func (c *Coordinator) awaitNewerEpochOrFail(
 	ctx context.Context, b *ballot, f *Failure, deadline time.Time, epoch uint64, v replica.Verdict,
 ) error {
 	if newest := max(epoch, c.store.Place().Number); newest > b.view.Number {
@@ -158,9 +158,9 @@ func (c *Coordinator) followEpochOrFail(
 	return WaitError(ctx, v)
 }
 
-// failureOrPreempted returns the call's final error if err is set or the deadline has passed. Otherwise it returns
+// finalOrRetryableError returns the call's final error if err is set or the deadline has passed. Otherwise it returns
 // errPreempted, which asks for a retry.
-func (c *Coordinator) failureOrPreempted(ctx context.Context, f *Failure, deadline time.Time, err error) error {
+func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *Failure, deadline time.Time, err error) error {
 	if err == nil && !hasTime(ctx, deadline) {
 		f.Cause = errPreempted
 		err = WaitError(ctx, replica.Pending)
@@ -200,7 +200,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
 		if invariants.Enabled {
-			c.noteGhostChosen(b, set)
+			c.recordChosenForAssertions(b, set)
 		}
 		return nil
 	}
@@ -208,7 +208,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	if out.preempted || out.ownerReconnected {
 		return errPreempted
 	}
-	return cmp.Or(c.followEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
+	return cmp.Or(c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
 }
 
 // replicateBeyondMajority copies a chosen record to more owners, if f's level needs more than the ballot's

@@ -65,7 +65,7 @@ type batch struct {
 func (c *strongCall) advanceQueue() error {
 	if err := c.phaseErr; err != nil {
 		c.phaseErr = nil
-		return c.adoptPhaseError(err)
+		return c.relabelSharedError(err)
 	}
 	if c.decideErr != nil {
 		return c.decideErr
@@ -87,14 +87,14 @@ func (c *strongCall) advanceQueue() error {
 	case next == c:
 		return c.decideInBatch(b)
 	case !next.runsFunction:
-		next.decideWithoutWaking(b)
+		next.decideOnBehalfOfWaiter(b)
 	}
 	return nil
 }
 
-// decideWithoutWaking runs decideInBatch for a waiting call, on the goroutine that holds the turn. Waking the call
+// decideOnBehalfOfWaiter runs decideInBatch for a waiting call, on the goroutine that holds the turn. Waking the call
 // would take longer than its decision, and all other ballots of the key wait meanwhile.
-func (c *strongCall) decideWithoutWaking(b *batch) {
+func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
 	if c.queue == nil {
@@ -180,7 +180,7 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 			continue
 		}
 		// A call with a longer lease has a slow function, which would keep the others waiting.
-		slow := c.lease != initialLease || (c.leaseInQueue(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
+		slow := c.lease != initialLease || (c.maxTurnDuration(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
 		}

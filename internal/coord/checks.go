@@ -47,8 +47,8 @@ func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
 	}
 }
 
-// noteGhostChosen records in the ghost state that the ballot's record was chosen.
-func (c *Coordinator) noteGhostChosen(b *ballot, set vclock.Set) {
+// recordChosenForAssertions records in the ghost state that the ballot's record was chosen.
+func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return
@@ -97,9 +97,9 @@ func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
 	}
 }
 
-// checkWritersLocked asserts that the batch contains no write whose caller was already told that it was not
+// checkNoAbandonedWritesLocked asserts that the batch contains no write whose caller was already told that it was not
 // applied.
-func (b *batch) checkWritersLocked(q *keyQueue) {
+func (b *batch) checkNoAbandonedWritesLocked(q *keyQueue) {
 	waiting := 0
 	for _, call := range q.calls {
 		if call.decidedIn == b && call.out.wrote != nil {
@@ -119,8 +119,8 @@ func (c *strongCall) checkWriteWasChosen(record vclock.Set) {
 	}
 }
 
-// checkLastRun asserts that an Update's successful write came from the last run of its function.
-func (u *strongUpdate) checkLastRun(wrote *vclock.Set) {
+// checkWriteIsFromLastRun asserts that an Update's successful write came from the last run of its function.
+func (u *strongUpdate) checkWriteIsFromLastRun(wrote *vclock.Set) {
 	if slices.Contains(u.earlierWrites, wrote) {
 		invariants.Check(false, "last-run", "an update of %q ends with the write of an earlier run", u.failure.Key)
 	}

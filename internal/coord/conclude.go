@@ -35,11 +35,11 @@ func (p *ballotPhase) endBatch(b *batch) error {
 		b.endCallsLocked(q, record)
 		return nil
 	}
-	b.noteNotChosenLocked(q, failure.Unknown)
+	b.noteFailedAcceptLocked(q, failure.Unknown)
 	if err == errPreempted {
 		return nil
 	}
-	// Restore Unknown, because the batch's record may not contain this call's write. noteNotChosenLocked has
+	// Restore Unknown, because the batch's record may not contain this call's write. noteFailedAcceptLocked has
 	// already marked the calls whose writes it contains.
 	failure.Unknown = p.failure.Unknown
 	return failure.Because(err)
@@ -74,14 +74,14 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	found := b.found
 	p.coord.queues.Lock()
 	defer p.coord.queues.Unlock()
-	step = b.factsLocked(q).NextStep()
-	q.noteStep(b, step)
+	step = b.summarizeLocked(q).NextStep()
+	q.adjustAfterBatch(b, step)
 	switch step {
 	case paxos.BatchAnswer:
 		record = found.Set
 	case paxos.BatchSendWrites:
 		if invariants.Enabled {
-			b.checkWritersLocked(q)
+			b.checkNoAbandonedWritesLocked(q)
 		}
 		b.markWritesSentLocked(q)
 		record = *b.lastWrite
@@ -94,8 +94,8 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 	return record, step
 }
 
-// factsLocked summarizes a batch, and the calls of the queue that have decided in it.
-func (b *batch) factsLocked(q *keyQueue) paxos.BatchFacts {
+// summarizeLocked summarizes a batch, and the calls of the queue that have decided in it.
+func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		HasWrites:         b.pending.HasWrite(),
 		IsLowBallot:       b.isLowBallot,
@@ -166,7 +166,7 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	}
 }
 
-// noteNotChosenLocked updates the writers of a batch whose accept has failed. mayBeStored means that an owner may
+// noteFailedAcceptLocked updates the writers of a batch whose accept has failed. mayBeStored means that an owner may
 // have the record, so that a later ballot may still find it.
 //
 // Such a call looks for its receipt under the next ballot. But a plain write leaves no receipts, so then only the owners'
@@ -178,7 +178,7 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 //  4. The next ballot finds the put. No majority can have shown the Update's value, so the Update runs again.
 //
 // Without a majority of such rejections the value may have been read before the put came, and the outcome is unknown.
-func (b *batch) noteNotChosenLocked(q *keyQueue, mayBeStored bool) {
+func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 	// If the value is causal, the newer write may be causal too. The record then stays visible as its sibling
 	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
@@ -195,7 +195,7 @@ func (b *batch) noteNotChosenLocked(q *keyQueue, mayBeStored bool) {
 }
 
 // endCallsLocked completes the calls of a chosen batch. Each leaves the queue when it wakes up, and the next batch
-// waits for that. See keyQueue.nextActiveLocked.
+// waits for that. See keyQueue.nextTurnHolderLocked.
 func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {

@@ -66,7 +66,7 @@ func TestOvertakenWriteIsLostOnlyOnAPlainValue(t *testing.T) {
 		q := queueOf(1)
 		b := sendWrite(q, q.calls[0], 1000, c.found)
 		b.supersededUnseen = c.overtaken
-		b.noteNotChosenLocked(q, true)
+		b.noteFailedAcceptLocked(q, true)
 		require.Equal(t, c.want, fateOf(q.calls[0], put), name)
 		require.True(t, q.calls[0].failure.Unknown, name)
 	}
@@ -122,11 +122,11 @@ func TestCallStaysWhileAnotherDecidesForIt(t *testing.T) {
 		t.Error("a call that has left has decided")
 		return nil
 	})
-	q.calls[1].decideWithoutWaking(q.batch)
+	q.calls[1].decideOnBehalfOfWaiter(q.batch)
 
 	gone := q.calls[2]
 	gone.leaveQueue()
-	gone.decideWithoutWaking(q.batch)
+	gone.decideOnBehalfOfWaiter(q.batch)
 }
 
 // TestNextBatchAwaitsEndedCalls: a call that has missed a batch gets the turn when the last call of that batch has left,

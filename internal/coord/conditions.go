@@ -173,7 +173,7 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 		// A Touch keeps the version, so that a causal delete based on an earlier read still removes the value.
 		value.Dot = alive[0].Dot
 		value.Value = alive[0].Value
-		value.Causal = staysCausal(set, alive, value.Value)
+		value.Causal = needsCausalMerge(set, alive, value.Value)
 		if len(alive) > 1 {
 			state, _ := siblings.MergeStates(alive) // checkCondition has verified that they merge
 			value.Value = state.Append(nil)
@@ -197,8 +197,8 @@ func isMergeable(alive []vclock.Sibling) bool {
 	return err == nil && state.Kind() != 0
 }
 
-// staysCausal reports whether the current or next value is a counter, set or map. A write of such a value must
+// needsCausalMerge reports whether the current or next value is a counter, set or map. A write of such a value must
 // merge with concurrent changes below a majority, rather than supersede them.
-func staysCausal(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
+func needsCausalMerge(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
 	return crdt.Encoded(next) || (!set.IsPlain() && isMergeable(alive))
 }

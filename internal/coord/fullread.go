@@ -37,16 +37,16 @@ func (l *unrepairableCopies) tryExcludeHolders(targets []cluster.Target, need re
 	return false
 }
 
-// A fullOwnerBypass retries a read once without the owners whose volumes are full. The other owners usually have
+// A fullDiskBypass retries a read once without the owners whose volumes are full. The other owners usually have
 // the record, whereas a read repair could wait for a sync on every read.
-type fullOwnerBypass struct {
+type fullDiskBypass struct {
 	full  ownerUIDs // nil unless the next attempt bypasses these owners
 	taken bool
 }
 
-// tryBegin makes the next attempt bypass the full owners, if one of them lacks the record and the others suffice.
+// tryExcludeFullOwners makes the next attempt bypass the full owners, if one of them lacks the record and the others suffice.
 // It reports whether it did.
-func (d *fullOwnerBypass) tryBegin(targets []cluster.Target, need replica.Need, holders uint64) bool {
+func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	full := maskWhere(targets, func(t cluster.Target) bool { return t.Full })
 	if d.taken || full&^holders == 0 || !need.Possible(full|targetsToAvoid(targets, need), len(targets)) {
 		return false
@@ -57,7 +57,7 @@ func (d *fullOwnerBypass) tryBegin(targets []cluster.Target, need replica.Need, 
 }
 
 // finishAttempt must be called after each attempt. It reports whether that attempt bypassed the full owners.
-func (d *fullOwnerBypass) finishAttempt() bool {
+func (d *fullDiskBypass) finishAttempt() bool {
 	was := d.full != nil
 	d.full = nil
 	return was
@@ -69,9 +69,9 @@ func isReadRepairRefused(err error, f *Failure) bool {
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 
-// fallBackToNoOpIfFull returns stepBallot if full volumes refused a read repair and the no-op budget allows a
+// fallBackToPaxosIfDiskFull returns stepBallot if full volumes refused a read repair and the no-op budget allows a
 // ballot. Otherwise it fails with refusal.
-func (c *Coordinator) fallBackToNoOpIfFull(f *Failure, out *readResult, refusal error) (readStep, error) {
+func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
 		return stepFail, refusal

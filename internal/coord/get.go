@@ -115,9 +115,9 @@ type readProgress struct {
 	polls           int
 	overwritten     int // number of attempts whose read repair met a newer write
 	lastOverwritten vclock.Dot
-	search          uncontestedSearch
+	search          otherOwnersRetryState
 	unrepairable    unrepairableCopies
-	bypass          fullOwnerBypass
+	bypass          fullDiskBypass
 }
 
 // coordinateRead coordinates a read on this node.
@@ -233,14 +233,14 @@ func (c *Coordinator) handleReadResult(
 	if out.Verdict == replica.Done {
 		holders = holdersNeeded(targets, f.Level, need, out.behindHorizon || f.stranded)
 	}
-	facts, err := c.collectReadFacts(r, targets, need, holders, out)
+	facts, err := c.summarizeReadAttempt(r, targets, need, holders, out)
 	if err != nil {
 		return stepFail, err
 	}
 	step := facts.nextStep()
 	if step == stepAnswer {
 		needsWriteBack := !holders.Met(out.holders) && out.Record.Found()
-		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.tryBegin(targets, need, out.holders)
+		asksOthers := needsWriteBack && r.unrepairable.holders == nil && r.bypass.tryExcludeFullOwners(targets, need, out.holders)
 		if asksOthers {
 			return stepRetry, nil
 		}
@@ -250,7 +250,7 @@ func (c *Coordinator) handleReadResult(
 		case err == errOverwritten:
 			// Retry without a ballot, which would delay all writers of the key.
 			step = stepRetry
-			err = r.noteOverwritten(ctx, targets, out)
+			err = r.retryAfterNewerWrite(ctx, targets, out)
 		case err == errPreempted:
 			step = stepBallot
 		case again:
@@ -260,7 +260,7 @@ func (c *Coordinator) handleReadResult(
 			if avoided {
 				return stepRetry, nil
 			}
-			return c.fallBackToNoOpIfFull(f, out, err)
+			return c.fallBackToPaxosIfDiskFull(f, out, err)
 		}
 	}
 	switch step {
@@ -295,7 +295,7 @@ func (c *Coordinator) handleReadResult(
 			if again {
 				step = stepRetry
 			} else if isReadRepairRefused(err, f) {
-				return c.fallBackToNoOpIfFull(f, out, err)
+				return c.fallBackToPaxosIfDiskFull(f, out, err)
 			}
 		}
 	}
@@ -305,9 +305,9 @@ func (c *Coordinator) handleReadResult(
 	return step, err
 }
 
-// noteOverwritten prepares a retry after a read repair met a newer write, or fails if time is up. If the same
+// retryAfterNewerWrite prepares a retry after a read repair met a newer write, or fails if time is up. If the same
 // record was read twice, the owners with the newer write were not asked, so the retry includes them.
-func (r *readProgress) noteOverwritten(ctx context.Context, targets []cluster.Target, out *readResult) error {
+func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []cluster.Target, out *readResult) error {
 	if out.Dot == r.lastOverwritten {
 		r.search = askedOthers
 		r.contestedOwners = uidsOf(targets, ^(out.holders | maskOfUIDs(targets, out.repairResponders)))
@@ -337,8 +337,8 @@ func (r *readProgress) pauseBeforePoll(ctx context.Context, sawNoOtherRecord boo
 	return run.Pause(ctx, time.Millisecond<<(r.polls-3))
 }
 
-// collectReadFacts summarizes an attempt, and records the holders of a possibly purged value.
-func (c *Coordinator) collectReadFacts(
+// summarizeReadAttempt summarizes an attempt, and records the holders of a possibly purged value.
+func (c *Coordinator) summarizeReadAttempt(
 	r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult,
 ) (facts readFacts, err error) {
 	facts = readFacts{
@@ -360,9 +360,9 @@ func (c *Coordinator) collectReadFacts(
 	}
 	atMajority := !holders.None()
 	newHorizon := out.horizon > r.knownHorizon
-	facts.spansRound = out.spansRound && newHorizon && atMajority && c.store.Place().Strong()
-	if out.possiblyPurged && !facts.spansRound {
-		facts.possiblyPurged, err = r.disputedHolders.addDisputedHolders(targets, out.holders, holders, &r.failure)
+	facts.gcAdvancedDuringRead = out.gcAdvancedDuringRead && newHorizon && atMajority && c.store.Place().Strong()
+	if out.possiblyPurged && !facts.gcAdvancedDuringRead {
+		facts.possiblyPurged, err = r.disputedHolders.addHoldersOfPossiblyPurged(targets, out.holders, holders, &r.failure)
 		r.noDigests = true
 	}
 	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.HasProposedValue(&out.Record))

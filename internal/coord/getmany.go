@@ -122,8 +122,8 @@ func (k *keyRead) copyTo(got *Found, c *resultCopier) {
 	}
 }
 
-// A readGroup is the state of a batched read.
-type readGroup struct {
+// A multiKeyRead is the state of a batched read.
+type multiKeyRead struct {
 	coord    *Coordinator
 	view     *cluster.View
 	keys     []string
@@ -132,7 +132,7 @@ type readGroup struct {
 }
 
 // free returns the group's reads and answers to their pools.
-func (g *readGroup) free() {
+func (g *multiKeyRead) free() {
 	keyReadSlices.Put(g.reads)
 	for _, s := range g.answered {
 		s.free()
@@ -141,11 +141,11 @@ func (g *readGroup) free() {
 
 // addToNextOwnerBatch adds read n to the batch for its next owner, unless that batch is full. A new batch is
 // preallocated for capacity keys.
-func (g *readGroup) addToNextOwnerBatch(n int, all *ownerBatches, capacity int) {
+func (g *multiKeyRead) addToNextOwnerBatch(n int, all *ownerBatches, capacity int) {
 	k := &g.reads[n]
 	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
 		s.reserveKeys(capacity)
-		s.add(keySlot{n, k.asked}, key, replica.Record{})
+		s.add(keyTargetIndex{n, k.asked}, key, replica.Record{})
 	}
 	k.asked++
 }
@@ -158,7 +158,7 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 	if ended != nil || err != nil {
 		return todo
 	}
-	g := readGroup{coord: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
+	g := multiKeyRead{coord: c, view: v, keys: keys, reads: keyReadSlices.Get(len(todo))[:0]}
 	defer g.free()
 	var first ownerBatches
 	start := run.Now()
@@ -193,7 +193,7 @@ func (c *Coordinator) getBatched(ctx context.Context, keys []string, level Level
 }
 
 // isPending reports whether any read waits for an answer.
-func (g *readGroup) isPending() bool {
+func (g *multiKeyRead) isPending() bool {
 	for n := range g.reads {
 		if g.reads[n].isPending() {
 			return true
@@ -209,7 +209,7 @@ func isValueOmitted(a replica.ManyAnswer) bool { return a.Status == replica.Over
 // collectAnswers sends the batches and counts the replies. After each hedge delay it asks one more owner for every
 // undecided key, and records the latency of silent owners. If a reply exceeds the caller's memory budget, it stops
 // and returns that reply's size.
-func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, deadline time.Time) (neededMemory int) {
+func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, deadline time.Time) (neededMemory int) {
 	answered := make(chan *ownerBatch, (1+replica.MaxOwners)*len(g.view.Nodes)) // large enough for every possible batch
 	g.coord.sendOwnerBatches(g.view, replica.OpReadMany, first, answered, deadline)
 	hedgeAt := run.Now().Add(first.hedgeDelay())
@@ -248,7 +248,7 @@ func (g *readGroup) collectAnswers(ctx context.Context, first ownerBatches, dead
 
 // countBatchReply counts one owner's answers. If they exceed the caller's memory budget, it counts nothing and
 // returns their size.
-func (g *readGroup) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
+func (g *multiKeyRead) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
 	size := s.replyMemory()
 	fits := room.Take(ctx, size)
 	if !fits || (slices.ContainsFunc(s.reply.Answers, isValueOmitted) && room.Of(ctx).Hurried()) {

@@ -18,9 +18,9 @@ const MaxParallelKeys = 32
 // An ownerBatch is the part of a multi-key call that is sent to one owner.
 type ownerBatch struct {
 	to       *cluster.Node
-	owners   uint64 // see remoteOwnersID
+	owners   uint64 // see remoteOwnerSetID
 	request  replica.ManyRequest
-	slots    []keySlot // one for each record of the request
+	slots    []keyTargetIndex // one for each record of the request
 	keyBytes int
 	sent     time.Time
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
@@ -31,15 +31,15 @@ type ownerBatch struct {
 	failed writeReply
 }
 
-// A keySlot names a key of the call, and an owner among that key's targets.
-type keySlot struct{ key, target int }
+// A keyTargetIndex names a key of the call, and an owner among that key's targets.
+type keyTargetIndex struct{ key, target int }
 
-var slotSlices run.SlicePool[keySlot]
+var slotSlices run.SlicePool[keyTargetIndex]
 
 // ownerBatches lists the batches of one call, in order of creation.
 type ownerBatches []*ownerBatch
 
-// findOrAdd returns the batch for node n and the given remoteOwnersID, creating it if necessary.
+// findOrAdd returns the batch for node n and the given remoteOwnerSetID, creating it if necessary.
 func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
 	if i := slices.IndexFunc(*ss, func(s *ownerBatch) bool { return s.to == n && s.owners == owners }); i >= 0 {
 		return (*ss)[i]
@@ -48,9 +48,9 @@ func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
 	return (*ss)[len(*ss)-1]
 }
 
-// remoteOwnersID identifies the targets in n's data centre by the sum of their random UIDs. It returns 0 for the
+// remoteOwnerSetID identifies the targets in n's data centre by the sum of their random UIDs. It returns 0 for the
 // local data centre. Writes are grouped by this ID, so that one copy per group crosses the link.
-func remoteOwnersID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
+func remoteOwnerSetID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 	for i := 0; !n.Near && i < len(targets); i++ {
 		if targets[i].Centre == n.Centre {
 			sum += targets[i].UID
@@ -83,7 +83,7 @@ func (s *ownerBatch) free() {
 	s.memory.Free()
 }
 
-func (s *ownerBatch) add(at keySlot, key string, rec replica.Record) {
+func (s *ownerBatch) add(at keyTargetIndex, key string, rec replica.Record) {
 	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
 	s.slots = append(s.slots, at)
 	s.keyBytes += len(key)
@@ -176,7 +176,7 @@ func (c *Coordinator) multicastToCentre(
 	same := ownerBatches{first}
 	to := []*cluster.Node{first.to}
 	for _, s := range others {
-		sameKey := func(a, b keySlot) bool { return a.key == b.key }
+		sameKey := func(a, b keyTargetIndex) bool { return a.key == b.key }
 		if s.owners == first.owners && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, sameKey) {
 			same = append(same, s)
 			to = append(to, s.to)

@@ -71,7 +71,7 @@ func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	abandoned := q.batch
 	if len(q.calls) > 0 {
 		abandoned = nil
-		first := q.nextActiveLocked()
+		first := q.nextTurnHolderLocked()
 		if slices.Contains(b.calls, first) && !errs.Is(err, errs.Timeout) {
 			first.phaseErr = err
 		}
@@ -83,8 +83,8 @@ func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	}
 }
 
-// adoptPhaseError rewrites the error of a shared phase with this call's operation, level and outcome.
-func (c *strongCall) adoptPhaseError(err error) error {
+// relabelSharedError rewrites the error of a shared phase with this call's operation, level and outcome.
+func (c *strongCall) relabelSharedError(err error) error {
 	if err == errPossiblyPurged {
 		return err
 	}

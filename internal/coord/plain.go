@@ -24,9 +24,9 @@ type plainWrite struct {
 
 	// The following fields are reset for each new dot.
 	// sent is the record that is sent to the owners. It is zero until the write has a timestamp.
-	sent          replica.Record
-	metBallot     bool           // a ballot has conflicted with the write
-	parentReports *parentReports // nil until an attempt has failed
+	sent              replica.Record
+	metBallot         bool               // a ballot has conflicted with the write
+	visibilityReports *visibilityReports // nil until an attempt has failed
 	// held is the key's record as readWriteOutcome last read it.
 	held vclock.Set
 
@@ -95,7 +95,7 @@ func (c *Coordinator) sendPlain(
 	if w.respondersEpoch == v.Number {
 		heard = maskOfUIDs(targets, w.responders)
 	}
-	if err := c.stampPlain(ctx, w, chooseRetryClass(respectsBallots(f, targets), need.Met(heard)), deadline); err != nil {
+	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(isOrderedWithPaxos(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.Because(err)
 	}
 	call := c.writes.Get()
@@ -111,23 +111,23 @@ func (c *Coordinator) sendPlain(
 		heard = math.MaxUint64
 	}
 	call.earlierResponders = heard
-	call.earlierReports = w.parentReports
+	call.earlierReports = w.visibilityReports
 	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
-	out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, f, targets)
+	out.ballotAbove = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, f, targets)
 	return out, nil
 }
 
-// hasBallotAbove reports whether this node has promised a ballot above w, if w needs a majority. The node may have
+// hasPromisedHigherBallot reports whether this node has promised a ballot above w, if w needs a majority. The node may have
 // answered w before that promise, and the ballot may have built on w.
-func (c *Coordinator) hasBallotAbove(w *Write, f *Failure, targets []cluster.Target) bool {
-	return respectsBallots(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
+func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
+	return isOrderedWithPaxos(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
 // stepAfterSend chooses the next step of a plain write from the owners' answers, and updates w for that step.
 // Single and batched writes both use it.
 func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ownersChanged bool) paxos.WriteStep {
-	w.parentReports = out.parentReports
-	facts := w.facts()
+	w.visibilityReports = out.visibilityReports
+	facts := w.summarizeAttempts()
 	facts.Verdict = out.Verdict
 	facts.OwnersChanged = ownersChanged
 	facts.Preempted = out.preempted
@@ -160,7 +160,7 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 	if err != nil {
 		return paxos.WriteFail, f.Because(err)
 	}
-	facts := w.facts()
+	facts := w.summarizeAttempts()
 	facts.InHistory = w.held.Contains(w.sent.Dot)
 	if facts.InHistory {
 		facts.Outcome = (&paxos.PrepareResult{Set: w.held}).OutcomeOfPlainWrite(w.sent.Dot)
@@ -168,11 +168,11 @@ func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure
 	return facts.NextStep(), nil
 }
 
-// facts summarizes the write's attempts so far.
-func (w *plainWrite) facts() paxos.WriteFacts {
+// summarizeAttempts summarizes the write's attempts so far.
+func (w *plainWrite) summarizeAttempts() paxos.WriteFacts {
 	facts := paxos.WriteFacts{State: w.state, MetBallot: w.metBallot, BallotRetries: w.ballotRetries}
-	if w.parentReports != nil {
-		facts.ParentStatus = w.parentReports.verdict
+	if w.visibilityReports != nil {
+		facts.ParentStatus = w.visibilityReports.verdict
 	}
 	return facts
 }
@@ -203,13 +203,13 @@ func (c *Coordinator) finishPlainWrite(
 	case paxos.WriteReplicate:
 		return PlainVersion(w.sent.Dot), c.replicateBeyondMajority(ctx, f, w.held, deadline)
 	case paxos.WritePropose:
-		return c.proposePlain(ctx, w, f, deadline)
+		return c.retryWriteWithPaxos(ctx, w, f, deadline)
 	}
 	return vclock.Version{}, f.Because(errOutcomeUnknown)
 }
 
-// proposePlain repeats a superseded plain write under a Paxos ballot of its own.
-func (c *Coordinator) proposePlain(ctx context.Context, w *Write, f *Failure, deadline time.Time) (vclock.Version, error) {
+// retryWriteWithPaxos repeats a superseded plain write under a Paxos ballot of its own.
+func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Failure, deadline time.Time) (vclock.Version, error) {
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = f.Unknown
@@ -238,8 +238,8 @@ func chooseRetryClass(atMajority, heardEnough bool) paxos.RetryClass {
 	return paxos.Tentative
 }
 
-// stampPlain assigns a plain write its dot, unless it already has one (rule: one-dot).
-func (c *Coordinator) stampPlain(ctx context.Context, w *Write, class paxos.RetryClass, deadline time.Time) error {
+// assignTimestampOnce assigns a plain write its dot, unless it already has one (rule: one-dot).
+func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class paxos.RetryClass, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil
 	}
@@ -262,7 +262,7 @@ func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responder
 	w.above = newer
 	w.sent = replica.Record{}
 	w.metBallot = false
-	w.parentReports = nil
+	w.visibilityReports = nil
 	w.held = vclock.Set{}
 }
 

@@ -87,7 +87,7 @@ type strongCall struct {
 	queue     *keyQueue // nil while the call is not queued
 	batched   bool      // the call joined a batch while others were queued
 	phaseErr  error     // a shared prepare or accept failed
-	decideErr error     // decideWithoutWaking failed
+	decideErr error     // decideOnBehalfOfWaiter failed
 	decidedIn *batch    // the last batch in which the call decided
 	out       callOutcome
 	// writeMayResurface means that the prepare did not find the call's earlier write, but a higher ballot may still
@@ -161,7 +161,7 @@ func (c *strongCall) runInQueue() error {
 			err = c.advanceQueue()
 		}
 		if err == errPossiblyPurged {
-			err = c.resolvePossiblyPurged()
+			err = c.rereadPossiblyPurgedKey()
 		}
 		if err != nil || ended {
 			return err
@@ -221,12 +221,12 @@ func (c *strongCall) writeSentUnderBallot(ballot uint64) *vclock.Set {
 	return nil
 }
 
-// resolvePossiblyPurged runs a Quorum read to find out whether a value was deleted and purged, and to repair the
+// rereadPossiblyPurgedKey runs a Quorum read to find out whether a value was deleted and purged, and to repair the
 // owners. The call leaves the queue first, because the read may need a ballot itself.
-func (c *strongCall) resolvePossiblyPurged() error {
+func (c *strongCall) rereadPossiblyPurgedKey() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)
-	err = c.coord.failureOrPreempted(c.ctx, &c.failure, c.deadline, failureKind(err))
+	err = c.coord.finalOrRetryableError(c.ctx, &c.failure, c.deadline, failureKind(err))
 	if err != errPreempted {
 		return err
 	}

@@ -73,8 +73,8 @@ type keyWrite struct {
 	acked   replica.Record // the record, once the write is acknowledged
 }
 
-// A writeGroup is the state of a batched write.
-type writeGroup struct {
+// A multiKeyWrite is the state of a batched write.
+type multiKeyWrite struct {
 	coord       *Coordinator
 	start       time.Time
 	keys        []keyWrite
@@ -92,7 +92,7 @@ var (
 )
 
 // free returns the group's memory to the pools.
-func (b *writeGroup) free() {
+func (b *multiKeyWrite) free() {
 	// Include one more element, which a refused write may have filled.
 	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))])
 	targetSlices.Put(b.targets)
@@ -110,7 +110,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		failed[i] = err
 		c.Counts.FailedWrites.Add(1)
 	}
-	b := &writeGroup{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
+	b := &multiKeyWrite{coord: c, start: run.Now(), keys: keyWriteSlices.Get(len(todo))[:0]}
 	var all ownerBatches
 	owners := len(v.Holders(0))
 	b.targets = targetSlices.Get(owners * len(todo))
@@ -132,24 +132,24 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 			fail(i, err)
 			continue
 		}
-		atMajority := respectsBallots(&k.failure, k.targets)
-		if err := c.stampPlain(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
+		atMajority := isOrderedWithPaxos(&k.failure, k.targets)
+		if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.Because(err))
 			continue
 		}
 		for j := range k.targets {
-			s := all.findOrAdd(k.targets[j].Node, remoteOwnersID(k.targets[j].Node, k.targets))
+			s := all.findOrAdd(k.targets[j].Node, remoteOwnerSetID(k.targets[j].Node, k.targets))
 			s.reserveKeys(expected)
-			s.add(keySlot{n, j}, w.Key, w.sent)
+			s.add(keyTargetIndex{n, j}, w.Key, w.sent)
 		}
 		k.reset(need, len(k.targets), b.start)
-		k.respectsBallots = atMajority
+		k.orderedWithPaxos = atMajority
 		b.keys = b.keys[:n+1]
 	}
 	b.answered = make(chan *ownerBatch, len(all))
 	b.outstanding = len(all)
 	c.sendOwnerBatches(v, replica.OpWriteMany, all, b.answered, deadline)
-	b.awaitVerdicts(ctx, deadline)
+	b.awaitWriteOutcomes(ctx, deadline)
 	for n := range b.keys {
 		k := &b.keys[n]
 		w := &writes[b.keys[n].index]
@@ -161,7 +161,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		k.markSilentOwnersSlow(k.targets)
 		w.mayBeStored = k.failure.Unknown
 		out := k.result(k.targets)
-		out.ballotAbove = out.Verdict == replica.Restamp && c.hasBallotAbove(w, &k.failure, k.targets)
+		out.ballotAbove = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, &k.failure, k.targets)
 		newerEpoch := k.isDecided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
 		switch c.stepAfterSend(w, &out, v.Number, newerEpoch) {
 		case paxos.WriteFail:
@@ -176,8 +176,8 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 	return left
 }
 
-// awaitVerdicts counts answers until every write is decided or the deadline passes.
-func (b *writeGroup) awaitVerdicts(ctx context.Context, deadline time.Time) {
+// awaitWriteOutcomes counts answers until every write is decided or the deadline passes.
+func (b *multiKeyWrite) awaitWriteOutcomes(ctx context.Context, deadline time.Time) {
 	for {
 		var until time.Time
 		for n := range b.keys {
@@ -202,7 +202,7 @@ func (b *writeGroup) awaitVerdicts(ctx context.Context, deadline time.Time) {
 }
 
 // awaitNextAnswer waits for one more owner's answer and reports whether it came.
-func (b *writeGroup) awaitNextAnswer(ctx context.Context, until time.Time) bool {
+func (b *multiKeyWrite) awaitNextAnswer(ctx context.Context, until time.Time) bool {
 	if b.outstanding == 0 {
 		return false
 	}
@@ -225,7 +225,7 @@ func (b *writeGroup) awaitNextAnswer(ctx context.Context, until time.Time) bool 
 
 // storeHintsAndFree stores hints for the owners that missed an acknowledged write, and frees the group. A worker waits for
 // late answers first.
-func (b *writeGroup) storeHintsAndFree(deadline time.Time) {
+func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
 		b.free()
 		return

@@ -99,12 +99,12 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.Because(err)
 }
 
-// nextActiveLocked returns the call that gets the turn next: a finished call that has yet to leave, or else the
+// nextTurnHolderLocked returns the call that gets the turn next: a finished call that has yet to leave, or else the
 // oldest. The queue must not be empty.
 //
 // The next batch thus waits for finished calls, whose callers often come back at once. Otherwise they would just
 // miss its prepare, and the callers would split into two alternating halves (TestNextBatchAwaitsEndedCalls).
-func (q *keyQueue) nextActiveLocked() *strongCall {
+func (q *keyQueue) nextTurnHolderLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
 }
@@ -157,7 +157,7 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	c.proposal.NoteInterrupted()
 	if len(q.calls) > 0 {
 		if q.active == c {
-			q.giveTurnLocked(q.nextActiveLocked())
+			q.giveTurnLocked(q.nextTurnHolderLocked())
 		}
 		return nil
 	}
@@ -178,7 +178,7 @@ func (c *strongCall) runUserFunction(function func()) {
 	began := run.Now()
 	left := make(chan struct{})
 	q := c.queue
-	lease := c.leaseInQueue(q)
+	lease := c.maxTurnDuration(q)
 	remaining := c.deadline.Sub(began)
 	if remaining < q.runTime.load() { // The function is unlikely to finish in time, so it must not hold up the others.
 		lease = initialLease

@@ -65,15 +65,15 @@ type readCall struct {
 type readResult struct {
 	replica.Verdict
 	Found
-	start          time.Time
-	holders        uint64 // a bit for each target that is known to hold the record
-	contested      uint64 // a bit for each target whose answer a ballot may undo
-	promised       uint64 // the highest promise that refused a prepare
-	agreed         bool   // all answers were the same
-	possiblyPurged bool   // see replica.Read.Disputed
-	spansRound     bool   // see replica.Read.SpansRound
-	digestMismatch bool   // digests differed, so the record is not known
-	allDamaged     bool
+	start                time.Time
+	holders              uint64 // a bit for each target that is known to hold the record
+	contested            uint64 // a bit for each target whose answer a ballot may undo
+	promised             uint64 // the highest promise that refused a prepare
+	agreed               bool   // all answers were the same
+	possiblyPurged       bool   // see replica.Read.Disputed
+	gcAdvancedDuringRead bool   // see replica.Read.SpansRound
+	digestMismatch       bool   // digests differed, so the record is not known
+	allDamaged           bool
 	// behindHorizon is set if the record is no newer than an existing owner's tombstone GC horizon.
 	behindHorizon    bool
 	ownerReconnected bool
@@ -155,23 +155,23 @@ func (c *readCall) read(
 	s := &c.state
 	// A hedged prepare has succeeded, so the silent owners are slow rather than waiting for another ballot's lease.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
-		c.recordSilentLatenciesLocked(run.Now())
+		c.recordUnansweredLatenciesLocked(run.Now())
 	}
 	isClear := s.Settle()
 	out := readResult{
-		Verdict:          s.Verdict(),
-		start:            start,
-		holders:          s.HolderSet(),
-		contested:        c.contested,
-		promised:         c.promised,
-		agreed:           s.Agreed(),
-		possiblyPurged:   s.Disputed() && defences.Disputed,
-		spansRound:       s.SpansRound() && defences.SpannedRound,
-		digestMismatch:   !isClear,
-		allDamaged:       s.AllDamaged(),
-		behindHorizon:    s.Joined().Dot.Stamp <= c.horizon,
-		ownerReconnected: c.ownerReconnected,
-		epoch:            c.epoch,
+		Verdict:              s.Verdict(),
+		start:                start,
+		holders:              s.HolderSet(),
+		contested:            c.contested,
+		promised:             c.promised,
+		agreed:               s.Agreed(),
+		possiblyPurged:       s.Disputed() && defences.Disputed,
+		gcAdvancedDuringRead: s.SpansRound() && defences.SpannedRound,
+		digestMismatch:       !isClear,
+		allDamaged:           s.AllDamaged(),
+		behindHorizon:        s.Joined().Dot.Stamp <= c.horizon,
+		ownerReconnected:     c.ownerReconnected,
+		epoch:                c.epoch,
 	}
 	if out.Verdict == replica.Pending && !s.Possible() {
 		out.Verdict = replica.Impossible
@@ -183,7 +183,7 @@ func (c *readCall) read(
 	joined := s.Joined()
 	horizon := s.Horizon()
 	if !out.agreed && isClear && paxos.HasNoOp(&joined) {
-		joined = c.withoutReplacedNoOpsLocked(joined, &out)
+		joined = c.dropReplacedReproposalsLocked(joined, &out)
 	}
 	if joined.Found() {
 		horizon = max(horizon, c.horizon)
@@ -198,9 +198,9 @@ func (c *readCall) read(
 	return out
 }
 
-// withoutReplacedNoOpsLocked removes from the merged record the no-op copies of values that some owner has replaced
+// dropReplacedReproposalsLocked removes from the merged record the no-op copies of values that some owner has replaced
 // (rule: missed-seal). If it removes any, it clears out.holders, because no owner holds the result.
-func (c *readCall) withoutReplacedNoOpsLocked(joined replica.Record, out *readResult) replica.Record {
+func (c *readCall) dropReplacedReproposalsLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
 		if dropped {
@@ -422,11 +422,11 @@ func (c *readCall) checkTimeouts(now time.Time) {
 		// A slow prepare does not count against an owner, because it may be waiting for a lease.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
-		c.recordSilentLatenciesLocked(now)
+		c.recordUnansweredLatenciesLocked(now)
 	}
 	var awaited []*cluster.Node
 	if !c.state.Possible() || (c.optional && now.After(c.hedgeAt)) {
-		awaited = c.unansweredLocked()
+		awaited = c.unansweredOwnersLocked()
 	}
 	c.mu.Unlock()
 	if hedge {
@@ -449,8 +449,8 @@ func (c *readCall) endIfOwnerUnresponsive(awaited []*cluster.Node) {
 	}
 }
 
-// unansweredLocked returns the owners that were asked, and have yet to answer.
-func (c *readCall) unansweredLocked() (owners []*cluster.Node) {
+// unansweredOwnersLocked returns the owners that were asked, and have yet to answer.
+func (c *readCall) unansweredOwnersLocked() (owners []*cluster.Node) {
 	for i := range c.asked {
 		if !c.answers[i].Done {
 			owners = append(owners, c.targets[i].Node)
@@ -459,8 +459,8 @@ func (c *readCall) unansweredLocked() (owners []*cluster.Node) {
 	return owners
 }
 
-// recordSilentLatenciesLocked records the elapsed time as a latency sample for each initial target that has not answered.
-func (c *readCall) recordSilentLatenciesLocked(now time.Time) {
+// recordUnansweredLatenciesLocked records the elapsed time as a latency sample for each initial target that has not answered.
+func (c *readCall) recordUnansweredLatenciesLocked(now time.Time) {
 	for i := range min(c.first, c.asked) {
 		if !c.answers[i].Done {
 			c.targets[i].NoteRead(now, now.Sub(c.start))

@@ -92,12 +92,12 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addDisputedHolders adds the holders of a value that another owner may have deleted and purged. Repairing that
+// addHoldersOfPossiblyPurged adds the holders of a value that another owner may have deleted and purged. Repairing that
 // value could resurrect a deleted key, so the read returns it only if a majority holds it (rule: disputed).
 //
 // mustReread means that the holders are too few so far, and the read must be repeated without them. An error means
 // that no more holders can be found.
-func (d *ownerUIDs) addDisputedHolders(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
+func (d *ownerUIDs) addHoldersOfPossiblyPurged(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
 		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {

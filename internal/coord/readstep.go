@@ -9,12 +9,12 @@ const maxReadPolls = 5
 type readFacts struct {
 	strong bool // the level is Strong
 
-	lacksMemory      bool // the caller has no memory for a value
-	levelMet         bool // as many owners have answered as the level needs
-	ownerReconnected bool // an owner that could not be asked is back
-	digestMismatch   bool // digests differed, so the record is not known
-	spansRound       bool // nothing was found, and the GC horizon advanced during the read
-	possiblyPurged   bool // too few owners confirm a value that another may have purged
+	lacksMemory          bool // the caller has no memory for a value
+	levelMet             bool // as many owners have answered as the level needs
+	ownerReconnected     bool // an owner that could not be asked is back
+	digestMismatch       bool // digests differed, so the record is not known
+	gcAdvancedDuringRead bool // nothing was found, and the GC horizon advanced during the read
+	possiblyPurged       bool // too few owners confirm a value that another may have purged
 
 	mustBeChosen bool // the record may be returned only if it is chosen
 	chosen       bool
@@ -23,14 +23,14 @@ type readFacts struct {
 	canAskOthers bool // the level can be met without the contested owners
 
 	polls  int
-	search uncontestedSearch
+	search otherOwnersRetryState
 }
 
-// An uncontestedSearch is a read's progress in looking for owners whose answers no open ballot can undo.
-type uncontestedSearch uint8
+// An otherOwnersRetryState is a read's progress in looking for owners whose answers no open ballot can undo.
+type otherOwnersRetryState uint8
 
 const (
-	notSearched uncontestedSearch = iota
+	notSearched otherOwnersRetryState = iota
 	// askedOthers means that the attempt excluded the owners with contested answers.
 	askedOthers
 	// othersNoHelp means that there is no majority without the contested owners.
@@ -57,14 +57,14 @@ func (f readFacts) nextStep() readStep {
 	case f.lacksMemory:
 		return stepAwaitMemory
 	case !f.levelMet && f.search == askedOthers:
-		return f.stepWhileContested()
+		return f.choosePollOrBallot()
 	case !f.levelMet && f.ownerReconnected:
 		return stepRetry
 	case !f.levelMet:
 		return stepFail
 	case f.digestMismatch:
 		return stepRetryWithoutDigests
-	case f.spansRound:
+	case f.gcAdvancedDuringRead:
 		return stepRetry
 	case f.possiblyPurged:
 		return stepRetryWithoutDigests
@@ -79,12 +79,12 @@ func (f readFacts) nextStep() readStep {
 		// This is typical after one owner has crashed. The other owners' answers may be uncontested.
 		return stepAskOthers
 	}
-	return f.stepWhileContested()
+	return f.choosePollOrBallot()
 }
 
-// stepWhileContested chooses between polling and a ballot when the record is not known to be chosen. A Strong read
+// choosePollOrBallot chooses between polling and a ballot when the record is not known to be chosen. A Strong read
 // does not poll owners that agree, because the conflicting ballots have already outlasted their leases.
-func (f readFacts) stepWhileContested() readStep {
+func (f readFacts) choosePollOrBallot() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {
 		return stepPoll

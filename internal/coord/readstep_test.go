@@ -15,7 +15,7 @@ func TestReadDecision(t *testing.T) {
 		"no room for the value":              {readFacts{lacksMemory: true}, stepAwaitMemory},
 		"too few answers":                    {readFacts{}, stepFail},
 		"digests differ":                     {readFacts{levelMet: true, digestMismatch: true}, stepRetryWithoutDigests},
-		"nothing, under two horizons":        {readFacts{levelMet: true, spansRound: true, possiblyPurged: true}, stepRetry},
+		"nothing, under two horizons":        {readFacts{levelMet: true, gcAdvancedDuringRead: true, possiblyPurged: true}, stepRetry},
 		"a value that another owner purged":  {readFacts{levelMet: true, possiblyPurged: true}, stepRetryWithoutDigests},
 		"a chosen value":                     {readFacts{levelMet: true, mustBeChosen: true, chosen: true}, stepAnswer},
 		"one that has expired":               {readFacts{levelMet: true, mustBeChosen: true, chosen: true, expired: true}, stepAnswer},

@@ -38,11 +38,11 @@ func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.D
 	return d
 }
 
-// adoptScriptValue derives the mutation from the value that a Redis script produced, and returns the value to
+// retagRedisScriptItems derives the mutation from the value that a Redis script produced, and returns the value to
 // write. The script does not know the ballot, so it tags new items with dots just above the key's version. These
 // dots are replaced by the batch's dot. Otherwise a concurrent change whose context covers them, through a no-op or
 // a lost ballot, would remove the items in a merge.
-func (c *strongMutation) adoptScriptValue(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) retagRedisScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {

@@ -97,7 +97,7 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 		above = max(above, call.above)
 		b.waitsForAll = b.waitsForAll || call.waitsForAll
 	}
-	lease := min(max(q.lease, b.calls[0].leaseInQueue(q)), paxos.MaxLease)
+	lease := min(max(q.lease, b.calls[0].maxTurnDuration(q)), paxos.MaxLease)
 	p.coord.queues.Unlock()
 	b.Prepare = paxos.Prepare{Key: key, Token: ring.Token(key), ID: p.coord.randomUint64(), Lease: lease}
 	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
@@ -182,8 +182,8 @@ func (r *retryState) noteRefusal(refusedBy uint64) {
 	}
 }
 
-// noteStep adjusts the next ballot according to the step that batch b took.
-func (r *retryState) noteStep(b *batch, step paxos.BatchStep) {
+// adjustAfterBatch adjusts the next ballot according to the step that batch b took.
+func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 	r.onlyNoOp = false
 	switch step {
 	case paxos.BatchAbandon:

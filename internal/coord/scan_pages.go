@@ -61,10 +61,10 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 	for _, tr := range ranges {
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
-		tr.step = s.pageSizeStep(tr.owners)
+		tr.step = s.pageShrinkLevel(tr.owners)
 		// Pages are merged only up to the end of the shortest page. So request short pages only if all owners
 		// support them.
-		s.short = s.short && s.allSendShortPages(tr.owners)
+		s.short = s.short && s.allSupportShortPages(tr.owners)
 		form := owner.PageOptions{Detail: s.detail, Step: tr.step, Short: s.short}
 		for i, t := range tr.owners {
 			q := replica.ScanRequest{
@@ -131,9 +131,9 @@ func pageMemory(ranges int) *owner.Arena {
 	return owner.NewArena()
 }
 
-// pageSizeStep returns how far pages must shrink to suit the slowest owner. If any owner can only send full pages,
+// pageShrinkLevel returns how far pages must shrink to suit the slowest owner. If any owner can only send full pages,
 // it returns 0, because the shortest page limits how much of the others is used.
-func (s *Scan) pageSizeStep(owners []cluster.Target) (step pace.Step) {
+func (s *Scan) pageShrinkLevel(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {
 			return 0
@@ -143,7 +143,7 @@ func (s *Scan) pageSizeStep(owners []cluster.Target) (step pace.Step) {
 	return step
 }
 
-func (s *Scan) allSendShortPages(owners []cluster.Target) bool {
+func (s *Scan) allSupportShortPages(owners []cluster.Target) bool {
 	for _, t := range owners {
 		if !t.SendsShortPages() {
 			return false

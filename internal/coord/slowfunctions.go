@@ -62,8 +62,8 @@ func (q *keyQueue) reorderLocked() {
 	})
 }
 
-// leaseInQueue returns how long the call may keep the other calls of its queue waiting.
-func (c *strongCall) leaseInQueue(q *keyQueue) time.Duration {
+// maxTurnDuration returns how long the call may keep the other calls of its queue waiting.
+func (c *strongCall) maxTurnDuration(q *keyQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}

@@ -78,9 +78,9 @@ type tally struct {
 
 	// These describe the write, and are set before the first answer.
 
-	// respectsBallots means that the write is ordered with strong calls. It must not simply be retried above a
+	// orderedWithPaxos means that the write is ordered with strong calls. It must not simply be retried above a
 	// conflicting ballot, which may already have built on it (rule: plain-once).
-	respectsBallots      bool
+	orderedWithPaxos     bool
 	underBallot          bool // the record is a ballot's, and so is never retried with a new timestamp
 	isReadRepair         bool
 	ignoresRangePromises bool // see Level.ignoresRangePromises
@@ -88,7 +88,7 @@ type tally struct {
 	// owners that answered an earlier attempt: see plainWrite.responders.
 	earlierResponders uint64
 	// earlierReports holds what the owners reported in earlier attempts under the same dot, or is nil.
-	earlierReports *parentReports
+	earlierReports *visibilityReports
 
 	// The remaining fields summarize the answers.
 
@@ -106,9 +106,9 @@ type tally struct {
 	epoch         uint64 // the newest epoch reported in a refusal
 }
 
-// respectsBallots reports whether the write that f describes needs a majority, and is therefore ordered with strong
+// isOrderedWithPaxos reports whether the write that f describes needs a majority, and is therefore ordered with strong
 // calls.
-func respectsBallots(f *Failure, targets []cluster.Target) bool {
+func isOrderedWithPaxos(f *Failure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
 }
@@ -129,10 +129,10 @@ func (t *tally) noteAnswer(i int, a writeReply) { t.noteTimedAnswer(run.Since(t.
 // noteTimedAnswer counts the answer of target i and records its latency.
 func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 	a = t.reinterpretReply(a)
-	t.noteParentStatus(i, a)
+	t.noteWriteVisibility(i, a)
 
 	rejects := a.err == errs.Superseded
-	byBallot := t.underBallot || (t.respectsBallots && a.newer.Strong())
+	byBallot := t.underBallot || (t.orderedWithPaxos && a.newer.Strong())
 	heardBefore := t.earlierResponders>>i&1 == 1
 	switch {
 	case a.err == nil:
@@ -165,7 +165,7 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	if rejectedByRangePromise && t.ignoresRangePromises {
 		return writeReply{}
 	}
-	if a.contested && t.respectsBallots && defences.CausalVotes { // The open ballot may not have seen the causal write.
+	if a.contested && t.orderedWithPaxos && defences.CausalVotes { // The open ballot may not have seen the causal write.
 		a.err = errs.Superseded
 		a.newer = paxos.Dot(0)
 		a.parentStatus = paxos.Unused
@@ -177,9 +177,9 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteParentStatus records whether the write was ever the newest at target i. A vote means yes. A rejection carries
+// noteWriteVisibility records whether the write was ever the newest at target i. A vote means yes. A rejection carries
 // a paxos.ParentStatus, and Untraced counts for neither side. See parentReports.
-func (t *tally) noteParentStatus(i int, a writeReply) {
+func (t *tally) noteWriteVisibility(i int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
 	if votes || rejects {
@@ -202,7 +202,7 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 		return out
 	}
 	out.responders = t.ownersThatStored(targets)
-	out.parentReports = t.parentReports(targets)
+	out.visibilityReports = t.collectVisibilityReports(targets)
 	out.supersededUnseen = t.need.Met(t.supersededUnseen)
 	out.preempted = t.preempted
 	out.inOrder = t.isOrderedByMajority(targets)
@@ -239,10 +239,10 @@ func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 	if !t.isReadRepair && t.allRefusedSoFar() {
 		return true
 	}
-	if !t.respectsBallots || t.overwritten {
+	if !t.orderedWithPaxos || t.overwritten {
 		return false
 	}
-	return t.mayYetSucceed(targets) || t.mayYetLearnParentStatus(targets)
+	return t.mayYetSucceed(targets) || t.shouldAwaitVisibilityReports(targets)
 }
 
 // votes returns a mask with a bit for each target that has acknowledged the write.
@@ -259,14 +259,14 @@ func (t *tally) votes() (set uint64) {
 // majority voted for it, reads may have returned it, and the newer write cannot have been acknowledged before it
 // began. This does not hold if the newer write needed no majority (rule: superseded).
 func (t *tally) isOrderedByMajority(targets []cluster.Target) bool {
-	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, t.votes())
+	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.belowLowWrite && isMajority(targets, t.votes())
 }
 
 // mayHaveBeenRead reports whether too few owners have rejected a superseded write to rule out that a read returned
 // it (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
-	_, unused := t.parentStatusMasks(targets)
-	return t.Verdict() == replica.Restamp && t.respectsBallots && !t.belowLowWrite && isMajority(targets, ^unused)
+	_, unused := t.visibilityMasks(targets)
+	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.belowLowWrite && isMajority(targets, ^unused)
 }
 
 // verdict is like Verdict, except for a write that may have been read and still lacks answers that its level needs.
@@ -358,13 +358,13 @@ func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// parentReports collects the owners' reports of whether a plain write was ever visible, over all attempts under one
+// visibilityReports collects the owners' reports of whether a plain write was ever visible, over all attempts under one
 // dot. It decides whether an overwritten write is repeated (rule: plain-once).
 //
 // If the write was the newest at a majority, its successor cannot have been acknowledged before the call began, so
 // the write counts as applied. If a majority never had it as the newest, nobody can have read it. A single report
 // proves neither.
-type parentReports struct {
+type visibilityReports struct {
 	// used lists the UIDs of the owners that ever answered Used. unused lists those that answered Unused, or
 	// refused the write, in every attempt. Owners can forget votes, so one missed answer excludes an owner from
 	// unused.
@@ -372,17 +372,17 @@ type parentReports struct {
 	verdict      paxos.ParentStatus
 }
 
-// parentStatusMasks merges the answers so far with those of earlier attempts.
-func (t *tally) parentStatusMasks(targets []cluster.Target) (used, unused uint64) {
+// visibilityMasks merges the answers so far with those of earlier attempts.
+func (t *tally) visibilityMasks(targets []cluster.Target) (used, unused uint64) {
 	if t.earlierReports == nil {
 		return t.used, t.unused
 	}
 	return t.used | maskOfUIDs(targets, t.earlierReports.used), t.unused & maskOfUIDs(targets, t.earlierReports.unused)
 }
 
-// majorityParentStatus returns the status that a majority has reported, or Untraced.
-func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.ParentStatus {
-	switch used, unused := t.parentStatusMasks(targets); {
+// majorityVisibility returns the status that a majority has reported, or Untraced.
+func (t *tally) majorityVisibility(targets []cluster.Target) paxos.ParentStatus {
+	switch used, unused := t.visibilityMasks(targets); {
 	case isMajority(targets, used):
 		return paxos.Used
 	case isMajority(targets, unused):
@@ -391,10 +391,10 @@ func (t *tally) majorityParentStatus(targets []cluster.Target) paxos.ParentStatu
 	return paxos.Untraced
 }
 
-// parentReports returns the owners' reports so far, for use by the next attempt.
-func (t *tally) parentReports(targets []cluster.Target) *parentReports {
-	u := &parentReports{verdict: t.majorityParentStatus(targets)}
-	used, unused := t.parentStatusMasks(targets)
+// collectVisibilityReports returns the owners' reports so far, for use by the next attempt.
+func (t *tally) collectVisibilityReports(targets []cluster.Target) *visibilityReports {
+	u := &visibilityReports{verdict: t.majorityVisibility(targets)}
+	used, unused := t.visibilityMasks(targets)
 	for i := range targets {
 		if used>>i&1 == 1 {
 			u.used = append(u.used, targets[i].UID)
@@ -407,12 +407,12 @@ func (t *tally) parentReports(targets []cluster.Target) *parentReports {
 	return u
 }
 
-// mayYetLearnParentStatus reports whether a plain write that met a ballot should wait for a responsive owner,
+// shouldAwaitVisibilityReports reports whether a plain write that met a ballot should wait for a responsive owner,
 // because no majority has answered Used. If its answer is missed, that owner cannot count as Unused in later
 // attempts.
-func (t *tally) mayYetLearnParentStatus(targets []cluster.Target) bool {
+func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
-	if !metBallot || t.underBallot || t.stale || t.majorityParentStatus(targets) == paxos.Used {
+	if !metBallot || t.underBallot || t.stale || t.majorityVisibility(targets) == paxos.Used {
 		return false
 	}
 	for i, a := range t.answers {

@@ -117,7 +117,7 @@ func TestNoGuessAtAll(t *testing.T) {
 		}
 		var start tally
 		start.reset(replica.Need{Count: owners}, owners, time.Now())
-		start.respectsBallots = true
+		start.orderedWithPaxos = true
 		search(start, 0)
 		require.Positive(t, restamps)
 	}
@@ -149,15 +149,15 @@ func TestUsageNeedsAMajority(t *testing.T) {
 		"an earlier vote counts":         {[][3]writeReply{{vote, unused, unused}, {unused, used, unused}}, paxos.Used},
 		"a missed answer may have voted": {[][3]writeReply{{vote, unused, silent}, {unused, unused, unused}}, paxos.Untraced},
 	} {
-		var told *parentReports
+		var told *visibilityReports
 		for _, answers := range c.attempts {
 			var attempt tally
 			attempt.reset(replica.Need{Count: 2}, len(targets), time.Now())
-			attempt.respectsBallots, attempt.earlierReports = true, told
+			attempt.orderedWithPaxos, attempt.earlierReports = true, told
 			for i, a := range answers {
 				attempt.noteAnswer(i, a)
 			}
-			told = attempt.parentReports(targets)
+			told = attempt.collectVisibilityReports(targets)
 		}
 		require.Equal(t, c.want, told.verdict, name)
 	}

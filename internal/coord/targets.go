@@ -30,7 +30,7 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 	case f.sloppy && !v.Sloppy:
 		return nil, need, errs.Invalidf("{Sloppy|a sloppy write}, but the cluster was formed without {Options.SloppyQuorum|--sloppy-quorum}")
 	case f.sloppy:
-		findStandIns(v, p, f.Level, targets)
+		assignHintHolders(v, p, f.Level, targets)
 	case err == nil && !moving && f.Level.isLocal() && f.isRead():
 		targets = slices.DeleteFunc(targets, isInOtherCentre)
 		need = replica.Need{Count: need.Total()}
@@ -98,10 +98,10 @@ func hedgeDelay(targets []cluster.Target) time.Duration {
 
 func isInOtherCentre(t cluster.Target) bool { return !t.Near }
 
-// findStandIns assigns each owner that is down a live member that keeps a sloppy-quorum hint for it. It tries the
+// assignHintHolders assigns each owner that is down a live member that keeps a sloppy-quorum hint for it. It tries the
 // partition's fallback nodes, and then this node. If the level counts per data centre, the member must be in the
 // owner's data centre. A member stands in for only one owner, so that each acknowledgement is a separate copy.
-func findStandIns(v *cluster.View, p int, level Level, targets []cluster.Target) {
+func assignHintHolders(v *cluster.View, p int, level Level, targets []cluster.Target) {
 	if !slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Down }) {
 		return
 	}

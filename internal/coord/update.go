@@ -79,7 +79,7 @@ type strongUpdate struct {
 
 	added strongMutation // the items that a Redis script has added to a counter or set
 
-	earlierWrites []*vclock.Set // the writes that were sent before the last run; only for checkLastRun
+	earlierWrites []*vclock.Set // the writes that were sent before the last run; only for checkWriteIsFromLastRun
 }
 
 // updateStrong performs a linearizable Update. change runs between the prepare and the accept, and runs again only
@@ -127,7 +127,7 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 		return UpdateResult{Sibling: vclock.Sibling{Tombstone: true}, Version: paxos.VersionOf(out.held)}, nil
 	}
 	if invariants.Enabled {
-		u.checkLastRun(out.wrote)
+		u.checkWriteIsFromLastRun(out.wrote)
 	}
 	session.NoteRecord(ctx, w.Key, replica.FromSet(*out.wrote))
 	wrote := paxos.VisibleSibling(out.wrote.Siblings[0])
@@ -184,9 +184,9 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 	}
 	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryDeadline(&u.write.Options)}
 	if u.write.Step != nil {
-		value.Value = u.added.adoptScriptValue(f, alive, value.Value)
+		value.Value = u.added.retagRedisScriptItems(f, alive, value.Value)
 	}
-	causal := staysCausal(f.Set, alive, value.Value)
+	causal := needsCausalMerge(f.Set, alive, value.Value)
 	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil
 }
 
@@ -213,11 +213,13 @@ type Step struct {
 // format is older than 3.
 var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid)
 
-type redisKey struct{}
+type redisContextKey struct{}
 
 // ForRedis returns a context in which DB.MutateAndGet sets Write.StrictType. It is here for version 0.3.0
 // of contrib/resp; newer code uses package bridge.
-func ForRedis(ctx context.Context) context.Context { return context.WithValue(ctx, redisKey{}, true) }
+func ForRedis(ctx context.Context) context.Context {
+	return context.WithValue(ctx, redisContextKey{}, true)
+}
 
 // IsForRedis reports whether a context, which may be nil, was made by ForRedis.
-func IsForRedis(ctx context.Context) bool { return ctx != nil && ctx.Value(redisKey{}) != nil }
+func IsForRedis(ctx context.Context) bool { return ctx != nil && ctx.Value(redisContextKey{}) != nil }

@@ -75,7 +75,7 @@ func (u *causalUpdate) run(ctx context.Context, change UpdateFunc) (*UpdateResul
 		if err != nil {
 			return nil, err
 		}
-		w, err := u.runChange(ctx, change, shown)
+		w, err := u.runUpdateFunc(ctx, change, shown)
 		if err != nil {
 			return nil, Abort{err, !u.stored.IsZero()}
 		}
@@ -118,9 +118,9 @@ func (u *causalUpdate) unlockKey() {
 	}
 }
 
-// runChange runs the caller's function. Since the function may hang, the key's lock is released after lockLease or
+// runUpdateFunc runs the caller's function. Since the function may hang, the key's lock is released after lockLease or
 // at the call's deadline.
-func (u *causalUpdate) runChange(ctx context.Context, change UpdateFunc, shown vclock.Set) (Write, error) {
+func (u *causalUpdate) runUpdateFunc(ctx context.Context, change UpdateFunc, shown vclock.Set) (Write, error) {
 	began := run.Now()
 	deadline, _ := ctx.Deadline()
 	timer := time.AfterFunc(min(u.lockLease, deadline.Sub(began)), u.unlock)

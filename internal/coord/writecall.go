@@ -21,10 +21,10 @@ import (
 // A writeCall sends one record to a set of owners and collects their answers. Each retry uses a new writeCall.
 type writeCall struct {
 	call
-	local             store.Write    // the write to this node's store
-	self              int            // this node's index among the targets, or -1
-	earlierResponders uint64         // copied to the tally by the next send
-	earlierReports    *parentReports // copied to the tally by the next send
+	local             store.Write        // the write to this node's store
+	self              int                // this node's index among the targets, or -1
+	earlierResponders uint64             // copied to the tally by the next send
+	earlierReports    *visibilityReports // copied to the tally by the next send
 	// localContested is set if this node stored the causal write while a Paxos ballot was open.
 	localContested bool
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
@@ -41,13 +41,13 @@ type writeCall struct {
 // A writeResult is the state of a writeCall when the coordinator stopped waiting.
 type writeResult struct {
 	replica.Verdict
-	newer         vclock.Dot     // a retry must use a timestamp above this dot
-	responders    []uint64       // UIDs of the owners that hold nothing above newer
-	parentReports *parentReports // matters only for a plain write
+	newer             vclock.Dot         // a retry must use a timestamp above this dot
+	responders        []uint64           // UIDs of the owners that hold nothing above newer
+	visibilityReports *visibilityReports // matters only for a plain write
 	// supersededUnseen is set if a quorum answered paxos.SupersededUnseen.
 	supersededUnseen bool
 	preempted        bool // see tally.preempted
-	ballotAbove      bool // see Coordinator.hasBallotAbove; set only for plain writes
+	ballotAbove      bool // see Coordinator.hasPromisedHigherBallot; set only for plain writes
 	inOrder          bool // see tally.isOrderedByMajority
 	mayHaveBeenRead  bool // see tally.mayHaveBeenRead
 	overwritten      bool // see tally.overwritten
@@ -84,7 +84,7 @@ func (c *writeCall) send(
 	c.self = -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
-	c.tally.respectsBallots = respectsBallots(f, targets)
+	c.tally.orderedWithPaxos = isOrderedWithPaxos(f, targets)
 	c.tally.underBallot = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
 	c.tally.ignoresRangePromises = f.Level.ignoresRangePromises()
@@ -149,7 +149,7 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		switch {
 		case relayed>>i&1 == 1:
 		case t.StandIn != nil:
-			c.askStandIn(v, i, *q, deadline)
+			c.sendToHintHolder(v, i, *q, deadline)
 		case t.Local():
 			c.self = i
 		case !t.Near:
@@ -200,8 +200,8 @@ func (c *writeCall) multicastToCentre(i int, skip uint64, op replica.Op, value [
 	return asked
 }
 
-// askStandIn asks the stand-in for target i to store a sloppy-quorum hint.
-func (c *writeCall) askStandIn(v *cluster.View, i int, q replica.Request, deadline time.Time) {
+// sendToHintHolder asks the stand-in for target i to store a sloppy-quorum hint.
+func (c *writeCall) sendToHintHolder(v *cluster.View, i int, q replica.Request, deadline time.Time) {
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
 	if n.Local() {

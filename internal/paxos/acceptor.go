@@ -226,7 +226,7 @@ func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64
 	defer mu.Unlock()
 	e := first.find(p.Key)
 	earlierObsolete := isPromiseObsolete(p.prevBallot, r, horizon)
-	earlierShown := e.allBallotsHaveSeen(r, horizon)
+	earlierShown := e.allProposersHaveSeen(r, horizon)
 	// Only the prepare that holds the promise may update the entry. See TestLateReadOfAReleasedPrepare:
 	//
 	//  1. Owner A promises ballot 20 to proposer P, and begins to read the key from its disk. P gives up and releases it.
@@ -247,8 +247,8 @@ func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64
 	return earlierObsolete && isRangePromiseObsolete(a.RangePromise(p.Token), r, horizon)
 }
 
-// allBallotsHaveSeen reports whether the proposers of all open ballots were shown r. e may be nil.
-func (e *promiseEntry) allBallotsHaveSeen(r *replica.Record, horizon uint64) bool {
+// allProposersHaveSeen reports whether the proposers of all open ballots were shown r. e may be nil.
+func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, horizon uint64) bool {
 	return e != nil && e.hasShown && e.shown == answerFingerprint(r, horizon)
 }
 
@@ -456,7 +456,7 @@ func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *r
 	if a.ranges[rangeIndex(token)].entries.Load() > 0 {
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
-			d.Contested = !e.allBallotsHaveSeen(r, horizon)
+			d.Contested = !e.allProposersHaveSeen(r, horizon)
 			// The lease counts only if the previous ballot is obsolete. The current ballot may be released, leaving
 			// the previous ballot open.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)

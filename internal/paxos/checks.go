@@ -17,7 +17,7 @@ type ghostWriteKey struct {
 	dot       vclock.Dot
 }
 
-func noteGhostWrite(container any, token uint64, d vclock.Dot) {
+func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		ghost.Note(ghostWriteKey{container, token, d})
 	}

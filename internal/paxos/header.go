@@ -241,12 +241,12 @@ func AddsNoValue(set vclock.Set) bool {
 // must also replace its copies, although they have other dots.
 func WithoutSeenNoOps(set vclock.Set, seen vclock.Version) vclock.Set {
 	if strongSiblingIndex(set) >= 0 && defences.SeenSeals {
-		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isNoOpSeenBy(s, seen) })
+		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
 	}
 	return set
 }
 
-func isNoOpSeenBy(s vclock.Sibling, v vclock.Version) bool {
+func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(VisibleSibling(s).Dot)
 }
 
@@ -254,7 +254,7 @@ func isNoOpSeenBy(s vclock.Sibling, v vclock.Version) bool {
 // value that the author has not seen.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutSeenNoOps(set, seen).Replace(seen, value)
-	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isNoOpSeenBy(s, version) }) {
+	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {
 		version = vclock.Version{Past: seen.Past, Own: value.Dot}
 	}
 	return next, version

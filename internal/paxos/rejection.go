@@ -83,7 +83,7 @@ func (h *writeHistory) add(token uint64, d vclock.Dot) {
 		slot.hash.Store(hash)
 	}
 	if invariants.Enabled {
-		noteGhostWrite(h, token, d)
+		recordWriteForAssertions(h, token, d)
 	}
 }
 
@@ -115,7 +115,7 @@ func (v *recentVotes) slot(hash uint64) *atomic.Uint64 {
 
 func (v *recentVotes) add(token uint64, d vclock.Dot) {
 	if invariants.Enabled {
-		noteGhostWrite(v, token, d)
+		recordWriteForAssertions(v, token, d)
 	}
 	hash := hashWrite(token, d)
 	v.slot(hash).Store(hash)

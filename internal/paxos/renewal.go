@@ -14,7 +14,7 @@ func (a *Acceptor) BallotMayRenewExpired(forgetCount, token uint64, key []byte, 
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
 	isOpen := e != nil && !isPromiseObsolete(e.ballot, r, horizon)
-	foundExpired := e.allBallotsHaveSeen(r, horizon) && e.shownExpired
+	foundExpired := e.allProposersHaveSeen(r, horizon) && e.shownExpired
 	mu.Unlock()
 	if isOpen && !foundExpired {
 		return true

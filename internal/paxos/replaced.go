@@ -25,7 +25,7 @@ func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, 
 		return merged, false
 	}
 	set := vclock.Join(theirs, ours)
-	left := slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return hasReplacedNoOpValue(ours, s, theirs) })
+	left := slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return hasReplacedReproposedValue(ours, s, theirs) })
 	if len(left) == len(set.Siblings) {
 		return merged, false
 	}
@@ -36,15 +36,15 @@ func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, 
 // HasNoOp reports whether r holds a value that a ballot has re-proposed unchanged.
 func HasNoOp(r *replica.Record) bool {
 	if !r.Causal {
-		return isNoOpOfValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
+		return isReproposedValue(vclock.Sibling{Dot: r.Dot, Deadline: r.Deadline, Value: r.Value})
 	}
 	set, err := vclock.DecodeSet(r.Value)
-	return err == nil && slices.ContainsFunc(set.Siblings, isNoOpOfValue)
+	return err == nil && slices.ContainsFunc(set.Siblings, isReproposedValue)
 }
 
-// isNoOpOfValue reports whether s is a re-proposed value. In a new write, the last receipt names the write's own
+// isReproposedValue reports whether s is a re-proposed value. In a new write, the last receipt names the write's own
 // ballot.
-func isNoOpOfValue(s vclock.Sibling) bool {
+func isReproposedValue(s vclock.Sibling) bool {
 	end := headerLen(&s)
 	if end == 0 || s.Deadline == deleteDeadline {
 		return false
@@ -52,7 +52,7 @@ func isNoOpOfValue(s vclock.Sibling) bool {
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// hasReplacedNoOpValue reports whether a causal write in own has certainly replaced the value of noOp, a sibling of
+// hasReplacedReproposedValue reports whether a causal write in own has certainly replaced the value of noOp, a sibling of
 // incoming. The race is as follows (see TestSimTraps):
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
@@ -63,8 +63,8 @@ func isNoOpOfValue(s vclock.Sibling) bool {
 // C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
 // But a ballot that has lost may have removed the value as well, and then the no-op is its only copy. The result is false
 // wherever that may be so. TestWithoutReplaced has a row for each such case.
-func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
-	if !isNoOpOfValue(noOp) || own.Contains(noOp.Dot) {
+func hasReplacedReproposedValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
+	if !isReproposedValue(noOp) || own.Contains(noOp.Dot) {
 		return false
 	}
 	h := decodeHeader(&noOp)
@@ -90,7 +90,7 @@ func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.S
 		case d.Less(h.Version):
 		case d == h.Version, d.Strong():
 			return false
-		case hasVersionUnderBallot(incoming, d):
+		case hasProposedVersion(incoming, d):
 		case d.Less(noOp.Dot):
 			return false
 		default:
@@ -100,8 +100,8 @@ func hasReplacedNoOpValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.S
 	return replaced
 }
 
-// hasVersionUnderBallot reports whether set has a sibling that was sent under a ballot and has the version d.
-func hasVersionUnderBallot(set vclock.Set, d vclock.Dot) bool {
+// hasProposedVersion reports whether set has a sibling that was sent under a ballot and has the version d.
+func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
 }
 

@@ -96,14 +96,14 @@ func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 // NextStep returns the step that the plain write must take.
 func (f WriteFacts) NextStep() WriteStep {
 	if f.State == Inquiring {
-		return f.stepAfterInquiry()
+		return f.stepAfterOutcomeRead()
 	}
 	superseded := f.Verdict == replica.Restamp
 	switch {
 	case f.Verdict == replica.Done:
 		return WriteAcknowledge
 	case f.State == Tracing && (f.Preempted || superseded):
-		return f.stepAfterTracing()
+		return f.stepAfterVisibilityQuery()
 	case f.Preempted, f.BallotAbove:
 		return WriteInquire
 	case f.OrderedByMajority:
@@ -119,7 +119,7 @@ func (f WriteFacts) NextStep() WriteStep {
 	return WriteFail
 }
 
-func (f WriteFacts) stepAfterInquiry() WriteStep {
+func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	switch {
 	case !f.InHistory: // Only a promise has conflicted with the write.
 		return WriteResend
@@ -136,7 +136,7 @@ func (f WriteFacts) stepAfterInquiry() WriteStep {
 	return f.retryOrPropose()
 }
 
-func (f WriteFacts) stepAfterTracing() WriteStep {
+func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
 	switch {
 	case f.ParentStatus == Used:
 		return WriteReplicate

@@ -30,7 +30,7 @@ type Owner struct {
 	// leaseAwaited wakes the loop that ends expired leases.
 	leaseAwaited run.Signal
 	replyBudget  *room.Budget
-	released     recentReleases
+	released     releasedPrepares
 }
 
 // New creates an Owner and registers its request handlers with cl. The replies flusher belongs to the WAL

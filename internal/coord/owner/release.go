@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// recentReleases remembers the most recently released Paxos prepares, because a release can overtake its prepare:
+// releasedPrepares remembers the most recently released Paxos prepares, because a release can overtake its prepare:
 //
 //  1. Owner B delays a prepare from proposer A until B learns A's epoch or has synced its upper bound on ballots.
 //  2. Another owner refuses the prepare, and A releases it. B finds nothing to release.
@@ -17,13 +17,13 @@ import (
 //
 // TestSimReleaseBeforePrepare reproduces this. Forgetting a release only delays later ballots, so a newer release
 // may safely overwrite a slot.
-type recentReleases [256]atomic.Uint64
+type releasedPrepares [256]atomic.Uint64
 
-func (r *recentReleases) slot(p *paxos.Prepare) *atomic.Uint64 { return &r[p.ID%uint64(len(r))] }
+func (r *releasedPrepares) slot(p *paxos.Prepare) *atomic.Uint64 { return &r[p.ID%uint64(len(r))] }
 
-func (r *recentReleases) add(p *paxos.Prepare) { r.slot(p).Store(p.ID ^ p.Ballot) }
+func (r *releasedPrepares) add(p *paxos.Prepare) { r.slot(p).Store(p.ID ^ p.Ballot) }
 
-func (r *recentReleases) has(p *paxos.Prepare) bool { return r.slot(p).Load() == p.ID^p.Ballot }
+func (r *releasedPrepares) has(p *paxos.Prepare) bool { return r.slot(p).Load() == p.ID^p.Ballot }
 
 // Release withdraws a prepare whose proposer will never propose a record with that ballot. It works even if the
 // prepare has not arrived yet.

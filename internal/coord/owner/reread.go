@@ -30,14 +30,14 @@ func (o *Owner) verifyLateWrite(w *store.Write, deadline time.Time) error {
 	// but the first owner to answer may lack it, as this node does.
 	suffices := func(remote replica.Record) bool {
 		known, err := replica.Join(own.Record, remote)
-		return w.Source != replica.WrittenBack || err != nil || confirmsClosedWrites(known, late.Record, before.Promised)
+		return w.Source != replica.WrittenBack || err != nil || containsWritesUpTo(known, late.Record, before.Promised)
 	}
 	remote, ok := o.readFromOtherOwners(v, late.Key, suffices, deadline)
 	if !ok {
 		return errs.Behind
 	}
 	known, err := replica.Join(own.Record, remote)
-	if err != nil || !confirmsClosedWrites(known, late.Record, before.Promised) {
+	if err != nil || !containsWritesUpTo(known, late.Record, before.Promised) {
 		return errs.Behind
 	}
 	toStore := remote
@@ -110,9 +110,9 @@ func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Recor
 	return replica.Join(rec, p.Record)
 }
 
-// confirmsClosedWrites reports whether ownersRecord contains or supersedes every sibling of rec that was written at
+// containsWritesUpTo reports whether ownersRecord contains or supersedes every sibling of rec that was written at
 // or before closedTimestamp.
-func confirmsClosedWrites(ownersRecord, rec replica.Record, closedTimestamp uint64) bool {
+func containsWritesUpTo(ownersRecord, rec replica.Record, closedTimestamp uint64) bool {
 	have, err1 := ownersRecord.Set()
 	set, err2 := rec.Set()
 	return ownersRecord.Found() && err1 == nil && err2 == nil &&

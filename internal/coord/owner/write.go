@@ -20,16 +20,16 @@ func (o *Owner) Write(w *store.Write, deadline time.Time) {
 		o.rejectIfBallotMissed(w)
 	}
 	if w.Source == replica.WrittenBack && len(w.Records) == 1 && o.store.Engine().Refuses() {
-		o.confirmOrWrite(w, deadline)
+		o.ackIfStoredElseWrite(w, deadline)
 		return
 	}
 	o.write(w, deadline)
 }
 
-// confirmOrWrite handles a read repair while the engine refuses new values, for example because the disk is full.
+// ackIfStoredElseWrite handles a read repair while the engine refuses new values, for example because the disk is full.
 // The reader has not asked every owner, so this node may already have the record. If so, the node acknowledges
 // without writing, which may complete the reader's quorum.
-func (o *Owner) confirmOrWrite(w *store.Write, deadline time.Time) {
+func (o *Owner) ackIfStoredElseWrite(w *store.Write, deadline time.Time) {
 	w.CloneRecords()
 	w.Began = time.Time{} // Do not count the wait as WAL latency.
 	started := o.store.StartRead(func() {
