@@ -25,7 +25,8 @@ import (
 type Node[Item, Level any] interface {
 	// View returns the current members and ring, or nil before the node has joined a cluster.
 	View() *View
-	// Step is like DB.Update, but always uses Paxos and lets fn set the expiry time in step.
+	// Step is a read-modify-write like DB.Update, but always uses Paxos. fn may set the new value's expiry time
+	// through the step argument.
 	Step(ctx context.Context, key string, step *Step, fn func(Item) ([]byte, error), level Level) error
 	// ReadBase reads the item that a write at the given level would modify, as DB.Mutate does. A missing value is
 	// not an error.
@@ -91,7 +92,8 @@ func Observed(store any) any {
 	return store
 }
 
-// Intercept returns a copy of a kvstore.Counter, Set or Map whose kvstore.Mutator is wrapped by via.
+// Intercept returns a copy of a kvstore.Counter, Set or Map that sends its calls through a wrapper. The function
+// via creates that wrapper from the handle's kvstore.Mutator.
 func Intercept[Handle, Mutator any](handle Handle, via func(Mutator) Mutator) Handle {
 	mutator := MutatorField(&handle).(*Mutator)
 	*mutator = via(*mutator)

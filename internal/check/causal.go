@@ -10,11 +10,11 @@ import (
 // violation, or "".
 //
 // Every acknowledged value must be present, expired, or superseded by a write that may have been applied. A causal
-// write supersedes the values that its author had seen. A plain write may supersede a value unless it ended before
-// that value's write began.
+// write supersedes the values that its client had read. A last-writer-wins write may supersede any earlier or
+// concurrent write.
 //
-// No value may be present that an acknowledged causal write has superseded. The exception is the author's own last
-// write, which the coordinator may not have known about.
+// A value that an acknowledged causal write has superseded must be gone. The exception is the same client's
+// previous write, which the coordinator may not have known about.
 func checkCausalDurability(ops []Op, final Op) string {
 	shown := final.returnedValues()
 	for i := range ops {
@@ -23,7 +23,7 @@ func checkCausalDurability(ops []Op, final Op) string {
 			continue
 		}
 		switch {
-		case !final.returnedVersion().Contains(x.Version) && !final.mayShowTouchedSibling(ops):
+		case !final.returnedVersion().Contains(x.Version) && !final.mayReturnSiblingChosenByTouch(ops):
 			return fmt.Sprintf("lost without a trace: %v", x)
 		case slices.ContainsFunc(shown, func(b []byte) bool { return bytes.Equal(b, x.Value) }):
 		case x.MayBeExpired(final.End):
@@ -61,9 +61,10 @@ func (y *Op) mayOverwrite(x *Op) bool {
 	return y.Outcome == Unknown || y.End >= x.Start
 }
 
-// mayShowTouchedSibling reports whether the Get o may have returned a value that a Touch selected from several
-// siblings. Such a value keeps its original version, so the versions of the discarded siblings appear to be lost.
-func (o *Op) mayShowTouchedSibling(ops []Op) bool {
+// mayReturnSiblingChosenByTouch reports whether the Get o may follow a Touch (a TTL renewal) that kept one sibling
+// and discarded the others. The result then has only the kept sibling's version, which must not be reported as a
+// loss of the others.
+func (o *Op) mayReturnSiblingChosenByTouch(ops []Op) bool {
 	return len(o.Seen.Past.V) == 0 && slices.ContainsFunc(ops, func(p Op) bool {
 		return p.renewed != nil && p.Replaces != nil && p.Outcome != NotApplied && (p.Version == o.Version || p.Outcome == Unknown)
 	})

@@ -9,9 +9,9 @@ import (
 
 // A StoredRecord describes one node's local record of a key.
 type StoredRecord struct {
-	// Dot is the highest dot in the record.
+	// Dot identifies the newest write in the record.
 	Dot vclock.Dot
-	// Tombstone is true for a plain or strong delete, which may be purged.
+	// Tombstone is true for a last-writer-wins or Paxos delete, which tombstone GC may purge.
 	Tombstone bool
 	// Bytes encodes the whole record. Two records are equal if and only if their Bytes are.
 	Bytes string

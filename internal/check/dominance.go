@@ -8,11 +8,11 @@ import (
 )
 
 // QuorumMonotonicity checks the guarantee of overlapping quorums (K2, I4). A read's version must include the
-// versions of all reads and writes of the key that ended before it began. A plain write must get a higher timestamp
-// than all of those.
+// versions of all reads and writes of the key that ended before it began. A last-writer-wins write must get a
+// higher timestamp than all of those.
 //
-// A plain delete returns no version, so it is only known to be newer than the calls that ended before it began. A
-// read that finds nothing, not even a tombstone, is allowed if a tombstone may have been purged.
+// A last-writer-wins delete returns no version, so it is only known to be newer than the calls that ended before it
+// began. A read that finds nothing, not even a tombstone, is allowed if a tombstone may have been purged.
 //
 // The calls of each key are processed in time order, accumulating the versions of those that have ended. A call
 // that starts at the instant when another ends counts as concurrent with it.
@@ -25,7 +25,8 @@ func QuorumMonotonicity(history []Op) []Violation {
 }
 
 // Sessions checks read-your-writes and monotonic reads within each session, at every consistency level (K3). It
-// also checks that a session's plain writes get higher timestamps than everything it has read or written.
+// also checks that a session's last-writer-wins writes get higher timestamps than everything it has read or
+// written.
 func Sessions(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -62,8 +63,8 @@ func (e observedVersions) add(v vclock.Version) observedVersions {
 	return e
 }
 
-// coveredBy reports whether v includes all the observed versions.
-func (e *observedVersions) coveredBy(v vclock.Version) bool {
+// areIncludedIn reports whether v includes all the observed versions.
+func (e *observedVersions) areIncludedIn(v vclock.Version) bool {
 	return v.Past.Covers(e.past) && !slices.ContainsFunc(e.own, func(d vclock.Dot) bool { return !v.Contains(d) })
 }
 
@@ -121,7 +122,7 @@ func checkMonotonic(rule string, allOps, ops []Op, isChecked func(*Op) bool) []V
 		broken := false
 		switch {
 		case o.Kind == Get:
-			broken = !required.coveredBy(seen) && !purgeExplainsMiss(allOps, o) && !o.mayShowTouchedSibling(allOps)
+			broken = !required.areIncludedIn(seen) && !purgeExplainsMiss(allOps, o) && !o.mayReturnSiblingChosenByTouch(allOps)
 		case o.Replaces != nil && o.Kind == Delete:
 			seen = *o.Replaces
 		case o.Kind == Delete:
@@ -146,7 +147,7 @@ func describeContradictedOp(ops []Op, ended []int, o *Op) string {
 		if p.End >= o.Start {
 			continue
 		}
-		staleRead := o.Kind == Get && !one.coveredBy(o.returnedVersion())
+		staleRead := o.Kind == Get && !one.areIncludedIn(o.returnedVersion())
 		staleWrite := o.Kind != Get && o.Version.Compare(one.max()) <= 0
 		if staleRead || staleWrite {
 			return p.String()

@@ -7,9 +7,9 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Durability checks that no acknowledged write is lost (K1). With plain writes, a key's final read must return the
-// acknowledged write with the highest version, or a newer write of unknown outcome, or a newer delete. It may find
-// nothing if the value has expired. For keys with causal writes, see checkCausalDurability.
+// Durability checks that no acknowledged write is lost (K1). Under last-writer-wins, a key's final read must return
+// the acknowledged write with the highest version, or a newer write of unknown outcome, or a newer delete. It may
+// find nothing if the value has expired. For keys with causal writes, see checkCausalDurability.
 //
 // Every key that was ever written must have a final read that succeeded.
 func Durability(history, final []Op) []Violation {
@@ -111,7 +111,8 @@ func (s *expectedFinalState) mayHaveExpired(r Op) bool {
 		return s.last.MayBeExpired(r.End)
 	}
 	if r.Version.Strong() && s.last.MayBeExpired(r.End) {
-		// A strong call replaces an expired value with a tombstone, which has a new version.
+		// Accept a version that no Put wrote. A Paxos call replaces an expired value with a tombstone, which has a
+		// new version.
 		return true
 	}
 	return slices.ContainsFunc(s.expiring, func(o Op) bool { return o.MayBeExpired(r.End) })

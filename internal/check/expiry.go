@@ -39,9 +39,9 @@ func (o *Op) latestExpiry() time.Duration {
 // An expiryWindow is the earliest and the latest time at which a value may expire.
 type expiryWindow struct{ first, last time.Duration }
 
-// withRenewals returns the history without its Touch calls. It annotates each Put with the expiry window that Touch
+// applyTTLRenewals returns the history without its Touch calls. It annotates each Put with the expiry window that Touch
 // and KeepTTL may have given its value.
-func withRenewals(history []Op) (renewed []Op) {
+func applyTTLRenewals(history []Op) (renewed []Op) {
 	for _, ops := range groupByKey(history) {
 		moves := slices.ContainsFunc(ops, func(o Op) bool { return o.Kind == Touch || o.KeepTTL })
 		for i, o := range ops {
@@ -56,8 +56,8 @@ func withRenewals(history []Op) (renewed []Op) {
 	return renewed
 }
 
-// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. For the
-// earliest time, it ignores a TTL that a Touch certainly replaced before the TTL ran out.
+// possibleExpiryWindow returns the earliest and latest time at which the value written by put may expire. A TTL
+// that was certainly renewed in time does not count towards the earliest time.
 func possibleExpiryWindow(ops []Op, put *Op) *expiryWindow {
 	window := expiryWindow{first: never}
 	for i := range ops {

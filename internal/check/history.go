@@ -52,13 +52,13 @@ type Op struct {
 	Err     string
 	// Session is true if the call was made within its client's session.
 	Session bool
-	// Version is the dot that an acknowledged Put wrote, or the highest dot that a Get saw. It is zero for a Get of
-	// a key that was never written, and for a Delete, which returns no version.
+	// Version identifies the write of an acknowledged Put, or the newest write that a Get saw. It is zero for a Get
+	// of a key that was never written, and for a Delete, which returns no version.
 	Version vclock.Dot
-	// Seen is the full version that the call returned. It may be left zero for a plain value, which the Version
-	// field describes completely.
+	// Seen is the full causal version that the call returned. It may be left zero for a last-writer-wins value,
+	// which the Version field describes completely.
 	Seen vclock.Version
-	// Replaces is the version that a causal write supersedes. It is nil for a plain write.
+	// Replaces is the version that a causal write supersedes. It is nil for a last-writer-wins write.
 	Replaces *vclock.Version
 	// Siblings holds the concurrent values that a Get returned, if there were several.
 	Siblings []Sibling
@@ -174,7 +174,7 @@ func (v Violation) String() string {
 // key, made after all faults and all calls in the history had ended.
 func RunAll(history, final []Op) []Violation {
 	v := ConditionalWrites(history)
-	history = withRenewals(history)
+	history = applyTTLRenewals(history)
 	all := slices.Concat(history, final)
 	v = append(v, Durability(history, final)...)
 	v = append(v, QuorumMonotonicity(all)...)

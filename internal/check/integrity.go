@@ -7,7 +7,7 @@ import (
 )
 
 // Integrity checks that every value read had not expired, and was written to the same key by a call that began
-// before the read ended (K6). It also checks that each dot identifies only one write (I6).
+// before the read ended (K6). It also checks that no two writes have the same dot, or write ID (I6).
 func Integrity(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {
@@ -18,7 +18,7 @@ func Integrity(history []Op) []Violation {
 				wrote[string(o.Value)] = o
 			}
 		}
-		named := map[vclock.Dot]dottedValue{}
+		named := map[vclock.Dot]versionedValue{}
 		for _, o := range ops {
 			if o.Kind == Get {
 				for _, value := range o.returnedValues() {
@@ -35,7 +35,7 @@ func Integrity(history []Op) []Violation {
 					}
 				}
 			}
-			for _, n := range dottedValues(o) {
+			for _, n := range versionedValues(o) {
 				first, again := named[n.dot]
 				switch {
 				case !again:
@@ -49,24 +49,24 @@ func Integrity(history []Op) []Violation {
 	return violations
 }
 
-// A dottedValue is a value together with the dot (write ID) that an operation reported for it.
-type dottedValue struct {
+// A versionedValue is a value together with the dot (write ID) that an operation reported for it.
+type versionedValue struct {
 	dot   vclock.Dot
 	value []byte
 	op    Op
 }
 
-// dottedValues returns the pairs of dot and value that o reveals. A read that returns a single value from a causal
-// write does not reveal that write's dot.
-func dottedValues(o Op) []dottedValue {
-	var all []dottedValue
+// versionedValues returns the values that o wrote or read, each with its dot (write ID). It omits a causally
+// written value that was read without siblings, because such a read does not report the value's dot.
+func versionedValues(o Op) []versionedValue {
+	var all []versionedValue
 	for _, s := range o.Siblings {
-		all = append(all, dottedValue{s.Dot, s.Value, o})
+		all = append(all, versionedValue{s.Dot, s.Value, o})
 	}
 	plain := len(o.Seen.Past.V) == 0
 	readsPlainValue := o.Kind == Get && o.Found && plain && len(all) == 0
 	if o.Outcome == Applied && !o.Version.IsZero() && (o.Kind == Put || readsPlainValue) {
-		all = append(all, dottedValue{o.Version, o.Value, o})
+		all = append(all, versionedValue{o.Version, o.Value, o})
 	}
 	return all
 }

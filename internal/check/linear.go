@@ -10,9 +10,9 @@ import (
 )
 
 // Linearizability checks that each call on a key appears to take effect at one instant between its start and its
-// end (K4). Racing writers have no such guarantee, so only keys with a single writer are checked. That client's
-// writes must be plain, strict and sequential, and after a write of unknown outcome it must read the key before
-// writing again.
+// end (K4). Racing writers have no such guarantee, so only keys with a single writer are checked. That client must
+// make last-writer-wins writes with overlapping quorums, one at a time. After a write of unknown outcome, it must
+// read the key before writing again.
 //
 // Unlike QuorumMonotonicity, this check compares only values, not versions. A write of unknown outcome may take
 // effect once at any time after its start, or never.
@@ -100,7 +100,8 @@ func newSearch(ops []Op) *linearizationSearch {
 				// No read saw the value, so assume that the write never took effect.
 				continue
 			}
-			// No read saw the value, so the write is equivalent to an optional delete at or after its expiry.
+			// No read saw the value, so only its expiry can matter. Treat the write as a delete that may take
+			// effect at or after the expiry time, or never.
 			o.Start = max(o.Start, o.earliestExpiry())
 			o.End = never
 			o.Kind = Delete
@@ -134,7 +135,8 @@ func (s *linearizationSearch) run(lastWrite *Op) bool {
 		for _, i := range next {
 			o := &s.ops[i]
 			if o.Kind == Get || (deleted && o.Kind == Delete && o.End == never) {
-				// Reads were handled above. Optional deletes are interchangeable, so trying one is enough.
+				// Skip reads, which were handled above. Of the deletes that may or may not have taken effect, try
+				// only one, because they are interchangeable.
 				continue
 			}
 			deleted = deleted || (o.Kind == Delete && o.End == never)

@@ -40,8 +40,8 @@ type WatchEvent struct {
 // or for later reads. A new watch must report no value that was outdated when it began, and at CaughtUp all keys
 // must be current as of AsOf.
 //
-// The history must contain all writes of the watched keys, and those must be plain or conditional. The cost is
-// proportional to the number of events times the number of operations.
+// The history must contain all writes of the watched keys, and those must be last-writer-wins or conditional. The
+// cost is proportional to the number of events times the number of operations.
 func WatchEvents(history []Op, events []WatchEvent) (found []Violation) {
 	byKey := map[string]*watchedKey{}
 	for _, o := range history {
@@ -76,9 +76,9 @@ func WatchEvents(history []Op, events []WatchEvent) (found []Violation) {
 		case k == nil:
 			report(s.Key, "tells of a key that it does not follow")
 		case s.Kind == Stored:
-			report(s.Key, k.checkStored(&s, began))
+			report(s.Key, k.checkValueEvent(&s, began))
 		default:
-			report(s.Key, k.checkGone(s.At))
+			report(s.Key, k.checkRemovalEvent(s.At))
 		}
 	}
 	return found
@@ -95,8 +95,8 @@ type watchedKey struct {
 	ended bool
 }
 
-// checkStored applies a Stored event. It returns a description of the violation, or "".
-func (k *watchedKey) checkStored(s *WatchEvent, began time.Duration) string {
+// checkValueEvent applies a Stored event. It returns a description of the violation, or "".
+func (k *watchedKey) checkValueEvent(s *WatchEvent, began time.Duration) string {
 	i := slices.IndexFunc(k.ops, func(o *Op) bool { return o.Kind == Put && o.Start <= s.At && bytes.Equal(o.Value, s.Value) })
 	if i < 0 {
 		return fmt.Sprintf("tells %q, which no write has stored", s.Value)
@@ -121,8 +121,8 @@ func (k *watchedKey) checkStored(s *WatchEvent, began time.Duration) string {
 	return k.checkFreshness(began, s.At)
 }
 
-// checkGone applies a Gone event. It returns a description of the violation, or "".
-func (k *watchedKey) checkGone(at time.Duration) string {
+// checkRemovalEvent applies a Gone event. It returns a description of the violation, or "".
+func (k *watchedKey) checkRemovalEvent(at time.Duration) string {
 	if !k.live {
 		return "tells the end of a value that it has not told"
 	}

@@ -68,7 +68,7 @@ func (c *MemberCondition) countsForQuorum(p int) bool {
 // to miss their deadline.
 func (in *Inspector) WALStallThreshold() time.Duration { return in.life.MaxRequest / 2 }
 
-func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
+func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 	refuses := in.store.Engine().Refuses() || in.store.LacksSpace() || in.store.Throttle.WriteDelay() > in.WALStallThreshold()
 	p := replica.ConditionReply{Reply: in.store.ReplyHeader(replica.OK), Refuses: refuses}
 	p.Keys = in.store.Engine().EstimatedKeys()
@@ -88,7 +88,7 @@ func (in *Inspector) encodeCondition(v *cluster.View, key []byte) []byte {
 		}
 	}
 	if string(key) == withGrants {
-		return appendGrants(p.Append(nil), in.grants())
+		return appendGrantsChecksum(p.Append(nil), in.grants())
 	}
 	return p.Append(nil)
 }
@@ -99,14 +99,14 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 	all = make([]MemberCondition, len(v.Nodes))
 	own := make(chan cluster.Answer, 1)
 	waiting := map[uint64]int{}
-	own <- cluster.Answer{Body: in.encodeCondition(v, []byte(withGrants))}
+	own <- cluster.Answer{Body: in.encodeStatusReply(v, []byte(withGrants))}
 	deadline := run.Now().Add(conditionTimeout + in.cluster.ExtraNetworkDelay(v))
 	links := in.cluster.AskAll(v, opLinks, []byte{'*'}, nil, deadline)
 	for i, a := range in.cluster.AskAll(v, replica.OpCondition, []byte(withGrants), own, deadline)(ctx) {
 		all[i].busy = a.Epoch > 0 && a.Err == errs.Overloaded
 		all[i].Replacement = v.Nodes[i].Replacement(a)
 		// A member that runs an older version counts as up, although it cannot report missing data.
-		if p, err := cluster.Decode(a, decodeConditionWithGrants); err == nil || err == errs.Older {
+		if p, err := cluster.Decode(a, decodeStatusReply); err == nil || err == errs.Older {
 			all[i].reply = &p.ConditionReply
 			all[i].OtherGrants = p.grants != in.grants()
 			for _, k := range p.Kept {
@@ -117,7 +117,7 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 	for i, a := range links(ctx) {
 		all[i].Links = decodeLinks(v, a)
 		if v.Nodes[i].Local() {
-			all[i].Links = localLinks(v)
+			all[i].Links = localConnectionStates(v)
 		}
 		all[i].SafeToStop = true
 		all[i].pendingHints = waiting[v.Nodes[i].UID]
@@ -132,9 +132,9 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 				c.Lacking++
 			}
 		}
-		risk := assessPartition(v, v.Ring.Owners(p), p, all)
+		risk := assessQuorumRisk(v, v.Ring.Owners(p), p, all)
 		if v.Moving(p) {
-			risk = max(risk, assessPartition(v, v.Move.To.Owners(p), p, all))
+			risk = max(risk, assessQuorumRisk(v, v.Move.To.Owners(p), p, all))
 		}
 		if risk == quorumLost {
 			noQuorum++
@@ -149,18 +149,18 @@ func (in *Inspector) PollMemberConditions(ctx context.Context, v *cluster.View) 
 		case s.Joining && !s.Leaving && s.Goal.Weight > 0:
 			all[i].Lacking = max(all[i].Lacking, 1)
 		case s.Leaving && !s.Lost && !s.Joining:
-			// Stopping a leaving member would stall its handover.
+			// Report a leaving member as unsafe to stop, because it still has to hand over its data.
 			all[i].SafeToStop = false
 		}
 	}
-	markEssentialVoters(v, all)
-	markEssentialForLinks(v, all)
+	markVotersUnsafeToStop(v, all)
+	markUnsafeToStopDueToBrokenLinks(v, all)
 	return all, atRisk, noQuorum
 }
 
-// markEssentialVoters clears SafeToStop for members whose shutdown would leave no majority of the voters. Without a
+// markVotersUnsafeToStop clears SafeToStop for members whose shutdown would leave no majority of the voters. Without a
 // majority, no starting node becomes ready and no member can be removed.
-func markEssentialVoters(v *cluster.View, all []MemberCondition) {
+func markVotersUnsafeToStop(v *cluster.View, all []MemberCondition) {
 	var responding []int
 	for i := range all {
 		if v.Standing(i).Votes() && all[i].reply != nil {
@@ -172,9 +172,9 @@ func markEssentialVoters(v *cluster.View, all []MemberCondition) {
 	}
 }
 
-// assessPartition returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
+// assessQuorumRisk returns how close partition p is to losing its quorum, and clears SafeToStop for the owners that
 // p depends on. During a move, ownerSet holds either the old or the new owners.
-func assessPartition(v *cluster.View, ownerSet []int32, p int, all []MemberCondition) (risk quorumRisk) {
+func assessQuorumRisk(v *cluster.View, ownerSet []int32, p int, all []MemberCondition) (risk quorumRisk) {
 	for n, owners := range v.Quorums(ownerSet) {
 		serving := 0
 		busy := 0
@@ -189,7 +189,8 @@ func assessPartition(v *cluster.View, ownerSet []int32, p int, all []MemberCondi
 		}
 		switch {
 		case n > 0 && len(owners) <= 2:
-			// A data centre with at most two owners never has one to spare, so do not report it as a risk.
+			// With at most two owners in a data centre, any failure loses the local quorum. That follows from the
+			// configuration, so do not report it as a risk.
 		case serving+busy < majority:
 			risk = quorumLost
 		case serving <= majority:
@@ -226,19 +227,19 @@ const withGrants = "g"
 
 const grantsChecksumBytes = 8
 
-// A conditionWithGrants is a status reply followed by the checksum of the member's access grants.
-type conditionWithGrants struct {
+// A statusWithGrantsChecksum is a status reply followed by the checksum of the member's access grants.
+type statusWithGrantsChecksum struct {
 	replica.ConditionReply
 	grants uint64 // 0 if the member has no grants
 }
 
-func appendGrants(reply []byte, sum uint64) []byte {
+func appendGrantsChecksum(reply []byte, sum uint64) []byte {
 	return binary.LittleEndian.AppendUint64(reply, sum)
 }
 
-// decodeConditionWithGrants decodes a status reply with or without a checksum. The length tells them apart: a
+// decodeStatusReply decodes a status reply with or without a checksum. The length tells them apart: a
 // ConditionReply ends in 16-byte entries, so 8 extra bytes make it malformed.
-func decodeConditionWithGrants(b []byte) (a conditionWithGrants, err error) {
+func decodeStatusReply(b []byte) (a statusWithGrantsChecksum, err error) {
 	a.ConditionReply, err = replica.DecodeConditionReply(b)
 	if end := len(b) - grantsChecksumBytes; err == replica.ErrMalformed && end > 0 {
 		a.ConditionReply, err = replica.DecodeConditionReply(b[:end])
@@ -289,11 +290,12 @@ func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answe
 	return refusing > 0 && 2*refusing >= others
 }
 
-// HolderOfMissedWrites returns the ID of a member that holds hints or dirty marks for this node, or "".
+// HolderOfMissedWrites returns the ID of a member that holds undelivered writes or repair requests for this node,
+// or "". A node that is behind in this way reports itself as unhealthy.
 //
-// It returns "" if all responding members have missed writes too. Otherwise overload or a lossy network would make
-// every node turn callers away. Only the local data centre is considered, because all its nodes miss writes while
-// the link to another centre is down.
+// Two exceptions keep all nodes from becoming unhealthy at once. The result is "" if every responding member is
+// behind too, as under overload or packet loss. Members in other data centres are ignored, because all local nodes
+// miss their writes during a WAN outage.
 func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
 	keepers := map[uint64]string{} // keyed by the UID of the member that missed writes
 	for target, kept := range in.hints.Backlogs() {
@@ -306,7 +308,7 @@ func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Ans
 		if !v.Nodes[i].Near {
 			continue
 		}
-		// A member that fails to reply does not count against this node.
+		// A member that fails to reply is assumed to hold no writes for this node.
 		reply, err := cluster.Decode(a, replica.DecodeConditionReply)
 		if err == nil && v.Members[i].Weight > 0 {
 			others = append(others, v.Nodes[i].UID)

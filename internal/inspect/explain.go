@@ -15,8 +15,9 @@ type KeyReport struct {
 	Err error
 }
 
-// ExplainKey asks every member for its horizon for key, and for the hints and dirty marks that it holds for the key's
-// owners. The returned function waits for the reports and returns them in the order of v.Nodes.
+// ExplainKey asks every member for the key's tombstone GC horizon, and for any hints or repair requests that it has
+// yet to deliver to the key's owners. The returned function waits for the reports and returns them in the order of
+// v.Nodes.
 func (in *Inspector) ExplainKey(v *cluster.View, key []byte, deadline time.Time) func(context.Context) []KeyReport {
 	own := make(chan cluster.Answer, 1)
 	if !in.store.StartRead(func() { own <- cluster.Answer{Body: in.encodeKeyReport(v, key)} }) {

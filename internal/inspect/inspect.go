@@ -35,7 +35,7 @@ func New(
 	life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hints, re *repair.Repair, g Gauges, grants func() uint64,
 ) *Inspector {
 	in := &Inspector{life: life, store: st, cluster: cl, hints: hi, repair: re, gauges: g, grants: grants, started: run.Now()}
-	cl.HandleBroadcast(replica.OpCondition, in.encodeCondition)
+	cl.HandleBroadcast(replica.OpCondition, in.encodeStatusReply)
 	cl.HandleBroadcast(replica.OpExplain, in.encodeKeyReport)
 	cl.HandleBroadcast(replica.OpLoad, in.encodeUsage)
 	cl.HandleBroadcast(replica.OpService, in.encodeServiceAddr)
@@ -112,9 +112,9 @@ func (in *Inspector) EstimatedKeys(v *cluster.View) int64 {
 	return c.keys
 }
 
-// EstimateKeysFrom estimates the number of keys in the cluster from the members that reported a count and have lost no data. If
-// there are none, it extrapolates from this node. That is less accurate, because all keys of a key group have the
-// same owners.
+// EstimateKeysFrom estimates the number of keys in the cluster from the counts of the members whose data is intact.
+// If no such member has replied, it extrapolates from this node's count. That is less accurate, because keys that
+// share a group name are stored together and can skew one node's count.
 func (in *Inspector) EstimateKeysFrom(v *cluster.View, all []MemberCondition) int64 {
 	counts := func(i int32) bool {
 		return int(i) < len(all) && all[i].reply != nil && all[i].reply.Counted && all[i].IncompletePartitions().Len() == 0

@@ -17,8 +17,8 @@ const opLinks replica.Op = 35
 
 const (
 	linkBytes = 5 * 8
-	// In a cluster with more than allLinksUpTo members, only links that are down are reported, because the number
-	// of links grows quadratically.
+	// In a cluster with more than allLinksUpTo members, only broken connections are reported, because the number of
+	// connections grows quadratically.
 	allLinksUpTo = 16
 )
 
@@ -30,7 +30,7 @@ type Link struct {
 	Sent, Received uint64
 }
 
-func localLinks(v *cluster.View) (links []Link) {
+func localConnectionStates(v *cluster.View) (links []Link) {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; !n.Local() {
 			traffic := n.Traffic()
@@ -43,7 +43,7 @@ func localLinks(v *cluster.View) (links []Link) {
 func (in *Inspector) encodeLinks(v *cluster.View, _ []byte) []byte {
 	head := in.store.ReplyHeader(replica.OK)
 	reply := head.AppendHead(nil)
-	for _, l := range localLinks(v) {
+	for _, l := range localConnectionStates(v) {
 		var up uint64
 		if l.Up {
 			up = 1
@@ -69,9 +69,9 @@ func decodeLinks(v *cluster.View, a cluster.Answer) (links []Link) {
 	return links
 }
 
-// markEssentialForLinks clears SafeToStop for each member that another member needs for a quorum because its link
-// to a third member is down.
-func markEssentialForLinks(v *cluster.View, all []MemberCondition) {
+// markUnsafeToStopDueToBrokenLinks clears SafeToStop for members that a quorum depends on because a connection is
+// down. For example, if A, B and C own a partition and A cannot reach C, stopping B would leave A without a quorum.
+func markUnsafeToStopDueToBrokenLinks(v *cluster.View, all []MemberCondition) {
 	for from := range all {
 		var cut []int32
 		for _, l := range all[from].Links {

@@ -68,13 +68,13 @@ func (in *Inspector) MeasureLoads(ctx context.Context, pause time.Duration) ([]L
 	if first == nil || first.Self < 0 {
 		return nil, in.cluster.NotReadyError()
 	}
-	before := in.askUsage(ctx, first)
+	before := in.pollUsageCounters(ctx, first)
 	if err := run.Pause(ctx, pause); err != nil {
 		return nil, err
 	}
 	v := in.cluster.View()
 	loads := make([]Load, len(v.Nodes))
-	for i, after := range in.askUsage(ctx, v) {
+	for i, after := range in.pollUsageCounters(ctx, v) {
 		loads[i].Err = errRestarted
 		if j := first.Ring.Index(v.Nodes[i].ID); j >= 0 {
 			loads[i] = loadBetween(before[j], after)
@@ -87,7 +87,7 @@ func (in *Inspector) MeasureLoads(ctx context.Context, pause time.Duration) ([]L
 	return loads, nil
 }
 
-func (in *Inspector) askUsage(ctx context.Context, v *cluster.View) []cluster.Answer {
+func (in *Inspector) pollUsageCounters(ctx context.Context, v *cluster.View) []cluster.Answer {
 	own := make(chan cluster.Answer, 1)
 	if !in.life.Workers.Run(func() { own <- cluster.Answer{Body: in.encodeUsage(v, nil)} }) { // use a worker, because the disk may hang
 		own <- cluster.Answer{Err: errs.Overloaded}

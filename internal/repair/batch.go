@@ -44,7 +44,7 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 		s.reportLostRecords(b.Records)
 		w.Source = replica.Exchanged
-		w.Valid = s.isHorizonUnchanged
+		w.Valid = s.isGCHorizonUnchanged
 		job = s.pacingJob()
 	} else {
 		r.lastHint.Store(began.UnixNano())
@@ -59,7 +59,8 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 		}
 	}
 
-	// The reply needs both the result of the WAL write and the credit. Whichever is ready last sends the reply.
+	// The reply needs both the result of the WAL write and the flow-control credit. Each of the two calls reply
+	// when it is ready, and the second call sends the message.
 	var p replica.BatchReply
 	var firstArrived atomic.Bool
 	reply := func() {
@@ -93,12 +94,12 @@ func (r *Repair) storeBatch(q cluster.Request, b *replica.Batch, done func(repli
 	return true
 }
 
-// forwardTimeout limits how long the reply to a shared batch waits for the owners that the batch was forwarded to.
+// forwardTimeout limits how long this node waits for the other owners to which it has forwarded hints.
 const forwardTimeout = 2 * time.Second
 
-// serveSharedBatch stores a batch of hints from another data centre. Hints that are also meant for other owners in
+// serveMultiOwnerHintBatch stores a batch of hints from another data centre. Hints that are also meant for other owners in
 // this data centre are forwarded to them. A single reply reports the results of all these owners.
-func (r *Repair) serveSharedBatch(q cluster.Request) {
+func (r *Repair) serveMultiOwnerHintBatch(q cluster.Request) {
 	b, err := replica.DecodeSharedBatch(q.Body)
 	v := q.Admit(err, b.To, b.Epoch, b.Stamp)
 	if v == nil {
@@ -119,14 +120,14 @@ func (r *Repair) serveSharedBatch(q cluster.Request) {
 	}
 	deadline := run.Now().Add(min(forwardTimeout, q.Deadline.Sub(run.Now())/2))
 	for i, s := range b.Shares {
-		r.forwardShare(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
+		r.forwardHintsToOwner(v.Reach(s.To), s.Of(&b.Batch), deadline, func(p replica.BatchReply) { note(1+i, p) })
 	}
 }
 
-// forwardShare forwards to one owner the hints of a shared batch that are meant for it. The node is nil if the
-// owner is down. done receives a status for each record, even after a failure.
-func (r *Repair) forwardShare(to *cluster.Node, share replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
-	records := len(share.Records)
+// forwardHintsToOwner forwards a batch of hints to another owner in this data centre. The node is nil if that owner
+// is down. done receives a status for each record, even after a failure.
+func (r *Repair) forwardHintsToOwner(to *cluster.Node, batch replica.Batch, deadline time.Time, done func(replica.BatchReply)) {
+	records := len(batch.Records)
 	answer := func(a cluster.Answer) {
 		p, err := replica.DecodeBatchReply(a.Body, records)
 		if a.Err != nil || err != nil {
@@ -138,7 +139,7 @@ func (r *Repair) forwardShare(to *cluster.Node, share replica.Batch, deadline ti
 		answer(cluster.Answer{})
 		return
 	}
-	err := r.cluster.SendBulk(to, replica.OpBatch, share.Append(nil), deadline, answer)
+	err := r.cluster.SendBulk(to, replica.OpBatch, batch.Append(nil), deadline, answer)
 	if err != nil {
 		answer(cluster.Answer{Err: err})
 	}

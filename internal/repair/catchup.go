@@ -21,27 +21,27 @@ import (
 )
 
 const (
-	// catchUpInterval is the time between a node's routine exchanges, regardless of its number of peers.
+	// catchUpInterval is the time between a node's periodic anti-entropy runs, regardless of its number of peers.
 	catchUpInterval = 5 * time.Second
 	// hintQuietPeriod is how long no hint must arrive before hinted handoff is considered finished.
 	hintQuietPeriod = time.Second
-	// maxPostponements limits how often in a row a routine exchange with one peer is postponed because hints are in
-	// transit.
+	// maxPostponements limits how often in a row periodic anti-entropy with one peer is postponed to let hinted
+	// handoff finish first.
 	maxPostponements = 12
 )
 
 // A peerState is the state that catchUpLoop keeps for one other owner.
 type peerState struct {
 	uid uint64
-	// requested and routine track the progress of requested repairs and of periodic anti-entropy. They are separate
-	// because requested repairs are urgent: the node is not ready until they finish.
+	// requested tracks the repair of writes that this node is known to have missed, and routine tracks periodic
+	// anti-entropy. They are separate because the former is urgent: the node is not ready until it finishes.
 	requested, routine exchangePass
 	deletes            deletePass
-	// harmlessOffsets remembers checksum mismatches that turned out to be false alarms, because the records were
+	// harmlessDifferences remembers checksum mismatches that turned out to be false alarms, because the records were
 	// equal. As long as the two checksums differ by the same amount, the partition need not be compared again.
-	harmlessOffsets checksumOffsets
-	lastRoutineAt   time.Time
-	postponements   int
+	harmlessDifferences checksumDifferences
+	lastRoutineAt       time.Time
+	postponements       int
 }
 
 // catchUpLoop runs anti-entropy on recent records, those newer than the tombstone GC horizon. Each iteration first
@@ -58,14 +58,14 @@ func (r *Repair) catchUpLoop() {
 		}
 		// Forget former peers. After a recovery from data loss, the state of all peers is out of date.
 		maps.DeleteFunc(all, func(uid uint64, _ *peerState) bool { return v.Shared(uid) == nil || purpose == afterRecovery })
-		r.removeFinishedRequests()
+		r.removeFinishedRepairRequests()
 		var next *peerState
 		for _, uid := range r.antiEntropyPeers(v) {
 			if all[uid] == nil {
-				all[uid] = &peerState{uid: uid, harmlessOffsets: checksumOffsets{}}
+				all[uid] = &peerState{uid: uid, harmlessDifferences: checksumDifferences{}}
 			}
-			r.exchangeDeletes(v, all[uid])
-			r.exchangeRequestedPartitions(all[uid], purpose)
+			r.fetchDeletesIfDiskFull(v, all[uid])
+			r.repairMissedWrites(all[uid], purpose)
 			if next == nil || all[uid].lastRoutineAt.Before(next.lastRoutineAt) {
 				next = all[uid]
 			}
@@ -76,11 +76,11 @@ func (r *Repair) catchUpLoop() {
 	}
 }
 
-// awaitNextCatchUp waits until nextRunAt, and returns the purpose for the next requested repairs.
+// awaitNextCatchUp sleeps until nextRunAt, the time of the next anti-entropy run, and returns Needed.
 //
-// If a recovery from data loss finishes first, the node stays unhealthy until it has fetched the writes that it
-// missed meanwhile. So awaitNextCatchUp then waits only until these writes are old enough for anti-entropy to
-// compare them.
+// It wakes early and returns afterRecovery if this node finishes recovering from data loss. The node stays
+// unhealthy until it has fetched the writes that it missed during the recovery, so the run should start as soon as
+// those writes are old enough to compare.
 func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	for !r.cluster.HasComparedClock() && r.life.Pause(viewRetryDelay) {
 		// No exchange can start until this node's clock has been checked against its peers.
@@ -90,22 +90,22 @@ func (r *Repair) awaitNextCatchUp(nextRunAt time.Time) ExchangePurpose {
 	if err != nil {
 		return Needed
 	}
-	r.life.Pause(min(r.requests.timeUntilAllDue(r.currentCutoff()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
+	r.life.Pause(min(r.requests.timeUntilAllRepairable(r.antiEntropyCutoff()), 2*r.life.MaxClockOffset+cutoffMargin) + 10*time.Millisecond)
 	return afterRecovery
 }
 
-// exchangeRequestedPartitions runs anti-entropy with one peer on the partitions in which this node has missed
+// repairMissedWrites runs anti-entropy with one peer on the partitions in which this node has missed
 // writes. It returns when all are done or an exchange fails.
-func (r *Repair) exchangeRequestedPartitions(peer *peerState, purpose ExchangePurpose) {
+func (r *Repair) repairMissedWrites(peer *peerState, purpose ExchangePurpose) {
 	x := &peer.requested
 	if x.isDone() {
-		cutoff := r.currentCutoff()
-		due := r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
+		cutoff := r.antiEntropyCutoff()
+		due := r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.needsExchangeWith(peer.uid, cutoff) })
 		*x = exchangePass{remaining: Chunk{Purpose: purpose, Partitions: due, AboveHorizon: true, forRepairRequests: true}, cutoff: cutoff}
 	}
 	for x.isReady() {
 		r.requests.markExchanged(r.exchangeNextChunk(x, peer.uid), peer.uid, x.cutoff)
-		r.removeFinishedRequests()
+		r.removeFinishedRepairRequests()
 	}
 }
 
@@ -124,16 +124,16 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 		x.remaining.From = 0
 	}
 	// Compare checksums again on each call, because the remaining partitions may have been repaired in the
-	// meantime. A checksum covers whole time slots, so subtract one slot's width to exclude writes newer than the
-	// cutoff.
+	// meantime. Checksums are kept per time bucket. Go back by one bucket, so that they include no writes that may
+	// still be in flight.
 	first := v.Ring.Partition(x.remaining.From)
 	ahead := v.Ring.Select(func(p int) bool { return p >= first }).Intersect(v.Shared(peer.uid)).Without(r.store.Damage.IncompletePartitions())
-	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.currentCutoff()-r.store.Sums.BucketWidth(), peer.harmlessOffsets)
+	unequal, found := r.findUnequalPartitions(v, peer.uid, ahead, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 	x.remaining.Partitions = unequal
 	x.differed = v.Ring.NewSet()
 	if x.remaining.From > 0 {
-		// The pass resumes in the middle of this partition. Its first part may have changed since it was compared,
-		// so do not remember the checksum mismatch as a false alarm.
+		// Do not remember this partition's checksum mismatch as a false alarm. Only the rest of the partition is
+		// compared now, and the mismatch may come from a new write to the part that was compared earlier.
 		delete(found, first)
 	}
 	if x.isDone() {
@@ -143,7 +143,7 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 		finished := r.exchangeNextChunk(x, peer.uid)
 		for p := range finished.Without(x.differed).All() {
 			if offset, ok := found[p]; ok {
-				peer.harmlessOffsets[p] = offset
+				peer.harmlessDifferences[p] = offset
 			}
 		}
 	}
@@ -152,8 +152,8 @@ func (r *Repair) exchangeUnequalPartitions(v *cluster.View, peer *peerState) {
 	}
 }
 
-// hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node. Hints
-// deliver the same records that a routine exchange would find.
+// hasHintsInTransit reports whether this node has hints for the member uid, or is receiving hints from any node.
+// Running anti-entropy at that time would transfer the same records twice.
 func (r *Repair) hasHintsInTransit(uid uint64) bool {
 	return r.hints.Backlogs()[uid].Hints > 0 || run.Since(time.Unix(0, r.lastHint.Load())) < hintQuietPeriod
 }
@@ -165,8 +165,8 @@ const (
 	recordsPerSecond = 50_000
 )
 
-// An exchangePass exchanges a set of partitions with one peer, one chunk at a time in token order. After a failure
-// it resumes where it stopped. The zero value is a finished pass.
+// An exchangePass runs anti-entropy with one peer on a set of partitions, one token range at a time. After a
+// failure it resumes where it stopped. The zero value is a finished pass.
 type exchangePass struct {
 	remaining Chunk
 	// cutoff is the timestamp up to which the pass is guaranteed to compare all records.
@@ -182,8 +182,8 @@ func (x *exchangePass) isDone() bool { return x.remaining.Partitions.Len() == 0 
 // isReady reports whether the pass has a chunk left that may be exchanged now.
 func (x *exchangePass) isReady() bool { return !x.isDone() && !run.Now().Before(x.notBefore) }
 
-// exchangeNextChunk exchanges the next chunk of a pass with the member uid, and returns the partitions that it
-// finished. Partitions that the two nodes no longer share, or that have lost data, are dropped from the pass.
+// exchangeNextChunk runs anti-entropy with the member uid on the next token range of x, and returns the partitions
+// that it finished. It drops from x the partitions that have lost data, or that the two nodes no longer both own.
 func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.Set) {
 	v := r.cluster.View()
 	shared := v.Shared(uid).Without(r.store.Damage.IncompletePartitions())
@@ -193,7 +193,8 @@ func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.S
 	}
 	chunk := x.remaining
 	if chunk.Purpose == Routine && !skipsSharedPartition(v, chunk, shared) {
-		// If no partitions are named, the peer skips its incomplete partitions instead of rejecting the exchange.
+		// Ask for all partitions instead of listing them. A peer that has lost data in a partition then skips it,
+		// whereas it would reject a request that lists the partition.
 		chunk.Partitions = nil
 	}
 	result, err := r.Exchange(r.life.Context(), uid, chunk)
@@ -213,7 +214,8 @@ func (r *Repair) exchangeNextChunk(x *exchangePass, uid uint64) (finished ring.S
 	return finished
 }
 
-// skipsSharedPartition reports whether chunk omits any of the shared partitions at or after its first token.
+// skipsSharedPartition reports whether chunk leaves out a partition that both nodes own. Partitions before
+// chunk.From do not count.
 func skipsSharedPartition(v *cluster.View, chunk Chunk, shared ring.Set) bool {
 	skipped := shared.Without(chunk.Partitions).List()
 	return skipped != nil && int(skipped[len(skipped)-1]) >= v.Ring.Partition(chunk.From)
@@ -253,8 +255,7 @@ type repairRequest struct {
 	upTo uint64
 	// compared lists the UIDs of the owners with which anti-entropy has run since the writes were missed.
 	compared []uint64
-	// behindLocalOwners is set if an owner in this data centre may have the missed writes and has not been compared
-	// yet.
+	// behindLocalOwners is set while another owner in this data centre may have the missed writes.
 	behindLocalOwners bool
 }
 
@@ -262,10 +263,11 @@ type repairRequest struct {
 // peers. No repair starts until a real timestamp replaces it.
 const unknownStamp = math.MaxUint64
 
-// needsExchangeWith reports whether the partition has yet to be compared with the owner uid, and comparing records
-// up to the cutoff timestamp would include the missed writes.
+// needsExchangeWith reports whether to run anti-entropy with the owner uid now. That is the case if it has not run
+// yet, and the missed writes are older than cutoff, the newest timestamp that it would compare.
 func (n repairRequest) needsExchangeWith(uid, cutoff uint64) bool {
-	// An equal cutoff is not enough, because one millisecond has many timestamps.
+	// Require a strictly later cutoff. Both values have millisecond precision, and a missed write may have a higher
+	// timestamp within the same millisecond.
 	covered := n.upTo < cutoff
 	return covered && !slices.Contains(n.compared, uid)
 }
@@ -298,7 +300,8 @@ func (rs *repairRequests) resolveUnknownStamps(upTo uint64) {
 	}
 }
 
-// markExchanged records that the partitions were exchanged with the owner uid at the given cutoff.
+// markExchanged records that anti-entropy with the owner uid has repaired the partitions up to the timestamp
+// cutoff.
 func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -309,9 +312,9 @@ func (rs *repairRequests) markExchanged(partitions ring.Set, uid, cutoff uint64)
 	}
 }
 
-// timeUntilAllDue returns how long it takes until all missed writes are old enough to be repaired. Anti-entropy
+// timeUntilAllRepairable returns how long it takes until all missed writes are old enough to be repaired. Anti-entropy
 // currently ignores records newer than cutoff.
-func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
+func (rs *repairRequests) timeUntilAllRepairable(cutoff uint64) time.Duration {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	last := cutoff
@@ -323,26 +326,27 @@ func (rs *repairRequests) timeUntilAllDue(cutoff uint64) time.Duration {
 
 // PendingRepairs returns the partitions in which this node has missed writes that it has not repaired yet.
 func (r *Repair) PendingRepairs() ring.Set {
-	return r.selectRequestedPartitions(func(int, repairRequest) bool { return true })
+	return r.filterPendingRepairs(func(int, repairRequest) bool { return true })
 }
 
 // PendingLocalRepairs returns the partitions in which this node may lack writes that other owners in its data
 // centre have. Unlike PendingRepairs, it ignores writes that the whole data centre missed.
 func (r *Repair) PendingLocalRepairs() ring.Set {
-	return r.selectRequestedPartitions(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
+	return r.filterPendingRepairs(func(_ int, n repairRequest) bool { return n.behindLocalOwners })
 }
 
-// hasRepairWithRemotePeer reports whether the member uid is in another data centre and this node has yet to fetch
-// missed writes from it. If that member started anti-entropy too, the same records would cross the WAN twice.
-func (r *Repair) hasRepairWithRemotePeer(v *cluster.View, uid uint64) bool {
+// needsRepairFromRemotePeer reports whether this node has yet to fetch missed writes from the member uid in another
+// data centre. If so, this node declines that member's periodic anti-entropy, which would send the same records
+// across the WAN a second time.
+func (r *Repair) needsRepairFromRemotePeer(v *cluster.View, uid uint64) bool {
 	n := v.Reach(uid)
 	due := func(p int, n repairRequest) bool { return v.Shared(uid).Has(p) && !slices.Contains(n.compared, uid) }
-	return n != nil && !n.Near && r.selectRequestedPartitions(due).Len() > 0
+	return n != nil && !n.Near && r.filterPendingRepairs(due).Len() > 0
 }
 
-// markLocallyCaughtUp clears behindLocalOwners in the requests that have been exchanged with all other owners in
-// this data centre.
-func (rs *repairRequests) markLocallyCaughtUp(v *cluster.View) {
+// markRepairedWithinDataCentre clears behindLocalOwners for each partition that has been compared with all its
+// other owners in this data centre.
+func (rs *repairRequests) markRepairedWithinDataCentre(v *cluster.View) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	for p, old := range rs.mu.byPartition {
@@ -355,7 +359,7 @@ func (rs *repairRequests) markLocallyCaughtUp(v *cluster.View) {
 	}
 }
 
-func (r *Repair) selectRequestedPartitions(keep func(int, repairRequest) bool) ring.Set {
+func (r *Repair) filterPendingRepairs(keep func(int, repairRequest) bool) ring.Set {
 	place := r.store.Place()
 	if place == nil {
 		return nil
@@ -409,15 +413,15 @@ func (r *Repair) addRepairRequests(partitions ring.Set, behindLocalOwners bool) 
 	return nil
 }
 
-// removeFinishedRequests removes the repair requests of partitions that have been exchanged with all other owners,
+// removeFinishedRepairRequests removes the repair requests of partitions that have been exchanged with all other owners,
 // or that this node no longer stores. A request for a partition that is moving to this node stays until the move
 // ends.
-func (r *Repair) removeFinishedRequests() {
+func (r *Repair) removeFinishedRepairRequests() {
 	r.requests.saving.Lock()
 	defer r.requests.saving.Unlock()
 	v := r.cluster.View()
-	r.requests.markLocallyCaughtUp(v)
-	partitions := r.selectRequestedPartitions(func(p int, n repairRequest) bool {
+	r.requests.markRepairedWithinDataCentre(v)
+	partitions := r.filterPendingRepairs(func(p int, n repairRequest) bool {
 		if !v.Held.Has(p) {
 			return true
 		}

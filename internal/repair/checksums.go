@@ -12,34 +12,34 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// checksumFanout is the number of parts into which a set of partitions with unequal checksums is split for the next
-// request. 4,096 partitions need at most three requests.
+// checksumFanout is the branching factor of the search for partitions whose checksums differ from a peer's. Each
+// request splits a mismatching set into this many parts, so 4,096 partitions need at most three requests.
 const checksumFanout = 64
 
-// checksumOffsets maps a partition to a peer's checksum minus this node's checksum.
-type checksumOffsets map[int]sums.Sum
+// checksumDifferences maps a partition to a peer's checksum minus this node's checksum.
+type checksumDifferences map[int]sums.Sum
 
 // findUnequalPartitions compares checksums with the member uid, and returns the partitions whose records may differ
 // (rule: equal-sums). The checksums cover the writes between the tombstone GC horizon and the timestamp upTo. If
 // the member does not answer, for example because it runs an older version, the partitions count as unequal.
 //
-// knownOffsets holds earlier mismatches that proved to be false alarms. Checksums that still differ by the same
-// amount count as equal, and outdated entries are deleted. newOffsets holds the mismatches that this call found.
+// knownDifferences holds earlier mismatches that proved to be false alarms. Checksums that still differ by the same
+// amount count as equal, and outdated entries are deleted. newDifferences holds the mismatches that this call found.
 //
-// A caller that needs proof of equality passes nil for knownOffsets. A partition whose checksum may omit some
+// A caller that needs proof of equality passes nil for knownDifferences. A partition whose checksum may omit some
 // records, as after a restart, then counts as unequal too.
 func (r *Repair) findUnequalPartitions(
-	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, knownOffsets checksumOffsets,
-) (_ ring.Set, newOffsets checksumOffsets) {
+	v *cluster.View, uid uint64, partitions ring.Set, upTo uint64, knownDifferences checksumDifferences,
+) (_ ring.Set, newDifferences checksumDifferences) {
 	if !defences.Sums {
 		return partitions, nil
 	}
 	open := r.store.Sums.ChecksumsUpTo(partitions, upTo)
-	if knownOffsets == nil {
+	if knownDifferences == nil {
 		open = slices.DeleteFunc(open, func(s store.PartitionSum) bool { return !s.Known })
 	}
 	equal := v.Ring.NewSet()
-	newOffsets = checksumOffsets{}
+	newDifferences = checksumDifferences{}
 	for chunk := len(open); len(open) > 0; chunk = (chunk + checksumFanout - 1) / checksumFanout {
 		theirs, err := r.requestChecksums(v, uid, open, upTo, chunk)
 		if err != nil {
@@ -48,31 +48,31 @@ func (r *Repair) findUnequalPartitions(
 		var differing []store.PartitionSum
 		for i, own := range slices.Collect(slices.Chunk(open, chunk)) {
 			switch offset := theirs[i].Minus(totalChecksum(own)); {
-			case offset == knownOffsets.total(own):
+			case offset == knownDifferences.total(own):
 				addPartitions(equal, own)
 			case offset == sums.Sum{}:
 				addPartitions(equal, own)
-				knownOffsets.remove(own)
+				knownDifferences.remove(own)
 			case chunk > 1:
 				differing = append(differing, own...)
 			default:
-				newOffsets[own[0].Partition] = offset
-				knownOffsets.remove(own)
+				newDifferences[own[0].Partition] = offset
+				knownDifferences.remove(own)
 			}
 		}
 		open = differing
 	}
-	return partitions.Without(equal), newOffsets
+	return partitions.Without(equal), newDifferences
 }
 
-func (o checksumOffsets) total(chunk []store.PartitionSum) (sum sums.Sum) {
+func (o checksumDifferences) total(chunk []store.PartitionSum) (sum sums.Sum) {
 	for _, s := range chunk {
 		sum = sum.Plus(o[s.Partition])
 	}
 	return sum
 }
 
-func (o checksumOffsets) remove(chunk []store.PartitionSum) {
+func (o checksumDifferences) remove(chunk []store.PartitionSum) {
 	for _, s := range chunk {
 		delete(o, s.Partition)
 	}

@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// maxSnapshotRecords limits the number of records in one snapshot. Each takes 24 bytes, and as much again in
-	// the Merkle tree. A token range with more records is shortened.
+	// maxSnapshotRecords limits the number of records that are hashed for one Merkle tree. Each takes 24 bytes, and
+	// as much again in the tree. A token range with more records is shortened.
 	maxSnapshotRecords = 1 << 17
 	// recordsPerPause is the number of records that a scan reads between two pauses.
 	recordsPerPause = 256
@@ -55,10 +55,10 @@ type comparison struct {
 	partitions ring.Set
 	// cutoff is the timestamp above which records are ignored.
 	cutoff uint64
-	// aboveHorizon is set if records at or below their partition's horizon are ignored.
+	// aboveHorizon is set if only records newer than the tombstone GC horizon are compared.
 	aboveHorizon bool
-	// horizons holds the lower of the two sides' horizons for each partition. ownHorizons holds this node's
-	// horizons at the start of the exchange.
+	// horizons holds each partition's tombstone GC horizon: this node's or the peer's, whichever is lower.
+	// ownHorizons holds this node's values when the comparison began.
 	horizons, ownHorizons []vclock.Dot
 	// incomplete holds the partitions in which this node has lost data, or is nil.
 	incomplete ring.Set
@@ -92,9 +92,9 @@ func (c *comparison) selectPartitions(uid uint64, requested ring.Set) error {
 	return nil
 }
 
-// encodeHorizons run-length encodes the partitions' tombstone GC horizons for a message. To make the runs longer, a
+// encodeGCHorizons run-length encodes the partitions' tombstone GC horizons for a message. To make the runs longer, a
 // partition that was not requested repeats the previous value. Peers of all versions ignore those entries.
-func (c *comparison) encodeHorizons(horizons []vclock.Dot) []replica.FloorRun {
+func (c *comparison) encodeGCHorizons(horizons []vclock.Dot) []replica.FloorRun {
 	toSend := make([]vclock.Dot, len(horizons))
 	var horizon vclock.Dot
 	for p := range toSend {
@@ -117,9 +117,9 @@ func (c *comparison) checkStaleDirectory(theirs []vclock.Dot) error {
 	return errs.Damaged
 }
 
-// isHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
+// isGCHorizonUnchanged reports whether partition p's tombstone GC horizon is the same as when the exchange began. If
 // it has advanced, a record from the peer could resurrect a key whose tombstone this node has just purged.
-func (c *comparison) isHorizonUnchanged(p int) bool {
+func (c *comparison) isGCHorizonUnchanged(p int) bool {
 	return c.repair.store.Horizons.HorizonAsDot(p) == c.ownHorizons[p] || !defences.ClosedStamp
 }
 
@@ -138,12 +138,12 @@ func (c *comparison) pacingJob() pace.Job {
 	return pace.Verify
 }
 
-// reportHorizonLag tells the throttle how overdue the tombstone GC horizon is, if this comparison serves to advance
+// reportTombstoneGCLag tells the throttle how overdue the tombstone GC horizon is, if this comparison serves to advance
 // it. The throttle then pauses less, because the data to compare keeps growing while the horizon lags.
-func (c *comparison) reportHorizonLag() {
+func (c *comparison) reportTombstoneGCLag() {
 	if c.pacingJob() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
-		c.repair.store.Throttle.NoteDebtAge(pace.Round, due.Sub(vclock.StampTime(c.lowestHorizon().Stamp)))
+		c.repair.store.Throttle.NoteDebtAge(pace.Round, due.Sub(vclock.StampTime(c.lowestGCHorizon().Stamp)))
 	}
 }
 
@@ -194,9 +194,9 @@ func (c *comparison) scan(horizon vclock.Dot) iter.Seq2[lsm.Record, error] {
 	}
 }
 
-// lowestHorizon returns the lowest tombstone GC horizon of the compared partitions. Older records can be skipped.
+// lowestGCHorizon returns the lowest tombstone GC horizon of the compared partitions. Older records can be skipped.
 // It returns zero if all records must be compared.
-func (c *comparison) lowestHorizon() vclock.Dot {
+func (c *comparison) lowestGCHorizon() vclock.Dot {
 	if !c.aboveHorizon {
 		return vclock.Dot{}
 	}
@@ -209,17 +209,17 @@ func (c *comparison) lowestHorizon() vclock.Dot {
 	return lowest
 }
 
-// takeSnapshot computes the digests of the local records. It lowers c.Hi if there are more than maxSnapshotRecords
+// hashLocalRecords computes the digests of the local records. It lowers c.Hi if there are more than maxSnapshotRecords
 // or time runs out. read is the number of records scanned.
-func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read int, err error) {
-	horizon := c.lowestHorizon()
+func (c *comparison) hashLocalRecords(ctx context.Context) (s digestSnapshot, read int, err error) {
+	horizon := c.lowestGCHorizon()
 	since := run.Now()
 	until := c.workDeadline()
 	var last uint64 // the previous record's token
 	if c.routine && c.repair.store.Throttle.IsBusy() && c.Hi-c.Lo > maxRoutineTokens {
 		c.Hi = c.Lo + maxRoutineTokens
 	}
-	c.reportHorizonLag()
+	c.reportTombstoneGCLag()
 	now := since
 	unclocked := 0
 	for rec, err := range c.scan(horizon) {
@@ -231,7 +231,7 @@ func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read i
 			now = run.Now()
 			unclocked = 0
 		}
-		// A range ends between two tokens, since the records of one token are compared together.
+		// Stop only where the token changes, because all records with the same token must be compared together.
 		full := now.After(until) || len(s) >= maxSnapshotRecords
 		atNewToken := read > 0 && last < rec.Token
 		if full && atNewToken {
@@ -250,7 +250,8 @@ func (c *comparison) takeSnapshot(ctx context.Context) (s digestSnapshot, read i
 		if !c.includesRecord(&rec, &r.Record) {
 			continue
 		}
-		if r.Causal && !horizon.IsZero() { // The record may have siblings in the tables that the scan has skipped.
+		if r.Causal && !horizon.IsZero() {
+			// Read the key again from all tables. The scan skips old tables, which may hold siblings of this record.
 			whole, err := c.readFullRecord(rec)
 			if err != nil {
 				return nil, read, err
@@ -275,7 +276,8 @@ func (c *comparison) includesRecord(rec *lsm.Record, r *replica.Record) bool {
 	if afterCut || provenEqual {
 		return false
 	}
-	// A record that either side may have purged must not count as a difference.
+	// Leave out tombstones and expired values that are old enough to purge. One node may have purged them already,
+	// and that must not count as a difference.
 	return !r.Gone(c.horizons[p].Stamp)
 }
 
@@ -322,7 +324,7 @@ type merkleLeaf struct {
 	digest merkle.Digest
 }
 
-// read is a merkle.Reader.
+// read implements merkle.Reader. It calls each for every digest whose token is in [lo, hi].
 func (s digestSnapshot) read(lo, hi uint64, each func(token uint64, d merkle.Digest)) error {
 	i, _ := slices.BinarySearchFunc(s, lo, func(l merkleLeaf, token uint64) int { return cmp.Compare(l.token, token) })
 	for ; i < len(s) && s[i].token <= hi; i++ {
@@ -341,9 +343,9 @@ func (s digestSnapshot) buildTree(shape merkle.Shape) (*merkle.Tree, error) {
 	return b.Tree(), nil
 }
 
-// isHeldByAllOwners reports whether every owner must have r. That is the case if r is at or below the tombstone GC
-// horizon and is not eligible for purging. Purgeable records can arrive here because an owner that was downgraded
-// still sends expired records.
+// isHeldByAllOwners reports whether every owner must have r. All owners have the records up to the tombstone GC
+// horizon, except tombstones and expired values, which they may have purged. The exception matters because a peer
+// that runs an older release still sends expired values.
 func (c *comparison) isHeldByAllOwners(r replica.KeyRecord) bool {
 	horizon := c.horizons[c.view.Partition(r.Key)]
 	return !horizon.Less(r.Dot) && !r.Gone(horizon.Stamp)

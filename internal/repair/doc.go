@@ -14,7 +14,7 @@
 //   - An exchange is an anti-entropy session. It ignores records newer than its cutoff timestamp.
 //   - A horizon is a partition's watermark for tombstone GC. All owners hold every write up to that timestamp.
 //   - A closed timestamp is the timestamp at or below which an owner rejects new writes.
-//   - A horizon round is the protocol that advances a horizon. Its first step raises the closed timestamps.
+//   - A tombstone GC round, or horizon round, advances a horizon. Its first step raises the closed timestamps.
 //   - A repair request is a durable note that this node has missed writes to a partition.
 //
 // Rules:

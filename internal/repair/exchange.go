@@ -36,7 +36,8 @@ const (
 type ExchangePurpose uint8
 
 const (
-	// Needed is an exchange for a repair request or an explicit call. Each side receives the records that it lacks.
+	// Needed is anti-entropy on demand: for writes that this node is known to have missed, or at a caller's
+	// request. Each side receives the records that it lacks.
 	Needed ExchangePurpose = iota
 	// Routine is like Needed, but runs periodically at low priority.
 	Routine
@@ -62,7 +63,7 @@ type Chunk struct {
 	From    uint64
 	// Partitions holds the partitions to compare. nil means all partitions that both nodes own.
 	Partitions ring.Set
-	// AboveHorizon skips the records at or below the horizon, which the owners have already proven equal.
+	// AboveHorizon skips the records up to the tombstone GC horizon, which are known to be equal at all owners.
 	AboveHorizon bool
 
 	// forRepairRequests is set if the only goal is to fetch writes that this node has missed. The exchange then
@@ -83,7 +84,8 @@ type ExchangeResult struct {
 	read int
 	// differed holds the partitions that had differences, or that the peer skipped.
 	differed ring.Set
-	// horizons holds the peer's horizons. Only the entries of the requested partitions are valid.
+	// horizons holds the peer's tombstone GC horizon for each partition. Only the entries of the requested
+	// partitions are valid.
 	horizons []vclock.Dot
 }
 
@@ -126,7 +128,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Exchang
 	requested := chunk.Partitions
 	x := &outgoingExchange{ctx: ctx, peer: v.Reach(uid), purpose: chunk.Purpose, forRepairRequests: chunk.forRepairRequests,
 		credit: replica.BatchBytes, comparison: comparison{
-			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.currentCutoff(),
+			repair: r, view: v, Range: merkle.Range{Lo: chunk.From, Hi: store.LastToken}, cutoff: r.antiEntropyCutoff(),
 			aboveHorizon: chunk.AboveHorizon, routine: chunk.Purpose == Routine, salvage: chunk.Purpose >= recoverFromComplete}}
 	switch chunk.Purpose {
 	case roundMerge:
@@ -137,7 +139,7 @@ func (r *Repair) Exchange(ctx context.Context, uid uint64, chunk Chunk) (Exchang
 	if x.peer == nil || x.peer.OffLimits {
 		return ExchangeResult{}, errs.Down
 	}
-	x.allowance = r.timeouts.forJob(v, uid, chunk.Purpose)
+	x.allowance = r.timeouts.forPeerAndPurpose(v, uid, chunk.Purpose)
 	x.timeoutStep = x.allowance.Next()
 	if err := x.selectPartitions(uid, requested); err != nil {
 		return ExchangeResult{}, err
@@ -199,14 +201,14 @@ func (r *Repair) exchangeAllChunks(uid uint64, chunk Chunk, maxAttempts int, aft
 	}
 }
 
-// currentCutoff returns the timestamp of the newest writes that an anti-entropy exchange may compare if it starts
-// now.
-func (r *Repair) currentCutoff() uint64 {
+// antiEntropyCutoff returns the timestamp of the newest writes that an anti-entropy exchange may compare if
+// it starts now.
+func (r *Repair) antiEntropyCutoff() uint64 {
 	return r.store.Clock.StampFromNow(-r.life.MaxClockOffset - cutoffMargin)
 }
 
-// run performs the exchange, and lowers x.Hi to the last token that it finished. It does not report a failure after
-// some progress, because the next chunk will hit the error again if it persists.
+// run performs the anti-entropy session, and lowers x.Hi to the last token that it finished. If the transfer fails
+// partway, run returns nil to keep the progress. A persistent error then surfaces in the next session.
 func (x *outgoingExchange) run(requested ring.Set) error {
 	defer x.endSession()
 	own, opened, err := x.openSession(requested)
@@ -218,7 +220,7 @@ func (x *outgoingExchange) run(requested ring.Set) error {
 		return err
 	}
 	if x.routine {
-		// Leave keys that were overwritten after the cutoff to the next exchange.
+		// Skip keys that were overwritten very recently. A later anti-entropy run compares them.
 		tokens = slices.DeleteFunc(tokens, func(t uint64) bool {
 			return x.repair.store.Engine().Overwritten(t, store.HorizonDot(x.cutoff))
 		})
@@ -269,21 +271,21 @@ func (x *outgoingExchange) openSession(requested ring.Set) (own digestSnapshot, 
 	read := 0
 	for range maxOpenAttempts {
 		x.Range = asked
-		own, read, err = x.takeSnapshot(x.ctx)
+		own, read, err = x.hashLocalRecords(x.ctx)
 		x.result.read += read
 		if err != nil {
 			return nil, opened, err
 		}
 		q := replica.OpenExchange{To: x.peer.UID, Epoch: x.view.Number, Stamp: x.repair.store.Clock.Now(), From: x.repair.store.Self.UID,
 			Above: x.aboveHorizon, Rest: x.purpose == recoverFromDamaged, Patient: x.routine, Range: x.Range, Cut: x.cutoff,
-			Count: uint64(len(own)), Floors: x.encodeHorizons(x.horizons), Partitions: requested}
+			Count: uint64(len(own)), Floors: x.encodeGCHorizons(x.horizons), Partitions: requested}
 		opened, err = cluster.Decode(x.callPeer(replica.OpExchange, q.Append(nil)), replica.DecodeExchangeOpened)
 		if err != nil {
 			return nil, opened, err
 		}
 		x.session = opened.Session
 		x.result.horizons = replica.Floors(opened.Floors, len(x.horizons))
-		if err := x.checkRetainedHorizons(); err != nil {
+		if err := x.checkGCHorizonsMatchPeer(); err != nil {
 			return nil, opened, err
 		}
 		if !x.salvage {
@@ -293,7 +295,8 @@ func (x *outgoingExchange) openSession(requested ring.Set) (own digestSnapshot, 
 		}
 		switch {
 		case x.session == 0:
-			// The peer has lower horizons, so start again with those.
+			// The peer has lower tombstone GC horizons. Adopt them and start again, so that both nodes hash the
+			// same records.
 			replica.LowerFloors(x.horizons, opened.Floors)
 			continue
 		case opened.Shape.Lo != x.Lo || opened.Shape.Hi > x.Hi:
@@ -342,8 +345,8 @@ func (x *outgoingExchange) findDifferingTokens(own digestSnapshot, opened *repli
 		}
 	}
 	for _, d := range found {
-		// A roundMerge exchange only needs to fetch what this node lacks. Skip records that this node already had,
-		// or has received since its scan.
+		// To prepare for tombstone GC, this node only needs to fetch what it lacks. Skip records that it already
+		// had, or has received since its scan.
 		if x.purpose == roundMerge && (d.Here || x.arrivedSinceSnapshot(d, salt)) {
 			continue
 		}

@@ -22,9 +22,9 @@ type exchangeTimeoutKey struct {
 	purpose ExchangePurpose
 }
 
-// forJob returns the adaptive timeout for a peer and purpose. When it creates an entry, it also drops the entries
-// of former members.
-func (as *exchangeTimeouts) forJob(v *cluster.View, partner uint64, purpose ExchangePurpose) *pace.Allowance {
+// forPeerAndPurpose returns the adaptive timeout for a peer and purpose. When it creates an entry, it also drops
+// the entries of former members.
+func (as *exchangeTimeouts) forPeerAndPurpose(v *cluster.View, partner uint64, purpose ExchangePurpose) *pace.Allowance {
 	as.mu.Lock()
 	defer as.mu.Unlock()
 	job := exchangeTimeoutKey{partner, purpose}

@@ -12,7 +12,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// serveExchange answers one message of an exchange that another node began.
+// serveExchange answers one message of an anti-entropy session that another node began.
 func (r *Repair) serveExchange(q cluster.Request) {
 	var reply []byte
 	var err error
@@ -49,7 +49,7 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 	switch {
 	case o.Epoch != v.Number:
 		return nil, errs.Stale
-	case o.Patient && r.hasRepairWithRemotePeer(v, o.From):
+	case o.Patient && r.needsRepairFromRemotePeer(v, o.From):
 		return nil, errs.Overloaded
 	}
 	reserved := r.sessions.reserveSlot(deadline.Add(-r.life.MaxRequest / 2))
@@ -82,15 +82,16 @@ func (r *Repair) openSession(v *cluster.View, o *replica.OpenExchange, deadline 
 			return nil, err
 		}
 	}
-	p.Floors = s.encodeHorizons(s.ownHorizons)
+	p.Floors = s.encodeGCHorizons(s.ownHorizons)
 	replica.LowerFloors(s.horizons, o.Floors)
 	for i := range s.partitions.All() {
 		if theirs[i] != s.horizons[i] {
-			// A reply without a session ID makes the initiator try again with the lower horizons.
+			// This node has a lower tombstone GC horizon than the initiator. Reply without a session ID, which
+			// makes the initiator retry with the lower value.
 			return p.Append(nil), nil
 		}
 	}
-	s.leaves, _, err = s.takeSnapshot(r.life.Context())
+	s.leaves, _, err = s.hashLocalRecords(r.life.Context())
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +129,7 @@ func (r *Repair) continueSession(msg []byte, deadline time.Time) ([]byte, error)
 		}
 	case kind == replica.ExchangeVersions:
 		if theirs, err := replica.DecodeTokenVersions(body); err == nil && len(theirs) > 0 {
-			return s.answerVersions(theirs)
+			return s.compareRecordVersions(theirs)
 		}
 	}
 	return nil, errs.Invalid
@@ -140,9 +141,9 @@ func (c *comparison) hasLostOwnership() bool {
 	return c.partitions.Without(c.repair.store.Place().Owned).Len() > 0
 }
 
-// answerVersions compares the initiator's versions with the local records. The reply contains the records that the
-// initiator lacks, and the keys that this node wants.
-func (s *incomingSession) answerVersions(theirs []replica.TokenVersions) ([]byte, error) {
+// compareRecordVersions compares the record versions that the peer sent with the local records. The reply contains
+// the records that the peer lacks, and the keys whose records this node needs.
+func (s *incomingSession) compareRecordVersions(theirs []replica.TokenVersions) ([]byte, error) {
 	m := replica.ExchangeMissing{Reply: s.repair.store.ReplyHeader(replica.OK)}
 	since := run.Now()
 	until := s.workDeadline()

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxVersionBytes limits the size of the version list in one message.
+	// maxVersionBytes limits the size of the list of record versions in one anti-entropy message.
 	maxVersionBytes = 64 << 10
 	// initialBytesPerToken is the estimated size of one token's records before the first reply. Later estimates are
 	// at least minBytesPerToken.
@@ -42,8 +42,8 @@ func (x *outgoingExchange) transferRecords(tokens []uint64) (done int, err error
 }
 
 // transferBatch reconciles as many of the tokens as fit into one request, and returns their number. It sends the
-// local record versions to learn what each node lacks. The throttling pause for received records comes last,
-// because the session may expire during a long pause.
+// local record versions to learn what each node lacks. It pauses for throttling only after both directions are
+// done, because the peer may expire the session during a long pause.
 func (x *outgoingExchange) transferBatch(tokens []uint64, deadline time.Time) (done int, err error) {
 	msg, offered, err := x.encodeLocalVersions(tokens[:min(len(tokens), x.maxTokensPerRequest())])
 	if err != nil {
@@ -136,7 +136,8 @@ func (x *outgoingExchange) receiveRecords(records []replica.KeyRecord, tokens in
 	case err != nil || size == 0:
 		return 0, err
 	case x.pacingJob() == pace.Heal:
-		// Recovery gets its share of the WAL's time, even if that slows client writes down.
+		// Pace recovery by the time that its writes took, not by the WAL's spare capacity. Lost data must be
+		// restored even if that slows client writes down.
 		return x.repair.store.Throttle.PauseAfter(pace.Heal, run.Since(began)), nil
 	}
 	return x.repair.store.Throttle.Charge(x.pacingJob(), size), nil
@@ -151,7 +152,7 @@ func (x *outgoingExchange) storeRecords(records []replica.KeyRecord) (int, error
 		Records: records,
 		Epoch:   x.view.Number,
 		Source:  replica.Exchanged,
-		Valid:   x.isHorizonUnchanged,
+		Valid:   x.isGCHorizonUnchanged,
 		Owed:    x.purpose == roundMerge,
 	}
 	err := x.repair.store.ApplyWriteAndWait(&w)
@@ -252,7 +253,7 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 		for _, d := range deletes {
 			touched.Add(x.view.Partition(d.Key))
 		}
-		return x.resetHorizons(touched)
+		return x.resetGCHorizons(touched)
 	default:
 		return cmp.Or(err, errs.Behind)
 	}
@@ -262,10 +263,10 @@ func (x *outgoingExchange) deleteValuesPurgedByPeer(keys [][]byte) error {
 // need a full comparison.
 var errHorizonReset = errors.New("a horizon from before the crash was reset")
 
-// checkRetainedHorizons verifies, during crash recovery, that this node's tombstone GC horizons equal the peer's.
+// checkGCHorizonsMatchPeer verifies, during crash recovery, that this node's tombstone GC horizons equal the peer's.
 // If they differ, the data directory may be an old disk snapshot that contains deleted values. The differing
 // horizons are then reset, which forces a full comparison (rule: kept-horizon).
-func (x *outgoingExchange) checkRetainedHorizons() error {
+func (x *outgoingExchange) checkGCHorizonsMatchPeer() error {
 	if !x.salvage || !x.aboveHorizon || !defences.SameHorizon {
 		return nil
 	}
@@ -275,12 +276,12 @@ func (x *outgoingExchange) checkRetainedHorizons() error {
 	if differ.Len() == 0 {
 		return nil
 	}
-	return x.resetHorizons(differ)
+	return x.resetGCHorizons(differ)
 }
 
-// resetHorizons discards the horizons of the partitions. It always returns an error, which is errHorizonReset on
-// success.
-func (x *outgoingExchange) resetHorizons(partitions ring.Set) error {
+// resetGCHorizons discards the partitions' tombstone GC horizons, so that the next attempt compares all their
+// records. On success it returns errHorizonReset, which aborts the current attempt.
+func (x *outgoingExchange) resetGCHorizons(partitions ring.Set) error {
 	x.repair.life.Logger.Info("kvstore: the other owners' horizons have changed since this directory was last synced; "+
 		"all of its records are compared", "partitions", partitions.Len())
 	return cmp.Or(x.repair.store.Horizons.ResetHorizons(partitions), errHorizonReset)

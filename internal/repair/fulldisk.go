@@ -9,15 +9,16 @@ import (
 	"example.com/kvstore/internal/cluster"
 )
 
-// A node with a full disk rejects values, so exchanges and hint deliveries stop at the first value that it lacks.
-// The deletes that would free space may come after that value. So the node fetches deletes in a separate pass that
-// continues after rejections. This pass does not prove the replicas equal, and finishes no repair request.
+// This file lets a node with a full disk fetch the deletes that it missed, to free space. Normal anti-entropy and
+// hinted handoff stop at the first value that the full disk rejects, and never reach the deletes after it. A delete
+// pass continues after rejections. Values may still be missing afterwards, so pending repairs stay pending.
 
 const (
-	// minDeletePassInterval is the minimum time between two delete passes with one peer.
+	// minDeletePassInterval is how long a node with a full disk waits, at least, before it asks the same peer for
+	// missed deletes again.
 	minDeletePassInterval = 30 * time.Second
-	// deletePassPauseFactor times the duration of a delete pass is added to the delay before the next pass. Passes
-	// are costly, because the peer also sends newer values, which the full disk then rejects.
+	// After fetching missed deletes, a node also waits deletePassPauseFactor times as long as the fetch took. The
+	// fetch is costly, because the peer also sends newer values, which the full disk then rejects.
 	deletePassPauseFactor = 4
 )
 
@@ -27,9 +28,9 @@ type deletePass struct {
 	took time.Duration // time spent on the pass so far
 }
 
-// exchangeDeletes fetches missed deletes from a peer if this node's disk is full. It stops after about
+// fetchDeletesIfDiskFull fetches missed deletes from a peer if this node's disk is full. It stops after about
 // catchUpInterval.
-func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
+func (r *Repair) fetchDeletesIfDiskFull(v *cluster.View, peer *peerState) {
 	x := &peer.deletes
 	if !r.store.Engine().Refuses() {
 		*x = deletePass{}
@@ -41,7 +42,7 @@ func (r *Repair) exchangeDeletes(v *cluster.View, peer *peerState) {
 	}
 	if x.isDone() {
 		shared := v.Shared(peer.uid).Without(r.store.Damage.IncompletePartitions())
-		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.currentCutoff()-r.store.Sums.BucketWidth(), peer.harmlessOffsets)
+		unequal, _ := r.findUnequalPartitions(v, peer.uid, shared, r.antiEntropyCutoff()-r.store.Sums.BucketWidth(), peer.harmlessDifferences)
 		*x = deletePass{exchangePass: exchangePass{remaining: Chunk{Purpose: fetchDeletes, Partitions: unequal, AboveHorizon: true}}}
 	}
 	for x.isReady() && run.Since(began) < catchUpInterval {

@@ -24,7 +24,8 @@ const (
 	// viewRetryDelay is the polling interval while the node waits to learn the cluster's membership and to check
 	// its clock.
 	viewRetryDelay = 100 * time.Millisecond
-	// recoveryTries is how often one chunk is tried before recovery moves on to the next group of partitions.
+	// recoveryTries is the number of attempts to fetch one token range before recovery moves on to other
+	// partitions.
 	recoveryTries = 4
 )
 
@@ -54,12 +55,14 @@ func (r *Repair) recoverLostData() time.Duration {
 	switch {
 	case !damage.NeedsRecovery():
 		if v != nil {
-			// If this node replaces a lost one, a move may have delivered the last data that it lacked.
+			// If this node replaces a lost one, check whether it now has all its data. Rebalancing may have
+			// delivered the last missing partition.
 			_ = damage.UpdateReplacementState()
 		}
 		return 0
 	case v == nil:
-		// A replacement node reports its data loss just before it installs its first epoch.
+		// Retry soon. A node that replaces a lost one signals its data loss just before it learns the cluster's
+		// membership.
 		return viewRetryDelay
 	case !r.cluster.HasComparedClock():
 		return viewRetryDelay
@@ -90,7 +93,7 @@ func (r *Repair) recoverLostData() time.Duration {
 		if g.Partitions.Len() == 0 {
 			continue
 		}
-		if err := r.recoverGroup(v, g, loss); err != nil {
+		if err := r.recoverReplicaSet(v, g, loss); err != nil {
 			log.Warn("kvstore: lost data is not back yet", "partitions", g.Partitions.Len(), "err", err)
 		}
 		if r.life.Stopped() || damage.LostMoreSince(loss) {
@@ -119,8 +122,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 		r.Counts.Damages.Add(1)
 		r.events.Damaged(DataLossEvent{Partitions: loss.Partitions})
 	}
-	// The node's own metadata may be lost too. If so, assume the worst: reject all sloppy-quorum hints that it may
-	// have promised to reject, and schedule a repair of every partition that it owns.
+	// If the node has lost its own metadata too, replace that with safe values. Reject all sloppy-quorum hints up
+	// to the given timestamp, in case the node had promised to. Also schedule a repair of every owned partition, in
+	// case one was pending.
 	compensate := func(closed uint64) error {
 		if _, err := r.hints.RaiseClosedTimestamp(closed, r.requestDeadline()); err != nil {
 			return err
@@ -133,9 +137,9 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	return damage.ClearUnownedLosses()
 }
 
-// recoverGroup recovers partitions that have the same owners. It starts with the partitions that still have their
-// tombstone GC horizon, where only newer records are compared. The rest need a full comparison.
-func (r *Repair) recoverGroup(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
+// recoverReplicaSet recovers partitions that have the same owners. It starts with those whose tombstone GC horizon
+// survived the loss, because only their recent records need comparing. The rest need a full comparison.
+func (r *Repair) recoverReplicaSet(v *cluster.View, g cluster.Group, loss store.DataLoss) error {
 	recoverWhere := func(horizonKept bool) error {
 		part := g
 		incomplete := r.store.Damage.IncompletePartitions()
@@ -196,7 +200,8 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	})
 	horizons, err := r.fetchFromSources(f)
 	if horizonKept {
-		// checkRetainedHorizons has verified that all sources have this node's horizons.
+		// Keep this node's tombstone GC horizons. checkGCHorizonsMatchPeer has verified that all sources have the
+		// same ones.
 		horizons = r.store.Horizons.AllHorizonsAsDots()
 	}
 	if err == nil {
@@ -215,21 +220,22 @@ func (r *Repair) recoverPartitions(v *cluster.View, g cluster.Group, loss store.
 	return nil
 }
 
-// recoverySources classifies the other owners of a group by their replies to prepareRecoverySources.
+// recoverySources describes the owners from which lost partitions can be recovered, split by whether their own data
+// is intact.
 type recoverySources struct {
 	complete, damaged []uint64
 	// hasQuorum is set if enough owners have intact data to recover from them alone. See hasRecoveryQuorum.
 	hasQuorum bool
 	// unreachableErr is the error of an owner that did not answer, or nil.
 	unreachableErr error
-	// expelled is set if one of the owners was expelled.
+	// expelled is set if one of the owners was removed from the cluster by a forced recovery.
 	expelled bool
 	// onlyUnsynced holds the partitions in which no owner lost more than unsynced writes.
 	onlyUnsynced ring.Set
 }
 
-// prepareRecoverySources asks the group's other owners to stop accepting writes that are as old as those this node
-// may have lost. Their replies show which of them have intact data.
+// prepareRecoverySources asks the other owners of g's partitions to reject new writes with timestamps up to
+// loss.UpTo, the newest that this node may have lost. Their replies show which of them have intact data.
 func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss store.DataLoss) (h recoverySources) {
 	m := replica.RoundStep{Step: replica.RoundHeal, Epoch: v.Number, Owners: g.Owners, Horizon: loss.UpTo, Partitions: g.Partitions}
 	h.onlyUnsynced = g.Partitions.Without(r.store.Damage.PartitionsMissingSyncedData())
@@ -255,8 +261,9 @@ func (r *Repair) prepareRecoverySources(v *cluster.View, g cluster.Group, loss s
 	return h
 }
 
-// hasRecoveryQuorum reports whether the complete owners have every write that a majority acknowledged. For
-// LocalQuorum this must also hold within this data centre, unless this node is the only owner there.
+// hasRecoveryQuorum reports whether the owners with intact data (complete) overlap every majority, and so have
+// every write that a majority acknowledged. To protect LocalQuorum writes, the same must hold within this data
+// centre, unless this node is the only owner there.
 func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	near := func(uids []uint64) int {
 		return len(slices.DeleteFunc(slices.Clone(uids), func(uid uint64) bool { return !v.Node(uid).Near }))
@@ -268,10 +275,10 @@ func hasRecoveryQuorum(v *cluster.View, owners, complete []uint64) bool {
 	return aloneInCentre || replica.Heals(near(owners), near(complete))
 }
 
-// closeTimestampsForRecovery makes this node reject writes with timestamps up to upTo, before another owner
+// fenceOldWritesForRecovery makes this node reject writes with timestamps up to upTo, before another owner
 // recovers from it. That owner may have acknowledged such a write and then lost it. If the write arrived here after
 // the recovery, it could reach its quorum with one copy too few.
-func (r *Repair) closeTimestampsForRecovery(partitions ring.Set, upTo uint64) error {
+func (r *Repair) fenceOldWritesForRecovery(partitions ring.Set, upTo uint64) error {
 	if upTo > r.store.Clock.StampFromNow(0) {
 		return errs.ClockSkew
 	}

@@ -17,7 +17,8 @@ type recoveryFetch struct {
 	closedUpTo        uint64
 	damaged, complete []uint64 // the UIDs of the sources
 	partitions        ring.Set
-	// horizonKept is set if only the records above the horizons are compared.
+	// horizonKept is set if the tombstone GC horizons survived the data loss, so that only newer records are
+	// compared.
 	horizonKept bool
 
 	sourcesDone int
@@ -28,8 +29,8 @@ type recoveryFetch struct {
 	horizons []vclock.Dot
 }
 
-// resumeFailedFetch returns an earlier, failed fetch with the same task as f if there is one, and f otherwise. It
-// discards the failed fetches that f supersedes.
+// resumeFailedFetch looks for a failed attempt to recover the same partitions from the same owners as f. It returns
+// that attempt with its progress, or f if there is none. It discards the failed attempts that f makes obsolete.
 func (r *Repair) resumeFailedFetch(f *recoveryFetch) *recoveryFetch {
 	if i := slices.IndexFunc(r.failedFetches, f.isSameTaskAs); i >= 0 {
 		f = r.failedFetches[i]
@@ -52,11 +53,11 @@ func (f *recoveryFetch) isSameTaskAs(other *recoveryFetch) bool {
 func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	for sources := slices.Concat(f.damaged, f.complete); f.sourcesDone < len(sources); f.sourcesDone++ {
 		chunk := Chunk{Purpose: recoverFromComplete, From: f.from, Partitions: f.partitions, AboveHorizon: f.horizonKept}
-		if !f.isAtCompleteSource() {
+		if !f.isCurrentSourceIntact() {
 			chunk.Purpose = recoverFromDamaged
 		}
 		if err := r.exchangeAllChunks(sources[f.sourcesDone], chunk, recoveryTries, f.recordChunkResult); err != nil {
-			if !invalidatesFetch(err) {
+			if !requiresRecoveryRestart(err) {
 				r.failedFetches = append(r.failedFetches, f)
 			}
 			return nil, err
@@ -69,18 +70,18 @@ func (r *Repair) fetchFromSources(f *recoveryFetch) ([]vclock.Dot, error) {
 	return f.horizons, nil
 }
 
-func (f *recoveryFetch) isAtCompleteSource() bool { return f.sourcesDone >= len(f.damaged) }
+func (f *recoveryFetch) isCurrentSourceIntact() bool { return f.sourcesDone >= len(f.damaged) }
 
 // recordChunkResult updates the progress after one try of a chunk. It returns err only if retrying is pointless.
 func (f *recoveryFetch) recordChunkResult(result ExchangeResult, err error) error {
-	if invalidatesFetch(err) {
+	if requiresRecoveryRestart(err) {
 		return err
 	}
 	if err != nil {
 		return nil
 	}
 	f.from = result.End + 1
-	if !f.isAtCompleteSource() {
+	if !f.isCurrentSourceIntact() {
 		return nil
 	}
 	if f.horizons == nil {
@@ -94,5 +95,5 @@ func (f *recoveryFetch) recordChunkResult(result ExchangeResult, err error) erro
 	return nil
 }
 
-// invalidatesFetch reports whether err changes what a recovery must fetch, or from which owners.
-func invalidatesFetch(err error) bool { return errs.Is(err, errs.Damaged, errHorizonReset) }
+// requiresRecoveryRestart reports whether err changes what a recovery must fetch, or from which owners.
+func requiresRecoveryRestart(err error) bool { return errs.Is(err, errs.Damaged, errHorizonReset) }

@@ -25,8 +25,8 @@ type DataLossEvent struct {
 // block.
 type DataLossCallbacks struct{ Damaged, Healed func(DataLossEvent) }
 
-// Repair runs one node's anti-entropy exchanges, horizon rounds and recoveries, and serves the same requests from
-// other nodes.
+// Repair runs one node's anti-entropy, tombstone GC coordination and recovery from data loss. It also answers the
+// other nodes' requests for these.
 type Repair struct {
 	// Counts holds the counters that kvstore.Metrics reports.
 	Counts struct {
@@ -41,15 +41,15 @@ type Repair struct {
 	mover   *move.Mover
 	events  DataLossCallbacks
 
-	// outgoingSlots limits the concurrent exchanges that this node initiates.
+	// outgoingSlots limits the concurrent anti-entropy sessions that this node initiates.
 	outgoingSlots run.Semaphore
-	// sessions holds the exchanges that other nodes have initiated.
+	// sessions holds the anti-entropy sessions that other nodes have initiated.
 	sessions       sessionTable
 	requests       repairRequests
 	recovering     pace.BacklogTimer
-	rounds         activeRounds
-	recentHorizons recentHorizons
-	roundSizes     roundPartitionLimits
+	rounds         activeGCRounds
+	recentHorizons recentGCHorizons
+	roundSizes     gcRoundSizeLimits
 	idCounter      atomic.Uint64
 	lastHint       atomic.Int64 // when hints last arrived, in Unix nanoseconds
 
@@ -62,13 +62,13 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 	r := &Repair{life: life, store: st, cluster: cl, hints: hi, mover: mover, events: events, outgoingSlots: run.NewSemaphore(maxSessions)}
 	r.sessions.init(life)
 	r.timeouts.mu.byJob = map[exchangeTimeoutKey]*pace.Allowance{}
-	r.rounds.byID = map[uint64]*roundState{}
+	r.rounds.byID = map[uint64]*gcRoundState{}
 	r.roundSizes.byOwners = map[uint64]int{}
 	cl.Handle(replica.OpBatch, r.serveBatch)
-	cl.Handle(replica.OpSharedBatch, r.serveSharedBatch)
+	cl.Handle(replica.OpSharedBatch, r.serveMultiOwnerHintBatch)
 	cl.HandleOnWorker(replica.OpNeeds, r.serveRepairRequests)
 	cl.HandleOnWorker(replica.OpExchange, r.serveExchange)
-	cl.HandleOnWorker(replica.OpRound, r.serveRound)
+	cl.HandleOnWorker(replica.OpRound, r.serveGCRoundStep)
 	r.loadRepairRequests()
 	return r
 }

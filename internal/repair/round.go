@@ -19,31 +19,33 @@ import (
 )
 
 const (
-	// firstRoundDelay is the time from startup to the first horizon round, the protocol that advances tombstone GC.
-	// The odd value avoids ties with the 5-second anti-entropy timer, so that simulations are deterministic.
+	// firstRoundDelay is the time from startup to the first tombstone GC round, in which the owners agree on which
+	// tombstones may be purged. The odd value avoids ties with the 5-second anti-entropy timer, so that simulations
+	// are deterministic.
 	firstRoundDelay = 17 * time.Second
 	// roundInterval is the time between two attempts to advance a partition's tombstone GC horizon.
 	roundInterval = 30 * time.Second
-	// singleNodeInterval replaces roundInterval in a cluster of one node.
+	// singleNodeInterval is the time between advances of the tombstone GC horizon in a cluster of one node.
 	singleNodeInterval = 11 * time.Second
-	// secondRoundDelay separates two consecutive horizon rounds, so that the second picks a later timestamp than
-	// the first.
+	// secondRoundDelay separates two consecutive tombstone GC rounds, so that the second picks a later timestamp
+	// than the first.
 	secondRoundDelay = 3 * time.Millisecond
-	// maxConcurrentRounds is how many horizon rounds a node coordinates at a time. One at a time would be too slow
-	// with several data centres, where there are thousands of replica sets and each step needs a WAN round trip.
+	// maxConcurrentRounds is how many tombstone GC rounds a node coordinates at a time. One at a time would be too
+	// slow with several data centres, where there are thousands of replica sets and each step needs a WAN round
+	// trip.
 	maxConcurrentRounds = 4
-	// stepTries is the maximum number of attempts at a step of a horizon round that makes no progress.
+	// stepTries is the maximum number of attempts at a step of a tombstone GC round that makes no progress.
 	stepTries = 30
-	// maxNoSpaceRestarts limits how often a horizon round restarts with fewer partitions because an owner's disk is
-	// full. Restarts are costly, because the other owners must repeat their work.
+	// maxNoSpaceRestarts limits how often a tombstone GC round restarts with fewer partitions because an owner's
+	// disk is full. Restarts are costly, because the other owners must repeat their work.
 	maxNoSpaceRestarts = 4
-	// keepAliveInterval is how often a round's coordinator contacts the waiting owners while one owner merges
-	// records. It must be well below roundIdleTimeout.
+	// keepAliveInterval is how often the coordinator of a tombstone GC round pings the other owners while it waits
+	// for a slow one. It must be well below roundIdleTimeout.
 	keepAliveInterval = 2 * time.Minute
-	// If an owner's merge took longer than recheckAfter, the coordinator checks that all owners are still up before
-	// it commits the new horizon.
+	// If an owner took longer than recheckAfter to fetch its missing records, the coordinator checks that all
+	// owners are still up before it commits a new tombstone GC horizon.
 	recheckAfter = 100 * time.Millisecond
-	// retryPause is the delay before retrying a round's step, or a chunk of a merge or recovery.
+	// retryPause is the delay before a failed tombstone GC step or anti-entropy session is retried.
 	retryPause = time.Second
 )
 
@@ -62,26 +64,27 @@ func (r *Repair) roundLoop() {
 			r.store.Horizons.AdvanceOnSingleNode()
 		} else if r.cluster.Ready() && defences.Rounds {
 			r.awaitHintedHandoff()
-			pause = r.driveRounds(&nextIdleGroup)
+			pause = r.runDueGCRounds(&nextIdleGroup)
 		}
 	}
 }
 
-// driveRounds runs the horizon rounds that are due, and returns the delay before the next call. The delay is
-// normally roundInterval, less the time spent if a horizon advanced. It is only retryPause if some partitions were
-// postponed for lack of time.
-func (r *Repair) driveRounds(nextIdleGroup *int) time.Duration {
+// runDueGCRounds runs the tombstone GC rounds that are due, and returns the delay before the next call:
+//   - retryPause, if some partitions were postponed for lack of time;
+//   - the rest of roundInterval, if tombstone GC has advanced for partitions with new writes;
+//   - a full roundInterval otherwise.
+func (r *Repair) runDueGCRounds(nextIdleGroup *int) time.Duration {
 	v := r.cluster.View()
 	began := run.Now()
 	var rose, leftOut atomic.Bool
-	run.ForEachParallel(maxConcurrentRounds, r.groupsDueForRound(v, nextIdleGroup), func(g cluster.Group) {
-		switch err := r.runRoutineRound(v, g); {
+	run.ForEachParallel(maxConcurrentRounds, r.replicaSetsDueForGC(v, nextIdleGroup), func(g cluster.Group) {
+		switch err := r.runPeriodicGCRound(v, g); {
 		case err != nil && !r.life.Stopped():
 			r.Counts.FailedRounds.Add(1)
 			r.life.Logger.Debug("kvstore: round", "partitions", g.Partitions.Len(), "err", err)
-		case r.horizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
-			// The partitions have no new writes or are being rebalanced, so there is no reason to run the next
-			// round early.
+		case r.gcHorizonIfIdle(v, g) != 0 || g.Partitions.Overlaps(v.InMove):
+			// The partitions have no new writes or are being rebalanced, so do not shorten the delay before the
+			// next tombstone GC round.
 		case r.roundSizes.isLimited(g):
 			leftOut.Store(true)
 		default:
@@ -97,8 +100,8 @@ func (r *Repair) driveRounds(nextIdleGroup *int) time.Duration {
 	return roundInterval
 }
 
-// awaitHintedHandoff waits up to roundInterval for hinted handoff to finish, if clients are active. A horizon round
-// that started now would fetch the same records as the hints deliver, at many times the cost.
+// awaitHintedHandoff waits up to roundInterval for hinted handoff to finish, if clients are active. A tombstone GC
+// round that started now would fetch the same records as the hints deliver, at many times the cost.
 func (r *Repair) awaitHintedHandoff() {
 	getsHints := func(n cluster.Node) bool { return !n.Local() && n.Up() && r.hasHintsInTransit(n.UID) }
 	for range roundInterval / retryPause {
@@ -127,11 +130,13 @@ func (r *Repair) CoordinatedOwnerGroups(v *cluster.View) []cluster.Group {
 // Partitions for which an owner has lost data or lacks disk space are left out, so that they do not block the
 // others. Partitions that are being rebalanced are left out too, because records that the new owners have streamed
 // must not be purged elsewhere. If the remaining partitions would take too long, some are left for later rounds.
-func (r *Repair) RunHorizonRound(v *cluster.View, g cluster.Group) error { return r.runRound(v, g, 0) }
+func (r *Repair) RunHorizonRound(v *cluster.View, g cluster.Group) error {
+	return r.runGCRound(v, g, 0)
+}
 
-// runRound implements RunHorizonRound. If repeatHorizon is not 0, the round uses that timestamp instead of choosing
-// a new horizon.
-func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) error {
+// runGCRound implements RunHorizonRound. If repeatHorizon is not 0, the owners only compare their records and keep
+// that tombstone GC horizon.
+func (r *Repair) runGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) error {
 	if defences.MovePause {
 		g.Partitions = g.Partitions.Without(v.InMove)
 		if g.Partitions.Len() == 0 {
@@ -140,10 +145,10 @@ func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	}
 	for refusals := 0; !r.life.Stopped(); {
 		part := g
-		part.Partitions = r.nextRoundPartitions(v, g)
-		lost, err := r.tryRound(v, part, repeatHorizon)
+		part.Partitions = r.partitionsForNextGCRound(v, g)
+		lost, err := r.tryGCRound(v, part, repeatHorizon)
 		if errors.Is(err, errMergeTooSlow) {
-			// Try again. nextRoundPartitions now returns fewer partitions.
+			// Try again. partitionsForNextGCRound now returns fewer partitions.
 			continue
 		}
 		if errors.Is(err, errs.NoSpace) {
@@ -160,10 +165,11 @@ func (r *Repair) runRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return errs.Closed
 }
 
-// tryRound takes all owners through each step of a horizon round. This node goes last, so that the other owners
-// check the proposed timestamp against their clocks first. Any failure ends the round, but the owners' promises to
-// reject older writes remain. If an owner rejects a step, the result lists the partitions that caused it.
-func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
+// tryGCRound takes all owners through each step of a tombstone GC round. This node goes last, so that the other
+// owners check the proposed timestamp against their clocks first. Any failure ends the round, but the owners'
+// promises to reject older writes remain. If an owner rejects a step, the result lists the partitions that caused
+// it.
+func (r *Repair) tryGCRound(v *cluster.View, g cluster.Group, repeatHorizon uint64) (lost ring.Set, err error) {
 	if r.cluster.IsClockWrong() {
 		return nil, errs.ClockSkew
 	}
@@ -174,7 +180,7 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 		return nil, errs.Down
 	}
 	if repeatHorizon == 0 {
-		m.Horizon, err = r.chooseHorizon(v, m)
+		m.Horizon, err = r.chooseGCHorizon(v, m)
 		if err != nil {
 			return nil, err
 		}
@@ -183,21 +189,21 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	closedAt := run.Now()
 	var slowest time.Duration // duration of the slowest merge
 	for _, m.Step = range []byte{replica.RoundPromise, replica.RoundMerge, replica.RoundRecord} {
-		// Check that all owners are still there. An owner that was killed after its merge would end up with a lower
-		// horizon than the others.
+		// Check that all owners are still up before any of them saves the new tombstone GC horizon. An owner that
+		// died during the previous step would be left with a lower horizon than the others.
 		if m.Step == replica.RoundRecord && slowest > recheckAfter && defences.AllOwners {
-			if err := r.keepRoundAlive(m, r.store.Self.UID); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded) {
+			if err := r.keepGCRoundAlive(m, r.store.Self.UID); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded) {
 				return nil, err
 			}
 		}
 		if m.Step == replica.RoundRecord && repeatHorizon == 0 {
-			// The owners store their version vector actor IDs with a new horizon. That list must not change
-			// afterwards, so it is not sent when a horizon is repeated.
+			// Send each owner's version vector actor ID, to be saved with the new tombstone GC horizon. Skip this
+			// if the horizon stays the same, because the IDs saved with it must never change.
 			m.SetActors(actors)
 		}
 		for _, uid := range append(others, r.store.Self.UID) {
 			began := run.Now()
-			reply, err := r.awaitRoundStep(uid, m, g, closedAt)
+			reply, err := r.retryGCStepUntilDone(uid, m, g, closedAt)
 			if err != nil && defences.AllOwners {
 				return reply.Lost, fmt.Errorf("step %d at %016x: %w", m.Step, uid, err)
 			}
@@ -213,10 +219,10 @@ func (r *Repair) tryRound(v *cluster.View, g cluster.Group, repeatHorizon uint64
 	return nil, nil
 }
 
-// awaitRoundStep asks one owner to perform a step of a horizon round, and retries until the step is done. A merge
-// of a single partition has no time limit as long as it makes progress. A round that has run for longMergeTime also
-// retries while the owner is down, to avoid losing its work.
-func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
+// retryGCStepUntilDone asks one owner to perform a step of a tombstone GC round, and retries while the owner is
+// busy. If the round has only one partition, the owner may fetch records for as long as it makes progress. After
+// longMergeTime, the step is also retried while the owner is down, so that the work done so far is not lost.
+func (r *Repair) retryGCStepUntilDone(uid uint64, m replica.RoundStep, g cluster.Group, closedAt time.Time) (replica.RoundReply, error) {
 	began := run.Now()
 	reminded := run.Now()
 	var done uint64 // merge progress, from 0 to fullMergeProgress
@@ -235,7 +241,7 @@ func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group
 			tries = 0
 		}
 		if merging && run.Since(reminded) > keepAliveInterval {
-			if err := r.keepRoundAlive(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
+			if err := r.keepGCRoundAlive(m, uid); err != nil && !errs.Is(err, errs.Timeout, errs.Overloaded, errs.Down) {
 				return reply, err
 			}
 			reminded = run.Now()
@@ -248,7 +254,8 @@ func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group
 			r.roundSizes.adjustToMergeTime(g, whole, false)
 			return reply, errMergeTooSlow
 		case divisible && done == 0 && tries == stepTries:
-			// Older versions do not report progress, so assume that the round is too large.
+			// The owner has reported no progress, which older releases never do. Assume that it was given too many
+			// partitions, and use fewer next time.
 			r.roundSizes.adjustToMergeTime(g, roundSizeFactor*targetMergeTime, false)
 			return reply, err
 		case tries == stepTries || !r.life.Pause(retryPause):
@@ -257,9 +264,10 @@ func (r *Repair) awaitRoundStep(uid uint64, m replica.RoundStep, g cluster.Group
 	}
 }
 
-// keepRoundAlive keeps a horizon round from expiring at its owners, except skipUID, by resending the merge request.
-// It returns an error unless all of them have finished merging.
-func (r *Repair) keepRoundAlive(m replica.RoundStep, skipUID uint64) error {
+// keepGCRoundAlive contacts all owners except skipUID, so that they do not time out a tombstone GC round. It does
+// so by repeating the request to fetch missing records, and returns an error unless all of them have finished that
+// step.
+func (r *Repair) keepGCRoundAlive(m replica.RoundStep, skipUID uint64) error {
 	var unfinished error
 	m.Step = replica.RoundMerge
 	for _, uid := range m.Owners {
@@ -275,13 +283,14 @@ func (r *Repair) keepRoundAlive(m replica.RoundStep, skipUID uint64) error {
 	return unfinished
 }
 
-// chooseHorizon returns a timestamp below all writes and sloppy-quorum hints that may still be in flight.
-func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
+// chooseGCHorizon returns the timestamp up to which tombstones should become purgeable. It lies below all writes
+// and sloppy-quorum hints that may still be in flight.
+func (r *Repair) chooseGCHorizon(v *cluster.View, m replica.RoundStep) (uint64, error) {
 	m.Step = replica.RoundFloor
 	m.Horizon = r.store.Clock.StampFromNow(-r.life.MaxClockOffset - r.life.MaxRequest)
 	if len(m.Owners) == 1 {
-		// No other owner checks this node's clock, so keep the horizon below all timestamps that the node may still
-		// issue.
+		// Cap the tombstone GC horizon at the last timestamp that this node issued. No other owner checks its
+		// clock, and a horizon in the future would make the node reject its own writes.
 		m.Horizon = min(m.Horizon, r.store.Clock.Last())
 	}
 	for i := 0; i < len(v.Nodes) && v.Sloppy && defences.ClosedHints; i++ {
@@ -298,25 +307,25 @@ func (r *Repair) chooseHorizon(v *cluster.View, m replica.RoundStep) (uint64, er
 	return m.Horizon, nil
 }
 
-// RequestRoundStep makes a member, which may be this node, perform one step of a horizon round. Steps may be
+// RequestRoundStep makes a member, which may be this node, perform one step of a tombstone GC round. Steps may be
 // repeated.
 func (r *Repair) RequestRoundStep(uid uint64, m replica.RoundStep) (replica.RoundReply, error) {
 	m.To = uid
 	m.Stamp = r.store.Clock.Now()
 	if uid == r.store.Self.UID {
-		reply := r.performRoundStep(&m, r.requestDeadline())
+		reply := r.performGCRoundStep(&m, r.requestDeadline())
 		return reply, errs.FromStatus(reply.Status)
 	}
-	a := r.sendRoundStep(uid, &m)
+	a := r.sendGCRoundStep(uid, &m)
 	// Decode the reply even after an error, because a rejection may list the lost partitions.
 	reply, err := replica.DecodeRoundReply(a.Body)
 	return reply, cmp.Or(a.Err, err)
 }
 
-// sendRoundStep sends a step of a horizon round to another member. Most steps wait for that member's disk, so their
-// timeout is adaptive. The merge step has a fixed timeout, because it runs in the background and the reply only
-// reports its progress.
-func (r *Repair) sendRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer {
+// sendGCRoundStep sends a step of a tombstone GC round to another member. Most steps wait for that member's disk,
+// so their timeout is adaptive. The merge step has a fixed timeout, because it runs in the background and the reply
+// only reports its progress.
+func (r *Repair) sendGCRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer {
 	to := r.cluster.View().Node(uid)
 	if to == nil || m.Step == replica.RoundMerge {
 		return r.cluster.AskWhileUp(uid, m.Epoch, replica.OpRound, m.Append(nil), r.requestDeadline())
@@ -330,24 +339,24 @@ func (r *Repair) sendRoundStep(uid uint64, m *replica.RoundStep) cluster.Answer 
 	return a
 }
 
-// Advancing a tombstone GC horizon makes every owner write to disk. To avoid that, an idle cluster's rounds repeat
-// the current horizon. Such a round still compares the replicas, so its coordinator notices writes that only other
-// owners accepted.
+// An idle cluster does not advance its tombstone GC horizons, because that makes every owner write to disk. Its GC
+// rounds propose the current horizon again. They still compare the replicas, so the coordinator notices writes that
+// only other owners accepted.
 //
-// After the last write, the horizon advances twice before it is repeated. A copy of a data directory made in the
-// middle of the first round may lack a delete, and yet look current. The second advance makes that copy detectable
-// as stale (rule: older-copy).
+// A replica set counts as idle only after two advances since its last write. A disk snapshot taken during the first
+// advance may lack a delete, and yet look current when it is restored. After the second advance, the snapshot is
+// recognized as stale (rule: older-copy).
 
-// recentHorizons remembers each partition's last two tombstone GC horizons, as set by this node in the current
+// recentGCHorizons remembers each partition's last two tombstone GC horizons, as set by this node in the current
 // epoch.
-type recentHorizons struct {
+type recentGCHorizons struct {
 	sync.Mutex
 	epoch          uint64
 	last, previous []uint64
 }
 
-// record stores the horizon of a finished round.
-func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon uint64) {
+// record notes that the partitions' tombstone GC horizon has reached the given timestamp.
+func (h *recentGCHorizons) record(v *cluster.View, partitions ring.Set, horizon uint64) {
 	h.Lock()
 	defer h.Unlock()
 	if h.last == nil || h.epoch != v.Number {
@@ -363,9 +372,9 @@ func (h *recentHorizons) record(v *cluster.View, partitions ring.Set, horizon ui
 	}
 }
 
-// minHorizons returns the minimum over the partitions of their latest horizon, and of the horizon before that. A
-// result is 0 if it is unknown for any partition.
-func (h *recentHorizons) minHorizons(v *cluster.View, partitions ring.Set) (last, before uint64) {
+// minAcrossPartitions returns the lowest current tombstone GC horizon of the partitions, and their lowest previous
+// one. A result is 0 if it is unknown for any partition.
+func (h *recentGCHorizons) minAcrossPartitions(v *cluster.View, partitions ring.Set) (last, before uint64) {
 	h.Lock()
 	defer h.Unlock()
 	if h.last == nil || h.epoch != v.Number || partitions.Len() == 0 {
@@ -381,24 +390,24 @@ func (h *recentHorizons) minHorizons(v *cluster.View, partitions ring.Set) (last
 }
 
 const (
-	// idleRoundsPerInterval is how many replica sets without new writes get a horizon round per roundInterval.
+	// idleRoundsPerInterval is how many replica sets without new writes get a tombstone GC round per roundInterval.
 	idleRoundsPerInterval = 6
-	// maxIdleIntervals is the number of intervals within which every idle replica set gets a round, so that the
-	// horizon's age raises no alarm. It overrides idleRoundsPerInterval when there are hundreds of sets, as with
-	// several data centres.
+	// Every idle replica set gets a tombstone GC round at least once in maxIdleIntervals times roundInterval, so
+	// that monitoring does not report GC as stalled. This overrides idleRoundsPerInterval when there are hundreds
+	// of sets, as with several data centres.
 	maxIdleIntervals = 20
 )
 
-// groupsDueForRound returns the replica sets that get a horizon round now: all sets with new writes or expired
-// data, and a few idle sets in rotation.
-func (r *Repair) groupsDueForRound(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
+// replicaSetsDueForGC returns the replica sets that get a tombstone GC round now: all sets with new writes or
+// expired data, and a few idle sets in rotation.
+func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due []cluster.Group) {
 	groups := r.CoordinatedOwnerGroups(v)
 	first := *nextIdleGroup
 	idle := 0
 	for i := range groups {
 		at := (first + i) % len(groups)
 		switch g := groups[at]; {
-		case r.horizonIfIdle(v, g) == 0:
+		case r.gcHorizonIfIdle(v, g) == 0:
 			due = append(due, g)
 		case idle < max(idleRoundsPerInterval, len(groups)/maxIdleIntervals+1):
 			due = append(due, g)
@@ -409,10 +418,10 @@ func (r *Repair) groupsDueForRound(v *cluster.View, nextIdleGroup *int) (due []c
 	return due
 }
 
-// horizonIfIdle returns a group's current tombstone GC horizon if no recent writes or expired data make it worth
-// advancing. Otherwise it returns 0.
-func (r *Repair) horizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
-	last, before := r.recentHorizons.minHorizons(v, g.Partitions)
+// gcHorizonIfIdle returns the current tombstone GC horizon of g's partitions if they are idle. It returns 0 if the
+// horizon should advance because of recent writes or expired data.
+func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
+	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
 	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
 		return last
@@ -420,16 +429,16 @@ func (r *Repair) horizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
 	return 0
 }
 
-// runRoutineRound runs a group's periodic horizon round. For an idle group, the round compares the replicas but
-// leaves the horizon unchanged.
-func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
-	if horizon := r.horizonIfIdle(v, g); horizon != 0 {
-		return r.runRound(v, g, horizon)
+// runPeriodicGCRound advances the tombstone GC horizon of g's partitions. If they have no new writes, it only
+// compares their replicas.
+func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
+	if horizon := r.gcHorizonIfIdle(v, g); horizon != 0 {
+		return r.runGCRound(v, g, horizon)
 	}
 	if err := r.RunHorizonRound(v, g); err != nil {
 		return err
 	}
-	last, before := r.recentHorizons.minHorizons(v, g.Partitions)
+	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
 	used := r.store.Clock.UsedUntil()
 	raisedOnceSinceLastWrite := before <= used && used < last
 	if !raisedOnceSinceLastWrite {
@@ -441,28 +450,29 @@ func (r *Repair) runRoutineRound(v *cluster.View, g cluster.Group) error {
 	return r.RunHorizonRound(v, g)
 }
 
-// After an outage, a horizon round may have to compare all stored data, and must start over if it is interrupted.
-// So each round includes only as many partitions as it can finish quickly, starting with those furthest behind
-// (rule: short-rounds). Each finished round is stored on disk, so the progress survives a restart.
+// After an outage, a tombstone GC round may have to compare all stored data, and must start over if it is
+// interrupted. So each round includes only as many partitions as it can finish quickly, starting with those
+// furthest behind (rule: short-rounds). Each finished round is stored on disk, so the progress survives a restart.
 
 const (
-	// targetMergeTime is how long one owner should take to fetch its missing records in a horizon round.
+	// targetMergeTime is how long one owner should take to fetch its missing records in a tombstone GC round.
 	targetMergeTime = 20 * time.Second
-	// longMergeTime is the estimated remaining time above which a round is abandoned and restarted with fewer
-	// partitions.
+	// If an owner is estimated to need more than longMergeTime to finish fetching its missing records, the
+	// tombstone GC round restarts with fewer partitions.
 	longMergeTime = time.Minute
-	// roundSizeFactor is the largest factor by which the number of partitions grows from one horizon round to the
-	// next. The number shrinks by this factor if an owner times out without reporting progress.
+	// roundSizeFactor is the largest factor by which the number of partitions grows from one tombstone GC round to
+	// the next. The number shrinks by this factor if an owner times out without reporting progress.
 	roundSizeFactor = 8
-	// fullMergeProgress is the progress value of a finished merge.
+	// fullMergeProgress stands for 100% when an owner reports its progress in fetching missing records.
 	fullMergeProgress = 1 << 40
 )
 
-// errMergeTooSlow aborts a round so that it restarts with fewer partitions.
+// errMergeTooSlow aborts a tombstone GC round so that it restarts with fewer partitions.
 var errMergeTooSlow = errors.New("the merge takes too long")
 
-// roundPartitionLimits holds the maximum number of partitions per round, for the owner groups that have such a limit.
-type roundPartitionLimits struct {
+// gcRoundSizeLimits holds the maximum number of partitions per tombstone GC round, for the replica sets whose
+// rounds were too slow.
+type gcRoundSizeLimits struct {
 	sync.Mutex
 	byOwners map[uint64]int
 }
@@ -475,8 +485,9 @@ func ownersKey(owners []uint64) (key uint64) {
 	return key
 }
 
-// nextRoundPartitions returns the partitions of g to include in its next round, preferring the lowest horizons.
-func (r *Repair) nextRoundPartitions(v *cluster.View, g cluster.Group) ring.Set {
+// partitionsForNextGCRound returns the partitions of g to include in the next tombstone GC round. If their number
+// is limited, it picks those whose GC is furthest behind.
+func (r *Repair) partitionsForNextGCRound(v *cluster.View, g cluster.Group) ring.Set {
 	r.roundSizes.Lock()
 	size := r.roundSizes.byOwners[ownersKey(g.Owners)]
 	r.roundSizes.Unlock()
@@ -489,17 +500,17 @@ func (r *Repair) nextRoundPartitions(v *cluster.View, g cluster.Group) ring.Set 
 	return v.Ring.NewSet(list[:size]...)
 }
 
-// isLimited reports whether the last round of g may have left partitions out for lack of time.
-func (s *roundPartitionLimits) isLimited(g cluster.Group) bool {
+// isLimited reports whether the last tombstone GC round of g may have left partitions out for lack of time.
+func (s *gcRoundSizeLimits) isLimited(g cluster.Group) bool {
 	s.Lock()
 	defer s.Unlock()
 	return s.byOwners[ownersKey(g.Owners)] != 0
 }
 
-// adjustToMergeTime sets the number of partitions in g's next round from the time that the slowest owner took, or
-// was estimated to take. A finished round never reduces the number, because on a slow disk even the smallest round
-// takes long.
-func (s *roundPartitionLimits) adjustToMergeTime(g cluster.Group, merge time.Duration, finished bool) {
+// adjustToMergeTime sizes g's next tombstone GC round to take about targetMergeTime. merge is the measured or
+// estimated time of the slowest owner. Only an unfinished round reduces the size, because on a slow disk even the
+// smallest round takes long.
+func (s *gcRoundSizeLimits) adjustToMergeTime(g cluster.Group, merge time.Duration, finished bool) {
 	s.Lock()
 	defer s.Unlock()
 	key := ownersKey(g.Owners)
@@ -515,8 +526,9 @@ func (s *roundPartitionLimits) adjustToMergeTime(g cluster.Group, merge time.Dur
 	}
 }
 
-// mergeProgress returns a merge's progress, from 0 to fullMergeProgress. The merge visits peerCount peers in order,
-// and has reached lastToken at the peer with peerIndex.
+// mergeProgress returns how far this node is in fetching missing records from its peers, from 0 to
+// fullMergeProgress. The node visits peerCount peers in order, and has reached lastToken at the peer with
+// peerIndex.
 func mergeProgress(v *cluster.View, partitions ring.Set, peerIndex, peerCount int, lastToken uint64) uint64 {
 	var done float64
 	for p := range partitions.All() {

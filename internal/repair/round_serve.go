@@ -20,23 +20,24 @@ import (
 )
 
 const (
-	// roundIdleTimeout is how long an owner keeps a round without hearing from the node that drives it.
+	// roundIdleTimeout is how long an owner keeps the state of a tombstone GC round without hearing from its
+	// coordinator.
 	roundIdleTimeout = 10 * time.Minute
-	// mergeTries is the number of consecutive failed exchanges after which an owner gives up a horizon round. A
-	// round that has run for longMergeTime gets more attempts, because it has more work to lose.
+	// mergeTries is the number of consecutive anti-entropy failures after which an owner gives up a tombstone GC
+	// round. A round that has run for longMergeTime gets more attempts, because it has more work to lose.
 	mergeTries = 5
-	// maxRounds limits the number of rounds that one node takes part in at a time.
+	// maxRounds limits the number of tombstone GC rounds that one node takes part in at a time.
 	maxRounds = 1024
 )
 
-// activeRounds holds the rounds in which this node has done the first step but not yet recorded the horizon.
-type activeRounds struct {
+// activeGCRounds holds the unfinished tombstone GC rounds in which this node takes part.
+type activeGCRounds struct {
 	sync.Mutex
-	byID map[uint64]*roundState
+	byID map[uint64]*gcRoundState
 }
 
-// A roundState is an owner's state of one horizon round, from the first step until it records the horizon.
-type roundState struct {
+// A gcRoundState is an owner's state of one attempt to advance the tombstone GC horizon.
+type gcRoundState struct {
 	horizon    uint64
 	partitions ring.Set
 	generation store.Generation
@@ -45,7 +46,8 @@ type roundState struct {
 
 	progress atomic.Uint64 // merge progress, from 0 to fullMergeProgress
 	merging  atomic.Bool   // set once the merge has started
-	// merged is closed when the merge has ended and mergeErr and unstored are set.
+	// merged is closed when this node has finished fetching records from the other owners. mergeErr and unstored
+	// are valid from then on.
 	merged   chan struct{}
 	mergeErr error
 	// unstored holds the partitions that were being repaired when the disk became full. It is nil if that did not
@@ -53,21 +55,22 @@ type roundState struct {
 	unstored ring.Set
 }
 
-func (x *roundState) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
-func (x *roundState) extendExpiry() { x.expires.Store(run.Now().Add(roundIdleTimeout).UnixNano()) }
+func (x *gcRoundState) expired() bool { return run.Now().UnixNano() > x.expires.Load() }
+func (x *gcRoundState) extendExpiry() { x.expires.Store(run.Now().Add(roundIdleTimeout).UnixNano()) }
 
-func (r *Repair) serveRound(q cluster.Request) {
+func (r *Repair) serveGCRoundStep(q cluster.Request) {
 	m, err := replica.DecodeRoundStep(q.Body)
 	v := q.Admit(err, m.To, m.Epoch, m.Stamp)
 	if v == nil {
 		return
 	}
-	p := r.performRoundStep(&m, q.Deadline)
+	p := r.performGCRoundStep(&m, q.Deadline)
 	q.Reply(p.Append(nil), nil)
 }
 
-// performRoundStep performs one step of a horizon round on this node. It waits for a merge until the deadline at most.
-func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
+// performGCRoundStep performs one step of a tombstone GC round on this node. The step that fetches missing records
+// continues in the background if it cannot finish before the deadline.
+func (r *Repair) performGCRoundStep(m *replica.RoundStep, deadline time.Time) (p replica.RoundReply) {
 	v := r.cluster.View()
 	// Keep only the bits of real partitions, because the message may carry actor IDs after the end of the bitmap.
 	partitions := v.Ring.Select(ring.Set(m.Partitions).Has)
@@ -80,8 +83,8 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 	case m.Epoch != v.Number:
 		err = errs.Stale
 	case !r.cluster.IsDirectoryTrusted():
-		// This node's data directory may still turn out to be an old copy. Taking part in a round would make it
-		// look current (rule: older-copy).
+		// Refuse until this node has verified that its data directory is not an old copy. Taking part in tombstone
+		// GC would make an old copy look current (rule: older-copy).
 		err = errs.NotReady
 	case m.Step == replica.RoundFloor && !v.Sloppy:
 		err = errs.Invalid
@@ -90,30 +93,30 @@ func (r *Repair) performRoundStep(m *replica.RoundStep, deadline time.Time) (p r
 	case !slices.ContainsFunc(v.Groups(), isGroup):
 		err = errs.NotOwner
 	case m.Step == replica.RoundPromise:
-		dot.Actor, err = r.closeTimestampsForRound(m, partitions)
+		dot.Actor, err = r.fenceOldWritesForGCRound(m, partitions)
 		if errors.Is(err, errs.Damaged) {
-			// Report all partitions that have lost data, so that the round's coordinator can exclude them with one
-			// restart.
+			// Report all partitions that have lost data, not only the requested ones. The coordinator can then
+			// exclude them all when it retries.
 			p.Lost = r.store.Damage.IncompletePartitions()
 		}
 	case m.Step == replica.RoundHeal:
-		err = r.closeTimestampsForRecovery(partitions, m.Horizon)
+		err = r.fenceOldWritesForRecovery(partitions, m.Horizon)
 		if errors.Is(err, errs.Damaged) {
 			p.Lost = r.store.Damage.PartitionsMissingSyncedData().Intersect(partitions)
 		}
 	default:
-		dot.Stamp, p.Lost, err = r.continueRound(m, partitions, deadline)
+		dot.Stamp, p.Lost, err = r.continueGCRound(m, partitions, deadline)
 	}
 	p.Reply = r.store.ReplyHeader(errs.Status(err))
 	p.Dot = dot
 	return p
 }
 
-// closeTimestampsForRound performs the first step of a horizon round: this node promises to reject writes up to the
-// proposed horizon. It returns the actor ID that this node uses in version vectors, or 0 if it may have used an
-// earlier ID after that horizon.
-func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
-	x := &roundState{
+// fenceOldWritesForGCRound performs the first step of a tombstone GC round: this node promises to reject writes
+// with timestamps up to m.Horizon. It returns this node's actor ID in version vectors, or 0 if that ID may have
+// changed since m.Horizon.
+func (r *Repair) fenceOldWritesForGCRound(m *replica.RoundStep, partitions ring.Set) (actor uint64, err error) {
+	x := &gcRoundState{
 		horizon:    m.Horizon,
 		partitions: partitions,
 		generation: r.store.Generation(m.Epoch),
@@ -123,7 +126,7 @@ func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.S
 	x.extendExpiry()
 	switch {
 	case m.Horizon > r.store.Clock.StampFromNow(-r.life.MaxRequest):
-		// Writes below the proposed horizon may still be in flight.
+		// Refuse a tombstone GC horizon this recent, because writes with lower timestamps may still be in flight.
 		return 0, errs.ClockSkew
 	case partitions.Overlaps(r.store.Damage.IncompletePartitions()):
 		return 0, errs.Damaged
@@ -134,10 +137,12 @@ func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.S
 	}
 	r.rounds.Lock()
 	defer r.rounds.Unlock()
-	// A new round for a partition means that the coordinator has abandoned any earlier round for it.
-	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *roundState) bool {
+	// Drop earlier tombstone GC rounds for the same partitions. The coordinator starts a new round only after
+	// abandoning the previous one.
+	maps.DeleteFunc(r.rounds.byID, func(_ uint64, old *gcRoundState) bool {
 		if old.partitions.Overlaps(partitions) {
-			old.expires.Store(0) // This also ends the merge of the old round.
+			// Expiring the old round also stops its background fetch.
+			old.expires.Store(0)
 		}
 		return old.expired()
 	})
@@ -148,9 +153,10 @@ func (r *Repair) closeTimestampsForRound(m *replica.RoundStep, partitions ring.S
 	return actor, nil
 }
 
-// continueRound performs the second or third step of a horizon round: merging the other owners' records, or storing
-// the horizon. For a merge it returns the progress, and the partitions that did not fit on the disk.
-func (r *Repair) continueRound(
+// continueGCRound performs the second or third step of a tombstone GC round: fetching missing records from the
+// other owners, or saving the new GC horizon. For a fetch it returns the progress, and the partitions that did not
+// fit on the disk.
+func (r *Repair) continueGCRound(
 	m *replica.RoundStep, partitions ring.Set, deadline time.Time,
 ) (progress uint64, unstored ring.Set, err error) {
 	r.rounds.Lock()
@@ -158,7 +164,7 @@ func (r *Repair) continueRound(
 	r.rounds.Unlock()
 	sameRound := x != nil && x.generation.Epoch == m.Epoch && x.horizon == m.Horizon
 	switch {
-	case x == nil && m.Step == replica.RoundRecord && r.isHorizonRecorded(partitions, m.Horizon):
+	case x == nil && m.Step == replica.RoundRecord && r.isGCHorizonSaved(partitions, m.Horizon):
 		return 0, nil, nil // The step is repeated because its first answer was lost.
 	case !sameRound || x.expired():
 		return 0, nil, errs.Stale
@@ -167,18 +173,18 @@ func (r *Repair) continueRound(
 	case m.Step == replica.RoundMerge:
 		x.extendExpiry()
 		// Stop waiting before the deadline, so that the reply arrives in time.
-		err = r.awaitMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
+		err = r.awaitReplicaMerge(x, m.Owners, deadline.Add(-r.life.MaxRequest/4))
 		if errors.Is(err, errs.NoSpace) {
 			unstored = x.unstored
 		}
 		return x.progress.Load(), unstored, err
 	}
-	return 0, nil, r.recordHorizon(x, m)
+	return 0, nil, r.saveGCHorizon(x, m)
 }
 
-// recordHorizon performs a round's last step, which stores the new horizon. It fails unless the merge has
-// succeeded.
-func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
+// saveGCHorizon stores the new tombstone GC horizon, which is the last step of a GC round. It fails unless this
+// node has fetched all its missing records from the other owners.
+func (r *Repair) saveGCHorizon(x *gcRoundState, m *replica.RoundStep) error {
 	if _, err := run.Wait(r.life.Context(), run.Now(), x.merged); err != nil || x.mergeErr != nil {
 		return errs.Invalid
 	}
@@ -191,8 +197,8 @@ func (r *Repair) recordHorizon(x *roundState, m *replica.RoundStep) error {
 	return nil
 }
 
-// isHorizonRecorded reports whether all the partitions already have this horizon or a later one.
-func (r *Repair) isHorizonRecorded(partitions ring.Set, horizon uint64) bool {
+// isGCHorizonSaved reports whether the tombstone GC horizon of all the partitions has reached the given timestamp.
+func (r *Repair) isGCHorizonSaved(partitions ring.Set, horizon uint64) bool {
 	for p := range partitions.All() {
 		if r.store.Horizons.ForPartition(p).Recorded < horizon {
 			return false
@@ -201,9 +207,9 @@ func (r *Repair) isHorizonRecorded(partitions ring.Set, horizon uint64) bool {
 	return true
 }
 
-// awaitMerge starts the round's merge if necessary, and waits for it. errs.Overloaded means that the caller should
-// ask again.
-func (r *Repair) awaitMerge(x *roundState, owners []uint64, deadline time.Time) error {
+// awaitReplicaMerge starts mergeFromOtherOwners in the background if necessary, and waits for its result.
+// errs.Overloaded means that the caller should ask again.
+func (r *Repair) awaitReplicaMerge(x *gcRoundState, owners []uint64, deadline time.Time) error {
 	begun := x.merging.Swap(true)
 	if !begun {
 		started := r.life.Workers.Run(func() {
@@ -225,18 +231,19 @@ func (r *Repair) awaitMerge(x *roundState, owners []uint64, deadline time.Time) 
 	return errs.NotReady
 }
 
-// mergeFromOtherOwners fetches the records that this node lacks from the other owners, and syncs them to disk. If
-// the round expires, the fetched records stay, and the next round has less to do.
+// mergeFromOtherOwners prepares for tombstone GC by fetching the records that this node lacks from the other
+// owners, and syncing them to disk. If it is interrupted, the fetched records stay, and the next attempt has less
+// to do.
 //
-// Records newer than the proposed horizon are fetched too. Such a record may have overwritten a delete that this
+// Records newer than the proposed GC horizon are fetched too. Such a record may have overwritten a delete that this
 // node missed, and skipping it would leave the deleted value here.
-func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
+func (r *Repair) mergeFromOtherOwners(x *gcRoundState, owners []uint64) error {
 	v := r.cluster.View()
 	others := r.otherOwners(owners)
 	upTo := x.horizon
-	if r.isHorizonRecorded(x.partitions, x.horizon) {
-		// The coordinator repeats the current horizon because it has seen no new writes. Compare the newest writes
-		// too, in case only other owners accepted some.
+	if r.isGCHorizonSaved(x.partitions, x.horizon) {
+		// The coordinator has seen no new writes, and so has left the tombstone GC horizon unchanged. Compare the
+		// newest writes too, in case only other owners accepted some.
 		upTo = math.MaxUint64
 	}
 	for i, uid := range others {
@@ -258,7 +265,7 @@ func (r *Repair) mergeFromOtherOwners(x *roundState, owners []uint64) error {
 				x.progress.Store(mergeProgress(v, chunk.Partitions, i, len(others), result.End))
 			}
 			if r.store.Place().Number != x.generation.Epoch {
-				// The epoch has changed, so the round's horizon can no longer be recorded.
+				// Give up, because a tombstone GC round must finish in the membership epoch in which it began.
 				return errs.Stale
 			}
 			// A long-running merge has more work to lose, so it gets more tries.

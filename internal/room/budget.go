@@ -14,11 +14,11 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A Budget hands out a limited number of bytes of memory in first-come, first-served order. A single claim may
-// exceed the limit while no other claim holds memory.
+// A Budget hands out a limited number of bytes of memory in first-come, first-served order. A single reservation
+// may exceed the limit while it is the only one.
 type Budget struct {
 	limit int64
-	// claimed is the number of bytes reserved by claims and by Acquire.
+	// claimed is the number of bytes reserved through a Claim or with Acquire.
 	claimed atomic.Int64
 	// unclaimed is the number of bytes charged with Add.
 	unclaimed atomic.Int64
@@ -35,8 +35,9 @@ func NewBudget(limit int64) *Budget {
 	return &Budget{limit: limit, queueHead: run.NewSemaphore(1), freed: run.NewSignal()}
 }
 
-// Add charges n bytes that belong to no claim, or releases them if n is negative. It returns the total number of
-// bytes in use. Bytes charged this way leave less memory for claims, but one claim at a time can always proceed.
+// Add counts n bytes as used without waiting for a reservation, or releases them if n is negative. It returns the
+// total number of bytes in use. These bytes leave less memory to reserve, but one reservation at a time is always
+// granted.
 func (b *Budget) Add(n int64) (all int64) {
 	all = b.unclaimed.Add(n) + b.claimed.Load()
 	if n < 0 {
@@ -48,7 +49,7 @@ func (b *Budget) Add(n int64) (all int64) {
 // Load returns the total number of bytes in use.
 func (b *Budget) Load() int64 { return b.Add(0) }
 
-// Beside returns the number of bytes charged with Add, outside of any claim.
+// Beside returns the number of bytes that were counted with Add instead of being reserved.
 func (b *Budget) Beside() (unclaimedBytes int64) { return b.unclaimed.Load() }
 
 // Acquire waits until it can reserve need() bytes, and returns that amount. The result of need may change during
@@ -87,7 +88,7 @@ func (b *Budget) reserveIfNoWaiters(n, alreadyHeld int64) bool {
 }
 
 // reserveIfFits reserves n more bytes for a caller that holds alreadyHeld bytes. It succeeds if the bytes fit
-// within the budget or no other claim holds any memory.
+// within the budget or nobody else has reserved any memory.
 func (b *Budget) reserveIfFits(n, alreadyHeld int64) bool {
 	for {
 		claimed := b.claimed.Load()

@@ -13,12 +13,13 @@ import (
 )
 
 const (
-	// FreeBytes is how much a claim may use without charging the budget, so that large reads cannot starve small
-	// ones.
+	// FreeBytes is how much memory each caller may use without charging the budget, so that large reads cannot
+	// starve small ones.
 	FreeBytes = 32 << 10
-	// tinyBytes is the value size up to which Take skips looking up the claim in the context.
+	// tinyBytes is the value size up to which Take charges no memory, which saves a context lookup.
 	tinyBytes = 1 << 10
-	// A claim in no-wait mode may use at most maxNoWaitBytes, and at most 1/noWaitBudgetDivisor of the budget.
+	// A read that must not wait for memory may use at most maxNoWaitBytes, and at most 1/noWaitBudgetDivisor of the
+	// budget.
 	maxNoWaitBytes      = 8 << 20
 	noWaitBudgetDivisor = 8
 	// windowBytes is the target size of the values in one batch of Claim.Windows.
@@ -28,8 +29,8 @@ const (
 // ErrFull means that a read failed because the memory budget is exhausted.
 var ErrFull = fmt.Errorf("%w: other callers hold all the memory for values that are being sent; try again", errs.Overloaded)
 
-// A Claim tracks one caller's share of a Budget. It is also the context of that caller's reads, which must run one
-// at a time. The methods called during a read treat a nil Claim as unlimited.
+// A Claim is one caller's memory reservation in a Budget. It is also the context of that caller's reads, which must
+// run one at a time. The methods called during a read treat a nil Claim as unlimited.
 type Claim struct {
 	context.Context
 	budget *Budget
@@ -48,7 +49,7 @@ type Claim struct {
 
 type claimKey struct{}
 
-// Claim returns an empty claim on b that wraps ctx.
+// Claim returns an empty memory reservation in b, which is also a context that wraps ctx.
 func (b *Budget) Claim(ctx context.Context) *Claim { return &Claim{Context: ctx, budget: b} }
 
 // Begin initializes c in place, as an alternative to Budget.Claim for an embedded Claim. c must not hold any
@@ -58,13 +59,13 @@ func (c *Claim) Begin(ctx context.Context, b *Budget) {
 	c.budget = b
 }
 
-// Of returns the claim that ctx carries, or nil.
+// Of returns the memory reservation that ctx carries, or nil.
 func Of(ctx context.Context) *Claim {
 	c, _ := ctx.Value(claimKey{}).(*Claim)
 	return c
 }
 
-// Value implements context.Context, and lets Of find the claim in derived contexts.
+// Value implements context.Context. It lets the function Of find c in derived contexts.
 func (c *Claim) Value(key any) any {
 	if key == (claimKey{}) {
 		return c
@@ -72,30 +73,33 @@ func (c *Claim) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// Take charges one value of n bytes to the claim in ctx, and reports whether it fits. Tiny values are not charged.
-func Take(ctx context.Context, n int) bool { return n <= tinyBytes || Of(ctx).Take(n) }
+// Take adds one value's size to the memory reservation in ctx, and reports whether it fits. Tiny values are not
+// charged.
+func Take(ctx context.Context, valueBytes int) bool {
+	return valueBytes <= tinyBytes || Of(ctx).Take(valueBytes)
+}
 
-// Take charges n more bytes if they fit in the budget, and reports whether they did. It never blocks.
-func (c *Claim) Take(n int) bool {
+// Take reserves more memory if it fits in the budget, and reports whether it did. It never blocks.
+func (c *Claim) Take(bytes int) bool {
 	if c == nil {
 		return true
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.growLocked(c.mu.used + int64(n))
+	return c.growReservationLocked(c.mu.used + int64(bytes))
 }
 
-// Cover ensures that the claim is charged for bytesRead, the total read since Release, and reports whether that
-// fits in the budget. Use it after reading from a store that may not charge claims itself.
+// Cover grows the memory reservation to bytesRead, the total read since Release, and reports whether that fits in
+// the budget. Use it after reading from a store that may not call Take itself.
 func (c *Claim) Cover(bytesRead int) (fitsInBudget bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ok := c.growLocked(max(c.mu.used, int64(bytesRead)))
+	ok := c.growReservationLocked(max(c.mu.used, int64(bytesRead)))
 	c.mu.wouldHaveWaited = c.mu.wouldHaveWaited || (!ok && c.mu.noWait)
 	return ok
 }
 
-func (c *Claim) growLocked(used int64) bool {
+func (c *Claim) growReservationLocked(used int64) bool {
 	switch more := used - c.mu.held; {
 	case used <= FreeBytes || more <= 0:
 	case c.mu.granted:
@@ -113,8 +117,8 @@ func (c *Claim) growLocked(used int64) bool {
 	return true
 }
 
-// Wait releases the claim's memory and waits until it can reserve n bytes. Call it after a failed Take, once all
-// values read so far have been dropped. The next read then succeeds however much memory it needs.
+// Wait releases all memory that c holds and waits until it can reserve n bytes. Call it after a failed Take, once
+// all values read so far have been dropped. The next read then succeeds however much memory it needs.
 func (c *Claim) Wait(ctx context.Context, deadline time.Time, n int) error {
 	c.mu.Lock()
 	noWait := c.mu.noWait
@@ -146,7 +150,7 @@ func (c *Claim) Reserve(ctx context.Context, deadline time.Time, n int) error {
 	return c.Wait(ctx, deadline, int(min(int64(n), c.budget.limit/4)))
 }
 
-// Keep ends a read and resizes the claim's reservation to bytesInUse.
+// Keep ends a read and resizes the memory reservation to bytesInUse.
 func (c *Claim) Keep(bytesInUse int) {
 	if c == nil {
 		return
@@ -205,9 +209,9 @@ func (c *Claim) Short() (ranOutOfMemory bool) {
 	return c.mu.wouldHaveWaited
 }
 
-// Windows yields the keys in batches of up to maxKeys for GetMany, and releases the claim after each batch. If a
-// batch runs out of memory (c.Short returns true), the caller must drop its results. The same keys are then yielded
-// again, starting with a single key whose read may wait for memory.
+// Windows yields the keys in batches of up to maxKeys for GetMany, and releases the reserved memory after each
+// batch. If a batch runs out of memory (c.Short returns true), the caller must drop its results. The same keys are
+// then yielded again, starting with a single key whose read may wait for memory.
 func (c *Claim) Windows(keys []string, maxKeys int) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {
 		defer c.Hurry(false)

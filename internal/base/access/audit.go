@@ -71,7 +71,7 @@ func (a *auditLog) logGrantsSet(grants []Grant) {
 
 func (a *auditLog) logRefusal(from Origin, name, operation string, why error) {
 	a.refusals.Add(1)
-	omitted, ok := a.allowRefusalLine(run.Now())
+	omitted, ok := a.allowLoggingRefusal(run.Now())
 	if !ok {
 		a.omitted.Add(1)
 		return
@@ -83,9 +83,9 @@ func (a *auditLog) logRefusal(from Origin, name, operation string, why error) {
 	a.log.Warn("kvstore: audit: access denied", line...)
 }
 
-// allowRefusalLine reports whether the rate limit allows logging a refusal now. If so, it also returns how many
+// allowLoggingRefusal reports whether the rate limit allows logging a refusal now. If so, it also returns how many
 // refusals were omitted since the last logged one.
-func (a *auditLog) allowRefusalLine(now time.Time) (omitted int, ok bool) {
+func (a *auditLog) allowLoggingRefusal(now time.Time) (omitted int, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if now.Sub(a.mu.windowStart) >= refusalWindow {

@@ -114,7 +114,8 @@ func (c *Caller) Sees(key string) (canRead bool) { return c.May(Read, key) }
 // Narrow returns the longest extension of a scan's prefix that still matches every key that the caller may read.
 // The owners then send fewer keys that have to be discarded. The results must still be filtered with Sees.
 //
-// The empty prefix is never extended: keys in a group are authorized by the group's name, but do not start with it.
+// The empty prefix is never extended, because the scan would then miss keys in key groups. Access to such a key
+// depends on its group's name, but the encoded key does not start with that name.
 func (c *Caller) Narrow(prefix string) (longerPrefix string) {
 	if prefix == "" {
 		return ""
@@ -123,8 +124,8 @@ func (c *Caller) Narrow(prefix string) (longerPrefix string) {
 	return longer
 }
 
-// NarrowUngrouped is like Narrow, but also extends the empty prefix, so it suits only scans that skip keys in
-// groups. ok is false if the caller may read no key with the prefix.
+// NarrowUngrouped is like Narrow, but also extends the empty prefix. The result does not match keys that belong to
+// a key group, so use it only for scans that skip those. ok is false if the caller may read no key with the prefix.
 func (c *Caller) NarrowUngrouped(prefix string) (longer string, ok bool) {
 	r := c.rights()
 	if r == nil {
@@ -163,7 +164,8 @@ func (r *rights) allows(class Class, target string) bool {
 	return false
 }
 
-// coversKey reports whether the set covers key. A key that belongs to a group is matched by the group's name.
+// coversKey reports whether key starts with one of the prefixes. For a key in a key group, it tests the group's
+// name instead.
 func (p *prefixTree) coversKey(key string) bool {
 	if p.coversAll() {
 		return true

@@ -118,7 +118,8 @@ func checkPrefixes(field string, given []string) *GrantError {
 	for i, prefix := range given {
 		switch {
 		case strings.HasPrefix(prefix, "\xff"):
-			// Group keys start with this byte, and a prefix must not match part of their binary encoding.
+			// Reject the prefix. The byte 0xff starts the binary encoding of keys in a key group, which are
+			// authorized by the group's name instead.
 			return &GrantError{Field: field, Item: i, Why: "a prefix must not begin with the byte 0xff; for a group give its name"}
 		case strings.Contains(prefix, "*"):
 			return &GrantError{Field: field, Item: i,

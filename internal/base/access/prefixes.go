@@ -59,8 +59,8 @@ func buildPrefixTree(sorted []string) *prefixTree {
 
 func (p *prefixTree) isLeaf() bool { return p != nil && p.branches == nil }
 
-// candidateSubtree returns the only subtree whose prefixes can cover name or start with it, or nil. It examines
-// only the bytes at which the tree branches, so the caller must compare the rest.
+// candidateSubtree returns the only subtree whose entries can be a prefix of name or start with name, or nil. It
+// examines only the bytes at which the tree branches, so the caller must compare the rest.
 func (p *prefixTree) candidateSubtree(name string) *prefixTree {
 	for p != nil && !p.isLeaf() && len(name) > len(p.shared) {
 		i := slices.Index(p.branchBytes, name[len(p.shared)])
@@ -78,8 +78,9 @@ func (p *prefixTree) covers(name string) bool {
 	return p.isLeaf() && strings.HasPrefix(name, p.shared)
 }
 
-// narrowPrefix returns the longest common prefix of all names that start with prefix and are covered by the set. If
-// there are no such names, it returns prefix and false.
+// narrowPrefix extends prefix as far as possible without excluding any name that the set matches. For example, the
+// set {"user/a", "user/b"} narrows "us" to "user/". If the set matches no name with that prefix, it returns prefix
+// and false.
 func (p *prefixTree) narrowPrefix(prefix string) (longer string, ok bool) {
 	p = p.candidateSubtree(prefix)
 	if p != nil && strings.HasPrefix(p.shared, prefix) {

@@ -10,18 +10,20 @@ const (
 	WaitBack = true
 	// ReadRepair extends read repair to all owners that are behind, beyond those that the quorum needs.
 	ReadRepair = true
-	// Digests keeps a read from returning while an owner's digest may stand for a value that the read has not fetched.
+	// Digests makes a read fetch an owner's full value if that owner's digest matches no value that the read
+	// already has.
 	Digests = true
 	// SpareReads makes a read or scan ask another owner when the first ones are slow (a hedged read).
 	SpareReads = true
 	// SlowLast makes the coordinator ask slow or unresponsive owners last.
 	SlowLast = true
-	// LookAgain repeats a read whose read repair took so long that an owner may have lost the record and recovered
-	// since.
+	// LookAgain repeats a read whose read repair was very slow. In that time, an owner that counted towards the
+	// quorum may have lost the record.
 	LookAgain = true
-	// Disputed keeps a read from trusting a minority for a value that another owner may have deleted and purged (I5).
+	// Disputed keeps a read from returning a value on the word of a minority of owners, if another owner may have
+	// deleted the value and purged the tombstone (I5).
 	Disputed = true
-	// SpannedRound repeats a read that found nothing if a horizon may have advanced between the owners' answers.
+	// SpannedRound repeats a read that found nothing if tombstone GC may have advanced between the owners' answers.
 	SpannedRound = true
 	// TTL makes reads treat an expired value as missing.
 	TTL = true
@@ -37,26 +39,28 @@ const (
 	BatchStatus = true
 	// Expiry drops queued work whose deadline has passed, instead of starting it.
 	Expiry = true
-	// JoinFence rejects writes while the cluster agrees on an epoch that assumes that there is no data yet.
+	// JoinFence rejects writes while nodes join an empty cluster, because such a join reassigns partitions without
+	// moving data.
 	JoinFence = true
 	// Sessions makes a session's reads include every version that the session has already seen.
 	Sessions = true
-	// SessionStamps gives a session's plain write a timestamp above every version of the key that the session has seen.
+	// SessionStamps gives a session's last-writer-wins write a timestamp above every version of the key that the
+	// session has seen.
 	SessionStamps = true
 )
 
 // These rules govern causal writes.
 const (
-	// FreshActors gives a node a new actor ID for causal writes at each start and after data loss, so that no dot is
-	// reused (I6).
+	// FreshActors gives a node a new version vector actor ID at each start and after data loss, so that no two
+	// writes get the same ID (I6).
 	FreshActors = true
-	// CausalActors uses different actor IDs for causal and plain writes.
+	// CausalActors uses different actor IDs for causal and last-writer-wins writes.
 	CausalActors = true
 	// KeyLocks serializes the causal writes to a key at their coordinator.
 	KeyLocks = true
 	// SyncFirst sends a causal write to other owners only if the coordinator has synced it locally.
 	SyncFirst = true
-	// KeepUnseen makes a causal write keep the siblings that its author has not seen.
+	// KeepUnseen makes a causal write keep the siblings that the writing client has not read.
 	KeepUnseen = true
 	// SiblingLimit enforces the limits on a key's siblings.
 	SiblingLimit = true
@@ -97,44 +101,47 @@ const (
 	HintYield = true
 	// CountedRoom refuses a sloppy-quorum hint that cannot be stored, instead of only marking its partition for repair.
 	CountedRoom = true
-	// ClosedHints keeps horizons at or below every member's closed timestamp for sloppy-quorum hints, and rejects older
-	// hints (I1).
+	// ClosedHints keeps tombstone GC from advancing past any undelivered sloppy-quorum hint, and rejects new hints
+	// that GC may already have passed (I1).
 	ClosedHints = true
 	// Exchange enables background anti-entropy between owners.
 	Exchange = true
-	// NeedCut keeps a repair request pending until anti-entropy has covered the timestamps of the missed writes.
+	// NeedCut keeps a partition marked for repair until anti-entropy has compared records as recent as the missed
+	// writes.
 	NeedCut = true
 	// Yield slows down hint delivery and anti-entropy while client writes are slow.
 	Yield = true
 	// Sums lets owners with equal partition checksums skip comparing their records.
 	Sums = true
-	// UnknownSums distrusts partition checksums after a restart, data loss or new epoch, until a horizon round has
-	// merged the owners' records (I5).
+	// UnknownSums distrusts partition checksums after a restart, data loss or new epoch, until tombstone GC has
+	// reconciled the owners' records (I5).
 	UnknownSums = true
 )
 
 // These rules govern the purging of tombstones (I5). A horizon is the timestamp up to which all owners have every
 // write, and a round is one attempt to advance it.
 const (
-	// Rounds runs the background rounds that advance horizons, so that tombstones can be purged.
+	// Rounds runs the background protocol in which owners agree on which tombstones may be purged.
 	Rounds = true
-	// AllOwners makes a horizon round fail unless every owner takes part.
+	// AllOwners makes a tombstone GC round fail unless every owner takes part.
 	AllOwners = true
-	// Merge makes the owners merge their records before they record a new horizon.
+	// Merge makes the owners fetch each other's records before they advance the tombstone GC horizon.
 	Merge = true
-	// Purge lets compactions purge only the tombstones at or below the horizon.
+	// Purge lets compactions purge only the tombstones that all owners are known to have.
 	Purge = true
-	// ClosedStamp makes an owner reject new writes at or below its closed timestamp.
+	// ClosedStamp makes an owner keep its promise to reject new writes at or below a given timestamp.
 	ClosedStamp = true
-	// Late makes a coordinator reject its own causal write if the closed timestamp has passed it or the horizon has
-	// moved.
+	// Late makes a coordinator reject a causal write if, while it prepared the write, the timestamp became too old
+	// to accept or tombstone GC advanced.
 	Late = true
-	// ForgottenBase removes values that this owner has since purged from the record that a CRDT mutation starts from.
+	// ForgottenBase keeps a CRDT mutation from resurrecting values that this owner purged after the mutation had
+	// read them.
 	ForgottenBase = true
-	// ShortRounds limits a horizon round to as many partitions as can finish in time, and keeps waiting for a merge
-	// that makes progress.
+	// ShortRounds limits a tombstone GC round to as many partitions as can finish in time. It also keeps waiting
+	// for a slow owner that makes progress.
 	ShortRounds = true
-	// SameHorizon makes a node that lost unsynced writes keep only the horizons that the other owners have too.
+	// SameHorizon makes a node that lost unsynced writes discard its tombstone GC horizons if they differ from the
+	// other owners'.
 	SameHorizon = true
 )
 
@@ -149,7 +156,7 @@ const (
 	HealCloses = true
 	// HealDrop makes a recovering owner drop the values that the other owners have deleted and purged.
 	HealDrop = true
-	// FillHighest rebuilds a partition mainly from the owner with the highest horizon.
+	// FillHighest rebuilds a partition mainly from the owner whose tombstone GC has advanced furthest.
 	FillHighest = true
 	// OldCopy detects a stale data directory, such as a restored disk snapshot.
 	OldCopy = true
@@ -185,11 +192,12 @@ const (
 	PullStayers = true
 	// AwaitPulls ends a move only after all receiving owners report that streaming is complete.
 	AwaitPulls = true
-	// PullForgets makes a new owner that streams a partition again drop what the old owners have purged meanwhile (I5).
+	// PullForgets makes a new owner that streams a partition a second time delete the local values that the old
+	// owners have deleted and purged since the first time (I5).
 	PullForgets = true
 	// DropFirst drops data left over from an earlier ownership before a node gains the partition again.
 	DropFirst = true
-	// MovePause suspends horizon rounds for moving partitions (I5).
+	// MovePause suspends tombstone GC rounds for moving partitions (I5).
 	MovePause = true
 	// CausalOwners lets only the old owners of a moving partition coordinate causal writes.
 	CausalOwners = true
@@ -204,94 +212,111 @@ const (
 	StrictBallots = true
 	// Votes makes an owner withhold its vote from a write below a ballot that it has promised.
 	Votes = true
-	// CausalVotes does not count an owner's acknowledgement of a causal write while that owner has an open promise for
-	// the key.
+	// CausalVotes ignores an owner's acknowledgement of a causal write while a Paxos ballot for the key is
+	// unfinished at that owner. The ballot may not have seen the write.
 	CausalVotes = true
-	// Lapsed makes strong calls treat an owner's answer as contested once the lease of its open promise has expired.
+	// Lapsed makes Paxos calls distrust an owner's answer if that owner has promised a ballot that did not finish
+	// within its lease.
 	Lapsed = true
-	// ShownHorizon treats two "not found" answers as different if the horizon changed, because a delete may have been
-	// purged in between.
+	// ShownHorizon treats two "not found" answers as different if tombstone GC advanced between them, because a
+	// delete may have been purged in that time.
 	ShownHorizon = true
-	// ExactNewer makes an owner reject a write only for a newer record of the same key, not for a table's upper bound
-	// on versions.
+	// ExactNewer makes an owner look up the key before it rejects a write as superseded. A table's maximum version
+	// is not enough, because it may belong to another key.
 	ExactNewer = true
-	// MissedBallots makes an owner reject the read repair of a causal record that has missed a ballot.
+	// MissedBallots makes an owner reject the read repair of a causal record that was written without knowledge of
+	// a Paxos ballot for its key.
 	MissedBallots = true
-	// MissedRecords keeps the horizon from passing a record that an open ballot has not seen.
+	// MissedRecords keeps the tombstone GC horizon below any record that an unfinished Paxos ballot has not seen.
 	MissedRecords = true
-	// VitalBallots lets a full volume accept no-op proposals and strong deletes.
+	// VitalBallots lets a node with a full disk accept Paxos proposals that delete a key or keep its current value.
 	VitalBallots = true
-	// StartBlanket makes a range promise at startup, to cover the promises that the restart has erased.
+	// StartBlanket makes a starting node promise one Paxos ballot for all keys, to replace the per-key promises
+	// that the restart has erased.
 	StartBlanket = true
-	// HealBlanket makes a range promise after recovery from data loss, to cover promises that may have been lost.
+	// HealBlanket makes a node promise one Paxos ballot for all keys that it has recovered after data loss, to
+	// replace per-key promises that may have been lost.
 	HealBlanket = true
-	// MoveBlanket makes a range promise after streaming a partition, to cover the old owners' promises.
+	// MoveBlanket makes a new owner promise one Paxos ballot for all keys of a streamed partition, to replace the
+	// old owners' per-key promises.
 	MoveBlanket = true
-	// DeleteBlanket makes a causal delete respect a range promise even if Paxos has never been used on its key.
+	// DeleteBlanket makes a causal delete respect a Paxos promise for a whole key range, even if Paxos has never
+	// been used on the deleted key.
 	DeleteBlanket = true
 )
 
 // These rules keep reads consistent with Paxos ballots (I11).
 const (
-	// Firm makes a strong read count only the answers that no open ballot can undo.
+	// Firm makes a strong read count only the answers that no unfinished Paxos ballot can undo.
 	Firm = true
 	// SlowRead keeps a strong read from trusting answers so old that an owner may have lost the record and recovered
 	// since.
 	SlowRead = true
-	// ContestedReads keeps a majority read from relying on a write that a ballot has not seen.
+	// ContestedReads keeps a majority read from relying on a write that a concurrent Paxos ballot has not seen, and
+	// so may undo.
 	ContestedReads = true
-	// ReadOnce keeps a majority read from returning a plain write that may still be retried with a new timestamp.
+	// ReadOnce keeps a majority read from returning a last-writer-wins write that may still be retried with a new
+	// timestamp.
 	ReadOnce = true
-	// ReadBlankets keeps a majority read from relying on a record that a ballot behind a range promise may have missed.
+	// ReadBlankets extends ContestedReads to Paxos ballots that an owner remembers only as a promise for a whole
+	// key range.
 	ReadBlankets = true
-	// ReadExpiry makes a majority read have a recent expiry confirmed, or delete the value.
+	// ReadExpiry makes a majority read that finds a just-expired value confirm the expiry with the owners, or
+	// delete the value. Otherwise a node with a slower clock could return the value again.
 	ReadExpiry = true
-	// LatePlain hides a plain write that arrived too late to be seen by a higher ballot that wrote a causal record.
+	// LatePlain hides a last-writer-wins write that arrived too late for a Paxos write with a higher ballot to see
+	// it. If the Paxos write created a causal record, the late write would otherwise appear as a sibling.
 	LatePlain = true
 )
 
 // These rules govern no-op proposals, which propose the current value again under a new ballot (I11).
 const (
-	// Seal makes a strong call answer only from a chosen record, and send a no-op proposal first if necessary.
+	// Seal makes a strong call return only a value that Paxos has chosen. If that is uncertain, the call first
+	// proposes the value again.
 	Seal = true
-	// SealVersion makes a no-op proposal keep the value's version.
+	// SealVersion keeps a value's version unchanged when Paxos proposes the value again.
 	SealVersion = true
-	// SeenSeals makes a causal write also replace the re-proposed copies of the values that its author has seen.
+	// SeenSeals makes a causal write that replaces a value also replace the copies that Paxos made by proposing
+	// that value again.
 	SeenSeals = true
-	// MissedSeals drops a re-proposed value if an owner has a causal write that replaced the original without seeing
-	// the copy.
+	// MissedSeals drops the copy that Paxos made by proposing a value again, if a concurrent causal write has
+	// replaced the original.
 	MissedSeals = true
 	// SealExpiry makes a no-op proposal delete a value that has expired.
 	SealExpiry = true
 	// LowSeals makes a no-op proposal use the lowest possible ballot.
 	LowSeals = true
-	// SealSiblings makes a no-op proposal give every sibling a dot above all lower ballots.
+	// SealSiblings gives every sibling a timestamp above all earlier ballots when Paxos proposes the siblings
+	// again.
 	SealSiblings = true
 )
 
 // These rules govern strong writes and their retries (I11).
 const (
-	// Receipts resolves a strong write of unknown outcome by looking for its receipt in the key's current record.
+	// Receipts resolves a Paxos write of unknown outcome by looking for its ballot in the list of applied writes
+	// (receipts) in the key's record.
 	Receipts = true
-	// Since tracks how far back a record's receipts reach, so that a discarded receipt is not mistaken for a lost
-	// write.
+	// Since tracks how far back a record's list of applied Paxos writes reaches. Otherwise a write that was trimmed
+	// from the list would seem never to have been applied.
 	Since = true
-	// Bases makes owners remember the plain writes that strong writes were built on.
+	// Bases makes owners remember which last-writer-wins values a Paxos write has read and modified.
 	Bases = true
-	// PlainOnce orders majority writes with ballots, so that a plain write is not repeated after a strong write was
-	// built on it.
+	// PlainOnce keeps a last-writer-wins write at a majority level from being retried after a Paxos write has read
+	// and modified its value. The write would otherwise take effect twice.
 	PlainOnce = true
 	// AgreedTime makes a strong write evaluate expiry by the time that most members' clocks show.
 	AgreedTime = true
-	// Beside keeps causal writes as siblings of a proposal that includes them, until they are known to be chosen.
+	// Beside keeps the causal writes that a Paxos proposal replaces as siblings until the proposal is chosen.
+	// Otherwise their values could be lost if the proposal fails.
 	Beside = true
 	// SharedPhases lets a Paxos phase for a batch of calls continue as long as any of those calls is still waiting.
 	SharedPhases = true
 	// LastRun calls an Update's function again only when its earlier write can no longer take effect.
 	LastRun = true
-	// Renewal gives a mutation a new dot if it took effect only through a later ballot.
+	// Renewal gives a CRDT mutation a new write ID if it took effect only because a later Paxos ballot adopted it.
 	Renewal = true
-	// SentExpiry postpones a write if other calls in its batch were already shown the deletion of an expired value.
+	// SentExpiry postpones a write to the next Paxos ballot if the current ballot deletes an expired value.
+	// Otherwise the write would get the version that other callers were given for that delete.
 	SentExpiry = true
 )
 
@@ -299,8 +324,8 @@ const (
 const (
 	// WatchQuorum makes a watch consider itself up to date only when a quorum of owners confirms it.
 	WatchQuorum = true
-	// WatchListed counts an owner's confirmation only if the watch has listed that owner's keys since it began
-	// reporting changes.
+	// WatchListed makes a watch list an owner's keys after subscribing to its changes. Only then does that owner
+	// count towards the watch's quorum.
 	WatchListed = true
 	// WatchOpen keeps a watch from advancing past a reported change whose key it has not read yet.
 	WatchOpen = true
@@ -310,7 +335,7 @@ const (
 	WatchMissing = true
 	// WatchRelist makes a watch list an owner's keys again after reconnecting to that owner.
 	WatchRelist = true
-	// WatchEpoch drops a watch's links when an epoch changes the owners of any partition.
+	// WatchEpoch cancels a watch's subscriptions at the owners when the owners of any partition change.
 	WatchEpoch = true
 	// WatchResend makes an owner resend change reports until the watching node confirms them.
 	WatchResend = true

@@ -18,7 +18,8 @@ const (
 	CatchUp
 	// Round reconciles replicas so that the tombstone GC horizon can advance.
 	Round
-	// Archive uploads data that the backup archive lacks: log tails, incremental patches and initial base backups.
+	// Archive uploads data that the backup archive lacks: WAL segments, incremental backups and initial full
+	// backups.
 	Archive
 
 	numJobs
@@ -37,8 +38,10 @@ var jobPolicies = [numJobs]struct {
 	Heal:    {0, 0.5}, // Recovery is overdue at once, because a replica is missing.
 	CatchUp: {30 * time.Second, 1},
 	// A tombstone GC round counts as overdue ten seconds after it should have run.
-	Round:   {40 * time.Second, 1},
-	Archive: {0, 0.5}, // Writes that are not archived yet would not survive the loss of all disks.
+	Round: {40 * time.Second, 1},
+	// Archiving is overdue at once, because writes that are not archived yet would not survive the loss of all
+	// disks.
+	Archive: {0, 0.5},
 }
 
 const (
@@ -46,9 +49,9 @@ const (
 	minShare = 1.0 / 16
 	// idleCoreReserve is the fraction of CPU cores that is kept idle for bursts of application calls.
 	idleCoreReserve = 1.0 / 16
-	// idleFactor converts idle CPU cores into the fraction of time for which a job may run. The job's own work
-	// reduces the idle cores, so a factor of 2 settles at two thirds of the CPU that the application leaves unused.
-	// Concurrent jobs share that capacity.
+	// A job may run for a fraction of the time equal to idleFactor times the number of idle cores. Its own work
+	// reduces the idle cores, so with a factor of 2 it ends up with two thirds of the CPU that the application
+	// leaves unused. Concurrent jobs share that capacity.
 	idleFactor = 2
 	// maxWriteDelay is the WAL latency at which the disk counts as saturated, and overdue jobs get no extra write
 	// rate. Slowing application writes further would make them time out and create more repair work.

@@ -29,8 +29,8 @@ func (l *DebtLedger) NoteDebtAge(now time.Time, job Job, age time.Duration) {
 
 // SchedulePause records and returns how long the job must pause after working for the given time.
 //
-// On a slow disk one step takes seconds, and a proportional pause could last beyond the job's deadline. The pause
-// therefore ends at the deadline, unless even an overdue job would pause longer.
+// The pause is proportional to the work, and so can be very long on a slow disk. It is cut short at the time when
+// the job becomes overdue, but is never shorter than an overdue job's pause.
 func (l *DebtLedger) SchedulePause(now time.Time, job Job, g Grant, worked time.Duration) time.Duration {
 	pause := g.PauseAfter(worked)
 	if policy := jobPolicies[job]; policy.overdueShare > 0 {

@@ -53,8 +53,8 @@ func (d *ReadLimiter) NoteRead(now time.Time, took time.Duration, concurrent int
 	}
 	limit := d.Limit(now)
 	queued := IsSlowRead(took) && took > 2*d.baseline
-	// A slow read normally joins the running queueCheck. If the read started during a check that has seen no
-	// queueing, that check was triggered by an unrelated outlier, so start a new check.
+	// Start a check for sustained queueing if none is running. Also restart a check that began before this slow
+	// read and has seen no queueing, because an unrelated outlier triggered it.
 	unrelated := d.check.queuedReads == 0 && now.Add(-took).After(d.check.from)
 	if queued && (!d.IsChecking() || unrelated) {
 		d.check = queueCheck{from: now, minConcurrent: concurrent}

@@ -13,7 +13,8 @@ const (
 	Slots = false
 	// Leases makes the leases of Paxos ballots expire immediately.
 	Leases = false
-	// Blankets makes each Paxos range promise cover all keys, and replace per-key promises as early as allowed.
+	// Blankets makes a Paxos acceptor replace its per-key promises, as early as allowed, with a single promise for
+	// all keys.
 	Blankets = false
 	// Sums treats all partition checksums as unknown, so that they never prove two replicas equal.
 	Sums = false

@@ -15,24 +15,26 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A hintDelivery is one message to an owner. It carries either hints or dirty marks.
+// A hintDelivery is one message to an owner. It carries either hints, or a list of partitions that need
+// anti-entropy (dirty marks).
 type hintDelivery struct {
 	owner uint64
 	// hints holds the outbox keys of the hints, and their versions when they were read.
 	hints []store.OutboxEntry
-	// sloppy is set if the hints are sloppy-quorum hints. A message never mixes the two kinds.
+	// sloppy is set if the message carries sloppy-quorum hints. They are never mixed with ordinary hints.
 	sloppy bool
-	// marks holds the dirty marks in the message. Each value is the mark's counter at sending time, which shows
-	// later whether the partition was marked again.
+	// marks holds the partitions that the message reports as needing anti-entropy. Each value counts how often the
+	// partition had been marked when the message was sent, which reveals later whether it was marked again.
 	marks  map[replica.Mark]uint64
 	worked time.Duration // time spent processing the hints
 	bytes  int           // size of the message
 	step   pace.Step
-	// allowance is the adaptive timeout that step was taken from.
+	// allowance adapts the timeout of messages to this owner. step is its backoff level when this message was sent.
 	allowance *pace.Allowance
 	answer    cluster.Answer
-	// shared lists the identical hints for other owners that this message also delivers. See addSharedHints.
-	shared []*hintDelivery
+	// relayed lists the identical hints that the recipient forwards to other owners in its data centre. See
+	// addHintsToRelay.
+	relayed []*hintDelivery
 }
 
 // A hintCursor iterates once over the hints for one owner.
@@ -47,7 +49,7 @@ type hintCursor struct {
 func (h *Hints) deliverDueHints() {
 	up := func(owner uint64) bool {
 		n := h.liveNode(owner)
-		return n != nil && !h.isRemoteLinkBusy(owner, n)
+		return n != nil && !h.isWANLinkBusy(owner, n)
 	}
 	for !h.life.Stopped() {
 		owner, credit, ok := h.handoff.Due(run.Now(), up)
@@ -75,9 +77,9 @@ func (h *Hints) liveNode(owner uint64) *cluster.Node {
 	return nil
 }
 
-// sendToOwner sends up to credit bytes of hints to an owner. If credit is 0, it sends the list of partitions marked
-// dirty instead. It returns false after a failure. If it must first wait for a reply, it sends nothing and returns
-// true, and the reply resumes the delivery.
+// sendToOwner sends up to credit bytes of hints to an owner. If credit is 0, it sends the list of partitions that
+// need anti-entropy instead. It returns false after a failure. If an earlier message must be answered first, it
+// sends nothing and returns true; that answer resumes the delivery.
 func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	to := h.liveNode(owner)
 	f := h.inFlightTo(owner)
@@ -86,7 +88,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	case to == nil:
 		return false
 	case credit == 0 && f.marks:
-		// The dirty marks are already in flight.
+		// The list of partitions that need anti-entropy is already in flight.
 		return true
 	case credit > 0 && (!f.canSendMore() || walkAwaitsAnswers):
 		return true
@@ -101,7 +103,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 	msg := []byte(nil)
 	if credit == 0 {
 		q := replica.Needs{To: to.UID, Epoch: head.Epoch, Stamp: head.Stamp}
-		for _, m := range sortedMarks(h.marks) {
+		for _, m := range sortedDirtyMarks(h.marks) {
 			if m.Target == owner {
 				d.marks[m] = h.marks[m]
 				q.Partitions = append(q.Partitions, m.Partition)
@@ -119,7 +121,7 @@ func (h *Hints) sendToOwner(owner uint64, credit int) bool {
 		if len(q.Records) == 0 {
 			return true
 		}
-		shared := replica.SharedBatch{Shares: h.addSharedHints(d, to, &q), Batch: q}
+		shared := replica.SharedBatch{Shares: h.addHintsToRelay(d, to, &q), Batch: q}
 		if shared.Shares == nil {
 			msg = q.Append(nil)
 		} else {
@@ -245,11 +247,11 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	}
 	began := run.Now()
 	deletes, size, retry := h.collectConfirmedHints(d, reply.Statuses)
-	shared, counts := h.collectConfirmedShares(d, reply.Statuses[len(d.hints):])
+	shared, counts := h.collectRelayedHintAcks(d, reply.Statuses[len(d.hints):])
 	counts = append(counts, backlogDelta{d.owner, len(deletes), size})
 	deletes = append(deletes, shared...)
 	maps.DeleteFunc(d.marks, func(m replica.Mark, sent uint64) bool { return h.marks[m] != sent })
-	for _, m := range sortedMarks(d.marks) {
+	for _, m := range sortedDirtyMarks(d.marks) {
 		deletes = append(deletes, h.dirtyMarkEntry(m, false))
 	}
 	d.worked += run.Since(began)
@@ -268,8 +270,8 @@ func (h *Hints) handleDeliveryReply(d *hintDelivery) {
 	}
 	reply.Credit.After = max(reply.Credit.After, h.store.Throttle.PauseAfter(pace.CatchUp, d.worked))
 	if len(d.hints) > 0 {
-		// Only replies to hints adjust the window. An owner answers known dirty marks without a WAL write, which would
-		// look misleadingly fast.
+		// Adjust the send window only for messages with hints. An owner can acknowledge a list of dirty partitions
+		// without a WAL write, which would look misleadingly fast.
 		f.window.NoteReply(d.answer.Took, d.worked+reply.Credit.After, h.store.Throttle.IsCPUSaturated())
 	}
 	h.handoff.Answered(run.Now(), d.owner, reply.Credit)
@@ -288,8 +290,8 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 		case status == replica.OK:
 			h.Counts.Delivered.Add(1)
 		case status == replica.Behind, misdirected && !d.sloppy:
-			// The rejection is final. A misdirected sloppy-quorum hint is kept instead, because it may be the only
-			// copy of its write.
+			// Delete the hint, because the owner will never accept it. A sloppy-quorum hint that went to the wrong
+			// node is retried instead, because it may be the only copy of its write.
 			h.Counts.Refused.Add(1)
 		default:
 			retry = true
@@ -301,7 +303,7 @@ func (h *Hints) collectConfirmedHints(d *hintDelivery, statuses []replica.Status
 			continue
 		}
 		if hint, err := replica.DecodeHint(e.Key, e.Value); err == nil && needsReaddressing(h.store.Place(), &hint) {
-			// The key's new owners need the hint too, so keep it until it is readdressed.
+			// The key's owners have changed. Keep the hint until it has been copied for the new owners.
 			retry = true
 			continue
 		}
@@ -321,14 +323,15 @@ const maxInFlightBytes = 4 << 20
 // scan starts only when all are answered, so no hint is in flight twice.
 type inFlightState struct {
 	window   pace.Window
-	step     pace.Step // timeout step of the last message
+	step     pace.Step // backoff level of the last message's timeout
 	messages int
 	bytes    int
-	// marks is set while a message with dirty marks is in flight.
+	// marks is set while a list of partitions that need anti-entropy is in flight.
 	marks bool
 	// failed is set if a message has failed. The backoff starts when the other messages are answered.
 	failed bool
-	// unreached lists the owners to which this owner has failed to forward hints during the current scan.
+	// unreached lists the nodes to which the recipient has failed to relay hints. It is reset for each scan of the
+	// stored hints.
 	unreached []uint64
 }
 
@@ -369,9 +372,9 @@ func (f *inFlightState) remove(d *hintDelivery) {
 // hints and returns their replies. A hint is still deleted only when its own owner confirms it (rule:
 // hint-until-held). An owner with a slow WAL is served separately, so that it does not slow down the others.
 
-// isRemoteLinkBusy reports whether n must wait because hints are being delivered to another member of its remote
+// isWANLinkBusy reports whether n must wait because hints are being delivered to another member of its remote
 // data centre.
-func (h *Hints) isRemoteLinkBusy(owner uint64, n *cluster.Node) bool {
+func (h *Hints) isWANLinkBusy(owner uint64, n *cluster.Node) bool {
 	if n.Near || n.Degraded || h.isDeliveringTo(owner) {
 		return false
 	}
@@ -392,9 +395,10 @@ func (h *Hints) isDeliveringTo(owner uint64) bool {
 	return h.cursors[owner] != nil || awaitsAnswers
 }
 
-// addSharedHints finds the other owners in the recipient's data centre that have hints identical to records in q.
-// It adds a delivery to d.shared for each such owner, and returns their shares of the batch in the same order.
-func (h *Hints) addSharedHints(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
+// addHintsToRelay lets one copy of each record cross the WAN for several owners. It finds the other owners in the
+// recipient's data centre for which the same hints are stored, and adds them to d.relayed. For each, in the same
+// order, it returns which records of q the recipient must forward.
+func (h *Hints) addHintsToRelay(d *hintDelivery, to *cluster.Node, q *replica.Batch) (shares []replica.BatchShare) {
 	canPassOn := !to.Near && !to.Degraded && to.SparesLinks()
 	if !canPassOn || q.Counted {
 		return nil
@@ -416,10 +420,10 @@ func (h *Hints) addSharedHints(d *hintDelivery, to *cluster.Node, q *replica.Bat
 			if at < 0 {
 				at = len(shares)
 				shares = append(shares, replica.BatchShare{To: n.UID})
-				d.shared = append(d.shared, &hintDelivery{owner: n.UID})
+				d.relayed = append(d.relayed, &hintDelivery{owner: n.UID})
 			}
 			shares[at].Add(i)
-			d.shared[at].hints = append(d.shared[at].hints, twin)
+			d.relayed[at].hints = append(d.relayed[at].hints, twin)
 		}
 	}
 	return shares
@@ -436,20 +440,20 @@ func (h *Hints) findIdenticalHint(r replica.KeyRecord, owner uint64) (twin store
 	return store.OutboxEntry{Key: e.Key, Version: e.Version}, kept
 }
 
-// hintCount returns the number of hints in d, including the shared hints for other owners.
+// hintCount returns the number of hints in d, including those that the recipient relays to other owners.
 func (d *hintDelivery) hintCount() int {
 	n := len(d.hints)
-	for _, s := range d.shared {
+	for _, s := range d.relayed {
 		n += len(s.hints)
 	}
 	return n
 }
 
-// collectConfirmedShares is like collectConfirmedHints, for the hints that the recipient forwarded to other owners
+// collectRelayedHintAcks is like collectConfirmedHints, for the hints that the recipient forwarded to other owners
 // in its data centre. It also returns the amounts to subtract from their backlogs. An owner that failed may be
 // hanging, so nothing more is forwarded to it during this scan of the outbox.
-func (h *Hints) collectConfirmedShares(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
-	for _, s := range d.shared {
+func (h *Hints) collectRelayedHintAcks(d *hintDelivery, statuses []replica.Status) (deletes []store.OutboxEntry, counts []backlogDelta) {
+	for _, s := range d.relayed {
 		done, size, retry := h.collectConfirmedHints(s, statuses)
 		statuses = statuses[len(s.hints):]
 		deletes = append(deletes, done...)

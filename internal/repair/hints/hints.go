@@ -27,8 +27,8 @@ const (
 	pollEvery = 250 * time.Millisecond
 	// batchDelay is how long hints are collected so that they share one sync.
 	batchDelay = 20 * time.Millisecond
-	// urgentBatchDelay replaces batchDelay if a caller is waiting. Without any delay, the loop would race with the
-	// WAL in a simulation.
+	// urgentBatchDelay replaces batchDelay if a caller is waiting. It is not zero, because the hint goroutine would
+	// then race with the WAL's goroutine and make simulations nondeterministic.
 	urgentBatchDelay = 2 * time.Millisecond
 	// yieldEvery is how many hints are stored or deleted before other goroutines get a turn.
 	yieldEvery = 16
@@ -57,7 +57,8 @@ type Hints struct {
 
 	// The remaining fields are owned by the loop goroutine.
 	handoff *replica.Handoff
-	// marks maps each dirty mark on disk to the number of times that it was set.
+	// marks holds the stored dirty marks, each of which says that an owner needs anti-entropy on a partition. The
+	// value counts how often the mark was set.
 	marks    map[replica.Mark]uint64
 	cursors  map[uint64]*hintCursor    // by owner UID
 	inFlight map[uint64]*inFlightState // by owner UID
@@ -126,7 +127,8 @@ func Open(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, limit int64
 			h.handoff.Kept(hint.Target, 1, e.Size())
 			h.minSloppyStamp = min(h.minSloppyStamp, sloppyHintTimestamp(&hint))
 			if hint.Counted {
-				// A sloppy-quorum hint may be the only copy of an acknowledged write, so it counts as data.
+				// Record that this node is not empty, because a sloppy-quorum hint may be the only copy of an
+				// acknowledged write.
 				st.JoinFence.MarkHasData()
 			}
 		} else if mark, err := replica.DecodeMark(e.Key); err == nil {
@@ -163,12 +165,11 @@ func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []ui
 	case status != replica.OK:
 		done(status)
 	case h.store.Place().Number != epoch && !h.store.Place().Movable():
-		// The key's owners may have changed since the write, and hints are redirected to new owners only once the
-		// cluster's epochs carry rebalancing state.
+		// Reject the hint, because the key's owners may have changed since the write. This cluster has not enabled
+		// rebalancing yet, so nothing would redirect the hint to the new owners.
 		done(replica.NotReady)
 	case h.store.Damage.IsReplacingLostNode():
-		// This node replaces a lost data directory, and does not know which hints its predecessor promised to
-		// reject.
+		// Reject the hint. This node replaces a lost one, which may have promised to accept no hints this old.
 		done(replica.NotReady)
 	default:
 		h.enqueue(missedWrite{KeyRecord: rec, owners: owners, epoch: epoch, sloppy: true, done: done})
@@ -341,7 +342,7 @@ func (h *Hints) processInbox() {
 	h.save(keptHere, in.marks)
 	h.readdressHints()
 	for _, call := range in.calls {
-		// Run the calls after saving, because a call must see the hints that were queued before it.
+		// Run the functions from runInLoop only now, so that they see the hints that were queued before them.
 		call()
 	}
 	h.deliverDueHints()
@@ -367,7 +368,8 @@ func (h *Hints) forwardToFallback(w *missedWrite) bool {
 		owner := v.Node(w.owners[0])
 		nearOwner := owner != nil && owner.Centre == n.Centre
 		if !n.Near && !nearOwner {
-			// A hint stored in a third data centre would cross between data centres twice.
+			// Skip a fallback node that is in neither this node's data centre nor the owner's. The hint would cross
+			// the WAN twice.
 			continue
 		}
 		q := replica.HintRequest{

@@ -22,7 +22,8 @@ type outboxBatch struct {
 	// index maps a key to its position in entries.
 	index  map[string]int
 	deltas []backlogDelta // one for each hint
-	// readdressed is set if the hints were already accepted for other owners, and so must not be rejected.
+	// readdressed is set if the batch copies stored hints to their keys' new owners. These hints were already
+	// acknowledged, so the limits on age and size do not apply.
 	readdressed bool
 }
 
@@ -54,11 +55,12 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 		}
 		for _, uid := range w.owners {
 			if uid == h.store.Self.UID {
-				// If this node's disk rejected the write, it would reject a hint too.
+				// Store no hint for this node itself. Its disk has rejected the write, and would reject the hint
+				// too.
 				continue
 			}
 			if w.sloppy && w.epoch < h.addressedFor {
-				// The hint is for the owners of an earlier epoch, so readdressHints must scan the stored hints
+				// The key's owners may have changed since this write. Make readdressHints check the stored hints
 				// again.
 				h.addressedFor = 0
 			}
@@ -67,7 +69,7 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 			case busy && !w.sloppy:
 				h.Counts.Yielded.Add(1)
 				status = replica.Overloaded
-			case !w.sloppy && !w.Tombstone && h.ownerIsFull(uid):
+			case !w.sloppy && !w.Tombstone && h.isOwnerDiskFull(uid):
 				status = replica.NoSpace
 			case w.sloppy && !place.Staying(place.Self):
 				status = replica.NotReady
@@ -77,7 +79,8 @@ func (h *Hints) save(writes []*missedWrite, marks map[replica.Mark]bool) {
 			if status == replica.OK {
 				continue
 			}
-			// A dirty mark does not preserve the write, so it cannot replace a sloppy-quorum hint.
+			// The hint was not stored. For an ordinary hint it is enough to mark the partition for anti-entropy. A
+			// sloppy-quorum hint must fail instead, because it counts as a copy of the write.
 			if w.sloppy && defences.CountedRoom {
 				w.refused = status
 			} else {
@@ -107,10 +110,10 @@ func (h *Hints) walIsBusy() bool {
 	return !h.store.Engine().Spare() || h.store.Throttle.WriteDelay() > h.life.MaxRequest/walDelayDivisor
 }
 
-// ownerIsFull reports whether an owner has announced that its disk is full. Hints for that owner could not be
+// isOwnerDiskFull reports whether an owner has announced that its disk is full. Hints for that owner could not be
 // delivered, and would fill this node's disk until they became too old to apply. The caller marks the partition
 // dirty instead, and that mark does not expire.
-func (h *Hints) ownerIsFull(owner uint64) bool {
+func (h *Hints) isOwnerDiskFull(owner uint64) bool {
 	n := h.cluster.View().Node(owner)
 	return n != nil && n.Full
 }
@@ -143,7 +146,8 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 				return replica.Invalid
 			}
 			if kept.Counted {
-				// Keep the older epoch, which decides whether the merged hint must be readdressed.
+				// Keep the older of the two hints' epochs, so that the merged hint is redirected if the key's
+				// owners have changed since either write.
 				hint.Counted = true
 				hint.Epoch = min(hint.Epoch, kept.Epoch)
 			}
@@ -157,7 +161,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 	stamp := sloppyHintTimestamp(hint)
 	grown += e.Size()
 	if !g.readdressed {
-		tooLate := hint.Counted && h.isTimestampClosed(stamp)
+		tooLate := hint.Counted && h.isSloppyHintTooOld(stamp)
 		if tooLate && defences.ClosedHints {
 			return replica.Behind
 		}
@@ -179,7 +183,7 @@ func (h *Hints) addToBatch(g *outboxBatch, hint *replica.Hint) replica.Status {
 // commit writes the batch, together with the dirty marks that are not on disk yet.
 func (h *Hints) commit(g *outboxBatch, marks map[replica.Mark]bool) error {
 	var added []replica.Mark
-	for _, m := range sortedMarks(marks) {
+	for _, m := range sortedDirtyMarks(marks) {
 		if h.marks[m] > 0 {
 			h.marks[m]++
 		} else {
@@ -210,7 +214,8 @@ func (h *Hints) subtractFromBacklogs(counts []backlogDelta) {
 	}
 }
 
-// dirtyMarkEntry returns the outbox entry that sets or deletes a dirty mark.
+// dirtyMarkEntry returns the outbox entry that sets or clears the mark that an owner needs anti-entropy on a
+// partition.
 func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.OutboxEntry {
 	// Treat a mark that cannot be read as never written.
 	e, _ := h.store.ReadOutbox(m.StoreKey())
@@ -218,6 +223,6 @@ func (h *Hints) dirtyMarkEntry(m replica.Mark, present bool) store.OutboxEntry {
 	return e
 }
 
-func sortedMarks[V any](marks map[replica.Mark]V) []replica.Mark {
+func sortedDirtyMarks[V any](marks map[replica.Mark]V) []replica.Mark {
 	return slices.SortedFunc(maps.Keys(marks), func(a, b replica.Mark) int { return bytes.Compare(a.StoreKey(), b.StoreKey()) })
 }

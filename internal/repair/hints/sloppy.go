@@ -23,21 +23,21 @@ func (h *Hints) RaiseClosedTimestamp(target uint64, deadline time.Time) (uint64,
 	return h.runInLoop(deadline, func() (uint64, error) { return h.raiseClosedTimestamp(target) })
 }
 
-// isTimestampClosed reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the stored
+// isSloppyHintTooOld reports whether a sloppy-quorum hint with this timestamp is too old to accept. If the stored
 // threshold was lost, every such hint is rejected until recovery sets a new threshold.
-func (h *Hints) isTimestampClosed(stamp uint64) bool {
+func (h *Hints) isSloppyHintTooOld(stamp uint64) bool {
 	return stamp <= h.closedStamp || h.store.Damage.HasLostSystemKeys()
 }
 
 // MayHoldSloppyHints reports whether this node may have undelivered sloppy-quorum hints.
 func (h *Hints) MayHoldSloppyHints(deadline time.Time) bool {
-	lowest, err := h.runInLoop(deadline, h.lowestSloppyStamp)
+	lowest, err := h.runInLoop(deadline, h.oldestSloppyHintTimestamp)
 	return err != nil || lowest != math.MaxUint64
 }
 
-// lowestSloppyStamp returns the lowest timestamp of any stored sloppy-quorum hint, or math.MaxUint64 if there is
+// oldestSloppyHintTimestamp returns the lowest timestamp of any stored sloppy-quorum hint, or math.MaxUint64 if there is
 // none.
-func (h *Hints) lowestSloppyStamp() (uint64, error) {
+func (h *Hints) oldestSloppyHintTimestamp() (uint64, error) {
 	if h.minSloppyIsStale {
 		lowest := uint64(math.MaxUint64)
 		for e, err := range h.store.ScanOutbox {
@@ -55,7 +55,7 @@ func (h *Hints) lowestSloppyStamp() (uint64, error) {
 }
 
 func (h *Hints) raiseClosedTimestamp(target uint64) (uint64, error) {
-	lowest, err := h.lowestSloppyStamp()
+	lowest, err := h.oldestSloppyHintTimestamp()
 	if err != nil {
 		return 0, err
 	}
@@ -81,14 +81,15 @@ func sloppyHintTimestamp(hint *replica.Hint) uint64 {
 	return stamp
 }
 
-// A sloppy-quorum hint may be the only copy of a write, and its owner may have handed the partition over without
-// that write. So when the owners change, the hint is readdressed to every old and new owner. Ordinary hints are
-// not, because other owners have their writes, which move with the partition (rule: hints-follow).
+// When a key's owners change, its sloppy-quorum hints are readdressed: copied for every old and new owner (rule:
+// hints-follow). Such a hint may be the only copy of a write, so rebalancing alone could leave the new owners
+// without it. Ordinary hints need no copying, because other owners have their writes and stream them to the new
+// owners.
 
 const (
-	// readdressBytes limits the total size of the hints that are readdressed with one sync.
+	// readdressBytes limits the total size of the hints that are redirected to new owners in one synced write.
 	readdressBytes = 64 << 10
-	// readdressRetryDelay is the delay after readdressing has failed.
+	// readdressRetryDelay is the delay after a failure to redirect hints to new owners.
 	readdressRetryDelay = time.Second
 )
 
@@ -128,8 +129,8 @@ func (h *Hints) readdressHints() {
 	}
 }
 
-// readdressOutbox scans the outbox and passes to readdressBatch the hints that need readdressing or whose owner is
-// gone. It continues after a batch has failed.
+// readdressOutbox finds the stored hints that must be redirected to new owners, or whose recipient has left the
+// cluster, and passes them to readdressBatch. It continues after a batch has failed.
 func (h *Hints) readdressOutbox(v *cluster.View, isFormerMember func(uint64) bool) (failed error) {
 	var keys [][]byte
 	var size int64
@@ -150,8 +151,9 @@ func (h *Hints) readdressOutbox(v *cluster.View, isFormerMember func(uint64) boo
 	return cmp.Or(h.readdressBatch(v, keys), failed)
 }
 
-// readdressBatch deletes the hints with the given outbox keys. In the same WAL write, it copies each hint that
-// needs readdressing to all nodes that now store its key. Records that belong on this node are applied first.
+// readdressBatch deletes the hints with the given outbox keys. If a sloppy-quorum hint's key has changed owners,
+// the same WAL write stores a new hint for each node that now stores the key. If this node is one of them, it first
+// applies the record to its own replica.
 func (h *Hints) readdressBatch(v *cluster.View, keys [][]byte) (err error) {
 	g := outboxBatch{index: map[string]int{}, readdressed: true}
 	own := store.Write{Epoch: v.Number, Source: replica.Counted}
@@ -206,7 +208,7 @@ func (h *Hints) applyLocally(w *store.Write) error {
 }
 
 func (h *Hints) dropDirtyMarks(isFormerMember func(uint64) bool) error {
-	marks := slices.DeleteFunc(sortedMarks(h.marks), func(m replica.Mark) bool { return !isFormerMember(m.Target) })
+	marks := slices.DeleteFunc(sortedDirtyMarks(h.marks), func(m replica.Mark) bool { return !isFormerMember(m.Target) })
 	var deletes []store.OutboxEntry
 	for _, m := range marks {
 		deletes = append(deletes, h.dirtyMarkEntry(m, false))

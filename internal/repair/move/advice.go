@@ -44,10 +44,11 @@ func (m *Mover) OperatorAdvice(ctx context.Context, v *cluster.View, health []Me
 	case advice != nil:
 		return s.withLinkOutageWarning(advice)
 	case v.Policy.Owners > 0:
-		return cmp.Or(s.withLinkOutageWarning(m.adviseRoles(ctx, v)), s.adviseCentreName(), s.adviseCentreSpelling(), s.adviseZones())
+		return cmp.Or(s.withLinkOutageWarning(m.explainPendingOwnerReplacement(ctx, v)),
+			s.warnOfUnnamedDataCentre(), s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
 	}
-	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.advisePolicy(v), s.adviseCentreName(),
-		s.adviseCentreSpelling(), s.adviseZones())
+	return cmp.Or(s.withLinkOutageWarning(s.adviseRemoval()), m.warnOfPolicyMismatch(v), s.warnOfUnnamedDataCentre(),
+		s.warnOfMisspeltDataCentre(), s.warnOfUndersizedDataCentres())
 }
 
 // missingMembers returns the IDs of the members that did not answer and are not expelled.
@@ -69,7 +70,7 @@ func (s *memberPoll) adviseRecovery() error {
 	}
 	recovery := wording.Errorf("use {DB.ForceRecoverWithDataLoss of|'kvctl recover} %s{| --accept-data-loss'}, "+
 		"which may lose acknowledged writes", strings.Join(goneIDs, " "))
-	// Expel fails if only proxies or standbys would remain.
+	// Test whether a forced recovery is possible. It is not if only members without data would remain.
 	_, _, refused := s.Expel(goneIDs...)
 	switch {
 	case refused != nil && s.archives:
@@ -86,8 +87,10 @@ func (s *memberPoll) adviseRecovery() error {
 }
 
 // errUseArchive advises restoring the backup archive. That is better than a forced recovery, because the archive
-// contains the writes that only the lost members had. It recommends AllowPartial because the survivors may have
-// accepted more writes, which a normal restore omits since too few owners archived them.
+// contains the writes that only the lost members had.
+//
+// The advice includes AllowPartial, to keep the writes that the survivors have accepted since. Too few owners have
+// archived those writes for a normal restore to include them.
 var errUseArchive = wording.Errorf("stop all members and restore the archive, " +
 	"by starting empty nodes with {Options.RestoreFrom|--restore-from} and " +
 	"{AllowPartial|--allow-partial}, which also keeps the writes since the loss, and keep the old directories until that has worked")
@@ -127,8 +130,8 @@ func (s *memberPoll) adviseRemoval() error {
 // answered another request.
 const lossReportTimeout = 400 * time.Millisecond
 
-// syncedLossesKey is the key of an OpReport request that asks only about lost synced writes. The reply's Incomplete
-// omits partitions that lost only unsynced writes.
+// syncedLossesKey, sent as the key of an OpReport request, asks a member to list only the partitions in which it
+// has lost data that was already synced to disk.
 const syncedLossesKey = "s"
 
 // adviseRestore returns advice if all owners of some partitions are up but have lost data, so that none can
@@ -146,8 +149,8 @@ func (m *Mover) adviseRestore(ctx context.Context, s *memberPoll) error {
 	if countUnrecoverable(s.replies, s.replies) == 0 {
 		return nil
 	}
-	// Ask for details. A member that has just started also appears incomplete, and owners that lost only unsynced
-	// writes recover on their own.
+	// Ask the members what exactly they have lost, to avoid a false alarm. A member that has just started also
+	// seems to lack data, and owners that lost only unsynced writes recover on their own.
 	incomplete := m.requestLossReports(s.View, "*")
 	lostSynced := m.requestLossReports(s.View, syncedLossesKey)
 	n := countUnrecoverable(incomplete(ctx), lostSynced(ctx))
@@ -196,9 +199,9 @@ func (s *memberPoll) withLinkOutageWarning(advice error) error {
 	return advice
 }
 
-// adviseCentreName returns advice if an owner has no data centre name although others do, so that it forms a data
+// warnOfUnnamedDataCentre returns advice if an owner has no data centre name although others do, so that it forms a data
 // centre of its own.
-func (s *memberPoll) adviseCentreName() error {
+func (s *memberPoll) warnOfUnnamedDataCentre() error {
 	var unnamed []string
 	for i, n := range s.Nodes {
 		if n.Centre == "" && s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -212,9 +215,9 @@ func (s *memberPoll) adviseCentreName() error {
 		"if that was forgotten, have it leave, and start it with that setting and an empty directory", unnamed[0])
 }
 
-// adviseCentreSpelling returns advice if a data centre has too few owners and its name differs from a larger data
+// warnOfMisspeltDataCentre returns advice if a data centre has too few owners and its name differs from a larger data
 // centre's only in case.
-func (s *memberPoll) adviseCentreSpelling() error {
+func (s *memberPoll) warnOfMisspeltDataCentre() error {
 	owners := map[string][]string{}
 	for i, n := range s.Nodes {
 		if s.HoldsData(i) && !s.Standing(i).Leaving {
@@ -235,9 +238,9 @@ func (s *memberPoll) adviseCentreSpelling() error {
 	return nil
 }
 
-// adviseZones returns advice if there are three or more data centres and none has N owners. The operator probably
-// meant them to be zones.
-func (s *memberPoll) adviseZones() error {
+// warnOfUndersizedDataCentres returns advice if there are three or more data centres and none has N owners. The
+// operator probably meant them to be zones.
+func (s *memberPoll) warnOfUndersizedDataCentres() error {
 	owners := map[string]int{}
 	for i, n := range s.Nodes {
 		if s.Standing(i).Goal.Weight > 0 {

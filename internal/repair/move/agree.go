@@ -21,9 +21,11 @@ import (
 const (
 	// maxPollAttempts is how often members are polled before they are considered down.
 	maxPollAttempts = 3
-	// agreeTimeout is how long a caller's proposal is retried. It is extended on a slow disk.
+	// agreeTimeout is how long a proposed change to the cluster's configuration is retried. It is extended on a
+	// slow disk.
 	agreeTimeout = 30 * time.Second
-	// versionWaitTimeout is how long a proposal waits to learn that all members run a recent enough version.
+	// versionWaitTimeout is how long a configuration change waits to learn that all members run software that
+	// supports it.
 	versionWaitTimeout = 3 * time.Second
 )
 
@@ -66,7 +68,8 @@ func (m *Mover) AgreeOnEpoch(ctx context.Context, nextEpoch func(*cluster.View) 
 	return m.proposeUntilAgreed(ctx, versionWaitTimeout, nextEpoch, despite...)
 }
 
-// proposeUntilAgreed implements AgreeOnEpoch. It waits up to versionTimeout to learn the members' versions.
+// proposeUntilAgreed implements AgreeOnEpoch. It waits up to versionTimeout to learn that every member's software
+// supports the proposed epoch.
 func (m *Mover) proposeUntilAgreed(
 	ctx context.Context, versionTimeout time.Duration, nextEpoch func(*cluster.View) (*topology.Epoch, error), despite ...string,
 ) error {
@@ -83,11 +86,11 @@ func (m *Mover) proposeUntilAgreed(
 		switch {
 		case errors.Is(err, topology.ErrOlderMembers):
 			if run.Since(began) > versionTimeout {
-				return m.olderMembersError(ctx, v, err)
+				return m.outdatedSoftwareError(ctx, v, err)
 			}
 			interrupted := run.Pause(ctx, minPollInterval) != nil
 			if interrupted {
-				return m.olderMembersError(ctx, v, err)
+				return m.outdatedSoftwareError(ctx, v, err)
 			}
 		case err != nil && (ctx.Err() != nil || run.Since(began) > m.store.Keys.SyncTime.ScaleTimeout(agreeTimeout)):
 			return wording.Errorf("%w: the members have not agreed on the change so far, but still may; {Status|'kvctl status'} tells", err)
@@ -95,10 +98,10 @@ func (m *Mover) proposeUntilAgreed(
 	}
 }
 
-// olderMembersError adds advice about missing members to a topology.ErrOlderMembers. A member that was never heard
-// from may run an old version, and so blocks changes. If there are two such members, the operator must remove both
-// at once.
-func (m *Mover) olderMembersError(ctx context.Context, v *cluster.View, refused error) error {
+// outdatedSoftwareError adds advice about missing members to a topology.ErrOlderMembers. A member that was never
+// heard from blocks membership changes, because it may run software that is too old. If there are two such members,
+// the operator must remove both at once.
+func (m *Mover) outdatedSoftwareError(ctx context.Context, v *cluster.View, refused error) error {
 	s := m.pollMembers(ctx, v)
 	if advice := cmp.Or(s.adviseRecovery(), s.adviseRemoval()); advice != nil && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w; %w", errs.NotReady, refused, advice)
@@ -165,7 +168,8 @@ func (m *Mover) AbortChanges(ctx context.Context) error {
 		return err
 	}
 	if v := m.cluster.View(); !v.Settled() {
-		// Ignore a timeout, because removing a dead joiner takes longer.
+		// Wait briefly for the joining nodes to be removed. A timeout is not an error, because removing a dead node
+		// takes longer.
 		_ = m.cluster.AwaitEpoch(ctx, v.Number+1, run.Now().Add(maxPollInterval))
 	}
 	return m.propagateEpoch(ctx)
@@ -181,8 +185,8 @@ func (m *Mover) Intent() (intent []byte, epoch uint64, err error) {
 	return bytes.Clone(v.Intent), v.Number, nil
 }
 
-// SwapIntent is a compare-and-swap of the cluster's intent. It proposes the new intent only while the given epoch
-// is the newest.
+// SwapIntent replaces the intent, an opaque value stored with the cluster's configuration. It is a compare-and-swap
+// that proposes the new value only while the given epoch is the newest.
 func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (swapped bool, err error) {
 	if err := run.ContextErr(ctx); err != nil {
 		return false, err
@@ -199,27 +203,27 @@ func (m *Mover) SwapIntent(ctx context.Context, epoch uint64, intent []byte) (sw
 	return swapped, err
 }
 
-// callVersionWaitTimeout is a shorter versionWaitTimeout for client calls, which a client may retry at one node
-// after another.
+// callVersionWaitTimeout is how long a client call waits to learn the members' software versions. It is short
+// because a client may retry the call at one node after another.
 const callVersionWaitTimeout = time.Second
 
 // UpgradeClusterFormat enables the newest cluster format that all members support. It fails unless they support at
 // least format 3, which adds Paxos writes. It then waits briefly for the live members to learn of the upgrade.
 func (m *Mover) UpgradeClusterFormat(ctx context.Context) error {
-	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, enableBallotsFormat); err != nil {
+	if err := m.proposeUntilAgreed(ctx, versionWaitTimeout, epochEnablingPaxos); err != nil {
 		return err
 	}
-	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, enableRolesFormat)
+	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingAutomaticRoles)
 	if err != nil && !errors.Is(err, topology.ErrOlderMembers) {
 		return err
 	}
 	return m.propagateEpoch(ctx)
 }
 
-// enableRolesFormat returns the epoch that enables cluster format 4, which adds automatic owner roles, or nil if it
-// is already enabled. In that format, members without data no longer vote on epochs, so a majority of the members
-// with data must be up.
-func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
+// epochEnablingAutomaticRoles returns the epoch that enables cluster format 4, which adds automatic owner roles, or
+// nil if it is already enabled. In that format, members without data no longer vote on epochs, so a majority of the
+// members with data must be up.
+func epochEnablingAutomaticRoles(v *cluster.View) (*topology.Epoch, error) {
 	if v.Roles {
 		return nil, nil
 	}
@@ -231,10 +235,10 @@ func enableRolesFormat(v *cluster.View) (*topology.Epoch, error) {
 	return next, err
 }
 
-// enableBallotsFormat returns the epoch that enables cluster format 3, which adds Paxos writes, or nil if it is
+// epochEnablingPaxos returns the epoch that enables cluster format 3, which adds Paxos writes, or nil if it is
 // already enabled. A member that is down does not block the upgrade. Whichever version it restarts with, the others
 // reject its requests until it has learned the epoch.
-func enableBallotsFormat(v *cluster.View) (*topology.Epoch, error) {
+func epochEnablingPaxos(v *cluster.View) (*topology.Epoch, error) {
 	if v.Ballots {
 		return nil, nil
 	}
@@ -268,7 +272,7 @@ func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	err = m.life.RunUntilStop(ctx, m.awaitBallotsFormat)
+	err = m.life.RunUntilStop(ctx, m.awaitPaxosEnabled)
 	if err == nil || errs.NotApplied(err) {
 		return err
 	}
@@ -276,7 +280,7 @@ func (m *Mover) EnsureBallotsFormat(ctx context.Context) error {
 		"see that most are up and have room on their volumes, and call again", errs.NotReady)
 }
 
-func (m *Mover) awaitBallotsFormat(ctx context.Context) (err error) {
+func (m *Mover) awaitPaxosEnabled(ctx context.Context) (err error) {
 	for err == nil {
 		if v := m.cluster.View(); v != nil && v.Ballots {
 			return nil
@@ -307,7 +311,7 @@ func (m *Mover) joinUpgradeAttempt() (b *upgradeAttempt, own bool) {
 }
 
 func (m *Mover) runUpgradeAttempt(ctx context.Context, b *upgradeAttempt) error {
-	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, enableBallotsFormat)
+	err := m.proposeUntilAgreed(ctx, callVersionWaitTimeout, epochEnablingPaxos)
 	if ctx.Err() == nil || errors.Is(err, topology.ErrOlderMembers) {
 		b.err = err
 	}

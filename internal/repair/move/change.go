@@ -25,12 +25,12 @@ import (
 type Change struct {
 	mover   *Mover
 	request Request
-	// Insist makes the change declare a member lost if it goes down at any time during its removal. By default this
-	// happens only if the member is down at the start.
+	// Insist makes the change stop waiting for a leaving member's data whenever that member goes down. By default,
+	// the change does without the data only if the member is down from the start.
 	Insist bool
 
 	began time.Time
-	// sinceEpoch is the epoch after which moves count towards this change's progress.
+	// sinceEpoch limits the reported progress to the partition moves that began after this epoch.
 	sinceEpoch uint64
 	removed    []uint64 // the UIDs of request.Remove
 	holding    []string
@@ -49,7 +49,7 @@ func (m *Mover) NewChange(r Request) *Change { return &Change{mover: m, request:
 // Step waits briefly for a new epoch, advances the change, and returns its progress.
 func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	if c.began.IsZero() {
-		err = c.validateAndHoldJoiners(ctx)
+		err = c.validateAndDeferJoins(ctx)
 	} else {
 		_ = c.mover.cluster.AwaitEpoch(ctx, c.mover.cluster.View().Number+1, run.Now().Add(2*pollInterval(run.Since(c.began))))
 	}
@@ -59,7 +59,7 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 	}
 	v := c.mover.cluster.View()
 	if err == nil && c.agreed {
-		done, err = c.goalsReached(v)
+		done, err = c.isComplete(v)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil && c.agreed:
@@ -83,14 +83,14 @@ func (c *Change) Step(ctx context.Context) (p Progress, done bool, err error) {
 		c.progress.Waiting = wording.For(ctx).Tell(c.unrecoverable)
 	}
 	if c.Insist {
-		err = c.declareUnresponsiveLost(ctx, s)
+		err = c.giveUpOnUnresponsiveLeavers(ctx, s)
 	}
 	return c.progress, false, err
 }
 
-// declareUnresponsiveLost stops waiting for a member that is being removed to hand over its data, by declaring it
-// lost. It does so if the member has died or is stuck in an old epoch, for example because its disk has failed.
-func (c *Change) declareUnresponsiveLost(ctx context.Context, s *memberPoll) error {
+// giveUpOnUnresponsiveLeavers declares a leaving member lost if it has died or is stuck in an old epoch, for
+// example because its disk has failed. The removal then continues without waiting for that member's data.
+func (c *Change) giveUpOnUnresponsiveLeavers(ctx context.Context, s *memberPoll) error {
 	behind := slices.DeleteFunc(c.pendingRemovals(s.View), func(id string) bool {
 		i := s.Ring.Index(id)
 		return s.epochs[i] >= s.Number || s.Standing(i).Lost
@@ -99,9 +99,9 @@ func (c *Change) declareUnresponsiveLost(ctx context.Context, s *memberPoll) err
 	case len(behind) == 0:
 		c.lastCaughtUpAt = run.Now()
 	case run.Since(c.lastCaughtUpAt) > c.mover.cluster.DeadAfter():
-		return c.proposeGoals(ctx, behind...)
+		return c.proposeTargetMembership(ctx, behind...)
 	case slices.ContainsFunc(behind, func(id string) bool { return s.reports[s.Ring.Index(id)].Dead }):
-		return c.proposeGoals(ctx)
+		return c.proposeTargetMembership(ctx)
 	}
 	return nil
 }
@@ -113,7 +113,8 @@ func (c *Change) waitReasonSuffix() string {
 	return "; " + c.progress.Waiting
 }
 
-// updateProgress sets c.progress from a poll. Between moves it reports the figures of the last move.
+// updateProgress sets c.progress from the members' reports. While no partitions are moving, it uses the figures of
+// the last rebalancing.
 func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 	p := s.progress(wording.For(ctx))
 	if s.Move == nil {
@@ -128,8 +129,8 @@ func (c *Change) updateProgress(ctx context.Context, s *memberPoll) {
 	c.progress = p
 }
 
-// Close stops making the change's new nodes wait for each other. Nodes that have already arrived then join
-// individually.
+// Close releases the new nodes that were waiting to join together in this change. Those that have already started
+// then join individually.
 func (c *Change) Close() {
 	c.mover.mu.Lock()
 	defer c.mover.mu.Unlock()
@@ -140,7 +141,7 @@ func (c *Change) Close() {
 	c.holding = nil
 }
 
-func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
+func (c *Change) validateAndDeferJoins(ctx context.Context) error {
 	c.began = run.Now()
 	c.lastCaughtUpAt = run.Now()
 	v, err := c.mover.viewIfMember()
@@ -179,7 +180,7 @@ func (c *Change) validateAndHoldJoiners(ctx context.Context) error {
 		if !slices.ContainsFunc(c.holding, func(id string) bool { return !v.OnHold(id) }) {
 			return nil, nil
 		}
-		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinersHeldByThisNode(v), c.holding...))))
+		return classifyTopologyError(v.WithHolds(c.mover.store.Self.UID, sortedUnique(append(joinsDeferredByThisNode(v), c.holding...))))
 	}, away...)
 }
 
@@ -201,12 +202,12 @@ func (c *Change) proposeIfJoinersReady(ctx context.Context) error {
 	if !gathered {
 		return nil
 	}
-	return c.proposeGoals(ctx)
+	return c.proposeTargetMembership(ctx)
 }
 
-// proposeGoals makes the cluster agree on the change's target membership. Members being removed are declared lost
-// if they do not answer or are listed in laggingIDs.
-func (c *Change) proposeGoals(ctx context.Context, laggingIDs ...string) error {
+// proposeTargetMembership makes the cluster agree on the change's target membership. Members being removed are
+// declared lost if they do not answer or are listed in laggingIDs.
+func (c *Change) proposeTargetMembership(ctx context.Context, laggingIDs ...string) error {
 	s, away, err := c.mover.pollForMajority(ctx, c.pendingRemovals(c.mover.cluster.View()))
 	away = sortedUnique(append(away, laggingIDs...))
 	if err == nil && s.partitionsAtRisk(s.Ring, away).Len() > s.partitionsAtRisk(s.Ring, nil).Len() {
@@ -216,12 +217,12 @@ func (c *Change) proposeGoals(ctx context.Context, laggingIDs ...string) error {
 		return err
 	}
 	err = c.mover.AgreeOnEpoch(ctx, func(v *cluster.View) (*topology.Epoch, error) {
-		goals := c.goals(v)
+		goals := c.toTopologyChange(v)
 		goals.Lose = slices.DeleteFunc(slices.Clone(away), func(id string) bool { return !slices.Contains(goals.Leave, id) })
 		if v.Pursues(goals) {
 			return nil, nil
 		}
-		return c.epochWithGoals(v, goals)
+		return c.epochWithTargetMembership(v, goals)
 	})
 	if c.mover.cluster.View().Self < 0 {
 		// This node has already finished leaving, so an error only means that it is no longer a member.
@@ -231,9 +232,9 @@ func (c *Change) proposeGoals(ctx context.Context, laggingIDs ...string) error {
 	return err
 }
 
-// epochWithGoals returns the epoch to propose. It rechecks the replica count against the current epoch, so that the
-// second of two concurrent changes takes the first into account.
-func (c *Change) epochWithGoals(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
+// epochWithTargetMembership returns the epoch to propose. It rechecks the replica count against the current epoch,
+// so that the second of two concurrent changes takes the first into account.
+func (c *Change) epochWithTargetMembership(v *cluster.View, goals topology.Change) (*topology.Epoch, error) {
 	next, err := classifyTopologyError(v.WithChange(goals))
 	if err != nil {
 		return nil, err
@@ -252,15 +253,16 @@ func (c *Change) pendingRemovals(v *cluster.View) (ids []string) {
 	return ids
 }
 
-func (c *Change) goals(v *cluster.View) topology.Change {
-	goals := c.request.goals(v.Epoch)
+func (c *Change) toTopologyChange(v *cluster.View) topology.Change {
+	goals := c.request.toTopologyChange(v.Epoch)
 	goals.Leave = c.pendingRemovals(v)
 	return goals
 }
 
-// goalsReached reports whether the change is complete. An empty request is complete when all other changes are.
-func (c *Change) goalsReached(v *cluster.View) (done bool, err error) {
-	goals := c.goals(v)
+// isComplete reports whether the cluster has reached the requested membership. A request that changes nothing is
+// complete once no other change is in progress.
+func (c *Change) isComplete(v *cluster.View) (done bool, err error) {
+	goals := c.toTopologyChange(v)
 	if !v.Pursues(goals) {
 		return false, errs.Aborted
 	}
@@ -318,8 +320,8 @@ type Request struct {
 	KeepReplicas bool
 }
 
-// Plan returns the epoch whose move would carry out the request and all changes in progress, and a report of the
-// data that would move. It fails if the request is invalid.
+// Plan is a dry run of the request, together with all membership changes in progress. It returns the epoch that
+// would start the rebalancing, and a report of the data that would move. It fails if the request is invalid.
 func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) {
 	if err := r.validate(e); err != nil {
 		return nil, ring.Report{}, err
@@ -332,7 +334,7 @@ func (r *Request) Plan(e *topology.Epoch) (*topology.Epoch, ring.Report, error) 
 	}
 	e, err := classifyTopologyError(e.Admit(joiners...))
 	if err == nil {
-		e, err = classifyTopologyError(e.WithChange(r.goals(e)))
+		e, err = classifyTopologyError(e.WithChange(r.toTopologyChange(e)))
 	}
 	if err != nil {
 		return nil, ring.Report{}, err
@@ -364,7 +366,7 @@ func (r *Request) validate(e *topology.Epoch) error {
 		return errs.Invalidf("the members cannot all be removed, since nobody would have the data; " +
 			"keep one, or add a node in the same change")
 	}
-	for _, id := range r.alteredIDs() {
+	for _, id := range r.idsWithNewWeightOrZone() {
 		if e.Ring.Index(id) < 0 || slices.Contains(r.Remove, id) {
 			return errs.Invalidf("{Change.Weights or Zones|--weight or --zone} names %q, which is no member that stays", id)
 		}
@@ -388,18 +390,18 @@ func (r *Request) addedIDs() (ids []string) {
 	return ids
 }
 
-// alteredIDs returns the IDs of the members whose weight or zone changes.
-func (r *Request) alteredIDs() []string {
+// idsWithNewWeightOrZone returns the IDs of the members whose weight or zone changes.
+func (r *Request) idsWithNewWeightOrZone() []string {
 	return sortedUnique(slices.AppendSeq(slices.Collect(maps.Keys(r.Weights)), maps.Keys(r.Zones)))
 }
 
 func sortedUnique(ids []string) []string { return slices.Compact(slices.Sorted(slices.Values(ids))) }
 
-// goals converts the request to a topology.Change. The epoch e must already contain the nodes to be added.
-func (r *Request) goals(e *topology.Epoch) topology.Change {
+// toTopologyChange converts the request to a topology.Change. The epoch e must already contain the nodes to be added.
+func (r *Request) toTopologyChange(e *topology.Epoch) topology.Change {
 	c := topology.Change{Leave: r.Remove, N: r.N}
 	added := r.addedIDs()
-	for _, id := range sortedUnique(append(r.alteredIDs(), added...)) {
+	for _, id := range sortedUnique(append(r.idsWithNewWeightOrZone(), added...)) {
 		goal := ring.Node{ID: id}
 		if i := e.Ring.Index(id); i >= 0 {
 			goal = e.Standing(i).Goal

@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// During a change, members are polled every minPollInterval at first. The interval grows to maxPollInterval as
-	// the epoch ages.
+	// During a membership change, members are polled every minPollInterval at first. The longer the change stays at
+	// one step, the more the interval grows, up to maxPollInterval.
 	minPollInterval = 50 * time.Millisecond
 	maxPollInterval = time.Second
-	// maxDrivers is the number of live voters that may propose the next epoch. More proposers would just conflict.
-	maxDrivers = 3
-	// driverStagger is how much longer each proposer waits than the previous one. It is extended on a slow disk.
-	driverStagger = 3 * time.Second
+	// maxProposers is the number of live voters that may propose the next epoch. More proposers would just conflict.
+	maxProposers = 3
+	// proposerStagger is how much longer each proposer waits than the previous one. It is extended on a slow disk.
+	proposerStagger = 3 * time.Second
 	// minJoinBatchDelay delays rebalancing after a node joins, so that nodes started together receive their data in
 	// one move.
 	minJoinBatchDelay = 300 * time.Millisecond
@@ -60,11 +60,11 @@ func (m *Mover) driveLoop() {
 // nextEpochToPropose returns the epoch that this node should propose now, or nil. age is how long it has known the
 // current epoch.
 func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology.Epoch {
-	if next := m.withoutStaleJoinHolds(v); next != nil {
+	if next := m.epochReleasingAbandonedJoiners(v); next != nil {
 		return next
 	}
-	rank := driverRank(v)
-	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(driverStagger)
+	rank := epochProposerRank(v)
+	hasTurn := rank >= 0 && age >= time.Duration(rank)*m.store.Keys.SyncTime.ScaleTimeout(proposerStagger)
 	if !hasTurn || !m.cluster.IsDirectoryTrusted() || m.cluster.IsClockWrong() {
 		return nil
 	}
@@ -74,8 +74,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	s := m.pollMembers(m.life.Context(), v)
 	switch next, _, err := s.planRoles(); {
 	case next != nil && !v.Roles:
-		// Automatic roles need a newer cluster format. If a member's version is too old for that format, continue
-		// below, so that rebalancing is not blocked.
+		// This proposal also upgrades the cluster format, to enable automatic assignment of owners. If a member's
+		// software is too old for the upgrade, continue below so that rebalancing is not blocked.
 		err = m.cluster.ProposeEpoch(m.life.Context(), v, next)
 		if !errors.Is(err, topology.ErrOlderMembers) {
 			return nil
@@ -84,7 +84,7 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 		return next
 	}
 	if v.Move == nil && v.Policy.Owners > 0 && age < minJoinBatchDelay {
-		// Wait a moment, so that owners that stop together share one move.
+		// Wait a moment, so that a single rebalancing replaces all the owners that shut down together.
 		return nil
 	}
 	for i, r := range s.reports {
@@ -94,7 +94,8 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 			return nil
 		}
 	}
-	// A timestamp MaxRequest ago is at or above every tombstone GC horizon, and at or below every write in flight.
+	// Advance needs a timestamp at or above every tombstone GC horizon, and at or below every write in flight. The
+	// time MaxRequest ago meets both conditions.
 	next, _ := v.Advance(s.reports, m.store.Clock.StampFromNow(-m.life.MaxRequest))
 	if next != nil && s.shouldAwaitClusterShutdown(next) {
 		next = nil
@@ -108,10 +109,10 @@ func (m *Mover) nextEpochToPropose(v *cluster.View, age time.Duration) *topology
 	return next
 }
 
-// driverRank returns this node's position among the voters that propose epochs, or -1 if it is not one of them.
-func driverRank(v *cluster.View) int {
+// epochProposerRank returns this node's position among the voters that propose epochs, or -1 if it is not one of them.
+func epochProposerRank(v *cluster.View) int {
 	rank := 0
-	for i := 0; i < len(v.Nodes) && rank < maxDrivers; i++ {
+	for i := 0; i < len(v.Nodes) && rank < maxProposers; i++ {
 		if n := &v.Nodes[i]; n.Up() && v.Standing(i).Votes() && !v.Departing(i) {
 			if n.Local() {
 				return rank
@@ -122,10 +123,11 @@ func driverRank(v *cluster.View) int {
 	return -1
 }
 
-// withoutStaleJoinHolds returns an epoch without this node's stale join holds, or nil if there are none. A join
-// hold makes a new node wait for the other nodes of the same Change. It is stale once that Change is closed.
-func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
-	own := joinersHeldByThisNode(v)
+// epochReleasingAbandonedJoiners returns an epoch that lets waiting nodes join individually, or nil if none is
+// needed. A Change on this node makes its new nodes wait so that they join together. Once the Change is closed,
+// they must stop waiting.
+func (m *Mover) epochReleasingAbandonedJoiners(v *cluster.View) (next *topology.Epoch) {
+	own := joinsDeferredByThisNode(v)
 	m.mu.Lock()
 	wanted := slices.DeleteFunc(slices.Clone(own), func(id string) bool { return !slices.Contains(m.mu.holds, id) })
 	m.mu.Unlock()
@@ -135,7 +137,7 @@ func (m *Mover) withoutStaleJoinHolds(v *cluster.View) (next *topology.Epoch) {
 	return next
 }
 
-func joinersHeldByThisNode(v *cluster.View) (ids []string) {
+func joinsDeferredByThisNode(v *cluster.View) (ids []string) {
 	for _, h := range v.Holds {
 		if h.By == v.Members[v.Self].UID {
 			ids = append(ids, h.ID)

@@ -21,7 +21,7 @@ type Config struct {
 	Options Options
 	// BytesPerSecond limits the rate at which this node receives data in a move. Zero means no limit.
 	BytesPerSecond int64
-	// Policy is the policy for assigning owner roles that this node's options request.
+	// Policy is this node's configuration for choosing automatically which members store data.
 	Policy topology.Policy
 	// StopWithin is how long the platform lets a stopping process run before it kills it.
 	StopWithin time.Duration
@@ -45,9 +45,10 @@ type Mover struct {
 	// optionsAgreed is closed when the attempt to agree on this node's changed options has ended. It is nil if no
 	// option changed.
 	optionsAgreed chan struct{}
-	// closedStamp is the timestamp up to which this node last promised a streaming peer to reject new writes.
+	// closedStamp is the timestamp up to which this node rejects new writes to moving partitions, as last requested
+	// by a new owner that has lost data.
 	closedStamp atomic.Uint64
-	// reading limits the number of concurrent scans for pages.
+	// reading limits the concurrent scans that read data for streaming to other nodes.
 	reading       run.Semaphore
 	rebuildPass   streamPass          // owned by Rebuild
 	queue         fleet.HandoverQueue // owned by driveLoop
@@ -66,7 +67,8 @@ type Mover struct {
 	mu struct {
 		sync.Mutex
 		stats streamStats
-		// holds lists the IDs of the new nodes that running calls wait for, with one entry per call and node.
+		// holds lists the IDs of the joining nodes that open Changes are waiting for. An ID appears once per
+		// Change.
 		holds []string
 		// silentSince maps the UID of each unresponsive member to the time of its first missed poll.
 		silentSince map[uint64]time.Time
@@ -93,7 +95,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, hi *hints.Hi
 		reading: run.NewSemaphore(maxConcurrentPageReads),
 	}
 	if cl.SupportsEpochFormat(2) {
-		cl.HandleQueued(replica.OpPull, m.servePull)
+		cl.HandleQueued(replica.OpPull, m.servePageRequest)
 		cl.HandleBroadcast(replica.OpReport, m.encodeLocalReport)
 		cl.HandleBroadcast(replica.OpSizes, m.buildSizesReply)
 	}

@@ -27,8 +27,8 @@ type Options struct {
 // optionsRetryDelay is the delay before changed options are proposed again.
 const optionsRetryDelay = 5 * time.Second
 
-// lastAppliedOptions returns the options that were last put into effect. Version 0.1.0 did not store them, but it
-// refused to start unless they matched the epoch.
+// lastAppliedOptions returns the options that were last put into effect. Release 0.1.0 did not store them. They are
+// then taken from the cluster's membership, because that release refused to start with any other values.
 func (m *Mover) lastAppliedOptions(v *cluster.View) (o Options) {
 	switch self := v.Members[v.Self]; {
 	case json.Unmarshal(m.store.Keys.Get(store.KeyOptions), &o) == nil:
@@ -48,7 +48,8 @@ func (m *Mover) changeForOptions(v *cluster.View, last Options) topology.Change 
 		goal.Zone = o.Zone
 	}
 	if o.Weight != last.Weight && (v.Policy.Owners == 0 || goal.Weight > 0) {
-		// A standby is excluded here, because it gets its weight only when it is promoted.
+		// Apply the new weight. The condition excludes standby nodes, whose weight stays 0 until they are promoted
+		// to store data.
 		goal.Weight = o.Weight
 	}
 	goal.DataCenter = o.DataCenter

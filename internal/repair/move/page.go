@@ -22,11 +22,12 @@ import (
 type partitionCursor struct {
 	next uint64 // the first token that is not streamed yet
 	done bool
-	// firstSourceUID is the source to ask first in a rebuild, because it has the highest tombstone GC horizon. Zero
-	// means the default order.
+	// firstSourceUID is the owner to ask first when lost data is rebuilt. It has the highest tombstone GC horizon,
+	// and so holds no values that the others have purged. Zero means the default order.
 	firstSourceUID uint64
-	// horizon combines the sources' tombstone GC state. Promised is the maximum over all sources. Recorded is the
-	// minimum over the sources that were asked for all their records.
+	// horizon is the tombstone GC state that this node adopts from the owners that it streams from. Its Promised
+	// field is the maximum over all of them. Its Recorded field is the minimum over those that were asked for all
+	// their records.
 	horizon replica.Horizon
 }
 
@@ -44,7 +45,7 @@ type page struct {
 	pause time.Duration
 	// took is how long the fetch took.
 	took time.Duration
-	// step determined the adaptive timeout with which the page was fetched.
+	// step is the backoff level that determined the timeout for fetching the page.
 	step pace.Step
 	// bulk is the buffer that holds the first source's reply.
 	bulk *replyBuffer
@@ -106,7 +107,8 @@ func (x *streamPass) localRelaySource(p int, old []cluster.Target) (puller clust
 	if puller.Local() || !puller.Up() {
 		return puller, false
 	}
-	// Nodes that joined together may still be connecting, so the relay's capabilities may be unknown.
+	// Try the relay even if its handshake has not yet shown that it supports relaying. Nodes that joined together
+	// may still be connecting to each other.
 	connecting := puller.Peer.Remote().Node == ""
 	return puller, connecting || puller.SparesLinks()
 }
@@ -120,9 +122,9 @@ type pageRequest struct {
 	step           pace.Step
 }
 
-// fetchPage fetches one page and merges the replies of all sources. The first source sends all its records. The
-// others send only what the first lacks above its tombstone GC horizon, because older records are known to be equal
-// at all owners. The horizons in the page's cursor do not take earlier pages into account.
+// fetchPage fetches one token range from all source owners and merges their replies. The first source sends all its
+// records. The others send only recent records that the first lacks, because records up to the tombstone GC horizon
+// are equal at all owners. The caller must combine the page's after.horizon with the values from earlier pages.
 func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	p := r.partition
 	q := replica.Pull{Epoch: x.view.Number, Lo: r.lo, Hi: r.hi, Bytes: r.bytes, Largest: r.largest}
@@ -147,8 +149,8 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 			return nil, fmt.Errorf("cannot get partition %d from %s: %w", p, source.ID, errs.Down)
 		}
 	}
-	// Table blocks are stored without merging, so request them only if this node has no records to compare them
-	// with.
+	// Request raw table blocks only if the incoming data need not be compared with local records, because blocks
+	// are stored as they are.
 	recovers := x.rebuild != nil || (x.damaged.Has(p) && defences.PullForgets)
 	checksPurged := recovers && x.hasLocalRecords(r.lo, r.hi)
 	q.Blocks = !checksPurged && (x.rebuild != nil || !x.view.Owned.Has(p))
@@ -163,13 +165,13 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 			return nil, a.err
 		}
 		if x.rebuild != nil && a.Horizon.Recorded > q.Above && defences.FillHighest {
-			// The first source may be a stale copy with values that this source has purged. Start again with this
-			// source first.
+			// This source is further along in tombstone GC, so the first source may be a stale copy that still has
+			// deleted values. Fetch the page again, with this source first.
 			pg.free()
 			r.firstSourceUID = a.source.UID
 			return x.fetchPage(r)
 		}
-		pg.accountReply(&a)
+		pg.addReplyMetadata(&a)
 		q.Hi = min(q.Hi, a.End)
 		more = append(more, a.Records...)
 	}
@@ -180,7 +182,7 @@ func (x *streamPass) fetchPage(r pageRequest) (*page, error) {
 	if err := pg.merge(more, q.Hi); err != nil || !checksPurged {
 		return pg, err
 	}
-	return pg, x.addDeletesForPurged(pg, q.Lo, store.HorizonDot(q.Above))
+	return pg, x.addTombstonesForPurgedKeys(pg, q.Lo, store.HorizonDot(q.Above))
 }
 
 // fetchFromFirstSource fetches the main part of a page from from[0], and turns q into the request for the other
@@ -191,7 +193,7 @@ func (x *streamPass) fetchFromFirstSource(from []cluster.Target, q *replica.Pull
 	if a.err != nil {
 		return a.err
 	}
-	pg.accountReply(&a)
+	pg.addReplyMetadata(&a)
 	pg.after.horizon.Recorded = a.Horizon.Recorded
 	q.Hi = a.End
 	q.Above = a.Horizon.Recorded
@@ -259,8 +261,9 @@ func (x *streamPass) fetchFromSource(a *sourceReply, q replica.Pull, pg *page, i
 	}
 }
 
-// accountReply adds a reply's size, requested pause and closed timestamp to the page.
-func (pg *page) accountReply(a *sourceReply) {
+// addReplyMetadata updates the page with a reply's size, its requested pause, and the timestamp up to which its
+// sender rejects writes.
+func (pg *page) addReplyMetadata(a *sourceReply) {
 	pg.bytes += a.bytes
 	pg.pause = max(pg.pause, a.Pause)
 	pg.after.horizon.Promised = max(pg.after.horizon.Promised, a.Horizon.Promised)
@@ -300,7 +303,7 @@ func (pg *page) merge(more []replica.KeyRecord, end uint64) (err error) {
 
 // store writes the page's blocks and records into new tables. If forWAL is not nil, recent records are diverted to
 // it instead. The returned count includes the diverted records.
-func (pg *page) store(in *store.StreamIngester, forWAL *recordsAboveHorizon) (records int, err error) {
+func (pg *page) store(in *store.StreamIngester, forWAL *recentRecordBuffer) (records int, err error) {
 	records, err = in.AddBlocks(pg.blocks)
 	for i := 0; i < len(pg.records) && err == nil; i++ {
 		r := &pg.records[i]

@@ -132,9 +132,9 @@ func (m *Mover) buildSizesReply(v *cluster.View, asked []byte) []byte {
 	return reply.Append(nil)
 }
 
-// samplePartitionSizes estimates the sizes of the partitions, except those whose local copy is incomplete. A large
-// key group can make one partition far larger than the others, so each estimate starts from the partition's own
-// stored bytes. A sample of records shows what fraction of those bytes has not been overwritten.
+// samplePartitionSizes estimates the sizes of the partitions, except those that have lost data here. Many keys with
+// the same group name can make one partition far larger than the others, so each estimate starts from the
+// partition's own stored bytes. A sample of records shows what fraction of those bytes has not been overwritten.
 func (m *Mover) samplePartitionSizes(v *cluster.View, partitions ring.Set) (sizes []replica.Size) {
 	ctx, cancel := context.WithTimeout(m.life.Context(), sampleTimeout)
 	defer cancel()

@@ -40,7 +40,7 @@ type memberPoll struct {
 	epochs []uint64
 	// replaced lists the members in whose place an empty node answered.
 	replaced []string
-	// archives is set if this node writes to an archive, in which case all members should.
+	// archives is set if this node writes to a backup archive. The other members are then assumed to do so too.
 	archives bool
 	// archiveMayLag is set if the archive may lack much of the members' data. Only OperatorAdvice sets it.
 	archiveMayLag bool
@@ -56,7 +56,8 @@ func (m *Mover) encodeLocalReport(v *cluster.View, key []byte) []byte {
 	pending := m.store.Moves.PartitionsToStream(v.Place)
 	lacking := v.Held.Intersect(v.InMove)
 	if m.cluster.IsDirectoryTrusted() {
-		// Only a data directory that is known not to be stale may report moving partitions as complete.
+		// This node's data directory is verified to be current, so report only the partitions that it really lacks.
+		// Until that check, all its moving partitions count as lacking.
 		lacking = lacking.Intersect(m.store.Damage.IncompletePartitions()).Union(pending)
 	}
 	if defences.AwaitPulls {
@@ -133,8 +134,8 @@ func (m *Mover) pollMembers(ctx context.Context, v *cluster.View) *memberPoll {
 			if node.Replacement(a) {
 				s.replaced = append(s.replaced, node.ID)
 			}
-			// The member has been timing out for so long that gossip would have declared it dead if it were
-			// hanging. It must be on a slow link, so raise the timeout.
+			// Raise the timeout, because the member is probably on a slow link. If it were hanging, gossip would
+			// have declared it dead by now.
 			if err == errs.Timeout && hadItsTime && run.Since(since) > m.cluster.DeadAfter() {
 				m.pollAllowance.TimedOut(step)
 			}
@@ -281,7 +282,8 @@ func (s *memberPoll) progress(reader wording.Reader) (p Progress) {
 		}
 	}
 	if slices.Max(s.epochs) <= s.Number {
-		// Explain the wait only if no member knows a newer epoch. Otherwise the change has already advanced.
+		// Report what the membership change is waiting for. This is skipped if a member knows a newer epoch,
+		// because the reason would be out of date.
 		_, p.Waiting = s.Advance(reports, 0)
 	}
 	silent := slices.ContainsFunc(s.missingMembers(), func(id string) bool {

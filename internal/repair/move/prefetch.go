@@ -24,10 +24,10 @@ const (
 	// maxReservedBytes limits the total size of the pages that are requested but not yet stored. A source closes
 	// the connection if they overflow its send queue.
 	maxReservedBytes = 12 << 20
-	// prefetchRecordBytes is the record size that a prefetched page may always contain, however small the page.
+	// A prefetch request accepts a single record of up to prefetchRecordBytes, even if it asks for a smaller page.
 	prefetchRecordBytes = 256 << 10
-	// minSplitPageBytes is the smallest page size for which partitions are split into ranges. Message headers could
-	// fill a smaller page, and the ranges would then shrink forever.
+	// minSplitPageBytes is the smallest page size at which a partition is split into token ranges for prefetching.
+	// Message headers alone could fill a smaller page, so every range would seem too large and be split further.
 	minSplitPageBytes = 16 << 10
 )
 
@@ -47,7 +47,7 @@ type pagePrefetcher struct {
 	// reserved is the total memory reserved for the ranges in queue.
 	reserved uint64
 	window   pace.Window
-	density  densityEstimator
+	density  tokensPerPageEstimator
 	// failed is the first error that caused a partition to be skipped.
 	failed error
 }
@@ -60,7 +60,7 @@ type pendingRange struct {
 	result chan fetchResult
 	// reserved is the maximum number of bytes that the first source sends for the range.
 	reserved uint64
-	// step determined the adaptive timeout with which the range was requested.
+	// step is the backoff level that determined the timeout for fetching the range.
 	step pace.Step
 	// unwanted is set if an earlier range of the same partition has failed.
 	unwanted bool
@@ -211,8 +211,9 @@ func (f *pagePrefetcher) windowAndPageSize() (pages int, size uint64) {
 	return pages, uint64(bytes)
 }
 
-// fetchRange fetches the first page of a range. Small pages often end early by chance, which would stall the whole
-// window. So it fetches further pages as long as they fit into the memory reserved for the range.
+// fetchRange fetches the first page of a token range, and further pages while they fit into the memory reserved for
+// the range. A small page often fills up before its range ends. Fetching the rest only later would hold up all the
+// ranges behind it.
 func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	began := run.Now()
 	pg, err := f.fetchPage(r)
@@ -234,9 +235,9 @@ func (f *pagePrefetcher) fetchRange(r pageRequest) fetchResult {
 	return got
 }
 
-// A densityEstimator predicts how many tokens fit into a page. Tokens are hashes, so the density is uniform except
-// at a large key group, whose keys are adjacent.
-type densityEstimator struct {
+// A tokensPerPageEstimator predicts how wide a token range fits into one streamed page. Tokens are hashes, so data
+// is spread evenly, except where many keys share a group name and have adjacent tokens.
+type tokensPerPageEstimator struct {
 	// tokens and bytes are exponentially decaying sums over the recent pages.
 	tokens, bytes float64
 	// fullPageBytes is the size at which sources end a page. It may be below the requested size.
@@ -246,14 +247,14 @@ type densityEstimator struct {
 // add updates the estimate with one page. If the page filled up before the end of its token range (endedEarly), the
 // estimate was wrong, and the earlier samples are discarded. bytes is capped at the requested size, because an
 // oversized record still takes only one page.
-func (d *densityEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
+func (d *tokensPerPageEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
 	const (
 		kept     = 0.75
 		recovery = 1.02
 	)
 	bytes = min(bytes, asked)
 	if endedEarly {
-		*d = densityEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
+		*d = tokensPerPageEstimator{fullPageBytes: float64(max(bytes, minSplitPageBytes))}
 	}
 	d.tokens = kept*d.tokens + float64(tokens)
 	d.bytes = kept*d.bytes + float64(bytes)
@@ -261,8 +262,9 @@ func (d *densityEstimator) add(tokens, bytes, asked uint64, endedEarly bool) {
 }
 
 // firstRangeEnd splits the tokens from lo to hi into equal ranges that should each fit into a page of the given
-// size, and returns the end of the first. No range is wider than the recent pages together.
-func (d *densityEstimator) firstRangeEnd(lo, hi, bytes uint64) uint64 {
+// size, and returns the end of the first. To limit extrapolation, no range spans more tokens than were recently
+// sampled.
+func (d *tokensPerPageEstimator) firstRangeEnd(lo, hi, bytes uint64) uint64 {
 	if d.tokens == 0 || bytes < minSplitPageBytes {
 		return hi
 	}

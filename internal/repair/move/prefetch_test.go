@@ -18,7 +18,7 @@ func TestDensityEndsPartition(t *testing.T) {
 				at[i] = uint64(i)*(tokens/records) + random.Uint64N(tokens/records)
 			}
 			perPage := max(int(pageSize)/recordSize, 1)
-			var d densityEstimator
+			var d tokensPerPageEstimator
 			for lo, pages := uint64(0), 0; lo < tokens; pages++ {
 				require.Less(t, pages, 10+4*records/perPage, "pages of %d bytes, records of %d", pageSize, recordSize)
 				hi, n := d.firstRangeEnd(lo, tokens-1, pageSize), 0

@@ -20,13 +20,14 @@ import (
 // A node that replaces a lost data directory rebuilds its partitions with the streaming protocol of a move,
 // although no partition changes owners (rule: fill). Package repair chooses the partitions and their sources.
 
-// maxDivertedBytes limits how many bytes of a chunk are written through the WAL instead of directly into tables.
+// maxDivertedBytes limits the recent records that one rebuildChunk call writes through the WAL instead of directly
+// into tables.
 const maxDivertedBytes = 16 << 20
 
 // A RebuildJob describes lost partitions to recover by streaming.
 type RebuildJob struct {
-	// Sources lists, for each partition, the UIDs of enough owners with intact data. Each must have promised, after
-	// Began was taken, to reject new writes with timestamps up to Loss.UpTo.
+	// Sources lists, for each partition, the UIDs of enough owners with intact data. The caller must first set
+	// Began, and then make each of these owners reject new writes with timestamps up to Loss.UpTo.
 	Sources map[int][]uint64
 	Loss    store.DataLoss
 	Began   store.Generation
@@ -35,8 +36,8 @@ type RebuildJob struct {
 	Healed func(partitions int)
 }
 
-// IsRebuildUnsupported reports whether an error from Rebuild means that a source's version is too old to send
-// pages.
+// IsRebuildUnsupported reports whether an error from Rebuild means that another owner's software is too old to
+// stream the data.
 func IsRebuildUnsupported(err error) bool { return errs.Is(err, errs.NotOwner, errs.Invalid) }
 
 // Rebuild streams the partitions of job. After an error, the next call resumes where this call stopped, unless the
@@ -87,7 +88,7 @@ func (x *streamPass) rebuildSources(p int, firstSourceUID uint64) []cluster.Targ
 func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	reached := map[int]partitionCursor{}
 	until := run.Now().Add(chunkTime)
-	aside := recordsAboveHorizon{above: math.MaxUint64}
+	aside := recentRecordBuffer{above: math.MaxUint64}
 	err := x.mover.store.Moves.Ingest(x.view.Place, func(in *store.StreamIngester) error {
 		for size := 0; size < chunkBytes && run.Now().Before(until) && f.hasMore() && !IsRebuildUnsupported(f.failed); {
 			pg := f.next()
@@ -111,7 +112,8 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 		err = x.writeThroughWAL(aside.batches[i])
 	}
 	if errs.Is(err, errs.Overloaded) && len(reached) > 0 {
-		// The prefetcher has advanced past pages that were not stored, so the caller must not retry with it.
+		// Do not return errs.Overloaded, on which the caller would retry with the same prefetcher and skip the
+		// pages that failed to be stored.
 		return errs.NotReady
 	} else if err != nil {
 		return err
@@ -138,19 +140,20 @@ func (x *streamPass) rebuildChunk(f *pagePrefetcher) error {
 	return nil
 }
 
-// recordsAboveHorizon collects streamed records that are newer than the tombstone GC horizon, to write them through
+// recentRecordBuffer collects streamed records that are newer than the tombstone GC horizon, to write them through
 // the WAL. Anti-entropy skips tables that contain only older records, so one new record in a large streamed table
 // would make it read that whole table.
-type recordsAboveHorizon struct {
-	above   uint64 // the lowest horizon so far
+type recentRecordBuffer struct {
+	above   uint64 // the lowest tombstone GC horizon seen so far
 	batches [][]replica.KeyRecord
 	// bytes is the size of all batches, and last is the size of the last batch.
 	bytes, last int
 }
 
-// tryAdd copies r if it is above the lowest horizon seen and fits within maxDivertedBytes. It reports whether it
-// did. horizon is the horizon of r's partition.
-func (u *recordsAboveHorizon) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
+// tryAdd buffers a copy of r if r is recent and fits within maxDivertedBytes, and reports whether it did. horizon
+// is the tombstone GC horizon of r's partition. A record is recent if it is newer than the lowest horizon passed so
+// far.
+func (u *recentRecordBuffer) tryAdd(r *replica.KeyRecord, horizon uint64) bool {
 	u.above = min(u.above, horizon)
 	aboveHorizon := u.above > 0 && r.Dot.Stamp > u.above
 	if !aboveHorizon || u.bytes+r.Size() > maxDivertedBytes {
@@ -181,13 +184,13 @@ func (x *streamPass) hasLocalRecords(lo, hi uint64) bool {
 	return false
 }
 
-// addDeletesForPurged keeps a rebuild from resurrecting deleted keys. If a local record is older than the tombstone
+// addTombstonesForPurgedKeys keeps a rebuild from resurrecting deleted keys. If a local record is older than the tombstone
 // GC horizon and the page lacks it, the sources have deleted it, so a delete is added to the page. The page starts
 // at the token lo, and is shortened if there are too many deletes.
 //
 // Such records exist in an old copy of a half-rebuilt directory, or after the loss of the table with their
 // tombstones.
-func (x *streamPass) addDeletesForPurged(pg *page, lo uint64, horizon vclock.Dot) error {
+func (x *streamPass) addTombstonesForPurgedKeys(pg *page, lo uint64, horizon vclock.Dot) error {
 	if horizon.IsZero() || !defences.HealDrop {
 		return nil
 	}

@@ -35,19 +35,19 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 		} else if done {
 			if loss.Ring == nil {
 				// An earlier call has already expelled the members.
-				loss = m.pollMembers(ctx, v).lossWithout(goneIDs)
+				loss = m.pollMembers(ctx, v).dataLossIfExpelled(goneIDs)
 			}
 			break
 		}
 		s := m.pollMembers(ctx, v)
-		if rest := s.withoutReplacements(goneIDs); len(rest) > 0 && len(rest) < len(goneIDs) {
+		if rest := s.excludeReplacedMembers(goneIDs); len(rest) > 0 && len(rest) < len(goneIDs) {
 			goneIDs = rest
 			continue
 		}
-		waiting, err := s.checkRecovery(goneIDs)
+		waiting, err := s.validateForcedRecovery(goneIDs)
 		// Compute the loss even if this call has to wait, because a call at another member may finish the recovery
 		// in the meantime.
-		loss = s.lossWithout(goneIDs)
+		loss = s.dataLossIfExpelled(goneIDs)
 		if err == nil && waiting == nil {
 			err = m.expel(ctx, s, goneIDs)
 			if err == errs.Timeout || errors.Is(err, topology.ErrOlderMembers) {
@@ -87,9 +87,9 @@ func (m *Mover) ForceRecover(ctx context.Context, goneIDs []string) (loss Forced
 	return loss, m.cluster.AwaitReady(ctx)
 }
 
-// withoutReplacements returns goneIDs without the members that an empty node has already replaced. The replacement
+// excludeReplacedMembers returns goneIDs without the members that an empty node has already replaced. The replacement
 // stays, and gets its data once the other members are expelled.
-func (s *memberPoll) withoutReplacements(goneIDs []string) []string {
+func (s *memberPoll) excludeReplacedMembers(goneIDs []string) []string {
 	return slices.DeleteFunc(slices.Clone(goneIDs), func(id string) bool {
 		i := s.Ring.Index(id)
 		if i < 0 || s.epochs[i] == 0 {
@@ -126,9 +126,9 @@ func checkMembersToExpel(v *cluster.View, goneIDs []string, polled bool) (expell
 var errNobodyMissing = wording.Errorf("no member is missing, so there is nothing to recover from; " +
 	"{Status|'kvctl status'} tells if anything else is to be done")
 
-// checkRecovery checks whether a forced recovery may start. It returns rejectErr if the recovery is unnecessary or
+// validateForcedRecovery checks whether a forced recovery may start. It returns rejectErr if the recovery is unnecessary or
 // names the wrong members, and waitErr if the caller should try again later.
-func (s *memberPoll) checkRecovery(goneIDs []string) (waitErr, rejectErr error) {
+func (s *memberPoll) validateForcedRecovery(goneIDs []string) (waitErr, rejectErr error) {
 	for i, n := range s.Nodes {
 		switch named, r := slices.Contains(goneIDs, n.ID), s.reports[i]; {
 		case named && s.epochs[i] > 0:
@@ -157,9 +157,10 @@ func (s *memberPoll) memberIDs() (ids []string) {
 	return ids
 }
 
-// lossWithout returns the data that may be lost without the given members. It also considers the new owners of a
-// move, because the lost members may have completed that move.
-func (s *memberPoll) lossWithout(goneIDs []string) ForcedRecoveryLoss {
+// dataLossIfExpelled returns the data that may be lost without the given members. During rebalancing it checks both
+// the old and the new owners, because the lost members may have finished the rebalancing without this node's
+// knowledge.
+func (s *memberPoll) dataLossIfExpelled(goneIDs []string) ForcedRecoveryLoss {
 	left := func(i int32) bool { return !s.Standing(int(i)).Lost && !slices.Contains(goneIDs, s.Nodes[i].ID) }
 	return ForcedRecoveryLoss{s.Ring, s.partitionsAtRisk(s.Ring, goneIDs).Union(s.partitionsAtRisk(s.Target(), goneIDs)),
 		s.Ring.Select(func(p int) bool { return !slices.ContainsFunc(s.Ring.Owners(p), left) })}

@@ -81,8 +81,8 @@ func (m *Mover) currentAbsences() fleet.Absences {
 	return m.mu.currentAbsences
 }
 
-// encodeFleetInstance returns this node's fleet.Instance as JSON, for its report. It returns "" if package fleet
-// has nothing to decide.
+// encodeFleetInstance returns, as JSON, the facts about this node that package fleet needs to choose which members
+// store data. It returns "" if roles are not assigned automatically and the node is not stopping.
 func (m *Mover) encodeFleetInstance(v *cluster.View) string {
 	if !m.hasAutomaticRoles(v) && !m.IsStopping() {
 		return ""
@@ -135,25 +135,25 @@ func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 	return fleet.PlanRoles(s.Epoch, members, func(ids []string) bool { return s.partitionsAtRisk(s.Ring, ids).Len() == 0 })
 }
 
-// shouldAwaitClusterShutdown reports whether the epoch next should be delayed because all instances may be about to stop. See
-// fleet.AwaitsFullStop.
+// shouldAwaitClusterShutdown reports whether the epoch next should be delayed because all instances may be about to
+// stop. See fleet.AwaitsFullStop.
 func (s *memberPoll) shouldAwaitClusterShutdown(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
 	return err == nil && fleet.AwaitsFullStop(s.Epoch, next, members)
 }
 
-// adviseRoles returns the reason why an absent or stopping owner has not been replaced yet, or nil.
-func (m *Mover) adviseRoles(ctx context.Context, v *cluster.View) error {
+// explainPendingOwnerReplacement returns the reason why an absent or stopping owner has not been replaced yet, or nil.
+func (m *Mover) explainPendingOwnerReplacement(ctx context.Context, v *cluster.View) error {
 	if !m.rolesMayChange(v) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout+m.cluster.ExtraNetworkDelay(v))
 	defer cancel()
 	_, waiting, err := m.pollMembers(ctx, v).planRoles()
-	return cmp.Or(err, waiting, m.advisePolicy(v))
+	return cmp.Or(err, waiting, m.warnOfPolicyMismatch(v))
 }
 
-func (m *Mover) advisePolicy(v *cluster.View) error {
+func (m *Mover) warnOfPolicyMismatch(v *cluster.View) error {
 	if v.Policy == m.cfg.Policy {
 		return nil
 	}
@@ -174,9 +174,9 @@ const (
 // IsStopping reports whether PrepareStop was called.
 func (m *Mover) IsStopping() bool { return m.stopID.Load() != 0 }
 
-// clusterShutdownWaitTime returns how long a stopping node may delay the end of its handover, to see whether the
-// whole cluster is shutting down. It is a third of the grace period. A handover that gets to wait has copied its
-// data within that third, so enough time remains to finish or even repeat it.
+// clusterShutdownWaitTime returns how long a stopping node may delay handing over its partitions, to see whether
+// the whole cluster is shutting down. The limit is the first third of the shutdown grace period. The node waits
+// only after its data is copied, so enough time remains even to repeat the copy.
 func (m *Mover) clusterShutdownWaitTime(ctx context.Context) time.Duration {
 	within := m.cfg.StopWithin
 	if deadline, bounded := ctx.Deadline(); bounded {
@@ -203,14 +203,15 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 		if v == nil || v.Self < 0 || v.Alone() {
 			return v, nil
 		}
-		// A node that must be reopened may close at once. The cluster does not rely on its data and will not answer
-		// it, and its platform restarts it only after it exits.
+		// Close at once if the node is out of service until it restarts. Waiting would only delay the restart: the
+		// cluster does not rely on the node's data and will not answer it.
 		_, err := m.cluster.ServingView()
 		if errors.Is(err, cluster.ErrReopen) {
 			return nil, nil
 		}
 		why := m.advanceShutdown(ctx, v, checkSafe)
-		// advanceShutdown can take seconds, during which this node may have been chosen to succeed an owner.
+		// Reread the membership. advanceShutdown can take seconds, during which this node may have been chosen to
+		// take over another node's data.
 		latest := m.cluster.View()
 		if why == nil && latest.Number != v.Number {
 			why = errors.New("the members are changing")
@@ -236,9 +237,9 @@ func (m *Mover) PrepareStop(ctx context.Context, checkSafe func(context.Context)
 	}
 }
 
-// WithOwnersOptionAdvice appends the advice to set Options.Owners to err, if a cluster without that option is
-// waiting for a member that has shut down. After a deployment with new node names, that member never returns. A nil
-// err stays nil.
+// WithOwnersOptionAdvice adds to err the advice to set Options.Owners, which makes stopping nodes hand their data
+// over. It does so if the option is unset and a member with data has shut down. Such a member never returns if a
+// deployment gives the nodes new names. A nil err stays nil.
 func WithOwnersOptionAdvice(v *cluster.View, err error) error {
 	if err == nil || v.Policy.Owners > 0 {
 		return err
@@ -266,7 +267,7 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 	case !v.Roles:
 		return checkSafe(ctx)
 	case v.Policy.Owners == 0 && !v.HoldsData(self):
-		// Without automatic roles, nothing will promote this node to an owner.
+		// This node may close. It has no data, and without automatic roles it will not be given any.
 		return nil
 	}
 	switch fleet.NextShutdownStep(v.Epoch, self, m.stopID.Load(), func(i int) bool { return v.Nodes[i].Up() }) {

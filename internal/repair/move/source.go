@@ -23,7 +23,7 @@ type pageBuffers struct{ records, blocks []byte }
 
 var pageBufferPool = sync.Pool{New: func() any { return new(pageBuffers) }}
 
-func (m *Mover) servePull(r cluster.Request) {
+func (m *Mover) servePageRequest(r cluster.Request) {
 	q, err := replica.DecodePull(r.Body)
 	v := r.Admit(err, q.To, q.Epoch, q.Stamp)
 	if v == nil {
@@ -46,9 +46,9 @@ func (m *Mover) servePull(r cluster.Request) {
 	r.Reply(r.WithWatermark(nil, head), body)
 }
 
-// readPage reads the page that q requests, and returns the head and body of an encoded replica.Pulled. This node is
-// already in the requester's epoch, in which writes also go to the requester. The page contains every write that
-// this node acknowledged before that epoch.
+// readPage reads the token range that q requests, and returns the head and body of an encoded replica.Pulled. The
+// requester misses no write: the page has those that this node acknowledged before the partition began to move, and
+// later writes go to the requester directly.
 func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, deadline time.Time) (head, body []byte, err error) {
 	if err := m.reading.LockBefore(m.life.Context(), deadline); err != nil {
 		return nil, nil, err
@@ -70,8 +70,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 	page.Blocks = buf.blocks[:0]
 	withBlocks := q.Blocks && q.Above == 0
 	if withBlocks {
-		// Only data below the horizon is sent as blocks, because all owners are proven to have it. Leave a third of
-		// the page for records, which are larger on the wire.
+		// Send old data as raw table blocks. Up to the tombstone GC horizon all owners have the same data, so it
+		// needs no merging. Leave a third of the page for individual records, which are larger on the wire.
 		want := lsm.Blocks{Lo: q.Lo, Hi: q.Hi, Floor: store.HorizonDot(page.Horizon.Recorded), Encoded: page.Blocks}
 		err = m.store.Engine().Export(want, page.limit*2/3, func(got lsm.Blocks, rest iter.Seq2[lsm.Record, error]) error {
 			page.Blocks = got.Encoded
@@ -94,8 +94,8 @@ func (m *Mover) readPage(v *cluster.View, q *replica.Pull, buf *pageBuffers, dea
 		return nil, nil, err
 	}
 	if m.store.Horizons.ForPartition(p).Recorded > page.Horizon.Recorded {
-		// The horizon advanced during the scan, so more may have been purged than the reply's horizon shows. The
-		// requester retries.
+		// Make the requester retry. The tombstone GC horizon advanced during the scan, so the page may lack
+		// tombstones that are newer than the horizon in the reply.
 		return nil, nil, errs.Overloaded
 	}
 	page.Pause = m.store.Throttle.PauseAfter(job, run.Since(began))
@@ -176,7 +176,8 @@ func (m *Mover) admitPageRequest(v *cluster.View, q *replica.Pull, p int) error 
 	case m.store.Damage.IncompletePartitions().Has(p):
 		return errs.Damaged
 	case v.Moving(p) && m.store.Watermark.MayBeLost():
-		// Without the expiry watermark, the new owner would not learn which records were already confirmed as expired.
+		// Make the requester retry later. This node may have lost its record of which TTLs it has confirmed as
+		// expired, and the new owner needs that record.
 		return errs.Overloaded
 	case q.Promise > m.store.Clock.StampFromNow(0):
 		return errs.ClockSkew

@@ -73,7 +73,7 @@ type streamPass struct {
 	view  *cluster.View
 	began store.Generation
 	loss  store.DataLoss
-	// damaged holds the incoming partitions that are affected by loss.
+	// damaged holds the incoming partitions in which this node has lost data.
 	damaged ring.Set
 	// pauseOwed is the accumulated pause that has not been taken yet.
 	pauseOwed time.Duration
@@ -138,7 +138,8 @@ func (x *streamPass) streamChunk(f *pagePrefetcher) error {
 			began := run.Now()
 			records := len(pg.records)
 			if x.view.Owned.Has(pg.partition) {
-				// This node already owns the partition, so the records must be checked against its horizon.
+				// This node already owns the partition. Use the normal write path, which checks the records against
+				// the local tombstone GC horizon.
 				failed = x.writeThroughWAL(pg.records)
 			} else if defences.PullAgain || !x.damaged.Has(pg.partition) {
 				records, err = pg.store(in, nil)
