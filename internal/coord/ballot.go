@@ -17,29 +17,30 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// errPreempted means that a ballot failed, and that a higher ballot may succeed.
+// errPreempted means that a Paxos ballot failed, and that a higher ballot may succeed.
 var errPreempted = errors.New("other calls of the key came in between")
 
 // hedgePrepareAfter is how long a prepare waits for its majority before it asks another owner as well.
 const hedgePrepareAfter = 10 * time.Millisecond
 
-// leaseRoundTrips is how many round trips are added to a ballot's lease. The lease starts separately at each owner.
-// The record arrives at least one round trip later, and later still if the prepare waits at another owner. Too
-// short a lease lets rivals preempt the ballot, which risks unknown outcomes.
+// leaseRoundTrips is how many network round trips are added to a Paxos ballot's lease, the time for which owners
+// make competing ballots wait. The lease starts when an owner promises. The accept arrives at least one round trip
+// later, and later still if another owner delays the prepare. If the lease ended sooner, a competitor could preempt
+// the ballot and leave its outcome unknown.
 const leaseRoundTrips = 3
 
 // A ballot is one Paxos attempt, a prepare and an accept, at the owners of one epoch.
 type ballot struct {
 	paxos.Prepare
-	// asksAll sends the prepare to all owners at once, because competing ballots are likely. Waiting for a silent
-	// owner would block the key at the others.
+	// asksAll sends the prepare to all owners instead of only a majority. It is set when competing ballots are
+	// likely, because they are blocked for as long as this prepare waits for an unresponsive owner.
 	asksAll bool
 	// waitsForAll requires a promise from every live owner.
 	waitsForAll bool
 
 	// refusedBy is the higher promise that made an owner refuse the prepare, or 0.
 	refusedBy uint64
-	// supersededUnseen is set if the ballot's record was not chosen and nobody can have read it.
+	// supersededUnseen is set if the Paxos ballot's record was not chosen and nobody can have read it.
 	supersededUnseen bool
 
 	view      *cluster.View
@@ -48,7 +49,7 @@ type ballot struct {
 	targetBuf targetBuffer
 }
 
-// prepare asks a majority of the owners to promise the ballot. After success, the caller must call accept or
+// prepare asks a majority of the owners to promise the Paxos ballot. After success, the caller must call accept or
 // releaseBallot. The error is errPreempted, errPossiblyPurged, or a failure built from f.
 func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadline time.Time) (paxos.PrepareResult, error) {
 	if err := c.chooseAcceptors(ctx, b, f, deadline); err != nil {
@@ -88,17 +89,17 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 		err = errs.DataLoss
 	case err == nil && out.promised == 0 && c.store.Ballots.MustWaitForClock(b.Token, b.Ballot):
 		// After a crash, an owner refuses ballots up to a timestamp slightly in the future, in place of the
-		// promises that it forgot. If all nodes have crashed, the ballot must be retried until the clock catches
-		// up.
+		// promises that it forgot. If all nodes have crashed, the Paxos ballot must be retried until the clock
+		// catches up.
 	case err == nil && out.promised == 0 && !out.ownerReconnected:
 		err = c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict)
 	}
 	return paxos.PrepareResult{}, c.finalOrRetryableError(ctx, f, deadline, err)
 }
 
-// mergeMinorityWrites reads all live owners and merges their records into found, so that a no-op does not supersede
-// a write that only a minority holds. It does nothing unless the ballot is well above the record, leaving time for
-// such a write in between (rule: low-seal).
+// mergeMinorityWrites reads all live owners and merges their records into found. Otherwise re-proposing found could
+// overwrite a newer write that only a minority holds (rule: low-seal). The read is skipped if the Paxos ballot's
+// timestamp is so close to the record's that such a write is unlikely to lie between them.
 func (c *Coordinator) mergeMinorityWrites(ctx context.Context, b *ballot, found *paxos.PrepareResult, deadline time.Time) {
 	gap := vclock.StampTime(b.Ballot).Sub(vclock.StampTime(max(found.Max().Stamp, found.Horizon)))
 	live := slices.DeleteFunc(slices.Clone(b.targets), func(t cluster.Target) bool { return t.Down })
@@ -150,8 +151,8 @@ func (c *Coordinator) awaitNewerEpochOrFail(
 	}
 	for _, r := range f.Replicas {
 		if r.Err == errs.Stale || r.Err == errs.Behind {
-			// The owner is changing its epoch, or no longer accepts timestamps as old as the ballot. A retry can
-			// succeed.
+			// The owner is changing its epoch, or no longer accepts timestamps as old as the Paxos ballot. A retry
+			// can succeed.
 			return nil
 		}
 	}
@@ -171,7 +172,8 @@ func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *Failure, dea
 	return errPreempted
 }
 
-// releaseBallot tells the owners that no record will come under the ballot. It does not wait for them.
+// releaseBallot tells the owners that no Paxos accept will follow for b, so that they can drop their promises. It
+// does not wait for their replies.
 func (c *Coordinator) releaseBallot(b *ballot) {
 	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: bytesOf(b.Key)}
 	for _, t := range b.targets {
@@ -185,8 +187,8 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	}
 }
 
-// accept sends the record of a promised ballot, and returns nil if a majority votes for it. Otherwise it returns
-// errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
+// accept sends the record of a promised Paxos ballot, and returns nil if a majority votes for it. Otherwise it
+// returns errPreempted or the cause of the failure, and f.Unknown says whether an owner may have the record.
 func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *Failure, deadline time.Time) error {
 	call := c.writes.Get()
 	if call == nil {
@@ -211,7 +213,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	return cmp.Or(c.awaitNewerEpochOrFail(ctx, b, f, deadline, out.epoch, out.Verdict), errPreempted)
 }
 
-// replicateBeyondMajority copies a chosen record to more owners, if f's level needs more than the ballot's
+// replicateBeyondMajority copies a chosen record to more owners, if f's level needs more than the Paxos ballot's
 // majority.
 func (c *Coordinator) replicateBeyondMajority(ctx context.Context, f *Failure, set vclock.Set, deadline time.Time) error {
 	if f.Level == Quorum || f.Level == Strong || len(set.Siblings) == 0 {

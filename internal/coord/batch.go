@@ -12,7 +12,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// These constants limit a batch. A full batch takes only calls that have already sent a write.
+// These constants limit the calls that share one Paxos ballot. Calls that are retrying an already sent write are
+// admitted even beyond the limits.
 const (
 	// maxBatchTime is how long a batch keeps taking calls. It must stay well below initialLease, or batches would
 	// outlast their lease and be retried.
@@ -52,10 +53,11 @@ type batch struct {
 	bytes     int         // total size of the written values
 	writers   int         // number of calls that have written
 	expire    bool        // an expired value must be deleted
-	// replace, if not nil, is proposed as a no-op instead of found.
+	// replace, if not nil, is the record to re-propose instead of the record that the prepare found.
 	replace *vclock.Set
 
-	// uncancellable means that the batch is sent even if one of its writers leaves. See leaveQueueLocked.
+	// uncancellable means that the batch is sent even if a caller gives up after adding its write. See
+	// leaveQueueLocked.
 	uncancellable bool
 	// cancelled forbids sending the batch, and sent records that it was sent. Coordinator.queues guards both.
 	cancelled, sent bool
@@ -92,8 +94,8 @@ func (c *strongCall) advanceQueue() error {
 	return nil
 }
 
-// decideOnBehalfOfWaiter runs decideInBatch for a waiting call, on the goroutine that holds the turn. Waking the call
-// would take longer than its decision, and all other ballots of the key wait meanwhile.
+// decideOnBehalfOfWaiter runs decideInBatch for the waiting call c on the current goroutine. Waking c's own
+// goroutine would take longer than the decision itself, and would delay all other Paxos ballots for the key.
 func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
 	c.leaveMu.Lock()
 	defer c.leaveMu.Unlock()
@@ -117,7 +119,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	}
 	b.calls = p.appendBatchCalls(b.oneCall[:0])
 	if len(b.calls) == 0 {
-		// All calls have left.
+		// Every waiting call has left the queue, so there is nothing to prepare.
 		return nil
 	}
 	p.chooseBallot(b)
@@ -137,21 +139,22 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	b.began = run.Now()
 	b.now = p.coord.cluster.AgreedTime()
 	if err := p.coord.cluster.CheckTime(); err != nil {
-		// A majority of the clocks may have stopped agreeing during the prepare.
+		// Give up, because the cluster's time became unreliable during the prepare and expiry cannot be checked.
 		p.coord.releaseBallot(&b.ballot)
 		return p.failure.Because(err)
 	}
-	// Start over if a sibling expired during the prepare. The calls would see the remaining sibling as the key's
-	// value, although a plain write may have replaced both before the expiry (rule: sibling-expiry). Reads check
-	// this themselves.
+	// Start over if one of the key's siblings expired during the prepare. A put may have replaced all siblings just
+	// before that expiry. The calls would then see the remaining sibling, which was never the key's value (rule:
+	// sibling-expiry). Reads perform this check themselves.
 	if !b.readOnly && siblings.LosesSiblingBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
 	}
-	// Each call needs a timestamp for its version, between the record that was found and the ballot.
+	// Limit the batch to the number of free timestamps between the current record and the Paxos ballot, because
+	// each call needs its own timestamp as its version.
 	b.calls = b.calls[:min(len(b.calls), max(b.found.BatchCapacity(), 1))]
-	// Receipts older than the longest request can be dropped, because no call still looks for them. Allow for
-	// proposers with slower clocks.
+	// A value's header lists recent writes (receipts), so that a retrying call can tell whether its write took
+	// effect. Drop the entries whose calls must have timed out by now, even by a slow clock.
 	receiptsFrom := p.coord.store.Clock.StampFromNow(-p.coord.life.MaxRequest - 2*p.coord.life.MaxClockOffset)
 	b.pending = paxos.NewPendingRecord(b.found, p.coord.store.Self.Actor, receiptsFrom)
 	p.coord.queues.Lock()
@@ -173,13 +176,15 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	for _, c := range p.queue.calls {
 		first := p.queue.calls[0]
 		if (c.causalRecord == nil) != (first.causalRecord == nil) {
-			// Causal writes must be sent as a no-op, so they cannot share a batch with other calls.
+			// Do not mix causal writes with other calls. A causal write is merged into the existing record and
+			// re-proposed, which is impossible if the batch also writes a new value.
 			continue
 		}
 		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
 			continue
 		}
-		// A call with a longer lease has a slow function, which would keep the others waiting.
+		// Keep a slow Update function out of another call's batch, which it would delay. A longer lease marks such
+		// a function.
 		slow := c.lease != initialLease || (c.maxTurnDuration(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break
@@ -190,8 +195,9 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 	return calls
 }
 
-// nextCallLocked returns the next call to decide, or nil if the batch should end. Even a full batch takes calls
-// that have already sent a write, because they would otherwise lose their receipts. See markWritesSentLocked.
+// nextCallLocked returns the next call that should choose its write, or nil if the batch should end. Even a full
+// batch takes calls that sent a write earlier. If left out, they could no longer tell whether that write took
+// effect. See markWritesSentLocked.
 func (b *batch) nextCallLocked() *strongCall {
 	for ; b.next < len(b.calls) && !b.cancelled; b.next++ {
 		c := b.calls[b.next]
@@ -218,7 +224,7 @@ func (c *strongCall) decideInBatch(b *batch) error {
 	case c.ctx.Err() != nil || run.Since(c.deadline) > 0:
 		return c.failure.Because(cmp.Or(run.ContextErr(c.ctx), errs.Timeout))
 	case c.queue == nil:
-		// The call's function outlasted its lease, and the queue has moved on.
+		// The Update function ran too long, and the other calls have continued without this call.
 		return nil
 	}
 	c.decidedIn = b
@@ -226,8 +232,8 @@ func (c *strongCall) decideInBatch(b *batch) error {
 	c.out.horizon = b.found.Horizon
 	c.out.at = b.now
 	c.out.answer = d.answer
-	// Once a call has been shown the delete of an expired value, later writes must wait for the next batch (rule:
-	// seal). The case "a refusal beside a write" of TestSimTraps shows why:
+	// If an earlier call in the batch has seen an expired value as deleted, postpone this write to the next batch
+	// (rule: seal). The case "a refusal beside a write" of TestSimTraps shows what would happen otherwise:
 	//
 	//  1. Call X finds the value expired. It is refused, with the version of a delete under ballot 20.
 	//  2. Call Y writes. Its value would be sent in the place of that delete, with the version 20 too.

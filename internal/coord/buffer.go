@@ -13,8 +13,8 @@ const maxPooledValueBytes = 1 << 20
 // a burst.
 var largeValuePool = sync.Pool{New: func() any { return new([]byte) }}
 
-// A valueBuffer is the memory for one value that does not outlast its call. The heap of a node is small, so a new
-// allocation for each large value would keep the garbage collector running. The zero buffer is ready.
+// A valueBuffer is reusable memory for a value that is needed only during one call. A node's heap is small, so
+// allocating each large value would trigger frequent garbage collections. The zero value is ready to use.
 type valueBuffer struct {
 	own      []byte
 	borrowed *[]byte // from largeValuePool, or nil

@@ -106,7 +106,8 @@ func (c *Coordinator) runWatchdog() {
 		}
 		s.asleep.Store(true)
 		if c.life.Calls.ActiveCalls() > 0 {
-			// A call that began just now may have seen the watchdog awake, and not signalled it.
+			// Stay awake while calls are active. A call that began just before asleep was set has sent no wake-up
+			// signal.
 			s.wake()
 		}
 		_, _ = run.Wait(c.life.Context(), run.Forever, s.alarm)

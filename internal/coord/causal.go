@@ -22,7 +22,7 @@ import (
 
 // A callResult is the result of a causal write or a forwarded call.
 type callResult struct {
-	// version covers the write and everything that its author had seen.
+	// version includes the write itself and all earlier writes that the writer had seen.
 	version vclock.Version
 	// Found is the merge of the owners' answers or, for a mutation, the record that it produced.
 	Found
@@ -90,7 +90,7 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 		return callResult{}, refusal{errs.NotOwner}
 	}
 	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
-		// Nodes of version 0.3.0 forward mutations that now need a ballot.
+		// Nodes of version 0.3.0 forward mutations that now need a Paxos ballot.
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // A record that was just encoded always decodes.
 		return callResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
@@ -121,7 +121,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 	f := w.failure()
 	p := v.Partition(bytesOf(w.Key))
 	targets, need, err := chooseTargets(v, p, &f, nil)
-	addsValue := w.Op != OpDelete && w.Mutation == nil // A mutation may leave only a tombstone.
+	// Exempt mutations from the free-space check, like deletes, because a mutation may end up deleting the key.
+	addsValue := w.Op != OpDelete && w.Mutation == nil
 	if err == nil && v.AnyFull && addsValue {
 		err = c.checkFreeSpace(targets, need, &f)
 	}
@@ -129,8 +130,8 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		return callResult{}, err
 	}
 	w.above = vclock.Dot{}
-	shadowed := false        // A plain write has hidden the last attempt.
-	var first replica.Record // the record of the hidden attempt
+	shadowed := false        // a last-writer-wins write superseded the previous attempt
+	var first replica.Record // the record of that superseded attempt
 	for attempt := 0; ; attempt++ {
 		// Reserve the call first, so that an overloaded node stores nothing.
 		call := c.writes.Get()
@@ -183,25 +184,27 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		case err != nil:
 			return callResult{}, f.Because(err)
 		case visible && step.renewsDot:
-			// Return the value as the caller's own change left it.
+			// This attempt only gave the mutation a new timestamp, so return the value that the first attempt
+			// produced.
 			return callResult{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
-				// The other owners may already hold a later change.
+				// Return the mutation's own result, because the other owners' records may already include later
+				// changes.
 				held = step.record
 			}
 			return callResult{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
-			// The clock has jumped, and tombstone GC has passed the write's timestamp. GC also raises a record's
-			// floor, so the floor does not prove that a plain write superseded this write.
+			// Fail, because the clock has jumped and tombstone GC has passed the write's timestamp. GC makes the
+			// write look superseded in the key's history, whether or not a newer write has really replaced it.
 			return callResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
-			// This attempt is newer than everything that the owners held at the first attempt. The write that hides
-			// it is therefore concurrent, and may be ordered after it.
+			// The retry was superseded too, but counts as a success. It is newer than everything that the owners
+			// held at the first attempt, so the superseding write is concurrent and can be ordered after it.
 			return callResult{step.version, Found{Record: step.record}}, nil
 		}
-		// A plain write that this node had missed supersedes the causal write. Retry above the plain write,
-		// replacing the first attempt (rule: not-shadowed).
+		// Another owner holds a newer last-writer-wins write, which hides this write. Retry with a higher
+		// timestamp, and let the retry replace the first attempt (rule: not-shadowed).
 		c.Counts.Restamps.Add(1)
 		w.Seen = step.version
 		w.priorRead = held
@@ -256,8 +259,9 @@ type causalAttempt struct {
 	dot         vclock.Dot
 	version     vclock.Version
 	record      replica.Record
-	// absorbedRetiredActors is set if the attempt may have taken over the counter totals of actors that will never
-	// write again. The attempt then becomes invalid if the partition's closed timestamp advances.
+	// absorbedRetiredActors is set if the attempt may have compacted a counter, by taking over the totals of
+	// writers that will never write again. Such an attempt becomes invalid if tombstone GC starts to advance in the
+	// partition.
 	absorbedRetiredActors bool
 	// renewsDot is set if the attempt only assigns a new dot to a mutation that has already taken effect.
 	renewsDot bool
@@ -283,8 +287,9 @@ func (c *Coordinator) applyCausal(
 		return step, err
 	}
 	synced := make(chan error, 1)
-	// Store the record as if it came from anti-entropy. It derives from a complete owner's copy, so its old
-	// siblings cannot be purged values. isAttemptStillValid checks that the new dot is not too old.
+	// Store the record as if it came from anti-entropy, which skips the check that old siblings were not deleted
+	// and purged. That is safe because they come from this owner's own complete copy. isAttemptStillValid checks
+	// the age of the new write.
 	local := &store.Write{
 		Records: []replica.KeyRecord{{Key: bytesOf(w.Key), Record: step.record}},
 		Epoch:   v.Number,
@@ -317,8 +322,8 @@ func (c *Coordinator) applyCausal(
 	}
 }
 
-// isAttemptStillValid reports whether the horizon, actor and epoch of an attempt are still current. If the horizon
-// has moved, the values that the attempt read may have been deleted and purged.
+// isAttemptStillValid reports whether the tombstone GC horizon, this node's actor ID and the epoch are unchanged
+// since the attempt read the key. If GC has advanced, the values that it read may have been deleted and purged.
 func (c *Coordinator) isAttemptStillValid(v *cluster.View, p int, step *causalAttempt) bool {
 	h := c.store.Horizons.ForPartition(p)
 	late := (step.dot.Stamp <= h.Promised || h.Recorded != step.horizon) && defences.Late
@@ -350,8 +355,8 @@ func (c *Coordinator) buildCausalRecord(
 		return step, err
 	}
 	if set.Floor.Stamp <= step.horizon {
-		// Drop any plain write that a ballot missed. Such a write is recognized by the history's floor, which
-		// Retire is about to raise.
+		// Drop a last-writer-wins write that lost a race with a Paxos ballot. This must happen before Retire, which
+		// changes the History.Floor by which such a write is recognized.
 		set = paxos.WithoutLateWrite(set)
 	}
 	set.History = set.History.Retire(store.HorizonDot(step.horizon))
@@ -380,11 +385,11 @@ func (c *Coordinator) buildCausalRecord(
 	return step, err
 }
 
-// awaitBallotLease delays a write while a ballot has leased its key on this node.
+// awaitBallotLease delays a causal write while a Paxos ballot holds the lease on its key at this node. The ballot
+// may re-propose the value that the write replaces, which would bring that value back as a sibling.
 //
-// A write below a majority waits for the whole lease. The ballot may re-propose the value that the write replaces,
-// which would bring that value back as a sibling. A write at a majority waits only briefly, because it removes such
-// a sibling afterwards.
+// A write that needs a majority removes such a sibling afterwards, so it waits only briefly. A write at a lower
+// level cannot do that, and waits for the whole lease.
 func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) {
 	replaces := w.Mutation == nil && !w.Seen.Max().IsZero()
 	if replaces && !w.needsMajority(v) {
@@ -393,9 +398,9 @@ func (c *Coordinator) awaitBallotLease(ctx context.Context, v *cluster.View, w *
 	c.owner.AwaitLeaseBriefly(ctx, bytesOf(w.Key), deadline)
 }
 
-// newCausalDot issues the dot of a causal write. It must be called after the local copy was read. A node that loses
-// records changes its actor before it serves reads again, so this order never pairs the old actor with an
-// incomplete copy.
+// newCausalDot returns the dot (timestamp and actor ID) for a causal write. It must be called after the local copy
+// was read. A node that loses data changes its actor ID before it serves reads again. This order thus ensures that
+// a write under the old ID is never based on a copy that lacks that ID's earlier writes.
 func (c *Coordinator) newCausalDot(ctx context.Context, above uint64, deadline time.Time) (vclock.Dot, error) {
 	stamp, err := c.newTimestamp(ctx, above, deadline)
 	if err != nil {
@@ -426,9 +431,10 @@ func (c *Coordinator) readLocalCopy(ctx context.Context, key string, deadline ti
 	return own.Set()
 }
 
-// causalWriteNeedsBallot reports whether a causal write needs a ballot although it has enough votes. It does if the
-// owners know a ballot that the coordinator missed, or if the write was superseded and a strong write may have read
-// it first.
+// causalWriteNeedsBallot reports whether a causal write must go through Paxos although enough owners have
+// acknowledged it. There are two such cases:
+//   - Another owner's record includes a Paxos ballot that this node has missed.
+//   - The write has been superseded, and a Paxos write may have read it before that.
 func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ownersHold replica.Record) bool {
 	if !ownersHold.Found() {
 		return false
@@ -463,7 +469,7 @@ func (c *Coordinator) resolveCausalWithBallot(
 	if err != nil {
 		return result, false, call.failure.Because(err)
 	}
-	// aboveFloor is set if no write that replaces all older values has superseded the causal write.
+	// aboveFloor is set if the causal write is newer than the last write that replaced all of the key's values.
 	var aboveFloor bool
 	call.decide = func(f *paxos.PrepareResult, _ time.Time) (callDecision, error) {
 		aboveFloor = f.Floor.Less(step.dot)
@@ -479,7 +485,8 @@ func (c *Coordinator) resolveCausalWithBallot(
 			mustRetry = false
 			return callDecision{replace: &joined}, nil
 		}
-		// touched means that a Touch has preserved a value that this write meant to replace.
+		// touched means that a concurrent Touch (a change of TTL) has rewritten a value that this write meant to
+		// replace.
 		touched := len(paxos.WithoutSeenNoOps(f.Set, w.Seen).Siblings) < len(f.Siblings)
 		if !touched && f.MayHaveReadCausalWrite(step.dot) {
 			return callDecision{}, call.failure.Because(errOutcomeUnknown)

@@ -19,16 +19,17 @@ type clusterKey struct {
 	key     string
 }
 
-// These types are keys of the ghost state.
+// These types are keys in the ghost state, a global map that simulations keep for assertions.
 type (
-	// ghostRecordSent is the fact that some proposer has sent a record under a ballot.
+	// ghostRecordSent records, for assertions, that some proposer has sent a Paxos accept with this ballot.
 	ghostRecordSent struct {
 		clusterKey
 		ballot uint64
 	}
-	// ghostLastChosen names the highest ballot that a proposer has seen chosen.
+	// ghostLastChosen is the map key under which assertions keep a key's highest chosen Paxos ballot.
 	ghostLastChosen clusterKey
-	// ghostParentWrite records that a chosen record was built on a plain write.
+	// ghostParentWrite records, for assertions, that a value chosen by Paxos was computed from this
+	// last-writer-wins write.
 	ghostParentWrite struct {
 		clusterKey
 		write vclock.Dot
@@ -39,7 +40,7 @@ func (c *Coordinator) clusterKey(key string) clusterKey {
 	return clusterKey{c.store.Place().Cluster, strings.Clone(key)}
 }
 
-// checkOneRecordPerBallot asserts that no node has already sent a record under the ballot (invariant I6).
+// checkOneRecordPerBallot asserts that no node has already sent a record under the Paxos ballot (invariant I6).
 func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
 		_, again := ghost.LoadOrStore(ghostRecordSent{c.clusterKey(b.Key), b.Ballot}, nil)
@@ -47,7 +48,7 @@ func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
 	}
 }
 
-// recordChosenForAssertions records in the ghost state that the ballot's record was chosen.
+// recordChosenForAssertions notes in the simulation's global state that Paxos has chosen set under ballot b.
 func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -77,7 +78,8 @@ func (c *Coordinator) checkPrepareFindsChosen(key string, found *paxos.PrepareRe
 	}
 }
 
-// checkNothingBuiltOnWrite asserts that no chosen value was built on a Quorum write that is about to get a new timestamp.
+// checkNothingBuiltOnWrite asserts that no value chosen by Paxos was computed from w, a Quorum write that is about
+// to be retried with a new timestamp. Otherwise the retry would apply w twice.
 func (c *Coordinator) checkNothingBuiltOnWrite(w *Write, newer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	atMajority := w.Level == Quorum && !w.failure().sloppy
@@ -88,8 +90,8 @@ func (c *Coordinator) checkNothingBuiltOnWrite(w *Write, newer vclock.Dot) {
 	}
 }
 
-// checkOwnWriteAbsent asserts that found contains no write that the call considers lost. It compares dots, as an
-// independent check of the receipts.
+// checkOwnWriteAbsent asserts that found contains none of the call's earlier writes. It runs after
+// paxos.Proposal.Outcome has reported them as lost, and checks that result independently by comparing dots.
 func (c *strongCall) checkOwnWriteAbsent(found *paxos.PrepareResult) {
 	isOwn := func(s vclock.Sibling) bool { return s.Dot.Strong() && c.writeSentUnderBallot(s.Dot.Stamp) != nil }
 	if slices.ContainsFunc(found.Siblings, isOwn) {

@@ -15,7 +15,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	q := p.queue
 	record, step := p.chooseBatchStep(b)
 	failure := *p.failure
-	// From here on, Unknown says whether an owner may have this batch's record.
+	// Clear Unknown in this copy, so that after the accept it says only whether an owner may have stored this
+	// batch.
 	failure.Unknown = false
 	var err error
 	if step.SendsRecord() {
@@ -39,8 +40,8 @@ func (p *ballotPhase) endBatch(b *batch) error {
 	if err == errPreempted {
 		return nil
 	}
-	// Restore Unknown, because the batch's record may not contain this call's write. noteFailedAcceptLocked has
-	// already marked the calls whose writes it contains.
+	// Restore the call's own unknown-outcome flag, because the failed batch may not contain this call's write.
+	// noteFailedAcceptLocked has already set the flag for the calls whose writes it contains.
 	failure.Unknown = p.failure.Unknown
 	return failure.Because(err)
 }
@@ -52,7 +53,8 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 	switch err {
 	case nil:
 		p.removeReplacedSiblings(b, record)
-	case errPreempted: // The lease may have been too short.
+	case errPreempted:
+		// Retry with a longer lease, because a competing ballot may have got in when this lease expired.
 		p.notePreempted(b)
 		p.queue.lengthenLease(b)
 		p.queue.noteLostAccept(run.Since(sent))
@@ -61,8 +63,8 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 }
 
 // chooseBatchStep returns the batch's next step, and the record that the key holds if the step succeeds. It marks
-// writes as sent under the queue lock, so a call that leaves either cancels the batch or knows that its write was
-// sent.
+// the writes as sent while holding the queue lock. A call that gives up concurrently therefore either cancels the
+// batch in time, or learns that its write was sent.
 func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.BatchStep) {
 	if b.replace != nil {
 		b.found.ReplaceSet(*b.replace)
@@ -117,14 +119,16 @@ func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 			someAwait = true
 		}
 	}
-	// No write is sent after its call's deadline (rule: not-late), unless the batch is uncancellable.
+	// Cancel the batch if no call waits for it any more. Also cancel it, if allowed, when a call has timed out, so
+	// that no write is sent after its deadline (rule: not-late).
 	facts.Cancelled = b.cancelled || !someAwait || (someLate && !b.uncancellable)
 	facts.CanUseLowBallot = !outcomeUnknown && b.replace == nil && q.lowBallots < maxLowBallots && defences.LowSeals
 	return facts
 }
 
-// markWritesSentLocked records that the batch's record is being sent. A header keeps only each node's last receipt
-// (rule: receipts), which affects calls outside the batch. See TestCallThatSitsOutABatchLosesItsReceipt:
+// markWritesSentLocked records that the batch's record is being sent. This also affects waiting calls outside the
+// batch. A value's header lists only the last ballot that each node wrote, called its receipt (rule: receipts). See
+// TestCallThatSitsOutABatchLosesItsReceipt:
 //
 //  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised a higher ballot.
 //  2. This node's ballot 20 finds the record at A. Call Y builds on it, and receipt 20 replaces receipt 10.
@@ -144,8 +148,9 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 	}
 }
 
-// recordToSend returns record with the replaced siblings that must remain until it is chosen, unless that would
-// exceed the size limit (rule: replace-when-chosen). See TestSimLosingBallotKeepsLowWrites:
+// recordToSend returns record with the causal siblings that it replaces added back, if they fit the size limit.
+// They must stay stored until Paxos has chosen the record (rule: replace-when-chosen).
+// TestSimLosingBallotKeepsLowWrites shows what would happen otherwise:
 //
 //  1. A change at One is acknowledged, and only owner A has it.
 //  2. Ballot 10 finds it at A, and takes it into its record. That reaches only A, where it would replace the change.
@@ -158,8 +163,8 @@ func (b *batch) recordToSend(record vclock.Set) vclock.Set {
 	return whole
 }
 
-// removeReplacedSiblings removes the siblings that recordToSend kept, once the record is chosen. If this fails,
-// they remain like concurrent writes that the ballot missed.
+// removeReplacedSiblings sends the chosen record again, without the replaced siblings that recordToSend added back.
+// Errors are ignored: the siblings then remain, as if they were concurrent writes.
 func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 	if len(b.recordToSend(record).Siblings) > len(record.Siblings) {
 		_ = p.coord.replicateChosen(p.ctx, &Failure{Op: OpUpdate, Key: b.Key, Level: Quorum, Unknown: true}, record, p.deadline)
@@ -169,8 +174,8 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 // noteFailedAcceptLocked updates the writers of a batch whose accept has failed. mayBeStored means that an owner may
 // have the record, so that a later ballot may still find it.
 //
-// Such a call looks for its receipt under the next ballot. But a plain write leaves no receipts, so then only the owners'
-// rejections can tell its outcome. TestSimOvertakenUpdateRunsAgain tests this:
+// Each writer normally learns its outcome from the value's header during the next ballot. A last-writer-wins put
+// erases that header, and then only the owners' rejections reveal the outcome. See TestSimOvertakenUpdateRunsAgain:
 //
 //  1. Owners A and B promise ballot 10, and an Update decides.
 //  2. A put with the timestamp 15 reaches A and B.
@@ -179,8 +184,8 @@ func (p *ballotPhase) removeReplacedSiblings(b *batch, record vclock.Set) {
 //
 // Without a majority of such rejections the value may have been read before the put came, and the outcome is unknown.
 func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
-	// If the value is causal, the newer write may be causal too. The record then stays visible as its sibling
-	// (TestOvertakenWriteIsLostOnlyOnAPlainValue).
+	// Conclude that nobody saw the record only if the key was absent or held a last-writer-wins value. On a causal
+	// key, the newer write may leave the record visible as a sibling (TestOvertakenWriteIsLostOnlyOnAPlainValue).
 	neverSeen := b.supersededUnseen && (len(b.found.Siblings) == 0 || b.found.IsPlain())
 	for _, call := range b.calls {
 		tookPart := call.queue == q && call.decidedIn == b
@@ -203,7 +208,8 @@ func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 			continue
 		}
 		if call.out.postponed {
-			// None of the call's writes can take effect any more, so it begins again.
+			// Reset the postponed call for the next batch. Now that this batch is chosen, the call's earlier writes
+			// can no longer take effect.
 			call.proposal = paxos.Proposal{Node: call.proposal.Node}
 			call.written = nil
 			call.decidedIn = nil

@@ -48,8 +48,8 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// noteReadInSession adds held to the session of ctx and returns it as a record. A call that writes nothing still
-// reveals held to its caller.
+// noteReadInSession records that the session in ctx has seen the given values of key, and returns them as a record.
+// Calls that write nothing use it, because even a failed condition reveals the key's state.
 func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
 	record := foundFromSet(held, 0).Record
 	session.NoteRecord(ctx, key, record)
@@ -94,7 +94,7 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	err = checkCondition(w, set, siblings.Alive(set, now))
 	switch {
 	case siblings.AllExpired(set, now), siblings.LosesSiblingBetween(set, asked, now):
-		// A value has expired during the read, so a ballot must decide.
+		// A value has expired, so the read cannot settle the condition. Let the Paxos write check it.
 		return nil
 	case err == errs.Conflict:
 		return &Conflict{Key: w.Key, Held: got.Record, At: now}
@@ -102,9 +102,9 @@ func (c *Coordinator) precheckCondition(ctx context.Context, w *Write) error {
 	return err
 }
 
-// replicateSessionWrites uses read repair to copy what the session has seen to a majority, where a ballot will find
-// it. If that fails, a conditional write must fail too. It reads at Quorum, because a Strong read could propose a
-// no-op for an absent key.
+// replicateSessionWrites reads the key at Quorum, so that read repair copies the writes that the session has seen
+// to a majority. The following Paxos prepare is then sure to find them. A failed read is an error only for a
+// conditional write. Strong is not used, because it could run Paxos even for an absent key.
 func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) error {
 	if !session.HasSeen(ctx, w.Key) {
 		return nil
@@ -116,8 +116,8 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	return nil
 }
 
-// readRepairIfLevelAll lets a call at All see writes that only one owner holds. A ballot reads only a majority, so
-// a read at All first copies such writes to a majority.
+// readRepairIfLevelAll lets a call at All see writes that only one owner holds. A Paxos ballot reads only a
+// majority, so a read at All first copies such writes to a majority.
 func (c *Coordinator) readRepairIfLevelAll(ctx context.Context, w *Write) error {
 	if w.Level != All {
 		return nil
@@ -139,9 +139,9 @@ func checkCondition(w *Write, set vclock.Set, alive []vclock.Sibling) error {
 	return nil
 }
 
-// isCurrentVersion reports whether v covers the key's newest write and all live values, and nothing that the key
-// lacks. Equality would be too strict, because a causal write and the next read return different versions. An
-// expired value matches no version.
+// isCurrentVersion reports whether v satisfies an IfUnchanged condition. v must include the key's newest write and
+// all live values, and no write that is unknown to the key. Equality would be too strict, because a causal write
+// and the next read return different versions. An expired value matches no version.
 func isCurrentVersion(v vclock.Version, set vclock.Set, alive []vclock.Sibling) bool {
 	if len(set.Siblings) == 0 {
 		return v.Max().IsZero()
@@ -170,14 +170,17 @@ func decidePut(w *Write, set vclock.Set, now time.Time) callDecision {
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.Op == OpDelete, Value: w.Value, Deadline: w.ExpiryMillis(now)}}
 	switch {
 	case w.Touch:
-		// A Touch keeps the version, so that a causal delete based on an earlier read still removes the value.
+		// Touch changes only the TTL, and keeps the value's version. A causal delete of that version then still
+		// removes the value.
 		value.Dot = alive[0].Dot
 		value.Value = alive[0].Value
 		value.Causal = needsCausalMerge(set, alive, value.Value)
 		if len(alive) > 1 {
 			state, _ := siblings.MergeStates(alive) // checkCondition has verified that they merge
 			value.Value = state.Append(nil)
-			value.Dot = vclock.Dot{} // A merge needs a new version, or a reader of one sibling would seem to have seen all.
+			// Give the merged value a new version. If it kept one sibling's version, a caller that had read only
+			// that sibling would appear to have seen them all.
+			value.Dot = vclock.Dot{}
 		}
 	case w.KeepTTL && len(alive) > 0:
 		value.Deadline = siblings.LastDeadline(alive)
@@ -197,8 +200,8 @@ func isMergeable(alive []vclock.Sibling) bool {
 	return err == nil && state.Kind() != 0
 }
 
-// needsCausalMerge reports whether the current or next value is a counter, set or map. A write of such a value must
-// merge with concurrent changes below a majority, rather than supersede them.
+// needsCausalMerge reports whether the current or next value is a counter, set or map. Such a value must be written
+// as causal, so that concurrent changes at low consistency levels merge with it instead of being overwritten.
 func needsCausalMerge(set vclock.Set, alive []vclock.Sibling, next []byte) bool {
 	return crdt.Encoded(next) || (!set.IsPlain() && isMergeable(alive))
 }

@@ -31,8 +31,8 @@ func (k *expiryConfirmation) noteAnswer(i int, status replica.Status) {
 	if answered {
 		k.answered |= 1 << i
 	}
-	// During a partition move, any answer of a new owner counts, whatever its copy holds. A write that renews the
-	// value would also need a majority of the old owners.
+	// During a partition move, count a new owner's answer as a confirmation even if its copy differs. That is safe
+	// because a write that extends the value's TTL would also need a majority of the old owners.
 	if status == replica.OK || (answered && k.targets[i].Incoming) {
 		k.confirmed |= 1 << i
 	} else {
@@ -45,7 +45,7 @@ func (k expiryConfirmation) isPending() bool {
 	return !k.need.Met(k.confirmed) && k.need.Possible(k.refused, len(k.targets))
 }
 
-// CanConfirmExpiries reports whether all members run a version that supports ConfirmExpiries.
+// CanConfirmExpiries reports whether all members run a software version that supports ConfirmExpiries.
 func (c *Coordinator) CanConfirmExpiries() bool { return !c.cluster.View().AnyBeforeWatermarks }
 
 // ConfirmExpiries asks the owners to confirm that expired values cannot reappear (rule: read-expiry). expired lists

@@ -96,7 +96,7 @@ func (c *Coordinator) Owner() *owner.Owner { return c.owner }
 // ReadCount returns the number of reads that this node has coordinated or answered.
 func (c *Coordinator) ReadCount() uint64 { return c.Counts.Gets.Load() + c.owner.Counts.Reads.Load() }
 
-// beginCall returns the view and the deadline of a call.
+// beginCall returns the current cluster view and the deadline for a new call.
 func (c *Coordinator) beginCall(ctx context.Context) (*cluster.View, time.Time, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {

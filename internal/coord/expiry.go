@@ -17,7 +17,7 @@ import (
 
 // An expired value can briefly reappear: on a node whose clock is behind, or through a Touch or other strong call
 // that read it before it expired. A read at a majority therefore asks the owners to confirm the expiry before it
-// answers. If they cannot, it deletes the value with a ballot (rule: read-expiry).
+// answers. If they cannot, it deletes the value with a Paxos ballot (rule: read-expiry).
 
 // HasJustExpired reports whether rec, which has no live value, expired so recently that its value could still
 // reappear. If so, a read at the given level must call ConfirmExpiries or DeleteExpired before it answers.
@@ -33,8 +33,8 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		// A single node has only one clock and knows all ballots, so the value cannot reappear.
 		return false
 	}
-	// Skip plain values written below a majority. Deleting one with a ballot could discard other such writes
-	// unseen.
+	// Skip a last-writer-wins value that was written at a level below a majority. Deleting it through Paxos could
+	// also discard newer writes that only a minority holds.
 	if !rec.Causal && !rec.Dot.Strong() && paxos.RetryClassOf(rec.Dot) == paxos.LowLevel {
 		return false
 	}
@@ -61,7 +61,7 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 	return siblings.LosesSiblingBetween(set, c.oldestCallStart(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
 }
 
-// FollowUpDeadline returns the deadline for the work that follows a read of one key.
+// FollowUpDeadline returns the deadline for extra work after a single-key read, such as confirming an expiry.
 func (c *Coordinator) FollowUpDeadline(read *Found) time.Time {
 	if read.deadline.IsZero() {
 		return run.Now().Add(c.life.MaxRequest)
@@ -88,8 +88,8 @@ func (c *Coordinator) levelNeedsMajority(key string, level Level) bool {
 	return level.NeedsMajority(len(v.Ring.Owners(v.Partition(bytesOf(key)))))
 }
 
-// DeleteExpired uses a ballot to delete the expired value that a read found, unless it was replaced or renewed. It
-// returns the key's resulting record, and checks expiry as a Strong read does.
+// DeleteExpired uses a Paxos ballot to delete the expired value that a read found, unless it was replaced or
+// renewed. It returns the key's resulting record, and checks expiry as a Strong read does.
 func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found) (Found, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
@@ -99,8 +99,8 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	got, err := readByBallot(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
-		// A plain value can be deleted under a low ballot, like a no-op. Deleting a causal value takes a real
-		// write.
+		// Treat the delete of a last-writer-wins value as read-only, so that it uses a Paxos ballot just above that
+		// value and spares newer writes. Deleting a causal value requires a normal write.
 		call.readOnly = !read.Causal
 		// The caller learns nothing about the expired value, so the call succeeds even if a later write overwrites
 		// the delete.
@@ -116,9 +116,11 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 	return got, nil
 }
 
-// deleteIfExpired returns a decision that deletes the key's value if it has expired. A causal value gets a causal
-// delete, which lets concurrent writes survive. The exception is a value whose already merged siblings are still
-// stored: they would reappear next to a causal tombstone until it is chosen (rule: replace-when-chosen).
+// deleteIfExpired returns a decision that deletes the key's value if it has expired. A causal value normally gets a
+// causal delete, which lets concurrent writes survive.
+//
+// If the record still stores siblings that were merged into the expired value, the delete replaces everything
+// instead. A causal delete would make those siblings visible until Paxos has chosen it (rule: replace-when-chosen).
 func deleteIfExpired(f *paxos.PrepareResult, now time.Time) callDecision {
 	d := decideWithoutWrite(f.Set, now, nil)
 	if d.expire && !f.IsPlain() && !siblings.HasMergedSiblings(f.Set) {

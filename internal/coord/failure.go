@@ -119,7 +119,7 @@ func (e Failure) Because(cause error) error {
 		e.Kind = errs.ClockSkew
 		e.Cause = cause
 	case !errs.Is(cause, errs.Partial, errs.Unavailable, errs.DataLoss):
-		// The error concerns the call itself, not its quorum.
+		// Return other errors unwrapped. They are not quorum failures, so the replica counts would add nothing.
 		return cause
 	}
 	return &e

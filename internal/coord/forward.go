@@ -20,7 +20,7 @@ import (
 )
 
 // A call is forwarded at most once. Causal writes are forwarded to an owner. While this node's clock is wrong,
-// reads and plain writes are forwarded to a member with a good clock (rule: handed-over).
+// reads and last-writer-wins writes are forwarded to a member with a good clock (rule: handed-over).
 
 // maxSkewForwardTargets limits how many members a node with a wrong clock asks to coordinate a call.
 const maxSkewForwardTargets = 16
@@ -35,8 +35,8 @@ func (c *Coordinator) mustForwardWrites() bool {
 	return c.cluster.CheckStamps() != nil && defences.HandOver
 }
 
-// forwardOnClockSkew asks another member to coordinate a plain write or, with OpGet, a read. It prefers members in
-// this data centre, and among them the key's owners. At a local level it never asks another data centre.
+// forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
+// members in this data centre, and among them the key's owners. At a local level it never asks another data centre.
 func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResult, error) {
 	f := w.failure()
 	v, deadline, err := c.beginCall(ctx)
@@ -80,7 +80,8 @@ func (c *Coordinator) tryCoordinators(
 			continue
 		}
 		began := run.Now()
-		// If this node's clock is wrong, its caller should try another node rather than wait for a silent member.
+		// When forwarding because of clock skew, skip a member that does not answer a probe. Failing quickly lets
+		// the caller try another node.
 		skip := i >= n && !w.Causal && c.cluster.IgnoresProbe(ctx, t.Node)
 		switch {
 		case t.Down:
@@ -152,7 +153,8 @@ func (c *Coordinator) forward(
 		a, err = c.awaitForwardedWrite(ctx, to, answer, w.onOwnerHang)
 	}
 	*epoch = max(*epoch, a.Epoch)
-	// A read whose answer was lost may go to another member, if there is time.
+	// If the answer was lost, a write must fail, because it may have been applied. A read can try another member
+	// unless it has timed out.
 	mustEnd := a.Unsure && (!f.isRead() || a.Err == errs.Timeout)
 	switch {
 	case err != nil, mustEnd:
@@ -170,7 +172,8 @@ func (c *Coordinator) forward(
 	if err != nil {
 		return callResult{}, f.Because(err)
 	}
-	// Ignore a timestamp that is too far ahead: the record is still the true result, and is not stored here.
+	// Advance the local clock past the record. If its timestamp is too far ahead, ignore the error: the record is
+	// only returned to the caller, not stored here.
 	_ = c.store.Clock.ObserveRecord(&p.Held)
 	if p.Fault != replica.NoFault {
 		return callResult{}, errorFromForwardReply(&p, &f, to.ID)
@@ -321,7 +324,8 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error) {
 	p := replica.ForwardReply{Reply: c.store.ReplyHeader(replica.OK), Version: out.version, Held: out.Record}
 	if !out.Found.Found() {
-		// Send the horizon only for an absent key, because released versions take it to mean that the key is absent.
+		// Send the tombstone GC horizon only for an absent key. Nodes of older releases treat any reply with this
+		// field as "not found".
 		p.Dot.Stamp = out.horizon
 	}
 	if err != nil {
@@ -344,10 +348,12 @@ func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error
 		p.Unknown = !errs.NotApplied(err)
 	}
 	head, err := p.AppendHead(nil)
-	if err != nil { // the version has grown too long
+	if err != nil {
+		// The version vector is too large to encode, so reply with an error instead.
 		p = replica.ForwardReply{Reply: p.Reply, Fault: replica.FaultInvalid, Unknown: true, Text: err.Error()}
 		head, _ = p.AppendHead(nil)
 	}
-	// Attach this node's expiry watermark, because the sender decides whether the record has expired.
+	// Attach the time up to which this node treats values as expired. The forwarding node checks the record's
+	// expiry itself, and its clock may be behind.
 	r.Reply(r.WithWatermark(nil, head), p.Held.Value)
 }

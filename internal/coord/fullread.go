@@ -13,10 +13,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Volumes never fill at the same instant, so the last owner with free space may store writes that then fail. A read
-// that finds such a record cannot repair the full owners. It first tries a quorum without that owner. Failing that,
-// it proposes a Paxos no-op, which full volumes accept. That is the last resort, because it uses the space reserved
-// for deletes (rule: refused-write-back).
+// This file handles reads whose read repair fails because disks are full. The last owner with free space may store
+// a write that the other owners refuse. A read that finds this record first tries a quorum without that owner.
+// Failing that, it re-proposes the record through Paxos, which full owners accept. That is the last resort, because
+// it uses the space reserved for deletes (rule: refused-write-back).
 
 // unrepairableCopies tracks the holders of a record whose read repair the other owners refused.
 type unrepairableCopies struct {
@@ -69,8 +69,8 @@ func isReadRepairRefused(err error, f *Failure) bool {
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 
-// fallBackToPaxosIfDiskFull returns stepBallot if full volumes refused a read repair and the no-op budget allows a
-// ballot. Otherwise it fails with refusal.
+// fallBackToPaxosIfDiskFull returns stepBallot if a read repair failed on full disks and noOpBudget still allows
+// re-proposing the record through Paxos. Otherwise it returns stepFail and the given error.
 func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
@@ -81,8 +81,8 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, ref
 	if !allowed {
 		return stepFail, refusal
 	}
-	// A read above Quorum must return even a record that only one owner holds, which the ballot's majority may
-	// lack.
+	// At levels above Quorum, make the Paxos prepare ask all live owners. Such a read must return even a record
+	// that only one owner holds, which a majority could miss.
 	out.repairRefused = f.Level != Quorum && f.Level != Strong
 	return stepBallot, nil
 }
@@ -97,8 +97,9 @@ const (
 	noOpOverheadBytes = 100
 )
 
-// A noOpBudget limits the bytes that reads write to full volumes as Paxos no-ops. With one owner down, reads would
-// otherwise copy everything that a full owner has missed, until it could no longer log deletes.
+// A noOpBudget limits the bytes that reads write to full disks by re-proposing records through Paxos. With one
+// owner down, reads would otherwise copy everything that a full owner has missed, and use up the space reserved for
+// deletes.
 type noOpBudget struct {
 	sync.Mutex
 	fullSince time.Time // see cluster.View

@@ -106,8 +106,8 @@ func (c *Coordinator) get(ctx context.Context, key string, level Level) (Found, 
 type readProgress struct {
 	failure  Failure
 	deadline time.Time
-	// disputedHolders returned a value that may have been purged. contestedOwners returned an answer that a ballot
-	// may undo.
+	// disputedHolders are the owners that returned a value which may have been deleted and purged elsewhere.
+	// contestedOwners are the owners whose answer an unfinished Paxos ballot may undo.
 	disputedHolders, contestedOwners ownerUIDs
 	// knownHorizon is the highest tombstone GC horizon that an earlier attempt saw.
 	knownHorizon    uint64
@@ -248,7 +248,8 @@ func (c *Coordinator) handleReadResult(
 		again, err = c.readRepair(ctx, v, targets, holders, out, f, r.deadline)
 		switch {
 		case err == errOverwritten:
-			// Retry without a ballot, which would delay all writers of the key.
+			// A newer write arrived during the read repair. Simply read again, because running Paxos would delay
+			// all writers of the key.
 			step = stepRetry
 			err = r.retryAfterNewerWrite(ctx, targets, out)
 		case err == errPreempted:
@@ -287,7 +288,8 @@ func (c *Coordinator) handleReadResult(
 		err = r.pauseBeforePoll(ctx, facts.agreed || !facts.levelMet)
 	case stepBallot:
 		err = nil
-		// Part of the record may come from owners outside the ballot's majority, so repair a majority first.
+		// At levels above Quorum, run read repair before Paxos. The prepare asks only a majority, and could miss
+		// writes that this read found at the other owners.
 		if out.Verdict == replica.Done && f.Level != Quorum && f.Level != Strong {
 			out.needsBallot = true
 			var again bool
@@ -322,8 +324,9 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 	return WaitError(ctx, replica.Pending)
 }
 
-// pauseBeforePoll waits before a contested key is read again. The first two polls do not wait, because a Paxos
-// accept is quick. If sawNoOtherRecord is set, the read stops trying other owners.
+// pauseBeforePoll waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
+// wait, because an accept finishes quickly. If sawNoOtherRecord is set, the read stops trying a different set of
+// owners.
 func (r *readProgress) pauseBeforePoll(ctx context.Context, sawNoOtherRecord bool) error {
 	r.polls++
 	r.search = notSearched
@@ -378,9 +381,11 @@ func (c *Coordinator) summarizeReadAttempt(
 	return facts, err
 }
 
-// isChosen reports whether a majority holds the record that was read, and no open ballot can undo it. During a
-// partition move, open ballots at the new owners are ignored, because every ballot also needs a majority of the old
-// owners. A very slow read proves nothing: an owner may have lost the record and recovered without it meanwhile.
+// isChosen reports whether a majority holds the record that was read, and no unfinished Paxos ballot can undo it.
+// It returns false for a very slow read, during which an owner may have lost the record and recovered without it.
+//
+// During a partition move, ballots at the new owners are ignored, because every ballot also needs a majority of the
+// old owners.
 func (c *Coordinator) isChosen(targets []cluster.Target, holders replica.Need, read *readResult) bool {
 	before, _ := oldAndNewOwners(targets)
 	uncontested := read.holders &^ (read.contested & before)
@@ -404,7 +409,8 @@ func (c *Coordinator) getFromMemory(ctx context.Context, key string, level Level
 	return c.getLocal(ctx, key, nil)
 }
 
-// ViewForRead returns the cluster view for a read. It waits while the join fence blocks requests.
+// ViewForRead returns the cluster view for a read. It waits while requests are blocked because a node is joining an
+// empty cluster (see store.JoinFence).
 func (c *Coordinator) ViewForRead(ctx context.Context, level Level, deadline time.Time) (*cluster.View, error) {
 	if c.ServesStrandedRead(level) {
 		return c.cluster.View(), nil

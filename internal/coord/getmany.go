@@ -85,8 +85,9 @@ type keyRead struct {
 
 var keyReadSlices run.SlicePool[keyRead]
 
-// noteAnswer records the answer of target i. It compares deadlines too, because they differ if compaction has
-// stripped an expired value.
+// noteAnswer records the answer of target i, and whether it differs from the earlier answers. It also compares
+// expiry times, because two copies of one write differ if compaction has removed the expired value from one of
+// them.
 func (k *keyRead) noteAnswer(i int, rec *replica.Record) {
 	k.answered |= 1 << i
 	if k.record != nil && (!rec.Same(*k.record) || rec.Deadline != k.record.Deadline) {
@@ -131,7 +132,7 @@ type multiKeyRead struct {
 	answered ownerBatches
 }
 
-// free returns the group's reads and answers to their pools.
+// free returns the per-key state and the owners' replies to their pools.
 func (g *multiKeyRead) free() {
 	keyReadSlices.Put(g.reads)
 	for _, s := range g.answered {

@@ -122,9 +122,9 @@ func (c Level) NeedsMajority(owners int) bool {
 // isLocal reports whether the level counts only the owners in this node's data centre.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
-// ignoresRangePromises reports whether a read at this level ignores Paxos promises that an owner may have
-// forgotten. Local levels ignore them. Otherwise a read after a crash would need a ballot, and thus the other data
-// centres.
+// ignoresRangePromises reports whether a read at this level disregards Paxos promises that an owner may have
+// forgotten in a crash. LocalOne and LocalQuorum do. Otherwise they would have to run Paxos after a crash, which
+// needs the other data centres.
 func (c Level) ignoresRangePromises() bool { return c.isLocal() }
 
 // countsPerDataCentre reports whether owners are counted within data centres.

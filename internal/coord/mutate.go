@@ -31,8 +31,8 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 	} else {
 		err = w.failure().Because(err)
 	}
-	// A mutation that does not fit the value is a normal result, like an absent key, and is not counted as a
-	// failure.
+	// Do not count a wrong type, an overflow or an oversized value as a failed write. Like "not found", they are
+	// normal results.
 	if err != nil && !errs.Is(err, errs.WrongType, errs.Overflow, errs.ValueTooLarge) {
 		c.Counts.FailedWrites.Add(1)
 	}
@@ -42,8 +42,8 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) (result replica.Record, err error) {
 	w.Level = c.levelForSession(session.FromContext(ctx), w.Key, w.Level)
 	proposes := c.writePathOf(w) == ballotPath
-	// A ballot reads only a majority of the owners. If the session or the node's read level could see more, read
-	// the key first, so that read repair copies those writes to a majority.
+	// A Paxos ballot reads only a majority of the owners. If the session or the node's read level could see more,
+	// read the key first, so that read repair copies those writes to a majority.
 	readsMore := c.cfg.Read == All || c.cfg.Read == EachQuorum || c.cfg.Read > AtLeast+1
 	if !proposes || session.HasSeen(ctx, w.Key) || readsMore {
 		var cancel context.CancelFunc
@@ -64,8 +64,8 @@ func (c *Coordinator) mutate(ctx context.Context, w *Write, deadline time.Time) 
 	return c.mutateStrong(ctx, w, deadline)
 }
 
-// mutateStrong applies a mutation under a Paxos ballot. The value stays causal, so that concurrent changes below a
-// majority merge with it.
+// mutateStrong changes a counter, set or map through Paxos. It stores the result as a causal value, so that
+// concurrent changes at low consistency levels merge with it.
 func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.Time) (replica.Record, error) {
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.ReturnsValue
@@ -83,7 +83,8 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 			}
 			return change.issueDot(f, above), nil, nil
 		})
-		// An expired value has to be superseded, or a node with a slower clock could still build on it.
+		// A removal from an absent key needs no write. If the value has merely expired, still write the tombstone,
+		// or a node with a slower clock could keep using the value.
 		removesNothing := next.Tombstone && !siblings.AllExpired(f.Set, now)
 		switch {
 		case err != nil, removesNothing:
@@ -141,8 +142,8 @@ func isEmptyPut(set vclock.Set, now time.Time) bool {
 func (c *Coordinator) buildMutationRecord(
 	ctx context.Context, v *cluster.View, w *Write, own vclock.Set, step causalAttempt, deadline time.Time,
 ) (causalAttempt, error) {
-	// A value that this node lacks behind its GC horizon was deleted and purged. The prior read may have returned
-	// such a value from a stale owner.
+	// Remove deleted values from the earlier read, which may have come from a stale owner. A value counts as
+	// deleted if this node lacks it and it is older than the tombstone GC horizon.
 	read := w.priorRead
 	deletes, purged, err := replica.Forgotten(read, replica.FromSet(own), store.HorizonDot(step.horizon))
 	if err == nil && purged && defences.ForgottenBase {
@@ -182,9 +183,9 @@ func (c *Coordinator) buildMutationRecord(
 	return step, nil
 }
 
-// isIncludedInLaterChange reports whether a later mutation built on attempt d, which a plain write has superseded.
-// A mutation writes the whole value, so d has then survived. It returns errOutcomeUnknown if a value's floor covers
-// d, which hides the answer.
+// isIncludedInLaterChange reports whether a live value already includes the mutation attempt d, which a
+// last-writer-wins write has superseded. That happens if a later mutation started from d's result. It returns
+// errOutcomeUnknown if a value's causal context no longer tracks writes as old as d individually.
 func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
@@ -199,13 +200,14 @@ func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool
 	return carried, nil
 }
 
-// A dotIssuer returns a dot above a timestamp for a mutation. It may also return a predicate for retired actors:
-// see retiredActorFilter.
+// A dotIssuer returns a new dot (write ID) for a mutation, with a timestamp greater than above. It may also return
+// a predicate that selects the writers whose counter totals can be compacted. See retiredActorFilter.
 type dotIssuer func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error)
 
-// renewMutationDot assigns a new dot to a mutation whose superseded attempt survives in a later change. Applying it
-// again would count it twice. Keeping the old dot is unsafe too: the later change may exist only on this node, and
-// merging with any state that has seen the plain write would remove the mutation.
+// renewMutationDot gives a mutation a new dot (write ID) without applying it again, which would count it twice. It
+// is used when a last-writer-wins write superseded the first attempt, but a later change already includes that
+// attempt. The old dot cannot stay: the later change may exist only on this node, and merging with any state that
+// has seen the superseding write would remove the mutation.
 func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
 	alive := siblings.Alive(set, now)
 	state, err := siblings.MergeStates(alive)
@@ -217,12 +219,14 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 		return vclock.Sibling{}, err
 	}
 	if dot.Actor != w.supersededDot.Actor {
-		// The node has lost data and changed its actor, so the old actor's total is no longer reliable.
+		// Give up, because the node has lost data and changed its actor ID since the first attempt. The counter
+		// total under the old ID is no longer reliable.
 		return vclock.Sibling{}, errOutcomeUnknown
 	}
-	// A CRDT context that has the new dot also claims all earlier attempts of this actor. The claim is true if the
-	// state descends from an attempt newer than the plain write (set.Floor). Otherwise add the floor to the
-	// context, so that those attempts get an unknown outcome rather than a false success.
+	// Adding the new dot to the CRDT's version vector implies that the state includes all earlier attempts by this
+	// node. That is true only if the state derives from an attempt after the superseding write (set.Floor).
+	// Otherwise add the key's history too, so that those attempts report an unknown outcome instead of a false
+	// success.
 	hasAll := state.Context().Contains(vclock.Dot{Stamp: set.Floor.Stamp + 1, Actor: dot.Actor})
 	if !hasAll {
 		state = state.See(set.History)
@@ -244,8 +248,9 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		return next, err
 	}
 	if next.Tombstone {
-		// The delete of an emptied collection remembers which items were removed. A second causal removal must keep
-		// that state. Under a ballot, a second removal writes nothing.
+		// The tombstone of an emptied set or map remembers which items were removed. Keep that information if
+		// another causal removal replaces the tombstone. A removal through Paxos leaves the tombstone in place
+		// anyway.
 		keepsEarlier := !next.Dot.Strong() && slices.ContainsFunc(set.Siblings, siblings.IsEmptyCollectionDelete)
 		switch {
 		case len(alive) == 0 && !keepsEarlier:
@@ -253,7 +258,9 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 		case len(alive) == 0, !c.cluster.View().AnyBeforeWatermarks:
 			return paxos.DeleteWithPayload(next.Dot, next.Value), nil
 		}
-		next.Tombstone = false // An older member would not merge the state that a delete keeps.
+		// Store the empty collection as a live value, because members on older releases do not merge the state
+		// inside a tombstone.
+		next.Tombstone = false
 	}
 	// A value that exceeds the limit through merging may still be changed if it does not grow.
 	n := len(next.Value)
@@ -340,11 +347,12 @@ func isEmptySet(value []byte, context vclock.History, dot vclock.Dot) bool {
 	return err == nil && len(value) <= len(empty.Append(nil))
 }
 
-// retiredActorFilter returns a predicate for the retired actors whose counter totals this attempt may absorb, or
-// nil. Absorbing them keeps counters from growing with every restart. See crdt/DESIGN.md.
+// retiredActorFilter returns a predicate that selects the retired actors (writer IDs that will never be used again)
+// whose counter totals this attempt may add to its own. It returns nil if the attempt may not do so. This keeps
+// counters from growing with every restart. See crdt/DESIGN.md.
 //
-// Only one owner may absorb totals under each tombstone GC horizon. It is picked among the first owners of the data
-// centres, because mutations are routed to them.
+// Only one owner may do this for each value of the tombstone GC horizon. It is picked among the first owners of the
+// data centres, because mutations are routed to them.
 func (c *Coordinator) retiredActorFilter(v *cluster.View, p int, step *causalAttempt) func(vclock.Dot) bool {
 	if v.Moving(p) {
 		return nil

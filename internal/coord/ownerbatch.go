@@ -31,7 +31,7 @@ type ownerBatch struct {
 	failed writeReply
 }
 
-// A keyTargetIndex names a key of the call, and an owner among that key's targets.
+// A keyTargetIndex holds the index of a key in a multi-key call, and the index of one of that key's owners.
 type keyTargetIndex struct{ key, target int }
 
 var slotSlices run.SlicePool[keyTargetIndex]
@@ -48,8 +48,9 @@ func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
 	return (*ss)[len(*ss)-1]
 }
 
-// remoteOwnerSetID identifies the targets in n's data centre by the sum of their random UIDs. It returns 0 for the
-// local data centre. Writes are grouped by this ID, so that one copy per group crosses the link.
+// remoteOwnerSetID returns an ID for the set of targets in n's data centre: the sum of their random UIDs, or 0 for
+// the local data centre. Writes with the same ID are batched, so that only one copy has to travel between the data
+// centres.
 func remoteOwnerSetID(n *cluster.Node, targets []cluster.Target) (sum uint64) {
 	for i := 0; !n.Near && i < len(targets); i++ {
 		if targets[i].Centre == n.Centre {
@@ -168,8 +169,8 @@ func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	answered <- s
 }
 
-// multicastToCentre sends the batch first to a remote data centre, in one message with the other batches that have
-// the same keys and use the same link. It returns the batches that it did not send.
+// multicastToCentre sends one batch to an owner in a remote data centre. Other batches with the same keys and the
+// same route to that data centre share the message. It returns the batches that it did not send.
 func (c *Coordinator) multicastToCentre(
 	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
 ) (rest ownerBatches) {

@@ -62,8 +62,9 @@ func (p *ballotPhase) run(b *batch) error {
 	return p.beginBatch(b)
 }
 
-// returnTurnToQueue hands the turn to the next call after a shared phase. If the phase failed, that call gets the
-// error and the others retry. Timeouts are not passed on, because each call has its own deadline.
+// returnTurnToQueue wakes the next queued call after a prepare or accept has finished on a background goroutine. If
+// the phase failed, that call gets the error and the others retry. Timeouts are not passed on, because each call
+// has its own deadline.
 func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	q := p.queue
 	p.coord.queues.Lock()
@@ -83,7 +84,8 @@ func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	}
 }
 
-// relabelSharedError rewrites the error of a shared phase with this call's operation, level and outcome.
+// relabelSharedError converts the error of a prepare or accept that several calls shared into an error with this
+// call's operation, level and outcome.
 func (c *strongCall) relabelSharedError(err error) error {
 	if err == errPossiblyPurged {
 		return err
@@ -97,7 +99,8 @@ func (c *strongCall) relabelSharedError(err error) error {
 	f.Level = c.failure.Level
 	f.Unknown = c.failure.Unknown
 	if f.Kind == errs.Partial && f.Cause != nil {
-		// Failure.Because moved the kind to Cause because another call's outcome was unknown. Undo that.
+		// Restore the original error kind. Failure.Because replaced it with errs.Partial because some call in the
+		// batch had an unknown outcome, which need not apply to this call.
 		f.Kind = f.Cause
 		f.Cause = nil
 	}

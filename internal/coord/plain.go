@@ -16,7 +16,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A plainWrite is the state that a plain write keeps between attempts. paxos.WriteFacts.NextStep chooses each step.
+// A plainWrite is the state that a last-writer-wins write keeps between attempts. paxos.WriteFacts.NextStep chooses
+// each step.
 type plainWrite struct {
 	state         paxos.WriteState
 	mayBeStored   bool // some owners may already have the write
@@ -30,14 +31,15 @@ type plainWrite struct {
 	// held is the key's record as readWriteOutcome last read it.
 	held vclock.Set
 
-	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. The write is newer than,
-	// or concurrent with, everything that they held then. Any newer write there is therefore concurrent and needs
-	// no retry (rule: superseded).
+	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of them
+	// now reports a newer write, that write is concurrent with this call, and so does not force another retry
+	// (rule: superseded).
 	responders      []uint64
 	respondersEpoch uint64
 }
 
-// putPlain sends a plain write until it is acknowledged under one dot.
+// putPlain performs a last-writer-wins write. It retries until enough owners have acknowledged the write with the
+// same timestamp.
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
 	f := w.failure()
 	v, deadline, err := c.beginCall(ctx)
@@ -104,8 +106,8 @@ func (c *Coordinator) sendPlain(
 	}
 	switch {
 	case w.state == paxos.Tracing:
-		// This attempt asks the owners whether the write was ever visible. Their rejections carry the answer, so no
-		// rejection may be counted as a vote.
+		// Count no rejection as an acknowledgement. This attempt only asks whether the write was ever visible, and
+		// the owners give that answer in their rejections.
 		heard = 0
 	case paxos.RetryClassOf(w.sent.Dot) == paxos.Final:
 		heard = math.MaxUint64
@@ -117,14 +119,14 @@ func (c *Coordinator) sendPlain(
 	return out, nil
 }
 
-// hasPromisedHigherBallot reports whether this node has promised a ballot above w, if w needs a majority. The node may have
-// answered w before that promise, and the ballot may have built on w.
+// hasPromisedHigherBallot reports whether w needs a majority and this node has promised a Paxos ballot above w's
+// timestamp. That ballot may have read w, even if this node's earlier answer to w showed no conflict.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
 	return isOrderedWithPaxos(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
-// stepAfterSend chooses the next step of a plain write from the owners' answers, and updates w for that step.
-// Single and batched writes both use it.
+// stepAfterSend chooses the next step of a last-writer-wins write from the owners' answers, and updates w for that
+// step. Single and batched writes both use it.
 func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ownersChanged bool) paxos.WriteStep {
 	w.visibilityReports = out.visibilityReports
 	facts := w.summarizeAttempts()
@@ -193,7 +195,7 @@ func (c *Coordinator) applyWriteStep(w *Write, step paxos.WriteStep) {
 	}
 }
 
-// finishPlainWrite performs the final step of a plain write, and returns the call's result.
+// finishPlainWrite performs the final step of a last-writer-wins write, and returns the call's result.
 func (c *Coordinator) finishPlainWrite(
 	ctx context.Context, w *Write, step paxos.WriteStep, f *Failure, deadline time.Time,
 ) (vclock.Version, error) {
@@ -208,7 +210,7 @@ func (c *Coordinator) finishPlainWrite(
 	return vclock.Version{}, f.Because(errOutcomeUnknown)
 }
 
-// retryWriteWithPaxos repeats a superseded plain write under a Paxos ballot of its own.
+// retryWriteWithPaxos repeats a superseded last-writer-wins write under a Paxos ballot of its own.
 func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Failure, deadline time.Time) (vclock.Version, error) {
 	value := paxos.Value{Sibling: vclock.Sibling{Tombstone: w.sent.Tombstone, Deadline: w.sent.Deadline, Value: w.sent.Value}}
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
@@ -223,11 +225,11 @@ func (c *Coordinator) retryWriteWithPaxos(ctx context.Context, w *Write, f *Fail
 	return paxos.VersionOf(*out.wrote), nil
 }
 
-// PlainVersion returns the version of the plain write d, which covers all older writes.
+// PlainVersion returns the version of the last-writer-wins write d, which covers all older writes.
 func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vclock.History{Floor: d}} }
 
-// chooseRetryClass returns the class for a write's new dot. heardEnough means that enough owners for its level have
-// already reported their newest timestamps.
+// chooseRetryClass returns the paxos.RetryClass to encode in a write's new dot. heardEnough means that enough
+// owners for the consistency level have reported their newest timestamps in earlier attempts.
 func chooseRetryClass(atMajority, heardEnough bool) paxos.RetryClass {
 	switch {
 	case !atMajority:
@@ -238,7 +240,7 @@ func chooseRetryClass(atMajority, heardEnough bool) paxos.RetryClass {
 	return paxos.Tentative
 }
 
-// assignTimestampOnce assigns a plain write its dot, unless it already has one (rule: one-dot).
+// assignTimestampOnce gives a last-writer-wins write its timestamp, unless it already has one (rule: one-dot).
 func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class paxos.RetryClass, deadline time.Time) error {
 	if w.sent.Found() {
 		return nil

@@ -16,14 +16,15 @@ import (
 
 var errOutcomeUnknown = errors.New("another kind of write has replaced it on its way")
 
-// A callDecision is what a strong call wants to do with the record that the prepare found. The zero value only
-// ensures that this record is chosen.
+// A callDecision is what a call wants to do with the record that the Paxos prepare found. The zero value changes
+// nothing, and only makes sure that Paxos has chosen that record.
 type callDecision struct {
 	// write replaces all values that were found.
 	write *paxos.Value
-	// renew rewrites the value on behalf of a call whose own write has already taken effect.
+	// renew rewrites the value to give an already applied CRDT mutation a new dot. See strongMutation.
 	renew *paxos.Value
-	// replace is proposed as a no-op instead of the record that was found. Sending it repeatedly is safe.
+	// replace is re-proposed instead of the record that the prepare found. It creates no new version, so repeating
+	// it is safe.
 	replace *vclock.Set
 	// expire deletes an expired value. This does not count as a write by the caller.
 	expire bool
@@ -50,16 +51,17 @@ type strongCall struct {
 	// runsFunction means that decide runs user code. Otherwise decide and confirm must not block, and may run on
 	// the goroutine of another call.
 	runsFunction bool
-	// blind means that the caller learns nothing about the old value. If a plain write erases the call's receipt,
-	// the call can then count as applied just before that write.
+	// blind means that the caller learns nothing about the old value. If a last-writer-wins write overwrites the
+	// key while the call's outcome is unknown, the call can still succeed, as if applied just before that write.
 	blind bool
 	// readOnly means that decide never writes.
 	readOnly bool
-	// causalRecord, if not nil, is a causal write that decide may merge into a no-op. Such calls share batches only
-	// with each other, because the batch must send a no-op.
+	// causalRecord, if not nil, is a causal write that decide may merge into the key's record. Such calls share
+	// batches only with each other, because their batch must re-propose the merged record instead of writing a new
+	// value.
 	causalRecord *vclock.Set
-	// absenceIsFinal means that an earlier write which the call does not find must never appear later. A Strong get
-	// guarantees this.
+	// absenceIsFinal requires that a partly stored earlier write which this call misses can never become visible
+	// later. A Strong get guarantees this.
 	absenceIsFinal bool
 	// waitsForAll requires a promise from every live owner, because the call must find a record that only a
 	// minority may hold.
@@ -68,7 +70,7 @@ type strongCall struct {
 	above uint64
 	// lease is how long the call may block other calls on the key.
 	lease time.Duration
-	// overrunTime is how long the function took when it last outlasted its lease, or 0.
+	// overrunTime is the duration of the last run of the Update function that exceeded its lease, or 0.
 	overrunTime time.Duration
 	// closed means that the node was closed while the caller's function ran, outside run.Lifecycle.Calls.
 	closed bool
@@ -80,8 +82,8 @@ type strongCall struct {
 	// is acquired before Coordinator.queues.
 	leaveMu sync.Mutex
 
-	// The call owns the remaining fields while it holds the turn or is outside the queue. Otherwise the holder of
-	// the turn may change them under Coordinator.queues or leaveMu.
+	// The call's goroutine owns the remaining fields while the call is the queue's active call or is not queued.
+	// Otherwise the goroutine that drives the queue may change them under Coordinator.queues or leaveMu.
 
 	failure   Failure
 	queue     *keyQueue // nil while the call is not queued
@@ -99,7 +101,7 @@ type strongCall struct {
 	oneWrite          [1]sentWrite // inline storage for written
 }
 
-// A sentWrite is a call's write and the ballot under which it was sent.
+// A sentWrite is a call's write and the Paxos ballot under which it was sent.
 type sentWrite struct {
 	ballot uint64
 	*vclock.Set
@@ -169,12 +171,12 @@ func (c *strongCall) runInQueue() error {
 	}
 }
 
-// decideUnlessApplied returns the call's decision for a batch. If the receipts show that an earlier write of the
-// call took effect, it records that write in c.out instead of repeating it (rule: receipts).
+// decideUnlessApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
+// attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
 func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	c.out = callOutcome{}
-	// Merging a new causal write could invalidate the decision of an earlier call in the batch. So only the first
-	// call may change the record, and the others wait for the next batch.
+	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
+	// already based their results on the unchanged record.
 	if c.causalRecord != nil && c != b.calls[0] && !vclock.Join(b.pending.Set, *c.causalRecord).Equal(b.pending.Set) {
 		return callDecision{postpone: true}, nil
 	}
@@ -202,7 +204,7 @@ func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	return callDecision{}, c.failure.Because(errOutcomeUnknown)
 }
 
-// noteSent records that the call's write is being sent under the ballot.
+// noteSent records that the call's write is being sent under the Paxos ballot.
 func (c *strongCall) noteSent(ballot uint64) {
 	if c.written == nil {
 		c.written = c.oneWrite[:0]
@@ -211,7 +213,7 @@ func (c *strongCall) noteSent(ballot uint64) {
 	c.written = append(c.written, sentWrite{ballot, c.out.wrote})
 }
 
-// writeSentUnderBallot returns the write that the call has sent under a ballot, or nil.
+// writeSentUnderBallot returns the write that the call has sent under a Paxos ballot, or nil.
 func (c *strongCall) writeSentUnderBallot(ballot uint64) *vclock.Set {
 	for _, w := range slices.Backward(c.written) {
 		if w.ballot == ballot {
@@ -222,7 +224,7 @@ func (c *strongCall) writeSentUnderBallot(ballot uint64) *vclock.Set {
 }
 
 // rereadPossiblyPurgedKey runs a Quorum read to find out whether a value was deleted and purged, and to repair the
-// owners. The call leaves the queue first, because the read may need a ballot itself.
+// owners. The call leaves the queue first, because the read may need a Paxos ballot itself.
 func (c *strongCall) rereadPossiblyPurgedKey() error {
 	c.leaveQueue()
 	_, err := c.coord.coordinateRead(c.ctx, c.failure.Key, Quorum)

@@ -16,8 +16,8 @@ import (
 // PutMany performs each writes[i] for which failed[i] is nil, and stores any error in failed[i]. The values must
 // not be modified afterwards, because hints may still refer to them.
 //
-// Plain writes are batched, and only the last write to each key is sent. If a key has a causal or sloppy write, all
-// its writes run individually, in order.
+// Last-writer-wins writes are batched, and only the last write to each key is sent. If a key has a causal or sloppy
+// write, all its writes run individually, in order.
 func (c *Coordinator) PutMany(ctx context.Context, writes []Write, failed []error) {
 	allSingly := session.FromContext(ctx) != nil || len(writes) == 1 || c.mustForwardWrites()
 	var sequences [][]int
@@ -91,16 +91,17 @@ var (
 	answerSlices   run.SlicePool[Answer]
 )
 
-// free returns the group's memory to the pools.
+// free returns the slices of the multi-key write to their pools.
 func (b *multiKeyWrite) free() {
-	// Include one more element, which a refused write may have filled.
+	// Include the element just past the end, so that the pool clears it. putBatched may have filled it for a write
+	// that then failed.
 	keyWriteSlices.Put(b.keys[:min(len(b.keys)+1, cap(b.keys))])
 	targetSlices.Put(b.targets)
 	answerSlices.Put(b.answers)
 }
 
-// putBatched sends plain writes with one message per owner. It returns the indexes of the writes that must continue
-// individually, because they were superseded or met a newer epoch.
+// putBatched sends last-writer-wins writes with one message per owner. It returns the indexes of the writes that
+// must continue individually, because they were superseded or met a newer epoch.
 func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
 	v, deadline, err := c.beginCall(ctx)
 	if len(todo) == 0 || err != nil || c.store.WriteAdmission() != replica.OK {
@@ -223,8 +224,8 @@ func (b *multiKeyWrite) awaitNextAnswer(ctx context.Context, until time.Time) bo
 	return true
 }
 
-// storeHintsAndFree stores hints for the owners that missed an acknowledged write, and frees the group. A worker waits for
-// late answers first.
+// storeHintsAndFree stores hints for the owners that missed an acknowledged write, and then frees b. If answers are
+// outstanding, it waits for them on a worker first.
 func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
 	if !slices.ContainsFunc(b.keys, func(k keyWrite) bool { return k.acked.Found() }) {
 		b.free()
@@ -243,7 +244,7 @@ func (b *multiKeyWrite) storeHintsAndFree(deadline time.Time) {
 		return
 	}
 	started := b.coord.life.Workers.Run(func() {
-		// The transport ends every request at the deadline, but a disk that hangs does not.
+		// Limit the wait in case the local disk hangs. Remote requests already time out at the deadline.
 		for b.awaitNextAnswer(b.coord.life.Context(), deadline.Add(time.Second)) {
 		}
 		keep()

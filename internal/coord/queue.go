@@ -23,26 +23,27 @@ type keyQueues struct {
 	byKey map[string]*keyQueue
 }
 
-// A keyQueue holds the calls that need a ballot for one key, usually in arrival order. One call has the turn, which
-// is the right to prepare a batch, make its next decision, or send it. An Update's function must run on its
+// A keyQueue holds the calls that need a Paxos ballot for one key, usually in arrival order. One call has the turn,
+// which is the right to prepare a batch, make its next decision, or send it. An Update's function must run on its
 // caller's goroutine, so that call is handed the turn. Any call may leave at any time.
 type keyQueue struct {
 	key string
 
 	// Coordinator.queues guards the following fields.
 	calls  []*strongCall
-	active *strongCall        // holds the turn; nil during a shared phase
-	cancel context.CancelFunc // cancels the shared phase
+	active *strongCall        // the call that drives the queue; nil while a background goroutine does
+	cancel context.CancelFunc // cancels a prepare or accept that runs in the background
 	batch  *batch             // nil unless a ballot is promised; only the active call changes it
-	// hasRejoined means that a call has come back from a slow function since the queue was last reordered.
+	// hasRejoined is set if a call that left the queue during a slow Update function has rejoined since the last
+	// reordering.
 	hasRejoined bool
 
 	runTime runTimeEstimate // needs no lock
 
-	// Only the holder of the turn may access the remaining fields.
+	// Only the goroutine that currently drives the queue may access the remaining fields.
 	lastPrepare time.Duration // includes waiting for other nodes' ballots
 	retryState
-	// hasPrepared means that the key has had a ballot since the queue began.
+	// hasPrepared means that the key has had a Paxos ballot since the queue began.
 	hasPrepared bool
 
 	oneCall [1]*strongCall // inline storage for calls
@@ -68,7 +69,8 @@ func (c *strongCall) joinQueueLocked() error {
 	return nil
 }
 
-// awaitTurn waits, in the queue, until the call has the turn or a batch has ended it.
+// awaitTurn queues the call, and waits until it is the call's turn to drive the queue or another goroutine has
+// completed the call.
 func (c *strongCall) awaitTurn() (ended bool, err error) {
 	for err == nil {
 		c.coord.queues.Lock()
@@ -89,7 +91,8 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 		}
 	}
 	c.leaveQueue()
-	if c.ended { // A batch has ended the call just before it left.
+	if c.ended {
+		// The call completed just as its wait was given up, so report its result.
 		return true, nil
 	}
 	c.failure.Cause = errQueuedTooLong
@@ -114,7 +117,8 @@ func (q *keyQueue) giveTurnLocked(to *strongCall) {
 	to.turn.Set()
 }
 
-// leaveQueue removes the call from its queue, if it is queued. The last call to leave releases any promised ballot.
+// leaveQueue removes the call from its queue, if it is queued. The last call to leave releases any promised Paxos
+// ballot.
 func (c *strongCall) leaveQueue() {
 	c.leaveMu.Lock()
 	c.coord.queues.Lock()
@@ -162,7 +166,8 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 		return nil
 	}
 	delete(c.coord.queues.byKey, q.key)
-	if q.active == nil { // A shared phase has the turn, and releases its batch itself.
+	if q.active == nil {
+		// A background goroutine is running the prepare or accept. Cancel it, and let it release the Paxos ballot.
 		q.cancel()
 		return nil
 	}
@@ -198,7 +203,7 @@ func (c *strongCall) runUserFunction(function func()) {
 			<-left
 			c.overrunTime = took
 		}
-		// The function has returned, so allow enough time for a second run.
+		// Extend the lease to twice the measured run time, so that a rerun of the function can finish within it.
 		c.lease = max(c.lease, 2*took)
 	}()
 	function()

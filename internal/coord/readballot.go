@@ -11,8 +11,8 @@ import (
 	"example.com/kvstore/internal/paxos"
 )
 
-// ballotRetryTimeout is how long a read retries a ballot that owners cannot promise yet. After a crash, an owner
-// promises nothing for about two seconds, or longer with a slow disk.
+// ballotRetryTimeout is how long a read retries a Paxos ballot that owners cannot promise yet. After a crash, an
+// owner promises nothing for about two seconds, or longer with a slow disk.
 const ballotRetryTimeout = 3 * time.Second
 
 // resolveReadWithBallot completes a read whose record is not known to be chosen, by running a Paxos ballot above
@@ -21,7 +21,7 @@ func (c *Coordinator) resolveReadWithBallot(
 	ctx context.Context, key string, level Level, read *readResult, deadline time.Time,
 ) (Found, error) {
 	if level != Strong {
-		// The read has already met its level, so the ballot needs only a majority.
+		// The read has already met its level, so the Paxos ballot needs only a majority.
 		level = Quorum
 	}
 	record := read.Record

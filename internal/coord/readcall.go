@@ -25,7 +25,8 @@ type readCall struct {
 	call
 	op  replica.Op
 	key []byte // aliases a string, so it never changes
-	// requestFlags selects which paxos.Doubts make the local answer contested.
+	// requestFlags holds the read's flags. They select which kinds of unfinished Paxos ballots make the local
+	// answer unreliable.
 	requestFlags replica.Request
 	moving       bool // the partition is moving
 	sentEpoch    uint64
@@ -55,7 +56,7 @@ type readCall struct {
 	asked          int    // targets[:asked] were asked
 	epoch          uint64 // the newest epoch reported in a refusal
 	horizon        uint64 // the highest GC horizon, ignoring incoming owners
-	contested      uint64 // a bit for each target whose answer is contested
+	contested      uint64 // a bit for each target whose answer a Paxos ballot may undo
 	promised       uint64 // the highest promise that refused the prepare
 	answers        []Answer
 	records        []replica.Record // indexed by target; the value buffers are reused
@@ -78,9 +79,10 @@ type readResult struct {
 	behindHorizon    bool
 	ownerReconnected bool
 	epoch            uint64
-	// needsBallot means that the record is not chosen, so that the read will end with a ballot.
+	// needsBallot means that the record is not chosen, so that the read will end with a Paxos ballot.
 	needsBallot bool
-	// repairRefused means that read repair was refused, so the ballot must ask all live owners to find the record.
+	// repairRefused means that read repair was refused, so the Paxos ballot must ask all live owners to find the
+	// record.
 	repairRefused bool
 	// repairResponders lists the UIDs of the owners that answered a read repair which met a newer write.
 	repairResponders []uint64
@@ -153,7 +155,8 @@ func (c *readCall) read(
 		return readResult{neededMemory: n}
 	}
 	s := &c.state
-	// A hedged prepare has succeeded, so the silent owners are slow rather than waiting for another ballot's lease.
+	// If the prepare succeeded only after asking extra owners, record the owners that have not answered as slow.
+	// The success shows that no competing ballot was holding them up.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
 		c.recordUnansweredLatenciesLocked(run.Now())
 	}
@@ -198,8 +201,9 @@ func (c *readCall) read(
 	return out
 }
 
-// dropReplacedReproposalsLocked removes from the merged record the no-op copies of values that some owner has replaced
-// (rule: missed-seal). If it removes any, it clears out.holders, because no owner holds the result.
+// dropReplacedReproposalsLocked removes from the merged record any value that Paxos re-proposed but a concurrent
+// causal write has replaced (rule: missed-seal). If it removes a value, it clears out.holders, because no owner
+// holds the result.
 func (c *readCall) dropReplacedReproposalsLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
@@ -246,7 +250,8 @@ func (c *readCall) resetLocked(need replica.Need) {
 	clear(c.answers)
 }
 
-// claimNextTarget claims the next target to ask, or returns -1.
+// claimNextTarget returns the index of the next owner to ask and marks it as asked. It returns -1 if none is left
+// or the read has ended.
 func (c *readCall) claimNextTarget() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -347,7 +352,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 		err = cmp.Or(c.coord.store.Clock.Observe(held.Horizon.Stamp), err)
 	}
 	c.mu.Lock()
-	// A remote owner has already filtered its doubts by the request's flags. The local answer is filtered here.
+	// Mark the answer if an unfinished Paxos ballot may undo it. Remote owners report only the conflicts that
+	// matter for this request. For the local answer, IsContestedFor applies the same filter.
 	if (held.Any() || held.MayHaveExpired) && (!c.targets[i].Local() || held.IsContestedFor(&c.requestFlags)) {
 		c.contested |= 1 << i
 	}
@@ -356,7 +362,8 @@ func (c *readCall) noteAnswer(i int, held store.LocalRecord, epoch uint64, err e
 	}
 	took := run.Since(c.start)
 	c.answers[i] = Answer{true, err, took}
-	// The elapsed time is no latency sample if the owner was asked late, or if the prepare waited for a lease.
+	// Record the owner's latency, unless the owner was asked late or the prepare may have waited for a competing
+	// ballot.
 	waitedForTurn := c.prepare != nil && took >= hedgePrepareAfter+c.targets[i].RoundTrip()
 	if err == nil && i < c.first && !waitedForTurn {
 		c.targets[i].NoteRead(c.start.Add(took), took)
@@ -419,7 +426,8 @@ func (c *readCall) checkTimeouts(now time.Time) {
 	defer c.release()
 	hedge := now.After(c.hedgeAt) && c.asked < len(c.targets) && defences.SpareReads
 	if hedge && c.prepare == nil {
-		// A slow prepare does not count against an owner, because it may be waiting for a lease.
+		// Record the unanswered owners as slow. Paxos prepares are exempt, because they may be waiting for a
+		// competing ballot.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
 		c.recordUnansweredLatenciesLocked(now)

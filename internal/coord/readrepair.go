@@ -63,7 +63,8 @@ func (c *Coordinator) readRepair(
 	}
 	c.Counts.WriteBacks.Add(1)
 	if read.needsBallot {
-		// A ballot follows, so the owners only need to store the record, not vote for it.
+		// Count every owner that stores the record, even if it also holds a newer write. The Paxos ballot that
+		// follows settles the order.
 		call.earlierResponders = math.MaxUint64
 	}
 	out := call.send(ctx, v, &replica.Request{Key: bytesOf(f.Key), Record: read.Record, Repair: true}, behind, need, f, deadline)
@@ -119,8 +120,8 @@ func (d *ownerUIDs) addHoldersOfPossiblyPurged(targets []cluster.Target, holders
 	return false, errs.Unavailable
 }
 
-// excludeIfPossible returns d if the level can be met without these owners, and otherwise nil. Asking them again is
-// still useful, because a stale owner may have received the delete by now.
+// excludeIfPossible returns d if the consistency level can be met without the owners in d. Otherwise it returns
+// nil, and the read asks them again. That can still help, because a stale owner may have caught up by now.
 func (d ownerUIDs) excludeIfPossible(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil

@@ -19,21 +19,22 @@ type readFacts struct {
 	mustBeChosen bool // the record may be returned only if it is chosen
 	chosen       bool
 	expired      bool
-	agreed       bool // all answers were the same, but some were contested
-	canAskOthers bool // the level can be met without the contested owners
+	agreed       bool // all answers were equal, but a Paxos ballot may undo some
+	canAskOthers bool // the level can be met without the owners that reported a ballot
 
 	polls  int
 	search otherOwnersRetryState
 }
 
-// An otherOwnersRetryState is a read's progress in looking for owners whose answers no open ballot can undo.
+// An otherOwnersRetryState tracks a read's attempt to form a quorum without the owners that reported an unfinished
+// Paxos ballot.
 type otherOwnersRetryState uint8
 
 const (
 	notSearched otherOwnersRetryState = iota
-	// askedOthers means that the attempt excluded the owners with contested answers.
+	// askedOthers means that the attempt excluded the owners that reported an unfinished Paxos ballot.
 	askedOthers
-	// othersNoHelp means that there is no majority without the contested owners.
+	// othersNoHelp means that every available majority includes an owner that reports an unfinished Paxos ballot.
 	othersNoHelp
 )
 
@@ -46,7 +47,7 @@ const (
 	stepAwaitMemory                 // wait for memory and retry
 	stepRetry                       // retry at once
 	stepRetryWithoutDigests
-	stepAskOthers // retry without the contested owners
+	stepAskOthers // retry without the owners that reported an unfinished ballot
 	stepPoll      // retry after a short pause
 	stepBallot
 )
@@ -76,14 +77,16 @@ func (f readFacts) nextStep() readStep {
 	case f.chosen:
 		return stepAnswer
 	case f.agreed && f.search == notSearched && f.canAskOthers:
-		// This is typical after one owner has crashed. The other owners' answers may be uncontested.
+		// Try the other owners before running Paxos. Typically only one owner doubts its answer, because it forgot
+		// its promises in a crash.
 		return stepAskOthers
 	}
 	return f.choosePollOrBallot()
 }
 
-// choosePollOrBallot chooses between polling and a ballot when the record is not known to be chosen. A Strong read
-// does not poll owners that agree, because the conflicting ballots have already outlasted their leases.
+// choosePollOrBallot decides whether to reread or to run Paxos when the record is not known to be chosen. If the
+// owners agree, a Strong read runs Paxos at once: the conflicting ballots' leases have expired, so waiting is
+// unlikely to help.
 func (f readFacts) choosePollOrBallot() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {

@@ -27,8 +27,9 @@ type strongMutation struct {
 	value          valueBuffer  // scratch space for the new value
 }
 
-// lastUsableStamp is the highest timestamp that a CRDT may contain if a mutation is to get a higher dot without
-// overflow. No clock reaches it, but a Put may store bytes that decode as a counter with any timestamp.
+// lastUsableStamp is the highest timestamp that a mutation accepts in a stored CRDT, which leaves room to increment
+// it without overflow. No clock gets that far, but a Put may store bytes that decode as a counter with any
+// timestamp.
 const lastUsableStamp = math.MaxUint64 - 1<<32
 
 // issueDot returns and remembers the mutation's dot for this attempt: f's ballot, or above+1 if that is higher.
@@ -38,10 +39,12 @@ func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.D
 	return d
 }
 
-// retagRedisScriptItems derives the mutation from the value that a Redis script produced, and returns the value to
-// write. The script does not know the ballot, so it tags new items with dots just above the key's version. These
-// dots are replaced by the batch's dot. Otherwise a concurrent change whose context covers them, through a no-op or
-// a lost ballot, would remove the items in a merge.
+// retagRedisScriptItems gives the items that a Redis script added to a CRDT the dot (write ID) of the current Paxos
+// ballot. It remembers them as the mutation, and returns the value to write.
+//
+// The script does not know the ballot, so it uses provisional dots just above the key's version. A concurrent
+// change may appear to have seen those dots, because it has seen a no-op or a failed ballot. Merging with that
+// change would remove the items.
 func (c *strongMutation) retagRedisScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
@@ -73,7 +76,8 @@ func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
 	return seen
 }
 
-// confirm implements strongCall.confirm by renewing the mutation's dot.
+// confirm gives the mutation a new dot once an earlier attempt is known to have taken effect. It implements
+// strongCall.confirm.
 func (c *strongMutation) confirm(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	d, err := c.renewDot(f, now, call.out.wrote.Max())
 	if err != nil {
@@ -83,8 +87,8 @@ func (c *strongMutation) confirm(call *strongCall, f *paxos.PrepareResult, now t
 	return d, nil
 }
 
-// renewDot rewrites a mutation whose receipt is in f under a new dot. applied is the dot of the record in which it
-// took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
+// renewDot gives a new dot (write ID) to a mutation that has already taken effect in f. applied identifies the
+// record in which it took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
 func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
 	if !c.addsTaggedItem() {
 		return callDecision{}, nil

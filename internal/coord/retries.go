@@ -14,33 +14,38 @@ import (
 )
 
 const (
-	// initialLease is how long the owners make other ballots wait for a promised ballot, not counting round trips.
-	// It thus limits the delay that a crashed proposer causes. A queue doubles its lease whenever it proves too
-	// short.
+	// initialLease is how long the owners make other ballots wait for a promised Paxos ballot, not counting round
+	// trips. It thus limits the delay that a crashed proposer causes. A queue doubles its lease whenever it proves
+	// too short.
 	initialLease = 100 * time.Millisecond
-	// maxBallotAhead limits how far a ballot is ahead of the time at which it reaches the owners. A queue that
-	// keeps losing to plain writes picks future timestamps, to get above the writes in flight.
+	// maxBallotAhead limits how far in the future a Paxos ballot's timestamp is when it reaches the owners. A
+	// proposer that keeps losing to last-writer-wins writes picks future timestamps, to get above the writes in
+	// flight.
 	maxBallotAhead = 50 * time.Millisecond
-	// maxBackoff limits the pause between the ballots of a queue that keeps failing.
+	// maxBackoff limits the pause between the Paxos ballots of a queue that keeps failing.
 	maxBackoff = 50 * time.Millisecond
-	// maxLowBallots is how many ballots just above the record a queue tries before it uses the current time.
-	// Several tries may be needed, because each refusal reveals only one timestamp that the ballot must exceed.
+	// maxLowBallots is how often a proposer with nothing to write tries a Paxos ballot just above the record's
+	// timestamp, before it uses the current time. Several tries may be needed, because each refusal reveals only
+	// one timestamp to exceed.
 	maxLowBallots = 6
 	// slowAccept is the duration above which an accept may outlast even the longest lease.
 	slowAccept = paxos.MaxLease / 2
 )
 
-// retryState is what a queue has learned since its last chosen ballot. It determines the next ballot's timestamp
-// and lease. Owners refuse ballots that are too low, so a mistake here can cost time or a write below a majority,
-// but never linearizability. paxos.BatchFacts.NextStep decides whether to retry at all.
+// retryState determines the timestamp and lease of a key's next Paxos ballot from the failures since the last
+// success. paxos.BatchFacts.NextStep decides whether to retry at all.
+//
+// A mistake here cannot break linearizability, because owners refuse ballots that are too low. It can only waste
+// time, or overwrite a write that no majority has acknowledged.
 type retryState struct {
 	failed         int           // number of preempted ballots, except low ballots
 	lease          time.Duration // minimum lease of the next ballot
 	above          uint64        // the next ballot must be above this timestamp
 	fastestPrepare time.Duration
 
-	// oneWayLatency is the one-way latency to the owners, set after a lost race. It is added to the next ballot, or a
-	// distant proposer would always lose to nearby writers (TestSimDistantProposerGetsItsTurn).
+	// oneWayLatency is the latency to the owners, and is set after a Paxos ballot has lost a race. It is added to
+	// the next ballot's timestamp. Otherwise a distant proposer would always lose to nearby writers
+	// (TestSimDistantProposerGetsItsTurn).
 	oneWayLatency time.Duration
 
 	slowLosses int           // number of preempted accepts that took longer than slowAccept
@@ -52,7 +57,8 @@ type retryState struct {
 	lowBallots int    // number of ballots tried just above the record
 	lowAbove   uint64 // the next low ballot must be above this timestamp
 	released   uint64 // the ballot that was released in favour of a lower ballot
-	// returnedToHigh is set once the queue has switched back from low ballots to the current time.
+	// returnedToHigh is set once the proposer has given up on ballots just above the record, and gone back to
+	// ballots at the current time.
 	returnedToHigh bool
 }
 
@@ -105,7 +111,8 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	writesNothing := (reads || q.onlyNoOp) && !outcomeUnknown
 	b.isLowBallot = writesNothing && q.lowBallots < maxLowBallots && defences.LowSeals
 
-	// The random skip keeps two proposers that were refused by the same promise from picking the same ballot next.
+	// Add a random offset to retried ballots. Otherwise two proposers that were refused by the same promise would
+	// pick the same ballot next.
 	switch known := max(p.coord.store.Clock.StampForMessage(), q.above, above); {
 	case b.isLowBallot:
 		q.lowBallots++
@@ -145,7 +152,8 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 		err = errPreempted
 		q.oneWayLatency = furthest / 2
 	case b.refusedBy != 0:
-		// Use the measured time if it is shorter, because a proposer with a nearby majority need not run ahead.
+		// Estimate the latency from the prepare's duration, if that is less than the round trip to the furthest
+		// owner. A proposer with a nearby majority then does not move its ballots needlessly far into the future.
 		q.oneWayLatency = max(q.oneWayLatency, min(took, furthest)/2)
 	}
 	q.hasPrepared = true
@@ -154,13 +162,13 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 	return err
 }
 
-// foundRecentPlainWrite reports whether the prepare found a plain write within about a round trip of the ballot.
-// More are then likely in flight, so a writing batch restarts with a future ballot. See
-// TestSimBallotLeadsAmongPlainWrites:
+// foundRecentPlainWrite reports whether the prepare found a last-writer-wins write from within about a round trip
+// of the ballot. More such writes are then likely in flight, so the caller restarts with a ballot in the near
+// future. TestSimBallotLeadsAmongPlainWrites shows what would happen otherwise:
 //
 //  1. Owners A and B promise ballot 10. A put with the timestamp 15 is on its way.
 //  2. A gets the ballot's record before the put, and B after it. C is silent.
-//  3. The put has wiped out the receipt, and no majority has said whether the record came first. Its calls end as unknown.
+//  3. The put has erased the record, and no majority can say which came first. The calls' outcome is unknown.
 func (b *batch) foundRecentPlainWrite(trip time.Duration) bool {
 	last := b.found.Max()
 	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
@@ -174,15 +182,16 @@ func (r *retryState) noteRefusal(refusedBy uint64) {
 	if refusedBy != r.released {
 		r.lowAbove = max(r.lowAbove, refusedBy)
 	}
-	// The key has changed since the calls decided to write nothing, and new calls may have joined. Let them decide
-	// again under a high ballot, or a distant proposer would lose all its low ballots to nearby proposers.
+	// Go back to a Paxos ballot at the current time, because the key has changed since the calls chose to write
+	// nothing, and new calls may have joined. A distant proposer that kept using the lowest possible ballot would
+	// always lose to nearby proposers.
 	if r.onlyNoOp && refusedBy > r.released && !r.returnedToHigh {
 		r.onlyNoOp = false
 		r.returnedToHigh = true
 	}
 }
 
-// adjustAfterBatch adjusts the next ballot according to the step that batch b took.
+// adjustAfterBatch adjusts the next Paxos ballot according to the step that batch b took.
 func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 	r.onlyNoOp = false
 	switch step {
@@ -199,7 +208,7 @@ func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 	}
 }
 
-// lengthenLease makes the next ballot request twice the lease of b.
+// lengthenLease makes the next Paxos ballot request twice the lease of b.
 func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
 // noteLostAccept records the duration of a preempted accept. If syncs outlast leases, two proposers can preempt
@@ -219,7 +228,8 @@ func (r *retryState) noteLostAccept(took time.Duration) {
 	}
 }
 
-// notePreempted counts a failed ballot. Low ballots often fail, so they do not increase the backoff.
+// notePreempted counts a failed Paxos ballot. A ballot that was deliberately chosen as low as possible often fails,
+// so it does not increase the backoff.
 func (p *ballotPhase) notePreempted(b *batch) {
 	p.coord.Counts.Outbid.Add(1)
 	if !b.isLowBallot {

@@ -49,7 +49,7 @@ type Scan struct {
 	end     uint64 // the last token that may have the prefix
 	span    int    // maximum number of partitions in the next page
 	wait    time.Duration
-	short   bool // the next page is the short first page of a group
+	short   bool // the next page is a short first page; see Query.ShortFirstPage
 	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
 	strikes map[uint64]int
 	// olderVersion holds the UIDs of the owners whose version does not support owner.OpScanKeys.
@@ -58,10 +58,10 @@ type Scan struct {
 
 // A Query selects the keys that a scan returns.
 type Query struct {
-	// Prefix restricts the scan to keys that begin with it. A group's prefix also restricts it to the group's
-	// tokens.
+	// Prefix restricts the scan to keys that begin with it. If it names a key group, whose keys are stored
+	// together, only that group's token range is read.
 	Prefix string
-	// NamePrefix restricts the scan of a group to names that begin with it.
+	// NamePrefix restricts the scan of a key group to the keys whose name within the group begins with it.
 	NamePrefix string
 	// After, if not empty, starts the scan after this key.
 	After string
@@ -69,7 +69,8 @@ type Query struct {
 	Detail owner.ValueDetail
 	// Packing says whether the keys and values of a page share memory.
 	Packing Packing
-	// ShortFirstPage makes the first page of a group short, for a caller that may want only a few items.
+	// ShortFirstPage requests a small first page when scanning a key group, for a caller that may want only a few
+	// items.
 	ShortFirstPage bool
 }
 
@@ -82,7 +83,8 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s.olderVersion = map[uint64]bool{}
 	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
-	s.short = q.ShortFirstPage && s.end-s.lo <= math.MaxUint32 // Only a group has so few tokens.
+	// Use a short page only for the scan of one key group, which is recognized by its narrow token range.
+	s.short = q.ShortFirstPage && s.end-s.lo <= math.MaxUint32
 	if q.After != "" {
 		s.lo = max(s.lo, ring.Token(q.After))
 	}
@@ -106,7 +108,7 @@ func (s *Scan) NextPage(ctx context.Context) (records []ScannedRecord, more bool
 		return nil, false, f.Because(err)
 	}
 	if s.lo > s.end {
-		// The scan was resumed past the end of its group.
+		// The scan was resumed past the end of its token range.
 		return nil, false, nil
 	}
 	records, more, err = s.readPage(ctx, f, deadline)
@@ -126,7 +128,9 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 	failed := map[uint64]error{} // owners, by UID, that have failed for this page
 	for range MaxAttempts + 2*replica.MaxOwners {
 		v, err := s.coord.ViewForRead(ctx, s.level, deadline)
-		err = cmp.Or(err, s.coord.cluster.CheckTime()) // A scan is never handed over to a node with a better clock.
+		// Fail if this node cannot tell the time. Unlike a Get, a scan is not forwarded to a node with a better
+		// clock.
+		err = cmp.Or(err, s.coord.cluster.CheckTime())
 		if err != nil {
 			return nil, false, f.Because(err)
 		}
@@ -176,7 +180,8 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		filled := s.pageFraction(pages)
 		records, last, err := s.mergeAndRepair(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
-			// The corruption was discovered just now. On a retry, the owners' pages end before it.
+			// Retry, because the owners have only now discovered the corruption. Their next pages end just before
+			// it.
 			continue
 		} else if err != nil {
 			return nil, false, err
@@ -323,8 +328,9 @@ const (
 	readAheadFill = 0.75
 	// readAheadBytes limits the replies that read-ahead holds in memory. Further replies are dropped.
 	readAheadBytes = pageCopies * owner.PageBytes
-	// minPrefixedFraction is the least fraction of a page that a non-empty range counts for in a prefix scan. It
-	// limits the work per page, because owners do not report how many keys they skipped.
+	// minPrefixedFraction is the minimum share of a page that a prefix scan charges for each non-empty token range,
+	// even if no key matched. Owners do not report how many keys they skipped, so this is what limits the work per
+	// page.
 	minPrefixedFraction = 1.0 / 64
 )
 

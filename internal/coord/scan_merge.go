@@ -9,7 +9,7 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A ScannedRecord is a record that a scan has found. It shares no memory with a page.
+// A ScannedRecord is a key and record that a scan has found. It does not alias the buffers of the owners' replies.
 type ScannedRecord struct {
 	Key string
 	replica.Record
@@ -41,7 +41,7 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []ScannedRecord, m
 		var rec *replica.Record
 		agreed := true
 		if common := popCommonRecord(pages); common != nil {
-			// A key that is in all pages cannot come after last.
+			// No check against last is needed, because the key is also in the shortest page, which ends at last.
 			key = common.Key
 			rec = &common.Record
 			if s.detail != owner.Values {
@@ -66,8 +66,8 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []ScannedRecord, m
 	}
 }
 
-// popCommonRecord is the fast path of mergePages. If all pages begin with the same plain record, it removes and
-// returns that record. Otherwise it returns nil.
+// popCommonRecord is the fast path of mergePages. If all pages begin with the same non-causal record, it removes
+// and returns that record. Otherwise it returns nil.
 func popCommonRecord(pages []page) *replica.KeyRecord {
 	if len(pages[0].Records) == 0 || pages[0].Records[0].Causal {
 		return nil
@@ -89,7 +89,8 @@ func popCommonRecord(pages []page) *replica.KeyRecord {
 }
 
 // popAndMergeKey removes key from the front of the pages and merges its records in r. It reports whether the owners
-// agree. Incoming owners may lack records behind the horizon.
+// agree. An owner that is still receiving the partition is allowed to lack records older than the tombstone GC
+// horizon.
 func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon uint64) (agreed bool) {
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {

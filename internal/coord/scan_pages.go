@@ -131,8 +131,9 @@ func pageMemory(ranges int) *owner.Arena {
 	return owner.NewArena()
 }
 
-// pageShrinkLevel returns how far pages must shrink to suit the slowest owner. If any owner can only send full pages,
-// it returns 0, because the shortest page limits how much of the others is used.
+// pageShrinkLevel returns how often the page size must be halved to suit the slowest owner. It returns 0 if any
+// owner can only send full pages. Pages are merged only up to the end of the shortest, so most of that owner's page
+// would be wasted.
 func (s *Scan) pageShrinkLevel(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {
@@ -152,8 +153,8 @@ func (s *Scan) allSupportShortPages(owners []cluster.Target) bool {
 	return !s.coord.ServesStrandedRead(s.level)
 }
 
-// sendPageRequest requests a page from another node and decodes it into m. Only a scan of all keys is bulk traffic, because
-// listing a group is latency-sensitive.
+// sendPageRequest requests a page from another node and decodes it into m. A scan of all keys is sent as bulk
+// traffic. A scan of one key group is not, because its latency matters.
 func (s *Scan) sendPageRequest(
 	m *owner.Arena, to *cluster.Node, q *replica.ScanRequest, form owner.PageOptions, deadline time.Time, done func(replica.ScanReply, error),
 ) {
@@ -224,7 +225,8 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 // noteFullPage records the latency of a full page. The page size grows again if a page twice as large would arrive
 // well within firstPageWait.
 func (tr *tokenRange) noteFullPage() {
-	// Answered doubles the expected time with each step. The shift cancels that, because firstPageWait is fixed.
+	// The Answered method doubles its time limit for each halving of the page size. Shift right to cancel that,
+	// because a scan's wait does not depend on the page size.
 	usual := 2 * firstPageWait >> tr.step
 	for _, t := range tr.owners {
 		t.Health.Allowances.Pages.Answered(tr.step, run.Since(tr.asked)-t.RoundTrip(), usual)
@@ -255,7 +257,7 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page)
 	case errors.Is(err, errs.Timeout):
 		tr.shrinkPages(nil)
 		if good > 0 {
-			clear(records[good:]) // for FreePage
+			clear(records[good:]) // FreePage clears only the returned part
 			return records[:good], []byte(records[good-1].Key), nil
 		}
 	case err == nil && last != nil && !s.short:

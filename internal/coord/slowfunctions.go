@@ -12,8 +12,8 @@ import (
 // reorderAbove is the run time of Update functions above which a queue stops serving calls in arrival order.
 const reorderAbove = maxBatchTime / 5
 
-// maxSharedLease limits the lease that an Update gets because the functions of earlier Updates in its queue were
-// slow.
+// maxSharedLease limits how long an Update function may block its key merely because earlier Update functions on
+// that key were slow.
 const maxSharedLease = 4 * time.Second
 
 // A runTimeEstimate estimates how long a key's Update functions take. It rises at once and decays gradually.
@@ -29,15 +29,17 @@ func (r *runTimeEstimate) lease() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
-// reorderLocked sorts a queue with slow functions, so that the key's time goes to the calls that can still succeed.
-// First come the calls that have a result, which the next write would invalidate. Last come those with too little time
-// left, since in an overloaded queue every call would otherwise get its turn too late.
+// reorderLocked sorts a queue of slow Updates so that the calls most likely to succeed run first. Calls whose
+// function has already produced a result go to the front, because any other write would force a rerun. Calls that
+// are close to their deadline go to the back. In arrival order, every call in an overloaded queue would start too
+// late.
 func (q *keyQueue) reorderLocked() {
 	took := q.runTime.load()
 	if len(q.calls) < 2 || (took < reorderAbove && !q.hasRejoined) {
 		return
 	}
-	// A call that has sent a write must stay in front, or it could lose its receipt. See markWritesSentLocked.
+	// Keep the order if any call has already sent a write. If that call missed the next batch, it could no longer
+	// tell whether its write took effect. See markWritesSentLocked.
 	if anyHasSentWrite(q.calls) {
 		return
 	}

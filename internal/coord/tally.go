@@ -41,7 +41,7 @@ type writeReply struct {
 	newer        vclock.Dot         // the conflicting dot, if err is Superseded
 	parentStatus paxos.ParentStatus // valid if err is Superseded
 	epoch        uint64             // the owner's epoch
-	contested    bool               // the owner stored a causal write while a ballot was open
+	contested    bool               // the owner stored a causal write while a ballot was in progress
 	// overwritten means that a newer write arrived before this read repair, so the original writer may retry with a
 	// new timestamp.
 	overwritten bool
@@ -78,14 +78,14 @@ type tally struct {
 
 	// These describe the write, and are set before the first answer.
 
-	// orderedWithPaxos means that the write is ordered with strong calls. It must not simply be retried above a
-	// conflicting ballot, which may already have built on it (rule: plain-once).
+	// orderedWithPaxos means that the write must be ordered with Paxos writes. After a conflict with a ballot it
+	// must not simply be retried, because that ballot may already have read it (rule: plain-once).
 	orderedWithPaxos     bool
-	underBallot          bool // the record is a ballot's, and so is never retried with a new timestamp
+	underBallot          bool // the write is a Paxos accept, which never gets a new timestamp
 	isReadRepair         bool
 	ignoresRangePromises bool // see Level.ignoresRangePromises
-	// earlierResponders marks the owners whose rejections for a newer write count as votes. Usually these are the
-	// owners that answered an earlier attempt: see plainWrite.responders.
+	// earlierResponders marks the owners whose answer counts as an acknowledgement even if they hold a newer write.
+	// Usually they are the owners that answered an earlier attempt: see plainWrite.responders.
 	earlierResponders uint64
 	// earlierReports holds what the owners reported in earlier attempts under the same dot, or is nil.
 	earlierReports *visibilityReports
@@ -95,10 +95,11 @@ type tally struct {
 	answers []Answer // by target
 	pending int
 	stored  uint64 // the owners that have voted or rejected the write
-	// These masks hold the owners that reported each paxos.ParentStatus. A vote counts as Used.
+	// These bit masks group the owners by their report of whether the write was ever visible (see
+	// paxos.ParentStatus). An acknowledgement counts as used.
 	used, unused, supersededUnseen uint64
 
-	preempted     bool   // a rejection named a ballot, or rejected a ballot's record
+	preempted     bool   // a Paxos ballot conflicted with the write, or an accept was rejected
 	overwritten   bool   // a newer write has reached an owner before this read repair
 	belowLowWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
 	unsure        bool   // an owner that has not voted may have the write
@@ -165,7 +166,9 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	if rejectedByRangePromise && t.ignoresRangePromises {
 		return writeReply{}
 	}
-	if a.contested && t.orderedWithPaxos && defences.CausalVotes { // The open ballot may not have seen the causal write.
+	if a.contested && t.orderedWithPaxos && defences.CausalVotes {
+		// Treat the answer as a rejection, because an unfinished Paxos ballot at that owner may have missed the causal
+		// write.
 		a.err = errs.Superseded
 		a.newer = paxos.Dot(0)
 		a.parentStatus = paxos.Unused
@@ -177,8 +180,9 @@ func (t *tally) reinterpretReply(a writeReply) writeReply {
 	return a
 }
 
-// noteWriteVisibility records whether the write was ever the newest at target i. A vote means yes. A rejection carries
-// a paxos.ParentStatus, and Untraced counts for neither side. See parentReports.
+// noteWriteVisibility records whether the write was ever the newest record at target i. An acknowledgement means
+// that it was. A rejection gives the answer as a paxos.ParentStatus, unless the owner has forgotten. See
+// visibilityReports.
 func (t *tally) noteWriteVisibility(i int, a writeReply) {
 	votes := a.err == nil
 	rejects := a.err == errs.Superseded
@@ -216,8 +220,9 @@ func (t *tally) isDecided(targets []cluster.Target) bool {
 	return t.verdict(targets) != replica.Pending || t.stale
 }
 
-// mayYetSucceed reports whether responsive owners can still give a rejected write its level or a majority. They are
-// worth a short wait: the write may already have been read there, and a retry would apply it twice.
+// mayYetSucceed reports whether a write that some owner rejected can still reach its consistency level or a
+// majority through responsive owners that have yet to answer. Waiting briefly for them is better than a retry,
+// which would apply the write twice if it has already been read.
 func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
@@ -262,15 +267,16 @@ func (t *tally) isOrderedByMajority(targets []cluster.Target) bool {
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.belowLowWrite && isMajority(targets, t.votes())
 }
 
-// mayHaveBeenRead reports whether too few owners have rejected a superseded write to rule out that a read returned
-// it (rule: plain-once).
+// mayHaveBeenRead reports whether a quorum read may have returned the write before it was superseded. That is
+// possible unless enough owners report that the write was never visible (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.visibilityMasks(targets)
 	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.belowLowWrite && isMajority(targets, ^unused)
 }
 
-// verdict is like Verdict, except for a write that may have been read and still lacks answers that its level needs.
-// Those answers show whether it took effect, so the write waits or fails instead of retrying with a new timestamp.
+// verdict returns the result of the attempt. It differs from Verdict in one case: a superseded write may already
+// have been read, and too few owners have answered to tell. A retry with a new timestamp could apply the write
+// twice, so it waits for more answers or fails.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {
@@ -293,7 +299,7 @@ func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	return replica.Impossible
 }
 
-// wasRejected reports whether an owner holds, or has promised, something above the write.
+// wasRejected reports whether an owner holds a newer write or has promised a higher Paxos ballot.
 func (t *tally) wasRejected() bool { return t.preempted || t.Verdict() == replica.Restamp }
 
 // allRefusedSoFar reports whether the write has failed, and every owner that has answered refused to store it. The
@@ -325,7 +331,7 @@ func (t *tally) markSilentOwnersSlow(targets []cluster.Target) {
 }
 
 // ownersThatStored returns the UIDs of the owners that have stored the write, whether they voted for it or held a
-// newer write. It returns nil if a ballot has preempted the write.
+// newer write. It returns nil if a Paxos ballot has preempted the write.
 func (t *tally) ownersThatStored(targets []cluster.Target) (uids []uint64) {
 	for i, a := range t.answers {
 		stored := a.Done && (a.Err == nil || a.Err == errs.Superseded)
@@ -358,21 +364,22 @@ func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// visibilityReports collects the owners' reports of whether a plain write was ever visible, over all attempts under one
-// dot. It decides whether an overwritten write is repeated (rule: plain-once).
+// visibilityReports collects the owners' reports of whether a last-writer-wins write was ever visible, over all
+// attempts under one dot. It decides whether an overwritten write is repeated (rule: plain-once).
 //
 // If the write was the newest at a majority, its successor cannot have been acknowledged before the call began, so
 // the write counts as applied. If a majority never had it as the newest, nobody can have read it. A single report
 // proves neither.
 type visibilityReports struct {
-	// used lists the UIDs of the owners that ever answered Used. unused lists those that answered Unused, or
-	// refused the write, in every attempt. Owners can forget votes, so one missed answer excludes an owner from
-	// unused.
+	// used lists the UIDs of the owners at which the write was visible at some time. unused lists the owners that
+	// refused the write, or reported it as never visible, in every attempt. An owner whose answer was missed even
+	// once is not in unused, because it may have accepted the write and forgotten that.
 	used, unused []uint64
 	verdict      paxos.ParentStatus
 }
 
-// visibilityMasks merges the answers so far with those of earlier attempts.
+// visibilityMasks returns bit masks of the owners at which the write was visible, and was never visible, over all
+// attempts so far.
 func (t *tally) visibilityMasks(targets []cluster.Target) (used, unused uint64) {
 	if t.earlierReports == nil {
 		return t.used, t.unused
@@ -380,7 +387,8 @@ func (t *tally) visibilityMasks(targets []cluster.Target) (used, unused uint64) 
 	return t.used | maskOfUIDs(targets, t.earlierReports.used), t.unused & maskOfUIDs(targets, t.earlierReports.unused)
 }
 
-// majorityVisibility returns the status that a majority has reported, or Untraced.
+// majorityVisibility returns whether a majority reports the write as once visible (Used) or as never visible
+// (Unused). Without such a majority it returns Untraced.
 func (t *tally) majorityVisibility(targets []cluster.Target) paxos.ParentStatus {
 	switch used, unused := t.visibilityMasks(targets); {
 	case isMajority(targets, used):
@@ -391,7 +399,8 @@ func (t *tally) majorityVisibility(targets []cluster.Target) paxos.ParentStatus 
 	return paxos.Untraced
 }
 
-// collectVisibilityReports returns the owners' reports so far, for use by the next attempt.
+// collectVisibilityReports returns what the owners have reported about whether the write was ever visible, for use
+// by the next attempt.
 func (t *tally) collectVisibilityReports(targets []cluster.Target) *visibilityReports {
 	u := &visibilityReports{verdict: t.majorityVisibility(targets)}
 	used, unused := t.visibilityMasks(targets)
@@ -407,9 +416,9 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *visibilityRe
 	return u
 }
 
-// shouldAwaitVisibilityReports reports whether a plain write that met a ballot should wait for a responsive owner,
-// because no majority has answered Used. If its answer is missed, that owner cannot count as Unused in later
-// attempts.
+// shouldAwaitVisibilityReports reports whether a last-writer-wins write that conflicted with Paxos should wait for
+// more answers. It should if a responsive owner has yet to answer, and no majority has reported the write as
+// visible. An owner whose answer is missed cannot later help to prove that a retry is safe.
 func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
 	if !metBallot || t.underBallot || t.stale || t.majorityVisibility(targets) == paxos.Used {

@@ -162,8 +162,9 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// targetsToAvoid returns a bit mask of the targets that a read should not wait for if it can take a ballot instead.
-// These are the owners that are down or silent, and also stalling owners if enough others remain.
+// targetsToAvoid returns a bit mask of the owners that an optional read attempt should not wait for. It always
+// includes the owners that are down or not responding. It also includes owners that stall, if the level can be met
+// without them.
 func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {
@@ -172,9 +173,9 @@ func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	return maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Silent() })
 }
 
-// optionalReadTimeout returns how long a read waits for owners whose answers could avoid a ballot or read repair.
-// If most owners are slow, it allows half of the remaining time, because a ballot or repair would be slower still
-// and add load.
+// optionalReadTimeout returns how long a read waits for owners whose answers could avoid a Paxos ballot or read
+// repair. If most owners are slow, it allows half of the remaining time, because a ballot or repair would be slower
+// still and add load.
 func optionalReadTimeout(targets []cluster.Target, need replica.Need, deadline time.Time) time.Duration {
 	slow := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.WasSlow() })
 	if need.Possible(slow, len(targets)) {

@@ -103,8 +103,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 		}
 	}()
 	if session.HasSeen(ctx, w.Key) {
-		// Read first, so that read repair copies the session's earlier writes to a majority, where the ballot will find
-		// them.
+		// Read first, so that read repair copies the session's earlier writes to a majority, where the Paxos ballot
+		// will find them.
 		if _, err := c.Read(ctx, w.Key, Quorum); err != nil {
 			return UpdateResult{}, u.failure.Because(failureKind(err))
 		}
@@ -135,12 +135,14 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	return UpdateResult{Sibling: wrote, Version: paxos.VersionOf(*out.wrote)}, nil
 }
 
-// errAborted is a placeholder for the function's error until the batch is chosen.
+// errAborted stands for the error that an Update function returned. The caller gets the real error once Paxos has
+// confirmed the value that the function saw.
 var errAborted = errors.New("the function has ended the update")
 
 func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	alive := siblings.Alive(f.Set, now)
-	// Equal dots are not enough, because a Touch or a renewed mutation changes a sibling and keeps its dot.
+	// Compare the expiry time and value as well as the write's ID. Touch and strongMutation.renewDot change a
+	// sibling without changing its ID.
 	same := func(a, b vclock.Sibling) bool {
 		return a.Dot == b.Dot && a.Deadline == b.Deadline && bytes.Equal(a.Value, b.Value)
 	}
@@ -204,13 +206,13 @@ func cloneValues(set vclock.Set) vclock.Set {
 type Step struct {
 	// Expires is the expiry time of the new value, or zero for none. The Update's function sets it.
 	Expires time.Time
-	// SparesUnseen is set by the function to make its delete causal, so that changes which the ballot did not find
-	// survive.
+	// SparesUnseen is set by the Update function to delete only the values that it has seen. Concurrent changes
+	// that the Paxos prepare did not find then survive.
 	SparesUnseen bool
 }
 
-// ErrNoBallot means that a Step cannot use Paxos, because its level is below a majority or the cluster's data
-// format is older than 3.
+// ErrNoBallot means that a Redis script's Update cannot use Paxos. Either its consistency level is below a
+// majority, or the cluster still uses a data format from before Paxos was added in format 3.
 var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid)
 
 type redisContextKey struct{}

@@ -41,8 +41,9 @@ type causalUpdate struct {
 	key     string
 	options Options
 	held    replica.Record // what the owners were last seen to hold
-	// stored is the dot of the last attempt that was stored but conflicted, or zero. The next attempt supersedes
-	// it, so the function is shown the values in replaced instead.
+	// stored identifies the last attempt that was written but then found to conflict, or is zero. The next attempt
+	// will overwrite it. The Update function is therefore given the values that this attempt replaced, instead of
+	// its own earlier result.
 	stored   vclock.Dot
 	replaced []vclock.Sibling
 
@@ -156,7 +157,9 @@ func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Option
 	}
 	wanted := strongAsQuorum(c.cfg.Read)
 	fallback := strongAsQuorum(o.Level)
-	switch { // Hints count towards a sloppy write, but cannot be read.
+	// A sloppy write falls back to reading one owner. It can reach its level through hints, which a read cannot
+	// use.
+	switch {
 	case o.Sloppy && fallback.isLocal():
 		fallback = LocalOne
 	case o.Sloppy:
@@ -193,8 +196,9 @@ func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) ti
 	return min(4*hedgeDelay(targets), deadline.Sub(run.Now())/2)
 }
 
-// visibleSiblings returns the function's input: the key's siblings, with the Update's own conflicting attempt
-// undone. This may restore values that other writers have also replaced, which can no longer be detected.
+// visibleSiblings returns the input for the Update function: the key's siblings, as if the Update's own conflicting
+// attempt had not been written. The values that this attempt replaced are put back. Another writer may have
+// replaced them too, but that cannot be detected.
 func (u *causalUpdate) visibleSiblings() (vclock.Set, error) {
 	set, err := u.held.Set()
 	if !u.stored.IsZero() {
@@ -240,7 +244,8 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	case i >= 0:
 		wrote.Deadline = set.Siblings[i].Deadline
 	case w.Expires != 0:
-		// The write was already replaced by a writer that saw it, so reconstruct its deadline.
+		// Another writer has already replaced this write, so take its expiry time from the options instead of the
+		// record.
 		wrote.Deadline = w.Expires
 	case w.TTL > 0:
 		wrote.Deadline = vclock.StampTime(u.stored.Stamp).Add(w.TTL).UnixMilli()

@@ -22,11 +22,12 @@ type Write struct {
 	Causal bool
 	// Mutation, if not nil, is the change to apply to the key's counter, set or map.
 	Mutation *crdt.Mutation
-	// StrictType treats an empty value from a plain put as the wrong type for Mutation, rather than as absent.
+	// StrictType treats an empty value from a last-writer-wins put as the wrong type for Mutation, rather than as
+	// absent.
 	StrictType bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
 	ReturnsValue bool
-	// Step is nil except for an Update of the Redis protocol.
+	// Step holds the extra settings of an Update that runs a Redis script. It is nil for all other writes.
 	Step *Step
 
 	above vclock.Dot // the write's timestamp must exceed this dot
@@ -36,7 +37,7 @@ type Write struct {
 	// The remaining fields are used only by causal writes.
 	failOnUnseen  bool           // a value that Seen does not cover is a Conflict
 	priorRead     replica.Record // the record that was read before applying Mutation
-	supersededDot vclock.Dot     // an earlier attempt of Mutation that a plain write superseded
+	supersededDot vclock.Dot     // an earlier attempt of Mutation that a last-writer-wins write superseded
 	from          string         // the address of the forwarding node, or ""
 	// onOwnerHang, if not nil, is called when the owner to which the write was forwarded stops responding.
 	onOwnerHang func()
@@ -125,14 +126,14 @@ type writePath uint8
 const (
 	// plainPath supersedes all writes with lower timestamps. See plain.go.
 	plainPath writePath = iota
-	// causalPath supersedes the values that the write's author has seen. See causal.go.
+	// causalPath supersedes only the values that the writer has seen. See causal.go.
 	causalPath
 	// ballotPath makes the write linearizable by Paxos. See propose.go.
 	ballotPath
 )
 
-// chooseWritePath is the only place that decides a write's path. hasBallots says whether the cluster's format
-// supports Paxos, and owners is the key's number of owners.
+// chooseWritePath decides whether w is a last-writer-wins, causal or Paxos write. No other code makes that choice.
+// hasBallots says whether the cluster's data format supports Paxos, and owners is the key's number of owners.
 func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	mayPropose := hasBallots && !w.Sloppy && w.Level.NeedsMajority(owners)
 	switch {
@@ -145,7 +146,7 @@ func chooseWritePath(w *Write, hasBallots bool, owners int) writePath {
 	case !mayPropose:
 		return causalPath
 	case w.Mutation != nil, w.Step != nil:
-		// A causal mutation carries the whole value. If it raced with a delete, it would resurrect the deleted
+		// Use Paxos. A causal mutation writes the whole value, so a race with a delete would resurrect the deleted
 		// counter.
 		return ballotPath
 	case w.Causal: // the node's resolver wants to see concurrent values

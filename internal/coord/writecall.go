@@ -25,7 +25,7 @@ type writeCall struct {
 	self              int                // this node's index among the targets, or -1
 	earlierResponders uint64             // copied to the tally by the next send
 	earlierReports    *visibilityReports // copied to the tally by the next send
-	// localContested is set if this node stored the causal write while a Paxos ballot was open.
+	// localContested is set if this node stored the causal write while a Paxos ballot was in progress.
 	localContested bool
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
@@ -43,11 +43,12 @@ type writeResult struct {
 	replica.Verdict
 	newer             vclock.Dot         // a retry must use a timestamp above this dot
 	responders        []uint64           // UIDs of the owners that hold nothing above newer
-	visibilityReports *visibilityReports // matters only for a plain write
-	// supersededUnseen is set if a quorum answered paxos.SupersededUnseen.
+	visibilityReports *visibilityReports // matters only for a last-writer-wins write
+	// supersededUnseen is set if a quorum reported that a newer write arrived first, so that this Paxos proposal
+	// was never visible.
 	supersededUnseen bool
 	preempted        bool // see tally.preempted
-	ballotAbove      bool // see Coordinator.hasPromisedHigherBallot; set only for plain writes
+	ballotAbove      bool // see Coordinator.hasPromisedHigherBallot; set only for last-writer-wins writes
 	inOrder          bool // see tally.isOrderedByMajority
 	mayHaveBeenRead  bool // see tally.mayHaveBeenRead
 	overwritten      bool // see tally.overwritten
@@ -92,7 +93,8 @@ func (c *writeCall) send(
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
 	c.earlierReports = nil
-	// A rejected repair matters only if a read's result depends on that repair.
+	// Count rejections of a repair as acknowledgements, unless a read needs the repair to succeed before it can
+	// return.
 	readRestsOnIt := f.Op == OpGet && !need.None()
 	if q.Repair && !readRestsOnIt {
 		c.tally.earlierResponders = math.MaxUint64
@@ -181,8 +183,8 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// multicastToCentre multicasts the write to target i and all later targets behind the same link, except those in skip. It
-// returns a bit mask of the targets that it asked.
+// multicastToCentre sends the write in one message to target i and to all later targets with the same route to a
+// remote data centre, except those in skip. It returns a bit mask of the targets that it asked.
 func (c *writeCall) multicastToCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
 	var to []*cluster.Node
 	var tags []uint64
@@ -200,7 +202,7 @@ func (c *writeCall) multicastToCentre(i int, skip uint64, op replica.Op, value [
 	return asked
 }
 
-// sendToHintHolder asks the stand-in for target i to store a sloppy-quorum hint.
+// sendToHintHolder sends the write to the node that keeps sloppy-quorum hints for target i, which is down.
 func (c *writeCall) sendToHintHolder(v *cluster.View, i int, q replica.Request, deadline time.Time) {
 	n := c.targets[i].StandIn
 	owners := []uint64{c.targets[i].UID}
@@ -286,7 +288,8 @@ func (c *writeCall) shortenWaitLocked() {
 	if !decided && !t.preempted {
 		return
 	}
-	// A preempted write next reads the key to learn its outcome, so enough owners should have stored it first.
+	// If a Paxos ballot has preempted the write, still wait until enough owners have stored it. The coordinator
+	// next reads the key to learn the write's outcome, and that read should find it.
 	mayGoOn := decided || t.need.Met(t.stored)
 	if mayGoOn && !t.shouldAwaitMoreAnswers(c.targets) {
 		c.wakeLocked()

@@ -19,7 +19,8 @@ import (
 const (
 	// MaxPromises limits the total number of promised keys and waiting prepares at one owner.
 	MaxPromises = 1 << 18
-	// rangeBits divides the token space into 1<<rangeBits ranges, each with its own range promise.
+	// rangeBits divides the token space into 1<<rangeBits ranges. Each range has one ballot that counts as promised
+	// for all of its keys.
 	rangeBits = 12
 	// lockBits divides the token space into 1<<lockBits shards, each with its own lock.
 	lockBits = 6
@@ -45,8 +46,8 @@ type Acceptor struct {
 		// maxForgotten is the highest ballot whose entry was dropped.
 		maxForgotten atomic.Uint64
 	}
-	// parentWrites remembers the plain writes on which strong writes were built. repairedWrites remembers the
-	// writes that arrived by repair.
+	// parentWrites remembers the last-writer-wins writes that a Paxos write has read and replaced. repairedWrites
+	// remembers the writes that arrived by repair.
 	parentWrites, repairedWrites writeHistory
 	votes                        recentVotes
 	shards                       [1 << lockBits]struct {
@@ -70,12 +71,12 @@ type promiseEntry struct {
 	// ballot is the promised ballot. If it is released, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// shown is the answerFingerprint of the record that this owner returned with its promises. The proposer of
-	// every open ballot has received that record, or will receive a newer record. shown is valid only if hasShown
-	// is set.
+	// shown is the fingerprint of the record that this owner sent with its promises. Every proposer with an
+	// unfinished ballot has received that record, or will receive a newer one. shown is valid only if hasShown is
+	// set.
 	shown    vclock.Dot
 	hasShown bool
-	// shownExpired is set if all proposers that were shown the record consider it expired.
+	// shownExpired is set if all proposers that received the record with a promise consider it expired.
 	shownExpired bool
 	// readPending is set until the key's record has been read for the promised prepare.
 	readPending bool
@@ -93,11 +94,11 @@ type Prepare struct {
 	ID uint64
 	// Lease is how long other ballots and writes should wait for this ballot's record.
 	Lease time.Duration
-	// FindsExpired means that the proposer is certain to consider the record expired. The owner sets it before
-	// NoteRecordShown.
+	// FindsExpired means that the proposer is certain to consider the key's record expired. The owner sets it
+	// before calling NoteRecordSentToProposer.
 	FindsExpired bool
 	// Decided is called once, with no lock held, when the prepare is granted or refused. It must not block. After
-	// OK, the owner must read the key and call NoteRecordShown. With Superseded, higher is the conflicting promise.
+	// OK, the owner must read the key and call NoteRecordSentToProposer. With Superseded, higher is the conflicting promise.
 	Decided func(status replica.Status, higher uint64)
 
 	prevBallot uint64 // the promise that this prepare replaced
@@ -218,9 +219,9 @@ func (a *Acceptor) removeWaitingLocked(e *promiseEntry, i int) {
 	a.waiters.Add(-1)
 }
 
-// NoteRecordShown notes that the owner returns the record r with its promise for p. It reports whether r is safe
-// from replacement by earlier ballots. horizon is the tombstone GC horizon, and must have been loaded before r was
-// read.
+// NoteRecordSentToProposer notes that the owner sends the record r with its promise for p. It reports whether r is
+// safe from replacement by earlier ballots. horizon is the tombstone GC horizon, and must have been loaded before r
+// was read.
 func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
@@ -247,7 +248,8 @@ func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64
 	return earlierObsolete && isRangePromiseObsolete(a.RangePromise(p.Token), r, horizon)
 }
 
-// allProposersHaveSeen reports whether the proposers of all open ballots were shown r. e may be nil.
+// allProposersHaveSeen reports whether every proposer with an unfinished ballot received r with its promise. e may
+// be nil.
 func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, horizon uint64) bool {
 	return e != nil && e.hasShown && e.shown == answerFingerprint(r, horizon)
 }
@@ -266,11 +268,12 @@ func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 	return r.Dot
 }
 
-// isRangePromiseObsolete reports whether a range promise no longer matters for the record r. See isPromiseObsolete.
+// isRangePromiseObsolete is like isPromiseObsolete, for a ballot that counts as promised for a whole token range in
+// place of forgotten promises.
 //
-// The range promise is also ignored for a newer causal record whose history has no ballot. Otherwise every causal
-// write after a recovery or partition move would need a ballot. This exception excludes causal deletes, because the
-// no-op of a forgotten ballot could resurrect the deleted value.
+// It also returns true for a newer causal record whose history contains no ballot. Otherwise every causal write
+// after a recovery or partition move would need Paxos. Records with a tombstone get no such exemption, because a
+// forgotten ballot could re-propose the deleted value.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -282,14 +285,16 @@ func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint
 	return err == nil && (exempt || set.Contains(Dot(rangePromise)))
 }
 
-// isPromiseObsolete reports whether nothing written under the ballot can change the key any more, because r or the
-// tombstone GC horizon covers the ballot. For a causal record a higher timestamp is not enough, because the
-// ballot's value could become its sibling.
+// isPromiseObsolete reports whether a write under ballot can no longer change the key. That is so if the tombstone
+// GC horizon has passed the ballot, or if r includes or supersedes it. For a causal record a higher timestamp is
+// not enough, because the ballot's value could become its sibling.
 func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 	switch {
 	case ballot <= horizon:
 		return true
-	case !r.Causal, r.Dot.Strong(): // A history whose highest dot is a ballot's contains all lower ballots.
+	case !r.Causal, r.Dot.Strong():
+		// Comparing timestamps suffices here. A last-writer-wins record supersedes all lower ballots, and so does a
+		// record whose newest write came from Paxos.
 		return !r.Dot.Less(Dot(ballot))
 	}
 	set, err := r.Set()
@@ -329,9 +334,9 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 	}
 }
 
-// NoteOwnRangePromise records that this owner may have promised and forgotten ballots up to stamp. Higher range
-// promises stand in only for other owners' promises. They are raised after this owner has copied the other owners'
-// data, including the records of those ballots.
+// NoteOwnRangePromise records that this owner itself may have promised ballots up to stamp and then forgotten them.
+// Range promises above stamp only represent other owners' promises. Those are less of a risk, because this owner
+// copied the other owners' data, including the records of those ballots, before adopting them.
 func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.ownRangePromise, stamp) }
 
 // OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
@@ -348,14 +353,14 @@ func (a *Acceptor) ForgottenBallotMayUndo(token uint64, r *replica.Record, horiz
 	rangePromise := a.RangePromise(token)
 	switch {
 	case rangePromise <= horizon, r.Dot.Stamp <= horizon, !defences.ReadBlankets:
-		// A record older than the tombstone GC horizon has reached all owners, and no open ballot has missed it
-		// (rule: missed-record).
+		// A record older than the tombstone GC horizon has reached all owners, and no unfinished ballot has missed
+		// it (rule: missed-record).
 		return false
 	case HasProposedValue(r):
 		return !isRangePromiseObsolete(rangePromise, r, horizon)
 	case !r.Causal && RetryClassOf(r.Dot) == LowLevel:
-		// A plain write that needed no majority has no ordering guarantee relative to ballots. Re-proposing it
-		// would gain nothing, and could supersede other such writes.
+		// A last-writer-wins write at a level below a majority need not be ordered with Paxos ballots. Re-proposing
+		// it would gain nothing, and could overwrite other such writes.
 		return false
 	}
 	return !isRangePromiseObsolete(min(rangePromise, a.OwnRangePromise()), r, horizon)
@@ -395,7 +400,8 @@ func (a *Acceptor) Vote(token uint64, d vclock.Dot, now func() time.Time) (confl
 		}
 		mu.Unlock()
 	}
-	// Read the range promise last, because an entry may be folded into it concurrently.
+	// Load the promise for the whole token range last. Another goroutine may be moving a per-key promise into it,
+	// and the opposite order could miss both.
 	conflictingPromise = max(conflictingPromise, r.promise.Load())
 	if !d.Less(Dot(conflictingPromise)) {
 		conflictingPromise = 0
@@ -429,15 +435,15 @@ func (a *Acceptor) ForgetCount() uint64 { return a.forgetCount.Load() }
 
 // Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
 type Doubts struct {
-	// Contested means that a ballot is open which has not seen the record, and may replace it with an
-	// older value.
+	// Contested means that an unfinished ballot has not seen the record, and may replace it with an older value.
 	Contested bool
 	// UnderRangePromise means that a conflicting ballot may have been promised and forgotten.
 	UnderRangePromise bool
-	// Missed means that a forgotten ballot may not have seen the record. See ForgottenBallotMayUndo.
+	// Missed means that the owner may have promised and forgotten a ballot whose proposer never saw the record. See
+	// ForgottenBallotMayUndo.
 	Missed bool
-	// LeaseExpired means that an open ballot has seen the record, but has lost its lease. Its call may have failed
-	// and left a write at other owners, which could appear later.
+	// LeaseExpired means that an unfinished ballot has seen the record, but has lost its lease. Its call may have
+	// failed and left a write at other owners, which could appear later.
 	LeaseExpired bool
 	// PromiseDropped means that a promise was forgotten during the read, perhaps because a newer record made it
 	// obsolete.
@@ -457,8 +463,8 @@ func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *r
 		first, mu := a.lockShard(token)
 		if e := first.find(string(key)); e != nil && !isPromiseObsolete(e.ballot, r, horizon) {
 			d.Contested = !e.allProposersHaveSeen(r, horizon)
-			// The lease counts only if the previous ballot is obsolete. The current ballot may be released, leaving
-			// the previous ballot open.
+			// Rely on the lease only if the previous ballot can no longer change the key. Otherwise the current
+			// ballot could be withdrawn, leaving the previous ballot unfinished and without a lease.
 			held := now().Before(e.leasedUntil) && isPromiseObsolete(e.prevBallot, r, horizon)
 			d.LeaseExpired = !d.Contested && !held && defences.Lapsed
 		}
@@ -470,7 +476,8 @@ func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *r
 	return d
 }
 
-// HasPromiseAbove reports whether a ballot above d is promised for a key with the token. Range promises do not count.
+// HasPromiseAbove reports whether a ballot above d is promised for a key with the token. It ignores promises that
+// apply to a whole token range.
 func (a *Acceptor) HasPromiseAbove(token uint64, d vclock.Dot) bool {
 	if a.size.Load() == 0 || a.ranges[rangeIndex(token)].entries.Load() == 0 {
 		return false
@@ -563,8 +570,8 @@ func (a *Acceptor) AnsweredPromises(above uint64) (all []Promise) {
 	return all
 }
 
-// IsObsolete reports whether the key's record r or the horizon covers the promise. horizon must have been loaded
-// before r.
+// IsObsolete reports whether the promised ballot can no longer change the key, given its record r and the tombstone
+// GC horizon. horizon must have been loaded before r.
 func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 	return isPromiseObsolete(p.Ballot, r, horizon)
 }
@@ -609,7 +616,7 @@ func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promi
 	a.size.Add(-1)
 }
 
-// HighestPromise returns the highest promise that is known, open or not.
+// HighestPromise returns the highest promised ballot that the acceptor still remembers, including finished ballots.
 func (a *Acceptor) HighestPromise() (stamp uint64) {
 	a.forEachEntry(func(_ uint64, e *promiseEntry) { stamp = max(stamp, e.ballot) })
 	return max(stamp, a.maxRangePromise.Load())

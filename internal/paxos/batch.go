@@ -21,9 +21,10 @@ type BatchFacts struct {
 	IsLowBallot  bool
 	LeaseExpired bool
 
-	// CanSkipAccept is set if Proposal.CanSkipAccept holds for all calls.
+	// CanSkipAccept is set if all calls can be answered from the prepare alone. See Proposal.CanSkipAccept.
 	CanSkipAccept bool
-	// HasStampsForNoOp is the result of PrepareResult.HasStampsForNoOp.
+	// HasStampsForNoOp is set if the ballot is far enough above the record to give each re-proposed sibling its own
+	// timestamp.
 	HasStampsForNoOp bool
 	// CanUseLowBallot is set if a ballot just above the record would suffice, and not too many such ballots have
 	// failed.
@@ -80,7 +81,8 @@ func (f BatchFacts) NextStep() BatchStep {
 	case !f.HasStampsForNoOp:
 		return BatchRetryLow
 	case !f.IsLowBallot && f.CanUseLowBallot:
-		// A no-op at the current time would supersede recent writes that the prepare did not find (rule: low-seal).
+		// Re-propose the value under the lowest possible ballot. A ballot at the current time would overwrite
+		// recent writes that the prepare did not find (rule: low-seal).
 		return BatchRetryLow
 	case f.MustDeleteExpired:
 		return BatchSendExpiry

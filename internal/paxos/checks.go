@@ -10,7 +10,8 @@ import (
 // An owner remembers votes and promises only approximately. These assertions compare what it remembers with the
 // ghost state, an exact record that only simulations keep. Callers test invariants.Enabled first.
 
-// A ghostWriteKey records in the ghost state that a write was added to a writeHistory or to recentVotes.
+// A ghostWriteKey is the map key under which simulations record, for assertions, that a write was added to a
+// writeHistory or to recentVotes.
 type ghostWriteKey struct {
 	container any
 	token     uint64
@@ -23,7 +24,7 @@ func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
 	}
 }
 
-// checkLookup asserts that a lookup result other than Untraced is correct.
+// checkLookup asserts that a definite result of lookup matches the exact history that simulations keep.
 func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status ParentStatus) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != Untraced {
 		noted := ghost.Has(ghostWriteKey{h, token, d})
@@ -38,19 +39,22 @@ func (v *recentVotes) checkVoteWasCast(token uint64, d vclock.Dot) {
 	}
 }
 
-// A ghostPromisesKey identifies, in the ghost state, an owner's binding promises for one token.
+// A ghostPromisesKey is the map key under which simulations record, for assertions, the promises that an owner must
+// still honour for one token.
 type ghostPromisesKey struct {
 	owner *Acceptor
 	token uint64
 }
 
-// A ghostPromise is a promise that was sent to a proposer. The ghost state maps it to the ID of the prepare.
+// A ghostPromise identifies a promise that was sent to a proposer. Simulations map it to the ID of the prepare, for
+// assertions.
 type ghostPromise struct {
 	key    string
 	ballot uint64
 }
 
-// ghostPromises returns a copy of the token's binding promises, or nil if there is no ghost state.
+// ghostPromises returns a copy of the simulation's exact record of the promises for token, or nil outside a
+// simulation.
 func (a *Acceptor) ghostPromises(token uint64) map[ghostPromise]uint64 {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
@@ -76,8 +80,8 @@ func (a *Acceptor) checkPromiseLocked(p *Prepare) {
 	invariants.CurrentGhostState().Store(ghostPromisesKey{a, p.Token}, promises)
 }
 
-// dropGhostPromisesLocked removes the promises for which shouldDrop returns true from the ghost state. The shard
-// must be locked.
+// dropGhostPromisesLocked removes the promises for which shouldDrop returns true from the simulation's exact
+// record. The shard must be locked.
 func (a *Acceptor) dropGhostPromisesLocked(token uint64, shouldDrop func(p ghostPromise, id uint64) bool) {
 	if promises := a.ghostPromises(token); promises != nil {
 		maps.DeleteFunc(promises, shouldDrop)

@@ -9,12 +9,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Dot returns the dot of a ballot. All proposers can share one actor, because no timestamp is promised twice.
+// Dot returns the write ID (timestamp and actor) for a ballot. All proposers can share one actor ID, because no
+// timestamp is promised twice.
 func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vclock.StrongActor} }
 
 // stampsPerBallot is the number of timestamps reserved for a ballot: the ballot itself and the timestamps just
-// below it. A no-op needs a timestamp for each sibling, so this exceeds the number of siblings that a causal write
-// may leave.
+// below it. Re-proposing a record takes one timestamp per sibling, so this must exceed the limit on a key's
+// siblings.
 const stampsPerBallot = 128
 
 // BallotAbove returns the lowest ballot above stamp, advanced by skip further ballots.
@@ -22,17 +23,17 @@ func BallotAbove(stamp, skip uint64) uint64 {
 	return (stamp/stampsPerBallot + 1 + skip) * stampsPerBallot
 }
 
-// deleteDeadline marks a strong delete. A tombstone cannot carry a header, so the delete is stored and purged as a
-// value that expired long ago.
+// deleteDeadline is the expiry time that marks a delete written through Paxos. A real tombstone cannot carry a
+// Header, so the delete is stored and purged as a value that expired long ago.
 const deleteDeadline = 1
 
-// DeleteWithPayload returns a delete that retains payload until it is purged. VisibleSibling returns the payload as
-// the value of a tombstone, and a causal no-op preserves it.
+// DeleteWithPayload returns a delete that keeps payload until it is purged, even if it is re-proposed as part of a
+// causal record. VisibleSibling turns it into a tombstone whose Value is the payload.
 func DeleteWithPayload(d vclock.Dot, payload []byte) vclock.Sibling {
 	return vclock.Sibling{Dot: d, Deadline: deleteDeadline, Value: payload}
 }
 
-// maxReceipts limits the receipts of one header.
+// maxReceipts is the maximum number of earlier writes that one Header lists.
 const maxReceipts = 64
 
 // A Header precedes the value of every sibling that was written under a ballot. It is encoded as follows, with
@@ -45,21 +46,23 @@ type Header struct {
 	// Version is the dot under which the value was first written, and the version that callers see. A no-op
 	// preserves it.
 	Version vclock.Dot
-	// Receipts lists the strong writes above Since from which the value descends, oldest first. Only each node's
-	// last write is kept.
+	// Receipts lists the Paxos writes newer than Since that led to this value, oldest first. Only each node's last
+	// write is kept.
 	Receipts []Receipt
-	// Since is the dot above which Receipts is complete. It starts as the dot of the record that the first strong
-	// write replaced, or as the horizon if there was none. It rises when receipts are dropped.
+	// Since is the point in the key's history after which the Receipts list is complete. It starts as the dot of
+	// the record that the first Paxos write replaced, or as the tombstone GC horizon if the key was absent. It
+	// rises when old entries are dropped.
 	Since vclock.Dot
-	// SincePlain is set if Since is the dot of a plain write, called the parent write.
+	// SincePlain is set if Since identifies a last-writer-wins write. That write is called the parent of the Paxos
+	// writes.
 	SincePlain bool
 	// Expiry marks the delete of an expired value. The version of such a delete may be a ballot just above the old
 	// value, so it does not show when the delete happened.
 	Expiry bool
 }
 
-// A Receipt proves to a proposer that its write under a ballot took effect. A receipt with Node 0 is a placeholder,
-// which keeps a no-op from changing the version of a causal record.
+// A Receipt is an entry in a value's Header. It tells the proposer Node that its write under Ballot took effect. An
+// entry with Node 0 is a placeholder, which preserves the version of a causal record when it is re-proposed.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (
@@ -86,8 +89,8 @@ func (h *Header) encode(value []byte) []byte {
 	return append(b, value...)
 }
 
-// headerLen returns the size of a sibling's header, or 0 if it has none. A strong dot does not imply a header,
-// because repair creates tombstones under the dots of purged values.
+// headerLen returns the size of a sibling's Header, or 0 if it has none. Even a sibling with a ballot's dot may
+// have none, because repair creates bare tombstones with the dots of purged values.
 func headerLen(s *vclock.Sibling) int {
 	if !s.Dot.Strong() || len(s.Value) < headerBytes {
 		return 0
@@ -131,8 +134,8 @@ func decodeHeaderWithoutReceipts(s *vclock.Sibling) Header {
 	return Header{SincePlain: s.Value[0]&1 != 0, Expiry: s.Value[0]&2 != 0, Version: decodeDot(s.Value[1:]), Since: decodeDot(s.Value[17:])}
 }
 
-// VisibleSibling returns s as callers see it. A strong value loses its header and gets its version as its dot, and
-// a strong delete becomes a tombstone. The result aliases s.Value.
+// VisibleSibling returns s as callers see it. For a value written through Paxos, it strips the Header and restores
+// the original version. A delete written through Paxos becomes a normal tombstone. The result aliases s.Value.
 func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 	n := headerLen(&s)
 	switch {
@@ -148,8 +151,8 @@ func VisibleSibling(s vclock.Sibling) vclock.Sibling {
 	return vclock.Sibling{Dot: decodeDot(s.Value[1:]), Deadline: s.Deadline, Value: s.Value[n:]}
 }
 
-// distinctVersions returns a copy of siblings with each version only once. Duplicates arise because a value stays
-// next to its no-op copy until the no-op is chosen.
+// distinctVersions returns a copy of siblings with each version only once. Duplicates arise because a re-proposed
+// value is stored next to its original until the proposal is chosen.
 func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 	for _, s := range siblings {
 		same := func(earlier vclock.Sibling) bool { return VisibleSibling(earlier).Dot == VisibleSibling(s).Dot }
@@ -160,10 +163,11 @@ func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 	return distinct
 }
 
-// IsExpiry reports whether a sibling is the delete of a value that had expired.
+// IsExpiryDelete reports whether a sibling is the delete of a value that had expired.
 func IsExpiry(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
-// VisibleRecord applies VisibleSibling to a record that is not causal. The no-op of an absent key reads as absent.
+// VisibleRecord applies VisibleSibling to a record that is not causal. A record that only re-proposes a key's
+// absence is returned as not found.
 func VisibleRecord(r replica.Record) replica.Record {
 	if r.Causal || !r.Dot.Strong() {
 		return r
@@ -172,8 +176,8 @@ func VisibleRecord(r replica.Record) replica.Record {
 	return replica.Record{Dot: s.Dot, Tombstone: s.Tombstone, Deadline: s.Deadline, Value: s.Value}
 }
 
-// VersionOf returns the version that callers see for set. A no-op does not change it, because the version includes
-// ballots only up to the last receipt, and a no-op adds no receipt.
+// VersionOf returns the version that callers see for set. It omits ballots after the last real write, so that
+// re-proposing a value does not change its version.
 func VersionOf(set vclock.Set) vclock.Version {
 	if set.IsPlain() {
 		return vclock.Version{Past: vclock.History{Floor: VisibleSibling(set.Siblings[0]).Dot}}
@@ -187,7 +191,8 @@ func VersionOf(set vclock.Set) vclock.Version {
 	if len(receipts) > 0 {
 		last = Dot(receipts[len(receipts)-1].Ballot)
 	}
-	if slices.Contains(set.V, last) { // No no-op has followed the last write.
+	if slices.Contains(set.V, last) {
+		// The newest ballot is a real write, so the history has no re-proposal to omit.
 		return vclock.Version{Past: set.History}
 	}
 	past := vclock.History{Floor: set.Floor, V: slices.DeleteFunc(slices.Clone(set.V), vclock.Dot.Strong)}
@@ -197,8 +202,9 @@ func VersionOf(set vclock.Set) vclock.Version {
 	return vclock.Version{Past: past}
 }
 
-// strongSiblingIndex returns the index of the first sibling with a strong dot, or -1. All strong siblings come from
-// one ballot and have the same receipts, because a ballot's record supersedes all lower ballots.
+// strongSiblingIndex returns the index of the first sibling that was written through Paxos, or -1. All such
+// siblings come from one ballot and have the same Header.Receipts, because a ballot's record supersedes all lower
+// ballots.
 func strongSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
@@ -216,7 +222,8 @@ func HasProposedValue(r *replica.Record) bool {
 	return found
 }
 
-// strongSiblingOf returns the first sibling with a strong dot in a record, if it has one and is not damaged.
+// strongSiblingOf returns the first sibling of r that was written through Paxos. found is false if there is none or
+// r is corrupt.
 func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	if !r.Causal {
 		return vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}, r.Dot.Strong()
@@ -228,8 +235,8 @@ func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	return vclock.Sibling{}, false
 }
 
-// AddsNoValue reports whether a ballot's record holds only deletes, no-ops, and the older siblings that remain
-// until it is chosen. A new write is recognized by the receipt for its own ballot.
+// AddsNoValue reports whether a proposed record contains only deletes and values that existed before. A new value
+// is recognized by its Header.Receipts, which list the record's own ballot.
 func AddsNoValue(set vclock.Set) bool {
 	own := func(r Receipt) bool { return r.Ballot == set.Max().Stamp }
 	return !slices.ContainsFunc(distinctVersions(set.Siblings), func(s vclock.Sibling) bool {
@@ -237,8 +244,8 @@ func AddsNoValue(set vclock.Set) bool {
 	})
 }
 
-// WithoutSeenNoOps removes the no-op copies of the values that seen covers. A causal write that replaces a value
-// must also replace its copies, although they have other dots.
+// WithoutSeenNoOps removes the re-proposed copies of the values that the version seen includes. A causal write that
+// replaces a value must also replace these copies, although Paxos has given them new dots.
 func WithoutSeenNoOps(set vclock.Set, seen vclock.Version) vclock.Set {
 	if strongSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
@@ -250,8 +257,8 @@ func isReproposalCoveredBy(s vclock.Sibling, v vclock.Version) bool {
 	return s.Dot.Strong() && v.Contains(VisibleSibling(s).Dot)
 }
 
-// Replace is like vclock.Set.Replace for a set that may contain no-ops. The returned version covers no re-proposed
-// value that the author has not seen.
+// Replace is like vclock.Set.Replace for a set that may contain values re-proposed by Paxos. The returned version
+// includes such a value only if the writer has seen it.
 func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling) (vclock.Set, vclock.Version) {
 	next, version := WithoutSeenNoOps(set, seen).Replace(seen, value)
 	if slices.ContainsFunc(next.Siblings, func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, version) }) {

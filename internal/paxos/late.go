@@ -7,10 +7,10 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A ballot's record normally supersedes the plain writes below it. A causal record, such as a counter, does not. A
-// plain write that the ballot missed then survives the merge as a sibling. No majority can have voted for this late
-// write, so its coordinator repeats it. It must stay hidden meanwhile, or it would take effect twice (rule:
-// late-plain).
+// A ballot's record normally supersedes the last-writer-wins writes below it. A causal record, such as a counter,
+// does not. A last-writer-wins write that the ballot missed then survives the merge as a sibling. No majority can
+// have voted for this late write, so its coordinator repeats it. It must stay hidden meanwhile, or it would take
+// effect twice (rule: late-plain).
 //
 //  1. Owners A and B promise ballot 20, and show the counter.
 //  2. A put with the timestamp 15 reaches all owners. A and B reject it.
@@ -19,9 +19,9 @@ import (
 //
 // Between steps 3 and 4 the key holds only the counter. The test case "a put is too late for a counter" tests this.
 
-// isLateWrite reports whether s is a plain write at a majority that a higher ballot has missed. A ballot that had
-// seen s would have replaced it or given it a new dot. Any ballot in h.V is higher than s, because V lies above the
-// floor.
+// isLateWrite reports whether s is a last-writer-wins write that needs a majority and was missed by a higher Paxos
+// ballot. If the ballot had seen s, it would have replaced s or given it a new dot. No timestamps need comparing: s
+// is h.Floor, and every ballot in h.V is newer than that.
 func isLateWrite(h vclock.History, s vclock.Sibling) bool {
 	plainAtMajority := s.Dot == h.Floor && !s.Dot.Strong() && RetryClassOf(s.Dot) != LowLevel
 	return plainAtMajority && slices.ContainsFunc(h.V, vclock.Dot.Strong) && defences.LatePlain
@@ -33,8 +33,8 @@ func lateWriteIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return isLateWrite(set.History, s) })
 }
 
-// WithoutLateWrite returns set without the plain write that a higher ballot has missed. The history still contains
-// that write, so other owners also drop the write when they merge the result.
+// WithoutLateWrite returns set without the last-writer-wins write that a higher ballot has missed. The history
+// still contains that write, so other owners also drop the write when they merge the result.
 func WithoutLateWrite(set vclock.Set) vclock.Set {
 	if i := lateWriteIndex(set); i >= 0 {
 		set.Siblings = slices.Concat(set.Siblings[:i], set.Siblings[i+1:])

@@ -55,15 +55,16 @@ type PrepareResult struct {
 	// Chosen is set if a majority holds exactly Set and no earlier ballot can undo it.
 	Chosen bool
 
-	// replacedReceipts preserves the receipts of the strong values that ReplaceSet has removed.
+	// replacedReceipts keeps the Header.Receipts of the values that ReplaceSet has removed, so that their proposers
+	// can still learn that they succeeded.
 	replacedReceipts []Receipt
 }
 
 // ReplaceSet makes NoOpRecord propose set instead of the values that the prepare found.
 func (f *PrepareResult) ReplaceSet(set vclock.Set) {
-	// Keep the receipts, because the author of a strong value that a causal write replaced may still look for its
-	// receipt. Drop them if set has a higher ballot or floor. The write behind that ballot or floor may have
-	// superseded the strong value unseen, and the receipts would then wrongly prove success.
+	// Keep the list of applied Paxos writes, because the proposer of a replaced value may still need it to learn
+	// its outcome. Drop the list if set has a higher ballot or History.Floor. That newer write may have overwritten
+	// the value before anyone saw it, and the list would then wrongly report success.
 	if set.Floor == f.Floor && highestBallot(set.History) == highestBallot(f.History) {
 		f.replacedReceipts = f.inheritedHeader().Receipts
 	}
@@ -80,24 +81,23 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 	i := strongSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
-		// The key has no record. Writes up to the tombstone GC horizon may have been deleted and purged, so the
-		// lack of their receipts proves nothing.
+		// The key has no record. Start the list of applied writes at the tombstone GC horizon, because older writes
+		// may have been applied, deleted and purged without a trace.
 		return Header{Receipts: buf[:0], Since: vclock.Dot{Stamp: max(f.Horizon, f.Max().Stamp)}}
 	case i < 0:
-		// The key holds only plain or causal writes. A new list of receipts starts at the newest of them.
+		// None of the key's values came from Paxos. Start an empty list of applied writes at the newest value.
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a visible sibling that no ballot wrote. Two kinds of plain writes that the ballot missed do not
-	// count, because nobody sees them or builds on them: a write at a majority (see late.go), and a delete at any
-	// level.
+	// Look for a visible sibling that was not written through Paxos. Ignore a last-writer-wins write that the
+	// ballot missed, if it needed a majority (see late.go) or is a delete. Nobody reads such a write.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// A sibling that no ballot wrote may descend from strong writes that the receipts do not list. Raise Since,
-		// so that no proposer takes a missing receipt as proof that its write was lost.
+		// Mark the list of applied writes as incomplete by raising Since. A sibling written outside Paxos may
+		// derive from Paxos writes that are not listed, and their proposers must not conclude that they were lost.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -131,12 +131,14 @@ func (f *PrepareResult) NoOpRecord() vclock.Set {
 // that record in turn. Merging the two would then leave no value at all.
 func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 	switch i := slices.IndexFunc(f.V, vclock.Dot.Strong); {
-	case hasHeader(f.Set): // h already has the receipts.
+	case hasHeader(f.Set):
+		// h already lists the earlier Paxos writes.
 	case len(f.replacedReceipts) > 0:
 		h.Receipts = f.replacedReceipts
 	case i >= 0:
-		// Causal writes have replaced all strong values. VersionOf takes its ballot from the last receipt, so add a
-		// receipt without a node. Otherwise the no-op would change the key's version.
+		// Causal writes have replaced all values that had a Header. Add a placeholder entry for the last ballot,
+		// because VersionOf computes the version from that entry. Otherwise re-proposing the record would change
+		// the key's version.
 		h.Receipts = []Receipt{{Ballot: f.V[i].Stamp}}
 	}
 	noOp := vclock.Set{History: f.Add(Dot(f.Ballot)), Siblings: distinctVersions(WithoutLateWrite(f.Set).Siblings)}
@@ -161,13 +163,13 @@ func (f *PrepareResult) causalNoOpRecord(h Header) vclock.Set {
 // seen the write, the write's value would be gone everywhere.
 func (f *PrepareResult) WithCausalSiblings(record vclock.Set) vclock.Set {
 	if f.Chosen || !defences.Beside {
-		// A majority holds the causal writes, so every higher ballot finds them too.
+		// Nothing needs adding back. A majority holds the causal writes, so every higher ballot finds them too.
 		return record
 	}
 	record.Siblings = slices.Clip(record.Siblings)
 	for _, s := range f.Siblings {
-		// Skip siblings at or below the record's floor. They were either replaced on purpose, or are older than the
-		// tombstone GC horizon, in which case all owners have them.
+		// Add back only causal siblings newer than record.Floor. Older siblings were either replaced on purpose, or
+		// predate the tombstone GC horizon and are therefore on all owners.
 		causal := !s.Dot.Strong() && record.Floor.Less(s.Dot)
 		kept := slices.ContainsFunc(record.Siblings, func(k vclock.Sibling) bool { return k.Dot == s.Dot })
 		if causal && !s.Tombstone && !kept {
@@ -183,8 +185,8 @@ func (f *PrepareResult) HasStampsForNoOp() bool {
 	return f.Max().Stamp+uint64(min(len(f.Siblings), stampsPerBallot)) <= f.Ballot
 }
 
-// ExpiryRecord returns a record that deletes the expired values in f. It adds no receipt, because no caller asked
-// for the delete.
+// ExpiryRecord returns a record that deletes the expired values in f. The delete is not listed in Header.Receipts,
+// because no caller needs to learn its outcome.
 func (f *PrepareResult) ExpiryRecord() vclock.Set {
 	h := f.inheritedHeader()
 	h.Version = Dot(f.Ballot)
@@ -202,25 +204,26 @@ func (f *PrepareResult) encodeSibling(h *Header, v vclock.Sibling) vclock.Siblin
 	return vclock.Sibling{Dot: Dot(f.Ballot), Deadline: v.Deadline, Value: h.encode(v.Value)}
 }
 
-// IsBuiltOn reports whether the plain or causal write d is the newest value in f, or was the newest value that the
-// first of f's strong writes read.
+// IsBuiltOn reports whether d, a write made outside Paxos, is the newest value in f or the value from which f's
+// Paxos writes started.
 func (f *PrepareResult) IsBuiltOn(d vclock.Dot) bool { return f.inheritedHeader().Since == d }
 
-// MayHaveReadCausalWrite reports whether a strong write may have read the causal write d as one of several
-// siblings. d must lie below f's floor. The answer cannot be exact: a header names only the newest sibling that was
-// read, and any write without a ballot erases the header. If the header names d itself, the result is false and
-// IsBuiltOn is true.
+// MayHaveReadCausalWrite reports whether a Paxos write may have read the causal write d as one of several siblings.
+// d must be older than f.Floor. The answer is conservative: a Header names only the newest sibling that was read,
+// and any write outside Paxos erases the Header. If the Header names d itself, the result is false and IsBuiltOn is
+// true.
 func (f *PrepareResult) MayHaveReadCausalWrite(d vclock.Dot) bool {
 	return !hasHeader(f.Set) || d.Less(f.inheritedHeader().Since)
 }
 
-// MayIncludeWriteAfter reports whether f may contain, or descend from, a plain or causal write newer than d.
+// MayIncludeWriteAfter reports whether f may contain, or descend from, a last-writer-wins or causal write newer
+// than d.
 func (f *PrepareResult) MayIncludeWriteAfter(d vclock.Dot) bool {
 	return d.Less(f.inheritedHeader().Since)
 }
 
-// MergeCausalWrite merges f with the record of a causal write. It omits the no-op copies of values that the write's
-// author has seen, since the write replaces those. The caller must propose the result as a no-op.
+// MergeCausalWrite merges f with the record of a causal write. It drops the re-proposed copies of the values that
+// the writer has seen, since the write replaces them. The caller must propose the result with NoOpRecord.
 func (f *PrepareResult) MergeCausalWrite(write vclock.Set, seen vclock.Version) vclock.Set {
 	return WithoutSeenNoOps(vclock.Join(f.Set, write), seen)
 }
@@ -238,37 +241,37 @@ func (f *PrepareResult) HasLostCausalWrite(d vclock.Dot) bool {
 }
 
 // MayHaveReplacedCausalWrite reports whether the value of the causal write d is missing, and f has a later write
-// whose author may have read and replaced it. A replaced write looks the same as a lost write, so repeating d is
-// unsafe.
+// that may have read and replaced it. Retrying d is then unsafe, because there is no way to tell whether d was lost
+// or applied.
 func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
 	return f.HasLostCausalWrite(d) && slices.ContainsFunc(f.Siblings, func(s vclock.Sibling) bool { return d.Less(VisibleSibling(s).Dot) })
 }
 
-// OutcomeOfPlainWrite returns whether the plain write d took effect. f must be chosen and have d in its history. If
-// the result is Overwritten, only the owners know whether d was ever visible: see ParentStatus.
+// OutcomeOfPlainWrite returns whether the last-writer-wins write d took effect. f must be chosen and have d in its
+// history. If the result is Overwritten, only the owners know whether d was ever visible: see ParentStatus.
 //
-// An unseen write can be ordered just before a plain write that replaced it. It cannot be ordered before a strong
-// or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased the
-// header.
+// An unseen write can be ordered just before a last-writer-wins write that replaced it. It cannot be ordered before
+// a strong or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased
+// the header.
 func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	var h Header
 	i := strongSiblingIndex(f.Set)
 	if i >= 0 {
 		h = decodeHeader(&f.Siblings[i])
 	}
-	// The floor of a history is the newest write that superseded everything below it.
+	// f.Floor is the newest write that replaced all older values.
 	atFloor := f.Floor == d
 	stillHeld := atFloor && highestBallot(f.History) == 0
 	isLateSibling := atFloor && lateWriteIndex(f.Set) >= 0
-	// If the history has a ballot, a newer plain write may have missed that ballot and replaced nothing (see
-	// late.go). In that case only the header can prove that a plain write replaced d.
+	// Determine whether another last-writer-wins write replaced d. If the key has been through Paxos, only the
+	// Header can prove that. A newer write may have lost a race with a ballot and replaced nothing (see late.go).
 	replacedByPlain := h.SincePlain || (!atFloor && highestBallot(f.History) == 0)
 	switch {
 	case stillHeld, h.Since == d:
-		// d is still the key's value, or is the parent of the strong writes.
+		// d is still the key's value, or the Paxos writes in f started from d.
 		return Applied
 	case isLateSibling, i >= 0 && h.Since.Less(d):
-		// The strong writes in f were built on another record, so they have not seen d.
+		// The Paxos writes in f were built on another record, so they have not seen d.
 		return Lost
 	case replacedByPlain:
 		return Overwritten
@@ -281,18 +284,20 @@ func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 // Once a write is sent, its outcome is open until a ballot at or above it is chosen. Until then an owner may hold
 // the write, and another proposer may find it there and build on it.
 //
-// A header keeps only the last receipt of each node. So a proposal that has sent a write must take part in every
-// PendingRecord of its node and key, or else NoteInterrupted must be called.
+// A Header lists only the last write of each node, so a later write by this node hides this proposal's outcome. A
+// proposal that has sent a write must therefore take part in every PendingRecord of its node and key, or else
+// NoteInterrupted must be called.
 type Proposal struct {
-	// Node names the proposer in receipts.
+	// Node identifies the proposer in Header.Receipts.
 	Node uint64
-	// ReceiptsFrom is the timestamp below which receipts may be dropped, because their calls have ended.
+	// ReceiptsFrom is the oldest ballot that Header.Receipts must keep. The calls that wrote under older ballots
+	// have ended.
 	ReceiptsFrom uint64
 
 	// sentBallots lists the ballots under which the write was sent, in ascending order.
 	sentBallots []uint64
-	// interruptedAfter is sentBallots[0] if another call of this node may have overwritten the proposal's receipt,
-	// and otherwise 0.
+	// interruptedAfter is the first ballot sent, if another call of this node may since have overwritten this
+	// proposal's entry in Header.Receipts. Otherwise it is 0.
 	interruptedAfter uint64
 	// firstMaybeSeen is the lowest sent ballot whose record may have been read, or 0. See NoteSupersededUnseen.
 	firstMaybeSeen uint64
@@ -316,7 +321,8 @@ func (p *Proposal) Write(f *PrepareResult, v Value) vclock.Set {
 	return p.buildRecord(f, v)
 }
 
-// buildRecord returns the record that holds v under f's ballot, with a receipt for the proposal's node.
+// buildRecord returns the record that holds v under f's ballot. Its Header lists the write as applied by the
+// proposal's node.
 func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
 	var buf receiptBuffer
 	h := f.inheritedHeaderInto(buf[:])
@@ -325,10 +331,10 @@ func (p *Proposal) buildRecord(f *PrepareResult, v Value) vclock.Set {
 	if v.Dot.IsZero() {
 		h.Version = Dot(f.Ballot)
 	}
-	// The new receipt replaces this node's previous receipt.
+	// The header lists only each node's last write, so remove this node's previous entry.
 	h.Receipts = slices.DeleteFunc(h.Receipts, func(r Receipt) bool { return r.Node == p.Node })
-	// Drop the oldest receipts while there are too many or nobody needs them. Since must rise to each dropped
-	// ballot, or its proposer would take the missing receipt as proof that its write was lost.
+	// Drop the oldest entries while the list is full or their calls have ended. Raise Since to each dropped ballot.
+	// Otherwise its proposer would take the missing entry as proof that its write was lost.
 	for len(h.Receipts) > 0 && (len(h.Receipts) >= maxReceipts || h.Receipts[0].Ballot < p.ReceiptsFrom) {
 		if dropped := Dot(h.Receipts[0].Ballot); h.Since.Less(dropped) && defences.Since {
 			h.Since = dropped
@@ -353,7 +359,8 @@ func (p *Proposal) NoteSent(ballot uint64) {
 }
 
 // NoteSupersededUnseen records that nobody can have read or built on the record that was sent last. That is certain
-// if a majority already held a newer plain write when the record arrived, and had promised no higher ballot.
+// if a majority already held a newer last-writer-wins write when the record arrived, and had promised no higher
+// ballot.
 func (p *Proposal) NoteSupersededUnseen() {
 	// Clear firstMaybeSeen only if it names the last attempt. An earlier attempt may still have been read.
 	if p.firstMaybeSeen == p.sentBallots[len(p.sentBallots)-1] {
@@ -361,8 +368,8 @@ func (p *Proposal) NoteSupersededUnseen() {
 	}
 }
 
-// NoteInterrupted records that another call of this node may now write the key, and so overwrite this proposal's
-// receipt.
+// NoteInterrupted records that another call of this node may now write the key. That write would erase the evidence
+// of whether this proposal took effect.
 func (p *Proposal) NoteInterrupted() {
 	if p.HasSentWrite() {
 		p.interruptedAfter = p.sentBallots[0]
@@ -401,13 +408,14 @@ const (
 	Lost Outcome = iota
 	// Applied means that the write took effect.
 	Applied
-	// Overwritten means that the write may have taken effect, but a plain write has completely replaced it since.
+	// Overwritten means that the write may have taken effect, but a last-writer-wins write has completely replaced
+	// it since.
 	Overwritten
 	// Unknown means that the write may have taken effect, and that the current value may depend on it.
 	Unknown
 )
 
-// Outcome determines from the receipts in f whether one of the proposal's writes took effect (rule: receipts). With
+// Outcome determines from the Header in f whether one of the proposal's writes took effect (rule: receipts). With
 // Applied it also returns the ballot of that write. With Overwritten it returns the ballot of the first attempt
 // that may have been read.
 func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
@@ -418,8 +426,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 	// first is the earliest attempt that may have had an effect.
 	first := Dot(p.sentBallots[0])
 	if h.SincePlain {
-		// A plain write has erased the older receipts. Skip the attempts that are known to have been superseded
-		// before anybody could read them.
+		// A last-writer-wins write has erased the list of earlier Paxos writes. Consider only the attempts that
+		// somebody may have read before that.
 		first = Dot(p.firstMaybeSeen)
 	}
 	for _, r := range h.Receipts {
@@ -427,12 +435,15 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 			return Applied, r.Ballot
 		}
 		if r.Node == p.Node && p.interruptedAfter != 0 && r.Ballot > p.interruptedAfter {
-			// A later call of this node left this receipt, and may have overwritten ours.
+			// A later call of this node wrote this header entry, and may have overwritten the entry for this
+			// proposal.
 			return Unknown, 0
 		}
 	}
-	// There is no receipt. That proves a loss only if no attempt was visible, if the receipts are complete back to
-	// the first attempt, or if the key's history does not contain that attempt.
+	// The header lists none of this proposal's writes. That proves them lost in three cases:
+	//   - No attempt was ever visible.
+	//   - The header's list is complete back to the first attempt.
+	//   - The key's history does not contain the first attempt.
 	neverExposed := first.Stamp == 0
 	receiptsReachBack := h.Since.Less(first)
 	notInHistory := len(f.Siblings) > 0 && !f.Contains(first)
@@ -446,8 +457,8 @@ func (p *Proposal) Outcome(f *PrepareResult) (outcome Outcome, ballot uint64) {
 }
 
 // A PendingRecord lets several calls of one node share a ballot. Each call sees the writes of the calls before it.
-// Only the last value is sent, with one receipt for all calls. Each call uses one of the ballot's timestamps as its
-// version, so versions increase in call order.
+// Only the last value is sent, so the calls take effect together or not at all. Each call uses one of the ballot's
+// timestamps as its version, so versions increase in call order.
 type PendingRecord struct {
 	// PrepareResult is the state that the next call sees. Its Ballot is that call's timestamp.
 	PrepareResult

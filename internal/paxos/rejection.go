@@ -16,25 +16,27 @@ import (
 )
 
 // A write can reach an owner after it has already taken effect through other owners and been replaced. Its
-// coordinator must not repeat it then. A later plain write erases the header that would prove this, so each owner
-// remembers for a while which plain writes were visible or were the parent of a strong write (rule: plain-once).
+// coordinator must not repeat it then. A later last-writer-wins write erases the header that would prove this, so
+// each owner remembers for a while which last-writer-wins writes were visible or were the parent of a Paxos write
+// (rule: plain-once).
 
-// A ParentStatus says whether a rejected write was ever visible at an owner, directly or as the parent of a strong
-// write.
+// A ParentStatus says whether a rejected write was ever visible at an owner. A write also counts as visible if it
+// is the parent of a Paxos write there, which means that the Paxos write read it.
 //
-// It is sent as the rejection's timestamp modulo stampsPerBallot. The values avoid small remainders, which version
-// 0.3.0 sends for range promises.
+// The status is sent as the rejection's timestamp modulo stampsPerBallot. Its values avoid small remainders, which
+// release 0.3.0 sends when a promise for a token range causes the rejection.
 type ParentStatus uint8
 
 const (
-	// Unused means that neither the plain write nor a strong write built on it was ever the owner's newest record.
+	// Unused means that the write was never visible at the owner, either directly or through a Paxos write that
+	// read it.
 	Unused ParentStatus = 0
-	// Used means that the plain write, or a strong write built on it, has been the owner's newest record.
+	// Used means that the write, or a Paxos write that read it, has been the owner's newest record.
 	Used ParentStatus = 101
 	// Untraced means that the owner may have forgotten whether the write was visible.
 	Untraced ParentStatus = 102
-	// SupersededUnseen means that a ballot's record was never the owner's newest, because a plain write at a
-	// majority arrived first, and that the owner has promised no higher ballot.
+	// SupersededUnseen means that a proposed record was never visible at the owner, because a newer
+	// last-writer-wins quorum write arrived first. It also means that the owner has promised no higher ballot.
 	SupersededUnseen ParentStatus = 103
 )
 
@@ -136,13 +138,13 @@ func (a *Acceptor) PrefetchVote(token uint64, d vclock.Dot) {
 	prefetch.ToWrite(a.votes.slot(hashWrite(token, d)))
 }
 
-// hasVoted reports whether the owner remembers voting for the plain write d. Receiving d by repair counts as a
-// vote.
+// hasVoted reports whether the owner remembers voting for the last-writer-wins write d. Receiving d by repair
+// counts as a vote.
 func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 	return a.votes.has(token, d) || a.repairedWrites.lookup(token, d) == Used
 }
 
-// ParentWriteOf returns the dot of the plain write on which the strong value in r was built, or zero.
+// ParentWriteOf returns the dot of the last-writer-wins write from which the Paxos writes in r started, or zero.
 func ParentWriteOf(r *replica.Record) vclock.Dot {
 	s, found := strongSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
@@ -151,7 +153,7 @@ func ParentWriteOf(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// CarriedBallot returns the dot of the ballot whose value a causal write carries as a sibling, or zero.
+// ProposedSiblingDot returns the dot of the first sibling of r that was written through Paxos, or zero.
 func CarriedBallot(r *replica.Record) vclock.Dot {
 	if s, found := strongSiblingOf(r); found {
 		return s.Dot
@@ -159,26 +161,26 @@ func CarriedBallot(r *replica.Record) vclock.Dot {
 	return vclock.Dot{}
 }
 
-// NoteRestart records that a previous process of this owner may have seen writes up to stamp, whose history is
-// lost.
+// NoteRestart records that this owner has restarted, and no longer knows which writes up to stamp it has seen.
 func (a *Acceptor) NoteRestart(stamp uint64) { a.restartStamp.Store(stamp) }
 
-// NoteParentWrite remembers that a strong write was built on parent. The owner must call it before answering
-// whenever a ballot's record becomes its newest.
+// NoteParentWrite remembers that a Paxos write has read the last-writer-wins write parent. Whenever a proposed
+// record becomes the owner's newest record, the owner must call it before replying.
 func (a *Acceptor) NoteParentWrite(token uint64, parent vclock.Dot) {
 	if !parent.IsZero() && defences.Bases {
 		a.parentWrites.add(token, parent)
 	}
 }
 
-// NoteRepairedWrite must be called when repair or a causal write has made the write d visible at this owner. Unless
-// a promise forbids it, this counts as a vote for a plain write. The owner repeats the vote if the coordinator's
-// own message arrives later.
+// NoteRepairedWrite must be called when the write d becomes visible indirectly, through repair or as a sibling of a
+// causal write. For a last-writer-wins write this counts as the owner's vote, unless a higher ballot is promised.
+// The owner repeats the vote if the coordinator's own message arrives later.
 func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 	if d.Strong() || a.Vote(token, d, nil) == 0 {
 		a.repairedWrites.add(token, d)
 	} else {
-		// A promise forbids the vote, but reads will count the write if that promise is released.
+		// A higher promise forbids the vote. Still remember the write as visible, because reads can return it if
+		// that promise is withdrawn.
 		a.parentWrites.add(token, d)
 	}
 }
@@ -187,12 +189,13 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 // above d that the owner holds, or zero.
 //
 // A zero result is a vote. A rejection is a dot at or above every conflicting write and promise. That dot is strong
-// if d is strong, or if a ballot above d was promised or stored. This holds even after a later plain write, since
-// the ballot may have seen d.
+// if d is strong, or if a ballot above d was promised or stored. This holds even after a later last-writer-wins
+// write, since the ballot may have seen d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
 	var ghostPromises map[ghostPromise]uint64
 	if invariants.Enabled {
-		// Take the snapshot before Vote, which may promise the next ballot and show it the write.
+		// Copy the promises for the assertion before calling Vote. Vote may promise a waiting ballot, which sees
+		// this write and so does not conflict with it.
 		ghostPromises = a.ghostPromises(token)
 	}
 	promise := a.Vote(token, d, now)
@@ -252,8 +255,8 @@ type rejectionFacts struct {
 	metBallot        bool // the owner has promised or stored a ballot above the write
 	mayHaveForgotten bool // the owner may have lost its history since the write began
 	voted            bool // the owner remembers voting for the write
-	// asParent says whether a strong write was built on the write. asRepair says whether the write arrived by
-	// repair.
+	// asParent says whether a Paxos write has read the rejected write. asRepair says whether the rejected write
+	// arrived earlier by repair.
 	asParent, asRepair ParentStatus
 }
 
@@ -266,8 +269,8 @@ const (
 	rejectWithBallot // also carries a ParentStatus
 )
 
-// chooseResponse decides the owner's answer. The coordinator repeats a plain write if a majority answers Unused, so
-// an owner must never say that about a write that a read or strong call may have seen there. See
+// chooseResponse decides the owner's answer. The coordinator repeats a last-writer-wins write if a majority answers
+// Unused, so an owner must never say that about a write that a read or strong call may have seen there. See
 // TestSimPlainDeleteReleasesOnce:
 //
 //  1. The delete that releases a lock reaches owner A, which votes for it. It is slow on its way to B and C.
@@ -277,7 +280,8 @@ const (
 // So B and C answer Used. TestObjectionDecision has a row for each case below.
 func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 	if f.underBallot {
-		// A proposer relies on receipts. It only needs to know whether its record was certainly never visible here.
+		// A Paxos proposer learns its outcome from the value's Header. It only needs to be told if its record was
+		// certainly never visible here.
 		neverSeen := !f.metBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.asRepair == Unused
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
@@ -287,32 +291,34 @@ func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
 	builtOn := f.superseded && f.voted && f.asParent != Unused
 	switch {
 	case builtOn:
-		// The coordinator has resent the write to learn its status. A mere vote would not reveal the strong write.
+		// The coordinator has resent the write to learn its outcome. Answer Used, because repeating the vote would
+		// not reveal that a Paxos write may have read it.
 		return rejectWithBallot, Used
 	case f.voted, f.asRepair == Used:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, Unused
 	case !f.superseded:
-		// Only a promise conflicts. The write is the newest here, and reads will count it if the promise is released.
+		// Only a promised ballot conflicts. Report the write as visible: it is the newest record here, and reads
+		// can return it if the promise is withdrawn.
 		return rejectWithBallot, Used
 	case f.asParent == Used:
-		// A strong write that was built on this write arrived before it.
+		// A Paxos write read this write at another owner, and arrived here first.
 		return rejectWithBallot, Used
 	case f.mayHaveForgotten:
 		// The owner may have seen the write before it restarted.
 		return rejectWithBallot, Untraced
 	case !f.metBallot:
-		// Only a newer plain write conflicts, so the coordinator may retry with a higher timestamp.
+		// Only a newer last-writer-wins write conflicts, so the coordinator may retry with a higher timestamp.
 		return rejectWithWrite, Unused
 	case f.asRepair == Untraced: // A read may have seen the write here.
 		return rejectWithBallot, Untraced
 	}
-	// The status is Unused, or Untraced if the write's history slots were overwritten.
+	// Report the write as never visible, or as unknown if the fixed-size history may have dropped it.
 	return rejectWithBallot, f.asParent
 }
 
-// MayRejectWrite reports whether this owner may have rejected, or may yet reject, the superseded plain write d. If
-// onlyByBallot is set, only rejections caused by a ballot count.
+// MayRejectWrite reports whether this owner may have rejected, or may yet reject, the superseded last-writer-wins
+// write d. If onlyByBallot is set, only rejections caused by a ballot count.
 func (a *Acceptor) MayRejectWrite(token uint64, d vclock.Dot, onlyByBallot bool) bool {
 	metBallot := a.Vote(token, d, nil) != 0 || a.ranges[rangeIndex(token)].maxForgotten.Load() > d.Stamp
 	return (metBallot || !onlyByBallot) && !a.hasVoted(token, d)

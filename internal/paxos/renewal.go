@@ -8,8 +8,8 @@ import (
 // Fingerprint distinguishes a record from the other records of its key.
 func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) }
 
-// BallotMayRenewExpired reports whether an open ballot may have read the key before it expired, and could still replace the
-// expired record r (rule: read-expiry). See DoubtsAboutRecord for the arguments.
+// BallotMayRenewExpired reports whether an unfinished ballot may have read the key before it expired, and could
+// still replace the expired record r (rule: read-expiry). See DoubtsAboutRecord for the arguments.
 func (a *Acceptor) BallotMayRenewExpired(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
@@ -19,8 +19,9 @@ func (a *Acceptor) BallotMayRenewExpired(forgetCount, token uint64, key []byte, 
 	if isOpen && !foundExpired {
 		return true
 	}
-	// Read the range promise last, because an entry may be folded into it concurrently. For a record that no ballot
-	// wrote, only promises that this owner gave itself matter, as in ForgottenBallotMayUndo.
+	// Load the promise for the whole token range last, because another goroutine may be moving a per-key promise
+	// into it. If r was not written through Paxos, only this owner's own forgotten promises matter, as in
+	// ForgottenBallotMayUndo.
 	rangePromise := a.RangePromise(token)
 	if !HasProposedValue(r) {
 		rangePromise = min(rangePromise, a.OwnRangePromise())

@@ -9,12 +9,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A causal write below a majority may replace a value without knowing that a no-op has re-proposed it. The no-op
-// copy has another dot, so a merge keeps it. Only the owner's record from before the merge shows that the value was
-// replaced (rule: missed-seal).
+// A causal write at a low consistency level may replace a value while Paxos is re-proposing that value. The
+// re-proposed copy has a new dot, so a merge would bring the value back. This file detects the case from the
+// owner's record before the merge (rule: missed-seal).
 
-// WithoutReplacedNoOps merges incoming with one owner's record, own, and omits the no-op copies of values that own
-// has replaced. merged is valid only if dropped is true.
+// WithoutReplacedNoOps merges incoming with one owner's record, own. It drops any value that Paxos re-proposed but
+// a causal write in own has replaced. merged is valid only if dropped is true.
 func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, dropped bool) {
 	if !own.Causal || own.Digest || !defences.MissedSeals {
 		return merged, false
@@ -42,8 +42,8 @@ func HasNoOp(r *replica.Record) bool {
 	return err == nil && slices.ContainsFunc(set.Siblings, isReproposedValue)
 }
 
-// isReproposedValue reports whether s is a re-proposed value. In a new write, the last receipt names the write's own
-// ballot.
+// isReproposedValue reports whether s is an existing value that a ballot proposed again. Unlike a new write, such a
+// value does not have its own ballot as the last entry of Header.Receipts.
 func isReproposedValue(s vclock.Sibling) bool {
 	end := headerLen(&s)
 	if end == 0 || s.Deadline == deleteDeadline {
@@ -68,22 +68,24 @@ func hasReplacedReproposedValue(own vclock.Set, noOp vclock.Sibling, incoming vc
 		return false
 	}
 	h := decodeHeader(&noOp)
-	// The owner must have held this exact value. All ballots share one actor, so a history with the lost ballot 15
-	// also contains a version 12 that it never saw. The owner's highest ballot must therefore be the ballot that
-	// last wrote the value.
+	// Check that the owner really held this value: its highest ballot must be the ballot that last wrote the value.
+	// Contains is not enough, because all ballots share one version vector entry. A history with the failed ballot
+	// 15 appears to contain ballot 12, even if it never saw it.
 	var written uint64
 	if n := len(h.Receipts); n > 0 {
 		written = h.Receipts[n-1].Ballot
 	}
 	highest := highestBallot(own.History)
 	sameBallots := highest == written || (written == 0 && highest < h.Version.Stamp)
-	// A value below the floor may have been removed by a losing ballot rather than by a causal write.
+	// If the value is older than own.Floor, its absence proves nothing. A failed ballot may have removed it, rather
+	// than a causal write.
 	belowFloor := h.Version.Less(own.Floor)
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Any newer sibling that the no-op did not include may be the replacement. Give up if such a sibling comes from
-	// a ballot, which may have lost, or lies below the no-op, where a losing ballot could still erase it.
+	// Look for the replacing write: a newer sibling that was not itself re-proposed. Give up if that sibling might
+	// not last. It might not if it comes from a ballot, which may have failed, or if it is older than noOp, so that
+	// a failed ballot could still erase it.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := VisibleSibling(s).Dot; {
@@ -105,12 +107,13 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() && VisibleSibling(s).Dot == d })
 }
 
-// HasMissedBallot reports whether an owner's record, theirs, includes a ballot that the causal write own lacks. It
-// checks the history too, because a no-op may be gone at this owner and survive at others (rule: missed-ballot).
+// HasMissedBallot reports whether an owner's record (theirs) includes a Paxos ballot that a causal write's record
+// (own) lacks. It checks the history as well as the siblings, because a re-proposed value may be gone at this owner
+// and survive at others (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
 	if i := strongSiblingIndex(theirs); i >= 0 {
-		// The version vector omits ballots below its floor, so check the sibling's dot too.
+		// Also check the sibling's own ballot, because the version vector has no entries older than History.Floor.
 		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
 	}
 	return ballot != 0 && !own.Contains(Dot(ballot))

@@ -2,14 +2,14 @@ package paxos
 
 import "example.com/kvstore/replica"
 
-// A WriteState says what a plain write does in its next attempt.
+// A WriteState says what a last-writer-wins write does in its next attempt.
 //
 // Nearly every write succeeds at once. If the owners hold a newer write, it needs a higher timestamp. But if a read
-// or a strong write has already seen it, a retry would apply it twice (rule: plain-once). So the coordinator first
-// reads the key (inquiring). If another plain write has erased the evidence, it resends the write to ask each owner
-// whether it was ever visible (tracing).
+// or a Paxos write has already seen it, a retry would apply it twice (rule: plain-once). So the coordinator first
+// reads the key (inquiring). If another last-writer-wins write has erased the evidence, it resends the write to ask
+// each owner whether it was ever visible (tracing).
 //
-// In the diagram, "restamp" is a retry above a newer plain write, and "retry" is a retry above a ballot.
+// In the diagram, "restamp" is a retry above a newer last-writer-wins write, and "retry" is a retry above a ballot.
 //
 //	resend, restamp, follow epoch
 //	  +-----+
@@ -30,15 +30,15 @@ const (
 	Sending WriteState = iota
 	// Inquiring reads the key at Quorum to learn whether the write took effect.
 	Inquiring
-	// Tracing resends the write under the same dot, so that the owners report its ParentStatus.
+	// Tracing resends the write with the same timestamp, so that each owner reports whether it was ever visible.
 	Tracing
 )
 
-// MaxBallotRetries limits the retries of a plain write that ballots keep superseding. After that the write takes a ballot
-// of its own, so that it cannot starve.
+// MaxBallotRetries limits the retries of a last-writer-wins write that ballots keep superseding. After that the
+// write takes a ballot of its own, so that it cannot starve.
 const MaxBallotRetries = 2
 
-// WriteFacts summarizes the attempts of a plain write so far.
+// WriteFacts summarizes the attempts of a last-writer-wins write so far.
 type WriteFacts struct {
 	State WriteState
 
@@ -48,20 +48,21 @@ type WriteFacts struct {
 	// BallotAbove is set if this node has promised a higher ballot, possibly after it answered the write.
 	BallotAbove       bool
 	OrderedByMajority bool // a majority voted for the write, so newer writes are concurrent
-	MayHaveBeenRead   bool // too few owners rejected the write to rule out a read
+	MayHaveBeenRead   bool // a quorum read may have returned the write before it was superseded
 	OwnersChanged     bool // an owner knows a newer epoch, or has reconnected
 
 	// InHistory is set if a read of the key found the write's dot in its history. Only then is Outcome valid.
 	InHistory bool
 	Outcome   Outcome
 
-	// ParentStatus is what a majority of the owners has reported for the write's current dot.
+	// ParentStatus says whether the write was ever visible under its current timestamp, according to a majority of
+	// the owners.
 	ParentStatus  ParentStatus
 	MetBallot     bool // a ballot conflicted with the current dot in an earlier attempt
 	BallotRetries int
 }
 
-// A WriteStep is what a plain write does after an attempt.
+// A WriteStep is what a last-writer-wins write does after an attempt.
 type WriteStep uint8
 
 const (
@@ -71,7 +72,8 @@ const (
 	WriteFollowEpoch
 	// WriteRestamp retries with a timestamp above the newer write that owners hold.
 	WriteRestamp
-	// WriteRetryAboveBallot retries with a timestamp above the strong write that superseded the write unseen.
+	// WriteRetryAboveBallot retries with a higher timestamp, after a Paxos write has superseded this write without
+	// reading it.
 	WriteRetryAboveBallot
 	// WriteInquire reads the key to learn whether the write took effect.
 	WriteInquire
@@ -93,7 +95,7 @@ const (
 // IsFinal reports whether no further attempt follows the step.
 func (s WriteStep) IsFinal() bool { return s >= WriteAcknowledge }
 
-// NextStep returns the step that the plain write must take.
+// NextStep returns the step that the last-writer-wins write must take.
 func (f WriteFacts) NextStep() WriteStep {
 	if f.State == Inquiring {
 		return f.stepAfterOutcomeRead()
@@ -121,14 +123,17 @@ func (f WriteFacts) NextStep() WriteStep {
 
 func (f WriteFacts) stepAfterOutcomeRead() WriteStep {
 	switch {
-	case !f.InHistory: // Only a promise has conflicted with the write.
+	case !f.InHistory:
+		// The read found neither the write nor a record that supersedes it. Only a promised ballot was in the way, so
+		// send the write again.
 		return WriteResend
 	case f.Outcome == Applied:
 		return WriteReplicate
 	case f.Outcome == Overwritten && f.ParentStatus == Used:
 		return WriteReplicate
 	case f.Outcome == Overwritten:
-		// Any strong write built on this write has reached a majority by now, so the owners can report it.
+		// Ask the owners whether the write was visible before it was overwritten. They can tell by now, because any
+		// Paxos write that read it has reached a majority.
 		return WriteTrace
 	case f.Outcome == Unknown:
 		return WriteGiveUp
@@ -140,7 +145,8 @@ func (f WriteFacts) stepAfterVisibilityQuery() WriteStep {
 	switch {
 	case f.ParentStatus == Used:
 		return WriteReplicate
-	case !f.MetBallot && !f.Preempted: // Nothing was built on the write.
+	case !f.MetBallot && !f.Preempted:
+		// No Paxos ballot can have read the write, so retry it with a new timestamp.
 		return WriteRestamp
 	case f.ParentStatus == Untraced:
 		return WriteGiveUp

@@ -14,10 +14,10 @@ import (
 // nodes have no handler for this operation.
 const OpList replica.Op = 31
 
-// A ListReply is a scan page with a flag that says whether its records can be used as answers to a read. The
-// encoding is:
+// A ListReply is a scan page with a flag that says whether its records can be used as answers to a read. It is
+// encoded as the page followed by one byte for the flag:
 //
-//	page | firm 1
+//	page | uncontested 1
 type ListReply struct {
 	replica.ScanReply
 	// Uncontested is true if no Paxos ballot in progress can undo any of the records. See

@@ -211,8 +211,8 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		p.FindsExpired = takesWatermark && p.owner.raiseWatermarkIfExpired(&c.Record)
 	}
 	if c.MayHaveExpired && !p.FindsExpired {
-		// This node cannot tell whether a read has already seen the value expire. After the refusal, the proposer asks
-		// the other owners or retries.
+		// Refuse, because this node may have forgotten that it told a reader that the value had expired. The
+		// proposer could otherwise revive the value. It now asks the other owners or retries.
 		p.refuse(replica.Behind, 0)
 		return
 	}

@@ -25,8 +25,8 @@ func (r *releasedPrepares) add(p *paxos.Prepare) { r.slot(p).Store(p.ID ^ p.Ball
 
 func (r *releasedPrepares) has(p *paxos.Prepare) bool { return r.slot(p).Load() == p.ID^p.Ballot }
 
-// Release withdraws a prepare whose proposer will never propose a record with that ballot. It works even if the
-// prepare has not arrived yet.
+// ReleasePrepare withdraws a Paxos prepare whose proposer will never send an accept for that ballot. It works even
+// if the prepare has not arrived yet.
 func (o *Owner) Release(p *paxos.Prepare) {
 	o.released.add(p)
 	o.store.Ballots.ReleasePrepare(run.Now(), p)

@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// verifyLateWrite handles a write that arrives too late for tombstone GC: at or below this node's closed timestamp.
-// The value may since have been deleted and its tombstone purged, so storing it unchecked could resurrect it.
+// verifyLateWrite handles a write whose timestamp is so old that tombstone GC may already have passed it. The value
+// may since have been deleted and its tombstone purged, so storing it unchecked could resurrect it.
 //
 // verifyLateWrite therefore consults the other owners' current records. It succeeds if the local record then
 // reflects every write in the incoming record.

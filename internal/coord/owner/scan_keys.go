@@ -84,7 +84,7 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 	return r
 }
 
-// truncatedValue truncates the value of s to one byte. It keeps the header of a strong write, which contains the
+// truncatedValue truncates the value of s to one byte. It keeps the header of a Paxos write, which contains the
 // version.
 func truncatedValue(s vclock.Sibling, keepStates bool) []byte {
 	shown := paxos.VisibleSibling(s).Value

@@ -183,8 +183,8 @@ func replyMany(r cluster.Request, p *replica.ManyReply) {
 
 var batchWritePool = sync.Pool{New: func() any { return new(store.Write) }}
 
-// WriteMany is like Write for a batch of plain records. The caller may reuse the records once WriteMany returns.
-// The done callback must not block or retain the answers.
+// WriteMany is like Write for a batch of last-writer-wins records. The caller may reuse the records once WriteMany
+// returns. The done callback must not block or retain the answers.
 func (o *Owner) WriteMany(q *replica.ManyRequest, from store.WriteOrigin, deadline time.Time, done func(replica.ManyReply)) {
 	w := batchWritePool.Get().(*store.Write)
 	// Copy the slice, because a write that has to wait still uses it after the caller has freed q.Records.

@@ -92,7 +92,7 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	return slices.CompactFunc(alive, func(a, b vclock.Sibling) bool { return a.Dot == b.Dot })
 }
 
-// HasMergedSiblings reports whether set still stores siblings that a strong write has already merged into its
+// HasMergedSiblings reports whether set still stores siblings that a Paxos write has already merged into its
 // counter, set or map.
 func HasMergedSiblings(set vclock.Set) bool {
 	set = paxos.WithoutLateWrite(set)
@@ -105,8 +105,8 @@ func HasMergedSiblings(set vclock.Set) bool {
 type mergedState struct {
 	dot     vclock.Dot
 	context vclock.History
-	// isNoOp is set if the ballot only re-proposed an existing write. In that case context contains the re-proposed
-	// write itself.
+	// isNoOp is set if the Paxos ballot only re-proposed an existing write, without merging anything. The context
+	// field then includes that write itself.
 	isNoOp bool
 }
 
@@ -114,8 +114,8 @@ func mergedStateOf(set vclock.Set) mergedState {
 	if len(set.Siblings) < 2 {
 		return mergedState{}
 	}
-	// Prefer a value that a strong write produced. It is not always the first sibling with a strong dot, because a
-	// Paxos no-op also assigns strong dots to newer causal writes.
+	// Prefer a value that was originally written through Paxos, judging by its original dot. The stored dot is no
+	// guide, because a causal write also gets a Paxos dot when it is re-proposed.
 	strong := slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return paxos.VisibleSibling(s).Dot.Strong() })
 	if strong < 0 {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
