@@ -25,7 +25,7 @@ const bootstrapWait = time.Second
 // prepareBootstrap creates the first epoch if this new node may bootstrap a cluster. If there is no seed to check
 // first, it saves the epoch and returns it as a one-element chain.
 func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, error) {
-	switch former := m.formerEpoch(); {
+	switch former := m.epochBeforeRejoin(); {
 	case former != nil && m.cluster.mux == nil:
 		return nil, errs.Invalidf("{Options.Listen|--listen} is empty, but the node has yet to join its cluster again; " +
 			"set the address that the members reach it at")
@@ -103,7 +103,7 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 	first := m.firstEpoch
 	m.firstEpoch = nil
 	first.Origin = origin
-	return m.applyEffects(m.agent.Found(m.agentTime(t), first))
+	return m.applyEffects(m.agent.Found(m.topologyAgentTime(t), first))
 }
 
 // growthCheckTimeout is how long a sole voter checks at startup whether its cluster has gained members. A backup
@@ -114,9 +114,9 @@ const (
 	redialWait         = 3 * time.Second
 )
 
-// startGrowthCheck starts the period in which a node that is the only voter in its stored epoch e looks for members
+// startCheckForUnknownMembers starts the period in which a node that is the only voter in its stored epoch e looks for members
 // that joined later. See clusterMayHaveGrown.
-func (m *membership) startGrowthCheck(e *topology.Epoch) {
+func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
 	case m.cluster.store.Self.FromCopy:
@@ -137,7 +137,7 @@ func (c *Cluster) AwaitBootstrap() error {
 		v := c.View()
 		needsLongerWait := v != nil && ((c.store.Self.FromCopy && v.Voters() == 1) ||
 			(c.cfg.Rejoin && !c.members.isCurrentMember()) ||
-			c.mayBeAbandoned(v))
+			c.isStandbyOfStoppingCluster(v))
 		if needsLongerWait {
 			_, _ = run.Wait(c.life.Context(), run.Now().Add(redialWait), c.members.startupDone)
 		}
@@ -183,9 +183,9 @@ func handshakeFailed(err error) bool {
 	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
 }
 
-// bootstrapTerms returns the settings that nodes must agree on to bootstrap a cluster together. See Options.Expect.
-func (m *membership) bootstrapTerms() topology.Terms {
-	if m.formerEpoch() != nil {
+// bootstrapSettings returns the settings that nodes must agree on to bootstrap a cluster together. See Options.Expect.
+func (m *membership) bootstrapSettings() topology.Terms {
+	if m.epochBeforeRejoin() != nil {
 		return topology.Terms{}
 	}
 	return topology.Terms{
@@ -228,8 +228,8 @@ func (m *membership) describeSeeds() topology.Survey {
 	return s
 }
 
-// notFormedError combines the topology agent's reason for waiting with any DNS and connection errors of the seeds.
-func (m *membership) notFormedError(waiting error) error {
+// clusterNotFormedError combines the topology agent's reason for waiting with any DNS and connection errors of the seeds.
+func (m *membership) clusterNotFormedError(waiting error) error {
 	why := append(errorList{waiting}, m.seeds.unresolvedErrors()...)
 	for _, addr := range m.seeds.addrs() {
 		if err := m.cluster.mux.Peer(addr).Err(); err != nil {
@@ -279,10 +279,10 @@ func (m *membership) publishNewEpoch() {
 	m.publishView()
 }
 
-// checkOrigin returns an error if this node has to bootstrap a cluster but choosing the initial data has failed
+// checkInitialDataSource returns an error if this node has to bootstrap a cluster but choosing the initial data has failed
 // permanently.
-func (m *membership) checkOrigin() error {
-	if m.cluster.View() != nil || (m.firstEpoch == nil && m.bootstrapTerms().Expect == 0) || len(m.discovery.clusters) > 0 {
+func (m *membership) checkInitialDataSource() error {
+	if m.cluster.View() != nil || (m.firstEpoch == nil && m.bootstrapSettings().Expect == 0) || len(m.discovery.clusters) > 0 {
 		return nil
 	}
 	_, _, err := m.cluster.cfg.Origin.Choose(false)

@@ -52,10 +52,10 @@ func (v *View) votersInCentre() (n int) {
 	return n
 }
 
-// updateConfinement confines this node to its data centre if it has failed to reach the other centres. It lifts the
+// updateDataCentreConfinement confines this node to its data centre if it has failed to reach the other centres. It lifts the
 // confinement once a cluster-wide majority has admitted the node, or the node's membership is in doubt. A node that
 // runs on a backup is never confined, because its whole centre may have been restored.
-func (m *membership) updateConfinement() {
+func (m *membership) updateDataCentreConfinement() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.IsConfinedToCentre() && m.admitted) {
 		return
@@ -66,7 +66,7 @@ func (m *membership) updateConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
 			m.cluster.clocks.hasCentreQuorum(v) &&
-			m.cluster.clocks.uncomparedReadings() == nil // check last: new clock readings arrive concurrently
+			m.cluster.clocks.readingsWithUncheckedHorizons() == nil // check last: new clock readings arrive concurrently
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToCentre():

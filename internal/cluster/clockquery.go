@@ -29,9 +29,9 @@ const (
 	formWithHorizons = 2
 )
 
-// A memberRun identifies one run of a member's process, and records the highest timestamp (store.Clock.DurableStamp)
+// A memberIncarnation identifies one run of a member's process, and records the highest timestamp (store.Clock.DurableStamp)
 // that the run has reported.
-type memberRun struct{ actor, reached uint64 }
+type memberIncarnation struct{ actor, reached uint64 }
 
 // maxRunsPerMember limits how many process runs are remembered per member. The runs with the highest timestamps are
 // kept.
@@ -42,7 +42,7 @@ func (c *clockMonitor) requestTime(n *Node, long bool) {
 	sent := run.Now()
 	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.DurableStamp())
 	switch {
-	case long && c.wantsHorizons(n.ID):
+	case long && c.needsGCHorizonsFrom(n.ID):
 		request = append(request, encodeUint64s(formWithHorizons)...)
 	case long:
 		request = append(request, encodeUint64s(formLong)...)
@@ -50,7 +50,7 @@ func (c *clockMonitor) requestTime(n *Node, long bool) {
 	_ = n.Peer.Call(replica.OpClock, sent.Add(c.cluster.life.MaxRequest), request, nil, completionFunc(func(body []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
 		case refusal != nil && replica.Status(refusal.Code) == replica.Duplicate:
-			c.cluster.members.noteDuplicateRefusal(n, refusal.Text)
+			c.cluster.members.noteRejectedAsDuplicate(n, refusal.Text)
 		case err != nil:
 		case long && len(body) < 32:
 			// The member runs a version that knows only the short form.
@@ -107,7 +107,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	wall := uint64(c.cluster.life.Clock().UnixNano())
 	reached := uint64(0)
 	if uid := uint64At(request, 0); len(request) >= 24 && c.cluster.View().Node(uid) != nil {
-		reached = c.recordMemberRun(uid, memberRun{uint64At(request, 1), uint64At(request, 2)})
+		reached = c.recordMemberIncarnation(uid, memberIncarnation{uint64At(request, 1), uint64At(request, 2)})
 	}
 	switch {
 	case len(request) == 1 && request[0] == probeRequest:
@@ -126,13 +126,13 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	return reply
 }
 
-// recordMemberRun records the timestamp that a member has reached in its current run. It returns the highest
+// recordMemberIncarnation records the timestamp that a member has reached in its current run. It returns the highest
 // timestamp of the member's other runs.
-func (c *clockMonitor) recordMemberRun(uid uint64, present memberRun) (before uint64) {
+func (c *clockMonitor) recordMemberIncarnation(uid uint64, present memberIncarnation) (before uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	starts := c.mu.runs[uid]
-	i := slices.IndexFunc(starts, func(l memberRun) bool { return l.actor == present.actor })
+	i := slices.IndexFunc(starts, func(l memberIncarnation) bool { return l.actor == present.actor })
 	if i < 0 {
 		i = len(starts)
 		starts = append(starts, present)
@@ -144,7 +144,7 @@ func (c *clockMonitor) recordMemberRun(uid uint64, present memberRun) (before ui
 		}
 	}
 	if len(starts) > maxRunsPerMember {
-		slices.SortFunc(starts, func(a, b memberRun) int { return cmp.Compare(b.reached, a.reached) })
+		slices.SortFunc(starts, func(a, b memberIncarnation) int { return cmp.Compare(b.reached, a.reached) })
 		starts = starts[:maxRunsPerMember]
 	}
 	c.mu.runs[uid] = starts
@@ -182,8 +182,8 @@ const (
 	sampleSize  = 4
 )
 
-// A voterSample tracks the rotation in which the voters' clocks are polled. It is guarded by clockMonitor.mu.
-type voterSample struct {
+// A clockPollRotation tracks the rotation in which the voters' clocks are polled. It is guarded by clockMonitor.mu.
+type clockPollRotation struct {
 	// order holds the member indexes. It is shuffled because adjacent members often share a zone and a time server.
 	order []int
 	next  int
@@ -194,11 +194,11 @@ type voterSample struct {
 	turns, refusals map[string]time.Time
 }
 
-// pickVotersLocked returns the indexes of the voters to poll now. A nil result means all voters.
-func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
+// pickVotersToPollLocked returns the indexes of the voters to poll now. A nil result means all voters.
+func (c *clockMonitor) pickVotersToPollLocked(v *View, confirmed bool) map[int]bool {
 	s := &c.mu.sample
 	if v.Voters() <= sampleAbove {
-		*s = voterSample{}
+		*s = clockPollRotation{}
 		return nil
 	}
 	if s.turns == nil {
@@ -210,7 +210,7 @@ func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	}
 	size := len(v.Nodes)
 	due := map[int]bool{}
-	if confirmed && c.cluster.Ready() && !c.cluster.IsConfinedToCentre() && c.cluster.members.currentDuplicate() == nil {
+	if confirmed && c.cluster.Ready() && !c.cluster.IsConfinedToCentre() && c.cluster.members.recentDuplicateNodeError() == nil {
 		size = sampleSize
 		s.lastSampledAt = run.Now()
 	}
@@ -224,18 +224,18 @@ func (c *clockMonitor) pickVotersLocked(v *View, confirmed bool) map[int]bool {
 	return due
 }
 
-// isSamplingLocked reports whether only a subset of the voters was polled recently, so that a missing clock reading
+// isPollingSubsetLocked reports whether only a subset of the voters was polled recently, so that a missing clock reading
 // does not imply a failure.
-func (c *clockMonitor) isSamplingLocked() bool {
-	return c.cluster.Ready() && !c.isExpired(c.mu.sample.lastSampledAt)
+func (c *clockMonitor) isPollingSubsetLocked() bool {
+	return c.cluster.Ready() && !c.isReadingExpired(c.mu.sample.lastSampledAt)
 }
 
-// quorumLocked returns the number of clock readings that counts as a majority of the voters.
-func (c *clockMonitor) quorumLocked() int {
+// quorumSizeLocked returns the number of clock readings that counts as a majority of the voters.
+func (c *clockMonitor) quorumSizeLocked() int {
 	if c.cluster.IsConfinedToCentre() {
 		return replica.Majority(c.cluster.View().votersInCentre())
 	}
-	if c.isSamplingLocked() {
+	if c.isPollingSubsetLocked() {
 		return replica.Majority(max(len(c.mu.sample.turns), sampleAbove) + 1)
 	}
 	return replica.Majority(c.cluster.View().Voters())

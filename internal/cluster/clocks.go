@@ -41,10 +41,10 @@ type clockMonitor struct {
 	agreed atomic.Pointer[clock.SharedTime]
 	mu     struct {
 		sync.Mutex
-		readings         map[string]clockReading // keyed by node ID
-		runs             map[uint64][]memberRun  // keyed by member UID
-		horizonsCompared map[string]bool         // keyed by node ID
-		sample           voterSample
+		readings         map[string]clockReading        // keyed by node ID
+		runs             map[uint64][]memberIncarnation // keyed by member UID
+		horizonsCompared map[string]bool                // keyed by node ID
+		sample           clockPollRotation
 	}
 }
 
@@ -117,7 +117,7 @@ func (c *Cluster) IsClockWrong() bool { return c.clocks.wrong.Load() }
 
 // Time returns the time used to evaluate TTLs. It is the wall time, unless another member has already seen a later
 // TTL deadline pass.
-func (c *Cluster) Time() time.Time { return c.atLeastWatermark(c.wallTime()) }
+func (c *Cluster) Time() time.Time { return c.clampToExpiryWatermark(c.wallTime()) }
 
 // wallTime reads the wall clock, and corrects it if it is known to be wrong.
 func (c *Cluster) wallTime() time.Time {
@@ -130,7 +130,7 @@ func (c *Cluster) wallTime() time.Time {
 // AgreedTime returns the time that watches and writes use to check and set expiry times. It equals Time, unless the
 // wall clock has jumped and a majority has not confirmed the jump yet. No single clock can therefore make a value
 // expire more than MaxClockOffset early or late (rule: agreed-expiry).
-func (c *Cluster) AgreedTime() time.Time { return c.atLeastWatermark(c.agreedWallTime()) }
+func (c *Cluster) AgreedTime() time.Time { return c.clampToExpiryWatermark(c.agreedWallTime()) }
 
 // agreedWallTime returns the corrected wall time, ignoring any clock jump that a majority has not confirmed yet.
 func (c *Cluster) agreedWallTime() time.Time {
@@ -178,11 +178,11 @@ func (c *Cluster) CheckStamps() error {
 
 // pollClocks re-evaluates the local clock and requests the time from the voters that are due for polling. That
 // includes a voter that seems dead but is connected, because it may be rejecting this node's gossip as coming from
-// a duplicate. A live voter without a connection is always polled, because duplicateAddr needs a connection.
+// a duplicate. A live voter without a connection is always polled, because addrOfOtherProcessWithSameID needs a connection.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
-	due := c.pickVotersLocked(v, c.evaluateClockLocked())
+	due := c.pickVotersToPollLocked(v, c.evaluateClockLocked())
 	c.mu.Unlock()
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
@@ -236,7 +236,7 @@ func (c *clockMonitor) dropReading(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.readings, id)
-	if c.isSamplingLocked() {
+	if c.isPollingSubsetLocked() {
 		c.mu.sample.refusals[id] = run.Now()
 	}
 }
@@ -251,7 +251,7 @@ func (c *clockMonitor) forgetMember(n *Node) {
 	}
 }
 
-func (c *clockMonitor) isExpired(at time.Time) bool {
+func (c *clockMonitor) isReadingExpired(at time.Time) bool {
 	return run.Since(at) > readingLifetimeIntervals*c.cluster.cfg.GossipInterval
 }
 
@@ -309,20 +309,20 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	}
 	// Prefer the local wall clock to the median unless the readings rule it out. A reading taken across a process
 	// pause is wrong by up to half the pause.
-	switch enough := max(majority, c.quorumLocked()); {
+	switch enough := max(majority, c.quorumSizeLocked()); {
 	case closeNow >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Round(0), At: now})
 	case len(agree) >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Add(offset).Round(0), At: now})
 	}
 	c.updateSharedTimeLocked(wall, closeNow >= majority)
-	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumLocked())
+	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
 // updateSharedTimeLocked recomputes the shared time, which all members' timestamps follow. It uses the median of
 // the members' current timestamps, or the wall clock if that is later and a majority confirms it.
 func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
-	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumLocked() {
+	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumSizeLocked() {
 		// Without a quorum, keep extrapolating the previous shared time.
 		return
 	}
@@ -353,9 +353,9 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	c.cluster.store.Clock.SetSharedTime(t)
 }
 
-// beginSharedTime initializes the shared time to the median wall clock if no member has issued a timestamp yet.
+// initSharedTime initializes the shared time to the median wall clock if no member has issued a timestamp yet.
 // Otherwise the first member to become ready would set the time, however wrong its clock is (rule: compared-first).
-func (c *clockMonitor) beginSharedTime() {
+func (c *clockMonitor) initSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_, shared := c.cluster.store.Clock.StampAndSyncState(false)
@@ -383,12 +383,12 @@ func (c *clockMonitor) knownClockCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireReadingsLocked()
-	if c.isSamplingLocked() {
+	if c.isPollingSubsetLocked() {
 		return c.cluster.View().Voters() - len(c.mu.sample.refusals)
 	}
 	unheard := func(n Node) bool {
 		isLiveVoter := !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID)
-		return isLiveVoter && c.mu.readings[n.ID].at.IsZero() && !c.neverHeardOf(n.ID)
+		return isLiveVoter && c.mu.readings[n.ID].at.IsZero() && !c.isUnknownToGossip(n.ID)
 	}
 	if stamp, _ := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready()); stamp == 0 && slices.ContainsFunc(c.cluster.View().Nodes, unheard) {
 		return 0
@@ -396,9 +396,9 @@ func (c *clockMonitor) knownClockCount() int {
 	return c.countClocksLocked()
 }
 
-// neverHeardOf reports whether gossip has not mentioned a member since this node started, and the failure detection
+// isUnknownToGossip reports whether gossip has not mentioned a member since this node started, and the failure detection
 // timeout has passed. Gossip never marks a member as dead if it died before all the others started.
-func (c *clockMonitor) neverHeardOf(id string) bool {
+func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	_, heard := c.cluster.GossipStates()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.deadAfter()
 }

@@ -112,7 +112,7 @@ func New(life *run.Lifecycle, st *store.Store, cfg Config) *Cluster {
 	c.presenceCtx, c.endPresence = context.WithCancel(context.Background())
 	c.clocks.cluster = c
 	c.clocks.mu.readings = map[string]clockReading{}
-	c.clocks.mu.runs = map[uint64][]memberRun{}
+	c.clocks.mu.runs = map[uint64][]memberIncarnation{}
 	c.clocks.mu.horizonsCompared = map[string]bool{}
 	return c
 }

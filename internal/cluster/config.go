@@ -18,7 +18,7 @@ import (
 
 // Validate returns an error if the addresses or security options are invalid.
 func (c *Config) Validate() error {
-	return cmp.Or(c.validateAddresses(), c.validateProtection(), c.validateAdvertised(), c.validateExpect(), c.validateClients())
+	return cmp.Or(c.validateAddresses(), c.validateSecurity(), c.validateAdvertised(), c.validateExpectedNodeCount(), c.validateClients())
 }
 
 // AdvertisedAddr resolves the Advertise option, which may be "auto", to an address.
@@ -36,9 +36,9 @@ func AdvertisedAddr(advertise, listen string) (string, error) {
 	return net.JoinHostPort(host, "0"), nil
 }
 
-// validateExpect rejects a value of Expect that could form two clusters, or none. DNS seeds are checked later, when
+// validateExpectedNodeCount rejects a value of Expect that could form two clusters, or none. DNS seeds are checked later, when
 // they are resolved.
-func (c *Config) validateExpect() error {
+func (c *Config) validateExpectedNodeCount() error {
 	isName := func(seed string) bool { return strings.Contains(seed, "://") }
 	switch fixed := len(slices.DeleteFunc(sortedUnique(c.Seeds), isName)); {
 	case c.Expect == 0:
@@ -91,9 +91,9 @@ func (c *Config) validateAddresses() error {
 	return nil
 }
 
-// validateProtection checks the ClusterKey and TLS options. It requires one of them if other machines can reach the
+// validateSecurity checks the ClusterKey and TLS options. It requires one of them if other machines can reach the
 // listener.
-func (c *Config) validateProtection() error {
+func (c *Config) validateSecurity() error {
 	switch {
 	case (len(c.ClusterKey) > 0 || c.TLS != nil) && c.Listen == "":
 		return errs.Invalidf("{Options.ClusterKey|--cluster-key} and {TLS|--tls-cert} need {Listen|--listen}: " +
@@ -191,22 +191,22 @@ const (
 	// featureSkeletons means that the node accepts read replies in the digest form of
 	// replica.Record.AsSkeletonDigest.
 	featureSkeletons = 1 << 6
-	// featureLinks means that the node accepts compressed messages, relays writes, and can stream data that it
+	// featureRelaying means that the node accepts compressed messages, relays writes, and can stream data that it
 	// received during a move on to other nodes.
-	featureLinks = 1 << 7
+	featureRelaying = 1 << 7
 	// siteBits masks the bits that hold a hash of the node's data centre and zone.
 	siteBits = 0xffff_ff00
 )
 
 func (c *Config) features() uint64 {
-	const supported = featureWatermarks | featureShortPages | featureSkeletons | featureLinks
+	const supported = featureWatermarks | featureShortPages | featureSkeletons | featureRelaying
 	return supported | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
 // shouldCompress reports whether to compress the connection to another node. Traffic between zones is compressed
 // because it costs money. Both ends reach the same decision.
 func (c *Config) shouldCompress(other transport.Identity) bool {
-	return other.Role == transport.RoleNode && other.Features&featureLinks != 0 && (other.Features^c.features())&siteBits != 0
+	return other.Role == transport.RoleNode && other.Features&featureRelaying != 0 && (other.Features^c.features())&siteBits != 0
 }
 
 // SendsShortPages reports whether a member understands a request for a short page of a scan.
@@ -217,5 +217,5 @@ func (n *Node) SendsShortPages() bool {
 // SparesLinks reports whether the remote member n is up and its version can relay data within its data centre,
 // which saves traffic between centres.
 func (n *Node) SparesLinks() (supportsRelaying bool) {
-	return n.Up() && n.Peer.Remote().Features&featureLinks != 0
+	return n.Up() && n.Peer.Remote().Features&featureRelaying != 0
 }

@@ -15,8 +15,8 @@ import (
 // not intersect. A member therefore rejects the second process as long as it is connected to the first, or gossip
 // shows that the first is alive (rule: one-holder).
 
-// duplicateAddr returns the address of another live process that has the sender's node ID, or "" if there is none.
-func (c *Cluster) duplicateAddr(r *transport.Request) string {
+// addrOfOtherProcessWithSameID returns the address of another live process that has the sender's node ID, or "" if there is none.
+func (c *Cluster) addrOfOtherProcessWithSameID(r *transport.Request) string {
 	v := c.View()
 	if v == nil || r.From.Cluster == [16]byte{} {
 		// Joining nodes are checked by the topology agent instead.
@@ -63,26 +63,26 @@ func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 // noteConnections records which members are currently connected, and expires their old read stalls.
 func (m *membership) noteConnections(now time.Time) {
 	for _, n := range m.cluster.View().Nodes {
-		n.expireStall(now)
+		n.clearOldReadStall(now)
 		if !n.Local() && n.Peer.Remote().Node != "" {
 			n.Health.connectedAt.Store(now.UnixNano())
 		}
 	}
 }
 
-// A duplicateError reports that members reject this node because another process, at addr, runs under the same
+// A duplicateNodeError reports that members reject this node because another process, at addr, runs under the same
 // name.
-type duplicateError struct {
+type duplicateNodeError struct {
 	addr string
 	// since and last are the times of the first and the latest rejection in an unbroken series.
 	since, last time.Time
 }
 
-// noteDuplicateRefusal records that a member rejected this node as a duplicate of the process at addr. If that
+// noteRejectedAsDuplicate records that a member rejected this node as a duplicate of the process at addr. If that
 // leaves this node without a majority, it stops serving.
-func (m *membership) noteDuplicateRefusal(from *Node, addr string) {
-	r := &duplicateError{addr, run.Now(), run.Now()}
-	if old := m.currentDuplicate(); old != nil {
+func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
+	r := &duplicateNodeError{addr, run.Now(), run.Now()}
+	if old := m.recentDuplicateNodeError(); old != nil {
 		r.since = old.since
 	}
 	m.duplicate.Store(r)
@@ -95,9 +95,9 @@ func (m *membership) noteDuplicateRefusal(from *Node, addr string) {
 	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
 
-// currentDuplicate returns the latest rejection of this node as a duplicate, or nil if there was none in the last
+// recentDuplicateNodeError returns the latest rejection of this node as a duplicate, or nil if there was none in the last
 // 2.5 gossip intervals.
-func (m *membership) currentDuplicate() *duplicateError {
+func (m *membership) recentDuplicateNodeError() *duplicateNodeError {
 	if r := m.duplicate.Load(); r != nil && run.Since(r.last) < 5*m.cluster.cfg.GossipInterval/2 {
 		return r
 	}
@@ -105,7 +105,7 @@ func (m *membership) currentDuplicate() *duplicateError {
 }
 
 // Error describes the conflict and how to resolve it.
-func (r *duplicateError) Error() string {
+func (r *duplicateNodeError) Error() string {
 	return fmt.Sprintf("the members know a running node of this name at %s, so this directory may be a copy of its; "+
 		"stop this node, or stop that one and start this one again", r.addr)
 }
@@ -114,7 +114,7 @@ func (r *duplicateError) Error() string {
 // for longer than a dead process can appear alive. Otherwise this node would take over whenever the original
 // restarts.
 func (m *membership) retireIfDuplicate() error {
-	r := m.currentDuplicate()
+	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {
 		return nil
 	}

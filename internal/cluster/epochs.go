@@ -19,13 +19,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, state []byte) (err error) {
+func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.Epoch, state []byte) (err error) {
 	config := topology.Config{
 		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.randomSeed(),
 		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.deadAfter(),
 		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
-		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isNotReplacing,
-		Terms: m.bootstrapTerms(), Survey: m.describeSeeds,
+		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownNotRebuilding,
+		Terms: m.bootstrapSettings(), Survey: m.describeSeeds,
 	}
 	if m.cluster.SupportsEpochFormat(2) {
 		config.Upgraded = m.gossipFlagChecker(flagFormat2)
@@ -51,10 +51,10 @@ func (m *membership) openAgent(self topology.Member, chain []*topology.Epoch, st
 	return nil
 }
 
-// agentTime returns the time to pass to the topology agent. It runs slower if the disk is slow. Agreeing on an
+// topologyAgentTime returns the time to pass to the topology agent. It runs slower if the disk is slow. Agreeing on an
 // epoch takes at least four syncs, so a proposal would otherwise time out or be preempted before it could be
 // chosen.
-func (m *membership) agentTime(now time.Time) time.Time {
+func (m *membership) topologyAgentTime(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
@@ -125,7 +125,7 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	}
 	m.epochLearnedAt = run.Now()
 	if !joined {
-		m.forgetDismissed(old)
+		m.forgetRemovedMembers(old)
 	} else if m.cluster.mux != nil {
 		m.seeds.homeEpoch.Store(nil)
 		m.seeds.changed.Store(true)
@@ -148,8 +148,8 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 // saveIdentity updates the second copy of the epochs, in the identity file. On a slow disk the two syncs run in the
 // background. If they blocked the membership loop, other members would declare this node dead at every epoch and
 // cancel the move that brings it data (TestSimSlowJoinerOfOneNode).
-func (m *membership) saveIdentity(chain []*topology.Epoch) {
-	m.newestChain.Store(&chain)
+func (m *membership) saveIdentity(epochs []*topology.Epoch) {
+	m.newestChain.Store(&epochs)
 	save := func() {
 		m.savingIdentity.Lock()
 		defer m.savingIdentity.Unlock()
@@ -210,8 +210,8 @@ func (m *membership) askForEpoch(addr string) {
 	m.send(addr, replica.OpTopology, topology.Inquiry(self, v.Number))
 }
 
-// forgetDismissed discards the state kept for members of old that have since been removed.
-func (m *membership) forgetDismissed(old *View) {
+// forgetRemovedMembers discards the state kept for members of old that have since been removed.
+func (m *membership) forgetRemovedMembers(old *View) {
 	for _, n := range old.Nodes {
 		if m.cluster.View().Node(n.UID) == nil && !n.Local() {
 			// Register the address so that closeIdleConns eventually stops redialing it.
@@ -236,15 +236,15 @@ const proposeTimeout = 2 * time.Second
 // nil as soon as any newer epoch is installed, even a different one. It returns Timeout after proposeTimeout, but
 // next may still be chosen later.
 func (c *Cluster) ProposeEpoch(ctx context.Context, v *View, next *topology.Epoch, despite ...string) error {
-	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
+	return c.callTopologyAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
 }
 
 // ForceEpoch is like ProposeEpoch but does not need the other members' agreement.
 func (c *Cluster) ForceEpoch(ctx context.Context, v *View, next *topology.Epoch) error {
-	return c.callAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Force(now, next) })
+	return c.callTopologyAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Force(now, next) })
 }
 
-func (c *Cluster) callAgent(ctx context.Context, v *View, call func(time.Time) (topology.Effects, error)) error {
+func (c *Cluster) callTopologyAgent(ctx context.Context, v *View, call func(time.Time) (topology.Effects, error)) error {
 	refused := make(chan error, 1)
 	deadline := run.Now().Add(proposeTimeout)
 	c.members.enqueue(loopEvent{call: func(now time.Time) topology.Effects {
@@ -285,8 +285,8 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	return gone, gone
 }
 
-// isNotReplacing reports whether a member is known not to be rebuilding the data of a node that it replaced.
-func (m *membership) isNotReplacing(member topology.Member) bool {
+// isKnownNotRebuilding reports whether a member is known not to be rebuilding the data of a node that it replaced.
+func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 	if member.UID == m.cluster.store.Self.UID {
 		return !m.cluster.store.Damage.IsReplacingLostNode()
 	}

@@ -248,9 +248,9 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// isInquiryOnly reports whether the connection to addr may only be used for an epoch inquiry. The peer does not
+// isConnForEpochInquiryOnly reports whether the connection to addr may only be used for an epoch inquiry. The peer does not
 // know that this node belongs to another cluster, and would accept its gossip.
-func (m *membership) isInquiryOnly(addr string) bool {
+func (m *membership) isConnForEpochInquiryOnly(addr string) bool {
 	return m.inquiries.byAddr[addr].open && m.cluster.View() != nil
 }
 
@@ -271,8 +271,8 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
 	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.homeEpoch.Load() == nil, v.bootstrappedAlone() && v.isOtherCluster(id):
-		m.openInquiry(now, id.Addr)
-		m.tickInquiries(now)
+		m.startEpochInquiry(now, id.Addr)
+		m.tickEpochInquiries(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
 		// An unknown member of this cluster suggests that the local epoch is out of date (see clusterMayHaveGrown).
 		m.notePeerEpoch(id.Addr, v.Number+1)
@@ -280,7 +280,7 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	m.disconnectOtherClusters()
 }
 
-func (m *membership) openInquiry(now time.Time, addr string) {
+func (m *membership) startEpochInquiry(now time.Time, addr string) {
 	if _, free := m.inquiries.state(addr); !free || addr == m.cluster.mux.Addr() {
 		return
 	}
@@ -291,8 +291,8 @@ func (m *membership) openInquiry(now time.Time, addr string) {
 	m.inquiries.set(addr, epochInquiry{open: true, until: now.Add(inquiryTimeout)})
 }
 
-func (m *membership) closeInquiry(now time.Time, addr string) {
-	wasIncognito := m.isInquiryOnly(addr)
+func (m *membership) endEpochInquiry(now time.Time, addr string) {
+	wasIncognito := m.isConnForEpochInquiryOnly(addr)
 	m.inquiries.set(addr, epochInquiry{until: now.Add(inquiryCooldown)})
 	if wasIncognito {
 		m.cluster.mux.Peer(addr).Close()
@@ -309,20 +309,20 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// tickInquiries resends and expires epoch inquiries. It also starts inquiries to seeds of another cluster without
+// tickEpochInquiries resends and expires epoch inquiries. It also starts inquiries to seeds of another cluster without
 // waiting for them to dial, because they may not know this node's current address.
-func (m *membership) tickInquiries(now time.Time) {
+func (m *membership) tickEpochInquiries(now time.Time) {
 	if m.cluster.View().bootstrappedAlone() {
 		for _, addr := range m.seeds.addrs() {
 			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
-				m.openInquiry(now, addr)
+				m.startEpochInquiry(now, addr)
 			}
 		}
 	}
 	for _, addr := range slices.Sorted(maps.Keys(m.inquiries.byAddr)) {
 		switch in := m.inquiries.byAddr[addr]; {
 		case now.After(in.until) && in.open:
-			m.closeInquiry(now, addr)
+			m.endEpochInquiry(now, addr)
 		case now.After(in.until):
 			m.inquiries.forget(addr)
 		case in.open && !now.Before(in.next):
@@ -336,9 +336,9 @@ func (m *membership) tickInquiries(now time.Time) {
 	}
 }
 
-// handleInquiryReply processes a topology message if it may be the reply to an epoch inquiry. If taken is true, the
+// handleEpochInquiryReply processes a topology message if it may be the reply to an epoch inquiry. If taken is true, the
 // message must not be passed to the topology agent. An error takes the node out of service.
-func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, err error) {
+func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (taken bool, err error) {
 	if !m.inquiries.anyOpen() {
 		return false, nil
 	}
@@ -352,13 +352,13 @@ func (m *membership) handleInquiryReply(now time.Time, msg []byte) (taken bool, 
 		in.since = e.Number
 		in.next = now
 		m.inquiries.set(from, in)
-		m.tickInquiries(now)
+		m.tickEpochInquiries(now)
 		return true, nil
 	case !newest:
 		// The message responds to a join request that this node has sent in the meantime.
 		return false, nil
 	}
-	m.closeInquiry(now, from)
+	m.endEpochInquiry(now, from)
 	switch v := m.cluster.View(); {
 	case v == nil && m.isListedByNameAndAddr(e):
 		m.firstEpoch = nil
@@ -420,12 +420,12 @@ func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error
 			"but the members at %s know it as one of theirs; %w",
 			errs.JoinRefused, strings.Join(m.someMemberAddrs(c.Epoch), ","), ErrReopen)
 	}
-	return m.claimError(c)
+	return m.memberOfOtherClusterError(c)
 }
 
-// claimError returns instructions for the operator when another cluster lists this node as a member and the node
+// memberOfOtherClusterError returns instructions for the operator when another cluster lists this node as a member and the node
 // cannot rejoin automatically.
-func (m *membership) claimError(c store.MembershipClaim) error {
+func (m *membership) memberOfOtherClusterError(c store.MembershipClaim) error {
 	writes := ""
 	if !m.cluster.store.HasNoUserData() {
 		writes = wording.Of(" The writes that it has taken are only in this directory: " +
@@ -443,10 +443,10 @@ func (m *membership) someMemberAddrs(e *topology.Epoch) []string {
 	return addrs[:min(len(addrs), 3)]
 }
 
-// savedClaimError returns an error if an earlier run found that another cluster lists this node as a member.
-func (m *membership) savedClaimError() error {
+// checkNotMemberOfOtherCluster returns an error if an earlier run found that another cluster lists this node as a member.
+func (m *membership) checkNotMemberOfOtherCluster() error {
 	if c, ok := m.cluster.store.LoadClaim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
-		return m.claimError(c)
+		return m.memberOfOtherClusterError(c)
 	}
 	return nil
 }

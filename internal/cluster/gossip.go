@@ -59,7 +59,7 @@ func (b gossipMeta) hasFlag(flag byte) bool { return len(b) >= metaLen && b[meta
 // name.
 func (b gossipMeta) matchesUID(uid uint64) bool { return len(b) < 16 || uint64At(b, 1) == uid }
 
-func (m *membership) ownMeta() gossipMeta {
+func (m *membership) localGossipMeta() gossipMeta {
 	var epoch uint64
 	if place := m.cluster.store.Place(); place != nil {
 		epoch = place.Number
@@ -87,7 +87,7 @@ func (m *membership) ownMeta() gossipMeta {
 
 // advertiseMeta publishes this node's metadata through gossip if it has changed.
 func (m *membership) advertiseMeta() {
-	if b := m.ownMeta(); !bytes.Equal(b, m.sentMeta) {
+	if b := m.localGossipMeta(); !bytes.Equal(b, m.sentMeta) {
 		m.sentMeta = b
 		_ = m.gossip.SetMeta(b) // cannot fail: metaLen is below gossip's size limit
 	}

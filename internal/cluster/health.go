@@ -107,9 +107,9 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// expireStall clears the member's last read stall if it is old or explained by a slow disk. The member itself
+// clearOldReadStall clears the member's last read stall if it is old or explained by a slow disk. The member itself
 // reports when its disk has recovered.
-func (n *Node) expireStall(now time.Time) {
+func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {
 		h.stalledAt.CompareAndSwap(at, 0)

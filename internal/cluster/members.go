@@ -62,13 +62,13 @@ type membership struct {
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
 	wasLeaving bool
 	trustedAt  time.Time
-	// abandonedAt is when isAbandoned became true. It is zero while isAbandoned is false.
+	// abandonedAt is when areAllOwnersGone became true. It is zero while areAllOwnersGone is false.
 	abandonedAt time.Time
 	// nextSeed is the round-robin counter with which askSeedForEpoch picks a seed.
 	nextSeed  int
 	discovery seedDiscovery
-	// claimErr is set if an earlier run found that another cluster lists this node as a member.
-	claimErr error
+	// otherClusterErr is set if an earlier run found that another cluster lists this node as a member.
+	otherClusterErr error
 	// lastUse records when the connection to each address was last used.
 	lastUse            map[string]time.Time
 	restartAnnouncedTo []string // member addresses
@@ -91,7 +91,7 @@ type membership struct {
 	denied         atomic.Pointer[error] // why the cluster has not admitted the node yet
 	waiting        atomic.Pointer[error] // why the node has neither bootstrapped a cluster nor asked to join one
 	optionsErr     atomic.Pointer[error] // how the node's options conflict with the cluster that it joined
-	duplicate      atomic.Pointer[duplicateError]
+	duplicate      atomic.Pointer[duplicateNodeError]
 	departedAt     atomic.Pointer[time.Time] // when the node was last seen to be leaving the cluster
 	startupDone    chan struct{}             // closed when the node becomes ready or fatal is set
 	startupOnce    sync.Once
@@ -128,7 +128,7 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 			return err
 		}
 	}
-	if err := m.openAgent(self, chain, state); err != nil {
+	if err := m.openTopologyAgent(self, chain, state); err != nil {
 		return err
 	}
 	if len(chain) > 0 {
@@ -139,19 +139,19 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 	if m.cluster.mux != nil {
 		m.gossip = gossip.New(gossip.Config{ID: me.ID, Addr: addr, Incarnation: me.Starts, Seeds: m.seeds.addrs(),
 			Interval: m.cluster.cfg.GossipInterval, SuspectAfter: m.cluster.cfg.SuspectAfter,
-			Seed: m.cluster.randomSeed(), Meta: m.ownMeta()})
+			Seed: m.cluster.randomSeed(), Meta: m.localGossipMeta()})
 	}
 	if len(chain) == 0 {
-		m.agent.Join(m.agentTime(run.Now()))
+		m.agent.Join(m.topologyAgentTime(run.Now()))
 		return nil
 	}
-	m.startGrowthCheck(chain[len(chain)-1])
+	m.startCheckForUnknownMembers(chain[len(chain)-1])
 	m.publishNewEpoch()
 	v := m.cluster.View()
 	m.wasLeaving = v.Self >= 0 && v.Standing(int(v.Self)).Leaving
-	m.claimErr = m.savedClaimError()
-	if m.claimErr != nil {
-		m.setFatalError(m.claimErr)
+	m.otherClusterErr = m.checkNotMemberOfOtherCluster()
+	if m.otherClusterErr != nil {
+		m.setFatalError(m.otherClusterErr)
 		return nil
 	}
 	m.checkMembership()
@@ -182,7 +182,7 @@ func (m *membership) loop() {
 	// Events that arrive during a tick are handled before the next tick. A tick may wait for the disk, so a slow
 	// disk would otherwise starve incoming messages.
 	backlog := 0
-	for !m.cluster.life.Stopped() && m.claimErr == nil {
+	for !m.cluster.life.Stopped() && m.otherClusterErr == nil {
 		var err error
 		backlog--
 		if backlog < 0 && !run.Now().Before(due) {
@@ -207,7 +207,7 @@ func (m *membership) loop() {
 		}
 		m.applyGossipChanges()
 		m.checkReady()
-		m.updateConfinement()
+		m.updateDataCentreConfinement()
 	}
 }
 
@@ -224,15 +224,15 @@ func (m *membership) handleEvent(in loopEvent) error {
 	case len(m.pending) > 0:
 		// Drop the event while earlier effects wait for the disk. The protocol retransmits.
 	case in.call != nil:
-		return m.applyEffects(in.call(m.agentTime(now)))
+		return m.applyEffects(in.call(m.topologyAgentTime(now)))
 	case in.op == replica.OpTopology:
-		if taken, err := m.handleInquiryReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
+		if taken, err := m.handleEpochInquiryReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
 			return err
 		}
-		return m.applyEffects(m.agent.Step(m.agentTime(now), in.body))
+		return m.applyEffects(m.agent.Step(m.topologyAgentTime(now), in.body))
 	default:
 		m.lastUse[in.addr] = now
-		return m.applyEffects(m.agent.Heard(m.agentTime(now), in.addr, in.epoch))
+		return m.applyEffects(m.agent.Heard(m.topologyAgentTime(now), in.addr, in.epoch))
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (m *membership) tick() error {
 	m.logProblems(now)
 	m.checkReachability(now)
 	m.discoverSeedClusters(now)
-	m.tickInquiries(now)
+	m.tickEpochInquiries(now)
 	if m.isGossiping() && !now.Before(m.gossip.Next()) {
 		m.tickGossip(now)
 		m.cluster.clocks.pollClocks()
@@ -258,7 +258,7 @@ func (m *membership) tick() error {
 	if err := m.retireIfDuplicate(); err != nil {
 		return err
 	}
-	if err := m.checkAbandoned(now); err != nil {
+	if err := m.failIfAllOwnersGone(now); err != nil {
 		return err
 	}
 	if len(m.pending) > 0 {
@@ -267,11 +267,11 @@ func (m *membership) tick() error {
 	if err := m.bootstrapCluster(now); err != nil {
 		return err
 	}
-	if err := m.applyEffects(m.agent.Tick(m.agentTime(now))); err != nil {
+	if err := m.applyEffects(m.agent.Tick(m.topologyAgentTime(now))); err != nil {
 		return err
 	}
 	m.recordWhyNotMember()
-	if err := m.checkOrigin(); err != nil {
+	if err := m.checkInitialDataSource(); err != nil {
 		return err
 	}
 	// Do not persist a clock upper bound before the wall clock has been compared with other members. An owner
@@ -301,7 +301,7 @@ func (m *membership) nextTick() time.Time {
 
 // send sends a one-way message and ignores failures, because gossip and the topology agent both retransmit.
 func (m *membership) send(addr string, op replica.Op, body []byte) {
-	if m.cluster.mux == nil || m.isInquiryOnly(addr) {
+	if m.cluster.mux == nil || m.isConnForEpochInquiryOnly(addr) {
 		return
 	}
 	m.lastUse[addr] = run.Now()

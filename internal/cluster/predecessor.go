@@ -60,21 +60,21 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
 			// Seeds are excluded because this node will join their cluster.
 			return &LiveMember{Addr: addr}, nil
-		case isRefusal(err):
+		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil
 		case isHangUp(err):
 			hungUp = append(hungUp, LiveMember{addr, err})
 		}
 	}
-	return c.findWithOtherTLS(ctx, hungUp, timeout)
+	return c.redialWithOppositeTLS(ctx, hungUp, timeout)
 }
 
 func (c *Cluster) isSeed(addr string) bool { return slices.Contains(c.members.seeds.addrs(), addr) }
 
-// findWithOtherTLS returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
+// redialWithOppositeTLS returns the first entry of hungUp that turns out to be a running node, or nil. A node closes the
 // connection if only one side uses TLS, but so does a proxy whose backend is down. To tell them apart, each address
 // is dialed again with the opposite TLS setting and without credentials.
-func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []LiveMember, timeout time.Duration) (*LiveMember, error) {
+func (c *Cluster) redialWithOppositeTLS(ctx context.Context, hungUp []LiveMember, timeout time.Duration) (*LiveMember, error) {
 	if len(hungUp) == 0 {
 		return nil, nil
 	}
@@ -94,7 +94,7 @@ func (c *Cluster) findWithOtherTLS(ctx context.Context, hungUp []LiveMember, tim
 		calls = append(calls, startPing(dialer.Peer(sign.Addr), deadline))
 	}
 	for i, call := range calls {
-		if err := call.wait(ctx); err == nil || isRefusal(err) {
+		if err := call.wait(ctx); err == nil || isHandshakeRejection(err) {
 			return &hungUp[i], nil
 		}
 	}
@@ -134,8 +134,8 @@ func (g *pingCall) wait(ctx context.Context) error {
 	return cmp.Or(late, err)
 }
 
-// isRefusal reports whether err is a handshake failure that proves that a node is running at the other end.
-func isRefusal(err error) bool {
+// isHandshakeRejection reports whether err is a handshake failure that proves that a node is running at the other end.
+func isHandshakeRejection(err error) bool {
 	return handshakeFailed(err) || errors.Is(err, transport.ErrWrongCluster)
 }
 

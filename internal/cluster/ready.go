@@ -49,7 +49,7 @@ func (c *Cluster) isDeparting() bool {
 // this node's name (rules: current-epoch, one-holder).
 func (m *membership) isCurrentMember() bool {
 	v := m.cluster.View()
-	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.currentDuplicate() == nil
+	return v != nil && v.Self >= 0 && m.cluster.clocks.newestEpoch() <= v.Number && m.recentDuplicateNodeError() == nil
 }
 
 // ServingView returns the view in which to coordinate a new call, or an error if the node is not ready.
@@ -120,19 +120,19 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 // count, because they would reject the first calls.
 func (m *membership) checkReady() {
 	// Compare horizons even after the node is ready, because some members reply late.
-	m.cluster.clocks.compareHorizons()
+	m.cluster.clocks.detectStaleDirFromHorizons()
 	v := m.cluster.View()
 	fullyReady := m.cluster.Ready() && !m.cluster.IsConfinedToCentre()
 	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.clusterMayHaveGrown(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.uncomparedReadings() != nil || !m.isCurrentMember() {
+	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.readingsWithUncheckedHorizons() != nil || !m.isCurrentMember() {
 		// The order of the three checks matters, because clock readings arrive concurrently.
 		return
 	}
 	if !m.cluster.IsDirectoryTrusted() {
-		m.cluster.clocks.beginSharedTime()
+		m.cluster.clocks.initSharedTime()
 		m.cluster.store.Ballots.SetStartTime(run.Since(m.cluster.startedAt))
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
@@ -219,7 +219,7 @@ func (c *Cluster) NotReadyError() error {
 		slices.Sort(starting)
 		return fmt.Errorf("%w: waiting for members that are starting or restoring: %s", errs.NotReady, strings.Join(starting, ", "))
 	}
-	if r := m.currentDuplicate(); r != nil {
+	if r := m.recentDuplicateNodeError(); r != nil {
 		return fmt.Errorf("%w: %w", errs.NotReady, r)
 	}
 	if newest := c.clocks.newestEpoch(); newest > v.Number {
@@ -287,7 +287,7 @@ func (m *membership) notMemberError() error {
 		return err
 	}
 	if p := m.waiting.Load(); p != nil {
-		return m.notFormedError(*p)
+		return m.clusterNotFormedError(*p)
 	}
 	why := m.seeds.unresolvedErrors()
 	addrs := m.seeds.addrs()

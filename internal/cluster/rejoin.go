@@ -31,9 +31,9 @@ var ErrAbandoned = fmt.Errorf("%w: the owners of the cluster that this node has 
 // automatically.
 func (c *Cluster) RestoresAutomatically() bool { return c.cfg.RestoresAutomatically }
 
-// formerEpoch returns the last epoch of the directory that was set aside for a rejoin. It returns nil if this node
+// epochBeforeRejoin returns the last epoch of the directory that was set aside for a rejoin. It returns nil if this node
 // is not bound to an earlier cluster.
-func (m *membership) formerEpoch() *topology.Epoch {
+func (m *membership) epochBeforeRejoin() *topology.Epoch {
 	e := m.cluster.store.Self.Former
 	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.IsAbandoned(e) {
 		return nil
@@ -41,16 +41,16 @@ func (m *membership) formerEpoch() *topology.Epoch {
 	return e
 }
 
-// mayBeAbandoned reports whether this node is a standby in a cluster in which most owners have announced their
+// isStandbyOfStoppingCluster reports whether this node is a standby in a cluster in which most owners have announced their
 // shutdown. v may be nil.
-func (c *Cluster) mayBeAbandoned(v *View) bool {
+func (c *Cluster) isStandbyOfStoppingCluster(v *View) bool {
 	isStandby := v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0
 	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.IsAbandoned(v.Epoch)
 }
 
-// checkAbandoned returns ErrAbandoned once isAbandoned has been true for abandonedAfter.
-func (m *membership) checkAbandoned(now time.Time) error {
-	if !m.isAbandoned() {
+// failIfAllOwnersGone returns ErrAbandoned once areAllOwnersGone has been true for abandonedAfter.
+func (m *membership) failIfAllOwnersGone(now time.Time) error {
+	if !m.areAllOwnersGone() {
 		m.abandonedAt = time.Time{}
 		return nil
 	}
@@ -67,16 +67,16 @@ func (m *membership) checkAbandoned(now time.Time) error {
 	return nil
 }
 
-// isAbandoned reports whether this node is waiting for a cluster whose owners are gone, as far as its seeds show.
-func (m *membership) isAbandoned() bool {
+// areAllOwnersGone reports whether this node is waiting for a cluster whose owners are gone, as far as its seeds show.
+func (m *membership) areAllOwnersGone() bool {
 	v := m.cluster.View()
 	switch {
 	case !m.cluster.cfg.RestoresAutomatically || m.cluster.mux == nil:
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.discovery.memberBoots[id.Boot] }
-		return m.discovery.metMember && m.formerEpoch() == nil && m.noSeedMatches(isMember)
-	case !m.cluster.mayBeAbandoned(v) || !m.isCurrentMember():
+		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.noSeedMatches(isMember)
+	case !m.cluster.isStandbyOfStoppingCluster(v) || !m.isCurrentMember():
 		return false
 	}
 	heardOf := m.cluster.GossipStates()

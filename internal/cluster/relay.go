@@ -31,11 +31,11 @@ const (
 const (
 	// codeNotPassedOn is the error code of an opClaim call whose write has not arrived from the relay.
 	codeNotPassedOn = 200
-	// claimWait is how long an opClaim call waits for the relayed write. requestWait is how long a relayed write
+	// resultRequestTimeout is how long an opClaim call waits for the relayed write. relayedWriteTimeout is how long a relayed write
 	// waits for its opClaim, which may have to be retried. The extra nanoseconds avoid ties with other timers in
 	// simulations.
-	claimWait   = 250*time.Millisecond + 43*time.Nanosecond
-	requestWait = 8 * claimWait
+	resultRequestTimeout = 250*time.Millisecond + 43*time.Nanosecond
+	relayedWriteTimeout  = 8 * resultRequestTimeout
 	// maxWaitingBytes limits the memory of all waiting claims and relayed writes. Each is charged its length plus
 	// partOverheadBytes.
 	maxWaitingBytes   = 32 << 20
@@ -57,9 +57,9 @@ type relayMatcher struct {
 // A pendingRelayPart is either an opClaim call or a relayed write that waits for its counterpart. The write is
 // prefixed with its op byte.
 type pendingRelayPart struct {
-	claim   Request
-	request []byte
-	expiry  *time.Timer
+	resultRequest Request
+	request       []byte
+	expiry        *time.Timer
 }
 
 func (rs *relayMatcher) init(c *Cluster) {
@@ -67,7 +67,7 @@ func (rs *relayMatcher) init(c *Cluster) {
 	rs.mu.waiting = map[uint64]*pendingRelayPart{}
 	c.Handle(opRelay, rs.serveRelay)
 	c.Handle(opPassOn, rs.serveForwardedWrite)
-	c.Handle(opClaim, rs.serveClaim)
+	c.Handle(opClaim, rs.serveResultRequest)
 }
 
 // isRelayable reports whether op is a write operation and request is long enough to contain the target's UID.
@@ -107,8 +107,8 @@ func (rs *relayMatcher) serveForwardedWrite(r Request) {
 	}
 }
 
-func (rs *relayMatcher) serveClaim(r Request) {
-	rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{claim: r})
+func (rs *relayMatcher) serveResultRequest(r Request) {
+	rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{resultRequest: r})
 }
 
 // serveOrWait executes the relayed write if the counterpart of h has already arrived. Otherwise it stores h for a
@@ -117,14 +117,14 @@ func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 	other, waits := rs.matchOrStore(id, h)
 	if other == nil {
 		if !waits {
-			h.failClaim()
+			h.replyWriteNotRelayed()
 		}
 		return
 	}
 	if h.request != nil {
 		h, other = other, h
 	}
-	r := h.claim
+	r := h.resultRequest
 	r.Op = other.request[0]
 	r.Body = other.request[1:]
 	r.Arrived = run.Now()
@@ -145,9 +145,9 @@ func (rs *relayMatcher) matchOrStore(id uint64, h *pendingRelayPart) (other *pen
 	}
 	rs.mu.waiting[id] = h
 	rs.mu.bytes += h.size()
-	wait := claimWait
+	wait := resultRequestTimeout
 	if h.request != nil {
-		wait = requestWait
+		wait = relayedWriteTimeout
 	}
 	h.expiry = time.AfterFunc(wait, func() { rs.expire(id, h) })
 	return nil, true
@@ -161,7 +161,7 @@ func (rs *relayMatcher) expire(id uint64, h *pendingRelayPart) {
 	}
 	rs.mu.Unlock()
 	if waits {
-		h.failClaim()
+		h.replyWriteNotRelayed()
 	}
 }
 
@@ -174,9 +174,9 @@ func (rs *relayMatcher) removeLocked(id uint64) {
 
 func (h *pendingRelayPart) size() int { return partOverheadBytes + len(h.request) }
 
-// failClaim tells the coordinator that the relayed write did not arrive. It does nothing if h is a write rather
+// replyWriteNotRelayed tells the coordinator that the relayed write did not arrive. It does nothing if h is a write rather
 // than a claim.
-func (h *pendingRelayPart) failClaim() { h.claim.Fail(codeNotPassedOn, "") }
+func (h *pendingRelayPart) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotPassedOn, "") }
 
 // The rest of this file implements the coordinator's side of relaying.
 
@@ -242,7 +242,7 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 		if m.relay == nil {
 			m.sendDirectly(i)
 		} else {
-			m.sendClaim(i)
+			m.requestRelayedWriteResult(i)
 		}
 	}
 }
@@ -275,10 +275,10 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	return left
 }
 
-// sendClaim asks target i for the result of the relayed write. The small claim can overtake a large write, so it is
+// requestRelayedWriteResult asks target i for the result of the relayed write. The small claim can overtake a large write, so it is
 // retried while the write may still be in transit. Resending the write itself would only congest a slow link
 // further.
-func (m *multicast) sendClaim(i int) {
+func (m *multicast) requestRelayedWriteResult(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
 	relay := &m.relay.Health.far
@@ -287,7 +287,7 @@ func (m *multicast) sendClaim(i int) {
 		case refusal == nil || refusal.Code != codeNotPassedOn:
 			m.finish(i, reply, err)
 		case pending && m.relay.mayRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
-			m.sendClaim(i)
+			m.requestRelayedWriteResult(i)
 		default:
 			relay.relaysFrom.Store(run.Now().Add(relayPause).UnixNano())
 			m.sendDirectly(i)

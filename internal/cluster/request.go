@@ -65,7 +65,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		c.clients.Handle(r)
 		return
 	}
-	switch serve, holder := c.handlers[r.Op], c.duplicateAddr(r); {
+	switch serve, holder := c.handlers[r.Op], c.addrOfOtherProcessWithSameID(r); {
 	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From):
 		// Nodes of another cluster may only exchange epochs (see foreign.go).
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")

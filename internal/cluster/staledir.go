@@ -46,15 +46,15 @@ func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
 	return runs, fromCopy
 }
 
-// wantsHorizons reports whether a member's horizons have not been compared since this node started.
-func (c *clockMonitor) wantsHorizons(id string) bool {
+// needsGCHorizonsFrom reports whether a member's horizons have not been compared since this node started.
+func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.mu.horizonsCompared[id]
 }
 
-// uncomparedReadings returns the clock readings that compareHorizons has not processed yet, keyed by node ID.
-func (c *clockMonitor) uncomparedReadings() (waiting map[string]clockReading) {
+// readingsWithUncheckedHorizons returns the clock readings that detectStaleDirFromHorizons has not processed yet, keyed by node ID.
+func (c *clockMonitor) readingsWithUncheckedHorizons() (waiting map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, r := range c.mu.readings {
@@ -68,11 +68,11 @@ func (c *clockMonitor) uncomparedReadings() (waiting map[string]clockReading) {
 	return waiting
 }
 
-// compareHorizons checks the horizons reported by other members against this node's closed timestamps. Horizons
+// detectStaleDirFromHorizons checks the horizons reported by other members against this node's closed timestamps. Horizons
 // from a newer epoch are deferred until that epoch is installed, because this node may no longer own the
 // partitions.
-func (c *clockMonitor) compareHorizons() {
-	for id, r := range c.uncomparedReadings() {
+func (c *clockMonitor) detectStaleDirFromHorizons() {
+	for id, r := range c.readingsWithUncheckedHorizons() {
 		v := c.cluster.View()
 		i := v.Ring.Index(id)
 		if i < 0 || r.epoch > v.Number {

@@ -35,10 +35,10 @@ func (v *View) Traffic() map[Site]Traffic {
 
 func (v *View) siteOf(i int) Site { return Site{v.Members[i].DataCenter, v.Members[i].Zone} }
 
-// carryTraffic carries the traffic counters of old over to the unpublished view v. A Peer's own counters are not
+// inheritTrafficCounters carries the traffic counters of old over to the unpublished view v. A Peer's own counters are not
 // enough, because the Peer is replaced when its member restarts, and is reused by the next member at the same
 // address.
-func (v *View) carryTraffic(old *View) {
+func (v *View) inheritTrafficCounters(old *View) {
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
 		// Start the count at zero. The unsigned subtraction wraps around on purpose.

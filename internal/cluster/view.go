@@ -158,7 +158,7 @@ func (v *View) Fallbacks(p int) []int32 {
 // Shared returns the partitions that both this node and the member uid own. The result must not be modified.
 func (v *View) Shared(uid uint64) (commonPartitions ring.Set) { return v.shared()[uid] }
 
-func (v *View) sharedByUID() map[uint64]ring.Set {
+func (v *View) sharedPartitionsByUID() map[uint64]ring.Set {
 	shared := map[uint64]ring.Set{}
 	for p := range v.Owned.All() {
 		for _, uid := range v.Owners(p) {
@@ -171,7 +171,7 @@ func (v *View) sharedByUID() map[uint64]ring.Set {
 	return shared
 }
 
-func (v *View) computeGroups() (groups []Group) {
+func (v *View) groupPartitionsByOwners() (groups []Group) {
 	index := map[string]int{} // maps a list of owners to its index in groups
 	for p := range v.Owned.All() {
 		owners := v.Owners(p)
@@ -195,8 +195,8 @@ func (m *membership) publishView() {
 	v := &View{Place: place, replaced: make(chan struct{})}
 	newEpoch := old == nil || old.Place != place
 	if newEpoch {
-		v.Groups = sync.OnceValue(v.computeGroups)
-		v.shared = sync.OnceValue(v.sharedByUID)
+		v.Groups = sync.OnceValue(v.groupPartitionsByOwners)
+		v.shared = sync.OnceValue(v.sharedPartitionsByUID)
 	} else {
 		v.Groups = old.Groups
 		v.shared = old.shared
@@ -248,7 +248,7 @@ func (m *membership) publishView() {
 		}
 	}
 	if old != nil {
-		v.carryTraffic(old)
+		v.inheritTrafficCounters(old)
 	}
 	m.cluster.view.Store(v)
 	if old != nil {

@@ -22,8 +22,8 @@ func (c *Cluster) RaiseWatermark(deadline int64) bool {
 	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
 }
 
-// atLeastWatermark returns the later of t and the expiry watermark.
-func (c *Cluster) atLeastWatermark(t time.Time) time.Time {
+// clampToExpiryWatermark returns the later of t and the expiry watermark.
+func (c *Cluster) clampToExpiryWatermark(t time.Time) time.Time {
 	if watermark := c.store.Watermark.Load(); watermark != 0 && watermark > t.UnixMilli() {
 		return time.UnixMilli(watermark)
 	}

@@ -53,17 +53,17 @@ func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "ar
 // Resume reloads the retention pin that the previous process saved, and returns the last segment that was archived
 // then. Call Resume before LoadEpochs, which lets compactions start purging tombstones. The saved pin is valid only
 // for the very next start.
-func (h *RetentionPin) Resume() (savedTail ArchivedTail) {
+func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
 	end := len(b) - crc32.Size
 	if err != nil || end < 0 || crc32.ChecksumIEEE(b[:end]) != binary.LittleEndian.Uint32(b[end:]) {
-		return savedTail
+		return lastArchivedSegment
 	}
 	var head pinFileHeader
 	n, err := binary.Decode(b[:end], binary.LittleEndian, &head)
 	if err != nil || head.UID != s.Self.UID || head.Starts+1 != s.Self.Starts {
-		return savedTail
+		return lastArchivedSegment
 	}
 	p := &PinPoint{head.ArchivedTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
 	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // The slice was made to fit the bytes.

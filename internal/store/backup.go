@@ -204,9 +204,9 @@ func CheckBackupFinished(fsys vfs.FS, dir string) error {
 		"copy it again or use another one, or empty the directory to start without data", errs.Corrupt, dir)
 }
 
-// checkNotBackupParent returns an error if the directory holds no node but has backups in its subdirectories. It
+// checkDirIsNotParentOfBackups returns an error if the directory holds no node but has backups in its subdirectories. It
 // would otherwise open as a new, empty node.
-func (s *Store) checkNotBackupParent() error {
+func (s *Store) checkDirIsNotParentOfBackups() error {
 	fsys := s.cfg.FS
 	dir := s.cfg.Dir
 	if hasEngineSubdir(fsys, dir) {
@@ -325,7 +325,7 @@ func NewestByEpoch(copies []*DirSummary) *DirSummary {
 // recent backup in the same restore. Partitions that were reassigned in between without copying their data are
 // excluded.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
-	return c.Place.Owned.Without(newest.Place.reassignedWithoutMove(c.Place.Epoch, newest.Chain))
+	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
 
 // loadDirSummary installs the last epoch of an offline store and describes the store. damaged lists the engine's
@@ -343,7 +343,7 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Place = newPlace(c.Chain, c.UID)
 	s.place.Store(c.Place)
 	s.Moves.load(c.Place)
-	c.Horizons = s.provenHorizons(damaged)
+	c.Horizons = s.lastValidGCHorizons(damaged)
 	c.Incomplete = partitionsInRanges(c.Place, damaged)
 	c.Lost = s.partitionsMissingSyncedData(damaged)
 	if unloaded := ring.Set(s.Keys.Get(keyLoading)); unloaded.Len() > 0 {

@@ -32,13 +32,13 @@ func (inc *IncrementalBackupResult) warnf(format string, a ...any) {
 func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, metadata BackupMetadata) (inc IncrementalBackupResult, err error) {
 	fsys := s.cfg.FS
 	work := path.Join(dir, series.UnfinishedName)
-	if err := checkSeriesDir(fsys, dir); err != nil {
+	if err := checkBackupSeriesDir(fsys, dir); err != nil {
 		return inc, err
 	}
 	if err := vfs.MakeDir(fsys, dir); err != nil {
 		return inc, publicBackupError(ctx, err)
 	}
-	lock, err := lockSeries(ctx, fsys, dir)
+	lock, err := lockBackupSeries(ctx, fsys, dir)
 	if err != nil {
 		return inc, err
 	}
@@ -60,9 +60,9 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	if err := renameForDeletion(fsys, work); err != nil {
 		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
-	// Free space for the new backup. Failures are reported by the second attempt, in pruneSeries.
-	deleteDiscarded(fsys, dir)
-	err = s.writeIncremental(ctx, work, earlier, metadata, &inc)
+	// Free space for the new backup. Failures are reported by the second attempt, in pruneBackupSeries.
+	deleteDiscardedBackups(fsys, dir)
+	err = s.writeIncrementalBackup(ctx, work, earlier, metadata, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
 	}
@@ -73,7 +73,7 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	inc.Dir = next
 
 	made := series.Backup{Dir: next, Note: series.Note{Ready: metadata.Ready, Lacking: metadata.Lacking}}
-	pruneSeries(fsys, slices.Insert(earlier, 0, made), keep, &inc)
+	pruneBackupSeries(fsys, slices.Insert(earlier, 0, made), keep, &inc)
 	return inc, nil
 }
 
@@ -88,7 +88,7 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 	if !series.IsSeriesDir(fsys, dir) {
 		return inc, unknown
 	}
-	lock, err := lockSeries(ctx, fsys, dir)
+	lock, err := lockBackupSeries(ctx, fsys, dir)
 	if err != nil {
 		return inc, err
 	}
@@ -107,11 +107,11 @@ func (s *Store) PruneBackups(ctx context.Context, backup string, keep int) (inc 
 		return inc, unknown
 	}
 	inc.Dir = backup
-	pruneSeries(fsys, own[i:], keep, &inc)
+	pruneBackupSeries(fsys, own[i:], keep, &inc)
 	return inc, nil
 }
 
-func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error) {
+func lockBackupSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error) {
 	lock, err := fsys.Lock(path.Join(dir, series.LockName))
 	if errors.Is(err, vfs.ErrLocked) {
 		return nil, fmt.Errorf("%w: another backup is being written to %s; wait for its end", errs.Locked, dir)
@@ -119,9 +119,9 @@ func lockSeries(ctx context.Context, fsys vfs.FS, dir string) (io.Closer, error)
 	return lock, publicBackupError(ctx, err)
 }
 
-// pruneSeries removes old backups from a list sorted newest first. keep is the number to retain. The newest
+// pruneBackupSeries removes old backups from a list sorted newest first. keep is the number to retain. The newest
 // complete backup is never removed.
-func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalBackupResult) {
+func pruneBackupSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalBackupResult) {
 	best := slices.IndexFunc(all, series.Backup.IsComplete)
 	if best >= keep {
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
@@ -136,12 +136,12 @@ func pruneSeries(fsys vfs.FS, all []series.Backup, keep int, inc *IncrementalBac
 		}
 		inc.Removed = append(inc.Removed, all[i].Dir)
 	}
-	inc.Warnings = append(inc.Warnings, deleteDiscarded(fsys, path.Dir(all[0].Dir))...)
+	inc.Warnings = append(inc.Warnings, deleteDiscardedBackups(fsys, path.Dir(all[0].Dir))...)
 }
 
-// checkSeriesDir returns an error if dir is unsuitable for a backup series, because the series would be confused with
+// checkBackupSeriesDir returns an error if dir is unsuitable for a backup series, because the series would be confused with
 // a node or with other backups.
-func checkSeriesDir(fsys vfs.FS, dir string) error {
+func checkBackupSeriesDir(fsys vfs.FS, dir string) error {
 	if err := checkOutsideEngineDir(fsys, dir); err != nil {
 		return err
 	}
@@ -185,8 +185,8 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 	return earlier, nil
 }
 
-// writeIncremental writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].
-func (s *Store) writeIncremental(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalBackupResult) error {
+// writeIncrementalBackup writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].
+func (s *Store) writeIncrementalBackup(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalBackupResult) error {
 	fsys := s.cfg.FS
 	base := ""
 	if earlier != nil {
@@ -211,7 +211,7 @@ func (s *Store) writeIncremental(ctx context.Context, workDir string, earlier []
 	return err
 }
 
-// renameForDeletion gives dir, if it exists, a hidden name for deleteDiscarded to remove. A directory that cannot
+// renameForDeletion gives dir, if it exists, a hidden name for deleteDiscardedBackups to remove. A directory that cannot
 // be deleted then does not block later backups.
 func renameForDeletion(fsys vfs.FS, dir string) error {
 	if _, err := fsys.Stat(dir); errors.Is(err, fs.ErrNotExist) {
@@ -224,8 +224,8 @@ func renameForDeletion(fsys vfs.FS, dir string) error {
 	return fsys.Rename(dir, next)
 }
 
-// deleteDiscarded deletes the discarded backups in dir, and returns a warning for each one that it cannot delete.
-func deleteDiscarded(fsys vfs.FS, dir string) (warnings []string) {
+// deleteDiscardedBackups deletes the discarded backups in dir, and returns a warning for each one that it cannot delete.
+func deleteDiscardedBackups(fsys vfs.FS, dir string) (warnings []string) {
 	discarded, _, err := series.ListDiscarded(fsys, dir)
 	if err == nil && discarded != nil {
 		// Sync the renames first. Otherwise a crash could restore the original name of a half-deleted backup.

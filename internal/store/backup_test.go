@@ -91,7 +91,7 @@ func TestDirectoryOfBackupsIsNoNewNode(t *testing.T) {
 	}
 
 	require.NoError(t, s.Checkpoint(t.Context(), s.cfg.Dir+"/monday", false, BackupMetadata{}))
-	require.NoError(t, s.checkNotBackupParent(), "a node may keep backups in its directory")
+	require.NoError(t, s.checkDirIsNotParentOfBackups(), "a node may keep backups in its directory")
 }
 
 func TestDirectoryOneLevelOffIsNoNewNode(t *testing.T) {

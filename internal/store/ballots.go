@@ -64,7 +64,7 @@ func (b *Ballots) load() error {
 	return cmp.Or(err, bad)
 }
 
-func (b *Ballots) restoreRangePromise() {
+func (b *Ballots) restorePromisesAfterRestart() {
 	if defences.StartBlanket && b.store.Place().Strong() {
 		if b.everPromised.Load() {
 			b.NoteOwnRangePromise(b.previousRunBound)
@@ -131,12 +131,12 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise
 	return err
 }
 
-// promiseRangesLocked promises a Paxos ballot for every key in the partitions, to cover promises that were lost or
+// promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions, to cover promises that were lost or
 // that former owners made. Store.changing must be held.
 //
 // maySkipOwner means that the partitions may have been copied from only some of their owners. This node may then
 // lack a value that an old ballot wrote, so it treats the promises as its own.
-func (b *Ballots) promiseRangesLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
+func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
 		return nil

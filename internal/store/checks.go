@@ -84,7 +84,7 @@ func (s *Store) assertReplyMatchesHistory(w *Write, rec *lsm.Record, n acceptedR
 		return
 	}
 	here := wasNewestKey{s, writeID{rec.Token, rec.Max}}
-	if n.tracksHistory && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
+	if n.needsRetryTracking && rec.Kind != lsm.Causal && !s.Damage.NeedsRecovery() {
 		s.assertNewerDotIsExact(ghost, rec)
 	}
 	if w.Source == replica.Fresh && answer.Strong() {

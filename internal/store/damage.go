@@ -137,7 +137,7 @@ func (d *DataLossTracker) MarkStaleDirectory(why string) error {
 	}
 	log := d.store.life.Logger
 	log.Error("kvstore: this node's directory is an older copy of itself; what it may lack comes from the other owners", "why", why)
-	if err := d.store.markStale(); err != nil {
+	if err := d.store.markDirectoryStale(); err != nil {
 		log.Error("kvstore: the directory is not trusted, but that cannot be recorded on disk", "err", err)
 		return err
 	}
@@ -215,7 +215,7 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 		return err
 	}
 	if defences.HealBlanket {
-		if err := s.Ballots.promiseRangesLocked(partitions, l.UpTo, s.Place().recoveryMaySkipOwner(partitions)); err != nil {
+		if err := s.Ballots.promiseBallotForPartitionsLocked(partitions, l.UpTo, s.Place().recoveryMaySkipOwner(partitions)); err != nil {
 			return err
 		}
 	}

@@ -128,17 +128,17 @@ func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Gener
 		return err
 	}
 	if invariants.Enabled {
-		h.checkOwnersAgree(partitions, stamp)
+		h.assertOwnersHaveSameWrites(partitions, stamp)
 	}
-	h.noteRoundCompleted(partitions, stamp)
+	h.noteReplicasInSync(partitions, stamp)
 	t.recorded.raise(partitions, stamp)
 	if err := h.saveLocked(partitions); err != nil {
 		return err
 	}
 	t.purgeable.raise(partitions, stamp)
-	s.Sums.noteHorizonRecorded(partitions, stamp, began)
+	s.Sums.noteHorizonAdvanced(partitions, stamp, began)
 	if actors != nil {
-		e := &endedActors{began.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
+		e := &retiredWriterIDs{began.Epoch, replica.Ended{Horizon: stamp, Current: actors}}
 		for p := range partitions.All() {
 			t.ended[p].Store(e)
 		}
@@ -232,7 +232,7 @@ type horizonTable struct {
 	purgeable partitionStamps
 	// confirmed holds the time up to which each partition's replicas were last found to be equal.
 	confirmed partitionStamps
-	ended     []atomic.Pointer[endedActors]
+	ended     []atomic.Pointer[retiredWriterIDs]
 	// maxClosed is the maximum closed timestamp of all partitions. A write above it skips the per-partition lookup,
 	// which is usually a cache miss.
 	maxClosed atomic.Uint64
@@ -240,16 +240,16 @@ type horizonTable struct {
 
 type partitionStamps []atomic.Uint64
 
-// endedActors records which causal writer IDs are known to have stopped writing, and in which epoch that was
+// retiredWriterIDs records which causal writer IDs are known to have stopped writing, and in which epoch that was
 // established.
-type endedActors struct {
+type retiredWriterIDs struct {
 	epoch uint64
 	replica.Ended
 }
 
 func newHorizonTable(n int) *horizonTable {
 	return &horizonTable{shift: 64 - bits.TrailingZeros(uint(n)), closed: make(partitionStamps, n), recorded: make(partitionStamps, n),
-		purgeable: make(partitionStamps, n), confirmed: make(partitionStamps, n), ended: make([]atomic.Pointer[endedActors], n)}
+		purgeable: make(partitionStamps, n), confirmed: make(partitionStamps, n), ended: make([]atomic.Pointer[retiredWriterIDs], n)}
 }
 
 // currentTable returns the horizon table, creating it if necessary. An epoch must be installed.
@@ -297,7 +297,7 @@ func (t *horizonTable) encodeSettings(partitions, reset ring.Set) (settings []Se
 		var b []byte
 		for q := first; q < end; q++ {
 			if invariants.Enabled {
-				t.checkOrder(q)
+				t.assertTimestampsOrdered(q)
 			}
 			recorded := t.recorded[q].Load()
 			if reset.Has(q) {
@@ -378,9 +378,9 @@ func (h *Horizons) LowestHorizon() uint64 {
 	return lowest
 }
 
-// noteRoundCompleted records that the partitions' replicas were found equal, for OldestHorizonAge. Call it before
+// noteReplicasInSync records that the partitions' replicas were found equal, for OldestHorizonAge. Call it before
 // storing the new horizon, with Store.changing held.
-func (h *Horizons) noteRoundCompleted(partitions ring.Set, horizon uint64) {
+func (h *Horizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
 	t := h.currentTable()
 	now := h.store.Clock.StampFromNow(0)
 	for p := range partitions.All() {
@@ -425,7 +425,7 @@ func (h *Horizons) AdvanceOnSingleNode() {
 		t.advanceClosedTimestamps(partitions, h.alone.stamp)
 		s.barrier.Drain()
 		if invariants.Enabled {
-			h.pruneLedger(partitions, h.alone.stamp)
+			h.pruneWriteLedger(partitions, h.alone.stamp)
 		}
 		t.recorded.raise(partitions, h.alone.stamp)
 		s.barrier.Drain()

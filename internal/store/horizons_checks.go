@@ -15,9 +15,9 @@ import (
 // This file contains the invariant checks for horizons, and the write ledger that they share with the checks for
 // moves. They run only under the build tag "invariants".
 
-// checkOrder asserts that purgeable <= recorded <= closed for partition p before the values are saved. A horizon
+// assertTimestampsOrdered asserts that purgeable <= recorded <= closed for partition p before the values are saved. A horizon
 // above the closed timestamp would admit a write whose tombstone has been purged.
-func (t *horizonTable) checkOrder(p int) {
+func (t *horizonTable) assertTimestampsOrdered(p int) {
 	purgeable := t.purgeable[p].Load()
 	recorded := t.recorded[p].Load()
 	closed := t.closed[p].Load()
@@ -48,7 +48,7 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 	if err != nil && !errors.Is(err, lsm.ErrUncertain) {
 		return
 	}
-	s.withLedger(s.Place(), func(_ *writeLedger, own *nodeLedger) {
+	s.withWriteLedger(s.Place(), func(_ *writeLedger, own *nodeLedger) {
 		for i := range w.batch {
 			rec := &w.batch[i]
 			own.noteSeen(rec)
@@ -59,7 +59,7 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 	})
 }
 
-// checkOwnersAgree asserts that advancing the horizon to stamp passes no write that one owner has and another lacks. It
+// assertOwnersHaveSameWrites asserts that advancing the horizon to stamp passes no write that one owner has and another lacks. It
 // guards against this sequence:
 //
 //  1. Owners A and B take a delete, which C misses.
@@ -68,10 +68,10 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 //
 // The test scenario awhileAway in package repair reproduces it. During a move a new owner is in C's position, so no
 // horizon round may run then.
-func (h *Horizons) checkOwnersAgree(partitions ring.Set, stamp uint64) {
+func (h *Horizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
-	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
+	h.store.withWriteLedger(place, func(l *writeLedger, _ *nodeLedger) {
 		for uid, holder := range l.nodes {
 			for _, w := range holder.writes {
 				p := place.Ring.Partition(w.token)
@@ -87,13 +87,13 @@ func (h *Horizons) checkOwnersAgree(partitions ring.Set, stamp uint64) {
 			}
 		}
 	})
-	h.pruneLedger(partitions, stamp)
+	h.pruneWriteLedger(partitions, stamp)
 }
 
-// pruneLedger stops tracking the writes at or below a new GC horizon, because replicas may purge them from now on.
-func (h *Horizons) pruneLedger(partitions ring.Set, stamp uint64) {
+// pruneWriteLedger stops tracking the writes at or below a new GC horizon, because replicas may purge them from now on.
+func (h *Horizons) pruneWriteLedger(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
-	h.store.withLedger(place, func(l *writeLedger, _ *nodeLedger) {
+	h.store.withWriteLedger(place, func(l *writeLedger, _ *nodeLedger) {
 		for _, a := range l.nodes {
 			a.writes = slices.DeleteFunc(a.writes, func(w loggedWrite) bool {
 				return partitions.Has(place.Ring.Partition(w.token)) && w.dot.Stamp <= stamp
@@ -130,9 +130,9 @@ type loggedWrite struct {
 // A ledgerKey is the key of a cluster's writeLedger in the simulation's ghost state.
 type ledgerKey struct{ cluster [16]byte }
 
-// withLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
+// withWriteLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a
 // simulation.
-func (s *Store) withLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
+func (s *Store) withWriteLedger(place *Place, f func(l *writeLedger, own *nodeLedger)) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return

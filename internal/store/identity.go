@@ -49,8 +49,8 @@ type LocalNode struct {
 
 // PlainActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
 // may be retried with a new timestamp.
-func (s *LocalNode) PlainActor(finality paxos.RetryClass) uint64 {
-	return s.Actor&^3 | uint64(finality)
+func (s *LocalNode) PlainActor(retryClass paxos.RetryClass) uint64 {
+	return s.Actor&^3 | uint64(retryClass)
 }
 
 // CausalActor returns the writer ID for causal writes. It differs from Actor because a version vector entry
@@ -173,7 +173,7 @@ func (s *Store) checkDataNotWiped() error {
 	}
 	last := id.Chain[len(id.Chain)-1]
 	switch r := last.Ring; {
-	case isRemovedIn(last, id.UID):
+	case isNodeRemovedInEpoch(last, id.UID):
 		// The node had been removed from its cluster, so its data is not needed.
 		return nil
 	case len(r.Nodes()) <= 1 || !r.Replicated():
@@ -291,8 +291,8 @@ func (s *Store) readIdentity() (Identity, error) {
 }
 
 // SaveIdentity updates the identity file. A failure is only logged, because the engine has the primary copy.
-func (s *Store) SaveIdentity(chain []*topology.Epoch) {
-	if err := s.writeIdentity(s.identityPath(), &Identity{s.cfg.Cluster, s.Self.ID, s.Self.UID, chain}); err != nil {
+func (s *Store) SaveIdentity(epochs []*topology.Epoch) {
+	if err := s.writeIdentity(s.identityPath(), &Identity{s.cfg.Cluster, s.Self.ID, s.Self.UID, epochs}); err != nil {
 		s.life.Logger.Warn("kvstore: the second copy of the node's identity is not up to date", "err", err)
 	}
 }

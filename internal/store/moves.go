@@ -113,10 +113,10 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 	return st, gains, nil
 }
 
-// checkStoredThroughoutRead returns an error unless the node stored the tokens lo to hi during a whole read. The
+// checkRangeNotMovedSince returns an error unless the node stored the tokens lo to hi during a whole read. The
 // first argument is the state when the read began. A read that overlaps with dropping the partition would wrongly
 // report "not found".
-func (m *PartitionMoves) checkStoredThroughoutRead(before *moveState, lo, hi uint64) error {
+func (m *PartitionMoves) checkRangeNotMovedSince(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
 		return nil
@@ -166,7 +166,7 @@ func (m *PartitionMoves) DropLeftover() error {
 		return nil
 	}
 	if invariants.Enabled {
-		st.checkDroppable()
+		st.assertSafeToDrop()
 	}
 	m.tables.Lock()
 	defer m.tables.Unlock()
@@ -233,7 +233,7 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 		}
 	}
 	if invariants.Enabled {
-		m.checkStreamed(place, done)
+		m.assertStreamedAllWrites(place, done)
 	}
 	gains := done.Without(place.Owned)
 	// ApplyWrite over the old owners' Paxos promises by promising the current time for all keys. That time is high
@@ -241,7 +241,7 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 	// replicas, the new majority may consist of nodes that never saw a ballot.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
-		if err := s.Ballots.promiseRangesLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
+		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
 			return err
 		}
 	}

@@ -12,10 +12,10 @@ import (
 // This file contains the invariant checks for moves. They run only under the build tag "invariants", and use the
 // write ledger in horizons_checks.go.
 
-// checkNewEpoch asserts that this node becomes an owner only of partitions that it has streamed, and updates the
+// assertNewPartitionsWereStreamed asserts that this node becomes an owner only of partitions that it has streamed, and updates the
 // ledger for the new placement. old is nil for a process's first epoch.
-func (m *PartitionMoves) checkNewEpoch(old, place *Place) {
-	m.store.withLedger(place, func(_ *writeLedger, own *nodeLedger) {
+func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
+	m.store.withWriteLedger(place, func(_ *writeLedger, own *nodeLedger) {
 		if old == nil {
 			// Forget the previous process's writes, which it may have lost without noticing.
 			own.store = m.store
@@ -35,10 +35,10 @@ func (m *PartitionMoves) checkNewEpoch(old, place *Place) {
 
 // noteStreamed adds a streamed record, which bypasses the WAL, to the ledger.
 func (in *StreamIngester) noteStreamed(rec lsm.Record) {
-	in.store.withLedger(in.place, func(_ *writeLedger, own *nodeLedger) { own.noteSeen(&rec) })
+	in.store.withWriteLedger(in.place, func(_ *writeLedger, own *nodeLedger) { own.noteSeen(&rec) })
 }
 
-// checkStreamed asserts that this node has every write that the partitions' old owners had when the move began.
+// assertStreamedAllWrites asserts that this node has every write that the partitions' old owners had when the move began.
 // Later writes included the new owners in their quorums. It guards against this sequence:
 //
 //  1. Old owners A and B acknowledge a write, which C misses.
@@ -46,8 +46,8 @@ func (in *StreamIngester) noteStreamed(rec lsm.Record) {
 //  3. A and B drop the partition, and with it the only copies.
 //
 // The test scenario missedPutsMove in package move reproduces it.
-func (m *PartitionMoves) checkStreamed(place *Place, partitions ring.Set) {
-	m.store.withLedger(place, func(l *writeLedger, own *nodeLedger) {
+func (m *PartitionMoves) assertStreamedAllWrites(place *Place, partitions ring.Set) {
+	m.store.withWriteLedger(place, func(l *writeLedger, own *nodeLedger) {
 		for i, member := range place.Members {
 			source := l.ledgerForNode(member.UID)
 			for _, w := range source.writes {
@@ -65,8 +65,8 @@ func (m *PartitionMoves) checkStreamed(place *Place, partitions ring.Set) {
 	})
 }
 
-// checkDroppable asserts that no partition about to be dropped is one that other nodes expect this node to have.
-func (st *moveState) checkDroppable() {
+// assertSafeToDrop asserts that no partition about to be dropped is one that other nodes expect this node to have.
+func (st *moveState) assertSafeToDrop() {
 	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first",
 		"partitions are dropped that epoch %d has this node own", st.place.Number)
 	invariants.Check(!st.leftover.Overlaps(st.received), "commit-on-word", "partitions are dropped that this node has reported as pulled")

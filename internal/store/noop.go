@@ -8,17 +8,17 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// maxNoOpChecks limits the goroutines started by checkNoOpProposals. At the limit, further records are not checked.
+// maxNoOpChecks limits the goroutines started by dropResurrectedSiblingsAsync. At the limit, further records are not checked.
 const maxNoOpChecks = 256
 
-// checkNoOpProposals keeps Paxos from resurrecting an overwritten value (rule: missed-seal). A no-op proposal
+// dropResurrectedSiblingsAsync keeps Paxos from resurrecting an overwritten value (rule: missed-seal). A no-op proposal
 // rewrites an existing value under a new ballot. If a local causal write has already replaced that value, merging r
 // brings it back as a sibling, so a second write removes it again. The merge itself cannot do that, because it must
 // yield the same bytes in any order (invariant I2).
 //
-// checkNoOpProposals never blocks. If its background read of the local record comes too late, as on a saturated
+// dropResurrectedSiblingsAsync never blocks. If its background read of the local record comes too late, as on a saturated
 // disk, the sibling stays.
-func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
+func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasNoOp(&r.Record) {
 		return
 	}
@@ -41,14 +41,14 @@ func (s *Store) checkNoOpProposals(epoch uint64, r *replica.KeyRecord) {
 			// be ignored, because an empty record causes no write below.
 			own, _ = s.ReadWithDeadline(incoming.Key, run.Now().Add(s.life.MaxRequest))
 		}
-		s.dropSupersededNoOps(epoch, incoming, own)
+		s.dropResurrectedSiblings(epoch, incoming, own)
 	})
 }
 
-// dropSupersededNoOps merges the incoming and the local record, and stores the result without the values that Paxos
+// dropResurrectedSiblings merges the incoming and the local record, and stores the result without the values that Paxos
 // re-proposed after they had been overwritten locally. It does nothing if there are no such values, or if the GC
 // horizon has moved since the local record was read.
-func (s *Store) dropSupersededNoOps(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
+func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
 	merged, dropped := paxos.WithoutReplacedNoOps(incoming.Record, own.Record)
 	if !dropped {
 		return

@@ -39,8 +39,8 @@ type Place struct {
 }
 
 // newPlace returns the placement of the node uid in the last epoch of chain.
-func newPlace(chain []*topology.Epoch, uid uint64) *Place {
-	pl := &Place{Epoch: chain[len(chain)-1], successors: map[uint64]uint64{}}
+func newPlace(epochs []*topology.Epoch, uid uint64) *Place {
+	pl := &Place{Epoch: epochs[len(epochs)-1], successors: map[uint64]uint64{}}
 	pl.sumKey = sums.NewRecordHasher(pl.Cluster)
 	pl.Self = int32(slices.IndexFunc(pl.Members, func(m topology.Member) bool { return m.UID == uid }))
 	if pl.Self >= 0 && pl.Standing(int(pl.Self)).Expelled {
@@ -57,7 +57,7 @@ func newPlace(chain []*topology.Epoch, uid uint64) *Place {
 		pl.Pulls = pl.Gains()
 	}
 	for _, m := range pl.Members {
-		for _, old := range topology.Former(chain, m) {
+		for _, old := range topology.Former(epochs, m) {
 			pl.successors[old] = m.UID
 		}
 	}
@@ -143,10 +143,10 @@ func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	return lost
 }
 
-// reassignedWithoutMove returns the partitions that have gained an owner since the old epoch without data being
+// partitionsReassignedWithoutCopy returns the partitions that have gained an owner since the old epoch without data being
 // copied, as happens when a node joins an empty cluster. A node that replaces a lost directory does not count as a
 // new owner.
-func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Epoch) ring.Set {
+func (pl *Place) partitionsReassignedWithoutCopy(old *topology.Epoch, epochs []*topology.Epoch) ring.Set {
 	if pl.Movable() {
 		return nil
 	}
@@ -158,7 +158,7 @@ func (pl *Place) reassignedWithoutMove(old *topology.Epoch, chain []*topology.Ep
 	}
 	return pl.Ring.Select(func(p int) bool {
 		before := owners(old, p)
-		for _, e := range chain[old.Number:] {
+		for _, e := range epochs[old.Number:] {
 			after := owners(e, p)
 			if slices.ContainsFunc(after, func(uid uint64) bool { return !slices.Contains(before, uid) }) {
 				return true
@@ -187,31 +187,31 @@ func (s *Store) ReplyHeaderAt(now time.Time, status replica.Status) replica.Repl
 }
 
 // LoadEpochs reads the known epochs, oldest first, and the topology agent's saved state.
-func (s *Store) LoadEpochs() (chain []*topology.Epoch, state []byte, err error) {
-	chain, err = s.storedEpochs()
+func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error) {
+	epochs, err = s.storedEpochs()
 	if err != nil {
 		return nil, nil, errs.FromOpen(s.cfg.Dir, err)
 	}
 	if s.Damage.HasLostSystemKeys() {
 		id, err := s.readIdentity()
-		if n := len(id.Chain); n > 0 && (len(chain) == 0 || id.Chain[n-1].Number > chain[len(chain)-1].Number) {
-			chain = id.Chain
+		if n := len(id.Chain); n > 0 && (len(epochs) == 0 || id.Chain[n-1].Number > epochs[len(epochs)-1].Number) {
+			epochs = id.Chain
 		}
-		if len(chain) == 0 {
+		if len(epochs) == 0 {
 			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w",
 				s.cfg.Dir, wording.Of(startEmptyAdvice), errors.Join(errs.Corrupt, err))
 		}
 		s.JoinFence.MarkHasData() // The node may have had data, so it must not promise that it has none.
 	}
-	if n := len(chain); n > 0 {
-		if err := s.Horizons.load(chain[n-1].Ring.Partitions()); err != nil {
+	if n := len(epochs); n > 0 {
+		if err := s.Horizons.load(epochs[n-1].Ring.Partitions()); err != nil {
 			return nil, nil, errs.FromOpen(s.cfg.Dir, err)
 		}
 	}
-	return chain, s.Keys.Get(keyTopology), nil
+	return epochs, s.Keys.Get(keyTopology), nil
 }
 
-func (s *Store) storedEpochs() (chain []*topology.Epoch, err error) {
+func (s *Store) storedEpochs() (epochs []*topology.Epoch, err error) {
 	if b := s.Keys.Get(keyNewest); b != nil {
 		e, err := topology.DecodeEpoch(b)
 		if err != nil {
@@ -222,13 +222,13 @@ func (s *Store) storedEpochs() (chain []*topology.Epoch, err error) {
 	for n := uint64(1); ; n++ {
 		b := s.Keys.Get(epochKey(n))
 		if b == nil {
-			return chain, nil
+			return epochs, nil
 		}
 		e, err := topology.DecodeEpoch(b)
 		if err != nil {
 			return nil, fmt.Errorf("%w: epoch %d: %w", errs.Corrupt, n, err)
 		}
-		chain = append(chain, e)
+		epochs = append(epochs, e)
 	}
 }
 
@@ -247,8 +247,8 @@ func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {
 }
 
 // SaveFirstEpoch durably stores the epoch with which this node bootstraps a cluster. It is called before ResumeFromEpochs.
-func (s *Store) SaveFirstEpoch(chain []*topology.Epoch) error {
-	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, chain), s.Loading.beginLoading(newPlace(chain, s.Self.UID))...)...))
+func (s *Store) SaveFirstEpoch(epochs []*topology.Epoch) error {
+	return errs.FromEngine(s.Keys.Set(append(epochSettings(nil, epochs), s.Loading.beginLoading(newPlace(epochs, s.Self.UID))...)...))
 }
 
 func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) {
@@ -268,11 +268,11 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 
 // ResumeFromEpochs installs the last epoch of a loaded chain while the node is opening. If system keys were lost, it saves
 // the chain and the topology agent's state again.
-func (s *Store) ResumeFromEpochs(chain []*topology.Epoch, state []byte) error {
-	s.SaveIdentity(chain)
-	s.place.Store(newPlace(chain, s.Self.UID))
+func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
+	s.SaveIdentity(epochs)
+	s.place.Store(newPlace(epochs, s.Self.UID))
 	if invariants.Enabled {
-		s.Moves.checkNewEpoch(nil, s.Place())
+		s.Moves.assertNewPartitionsWereStreamed(nil, s.Place())
 	}
 	s.Moves.load(s.Place())
 	err := s.Loading.resumeLoading(s.Place())
@@ -280,7 +280,7 @@ func (s *Store) ResumeFromEpochs(chain []*topology.Epoch, state []byte) error {
 		err = s.Damage.UpdateReplacementState()
 	}
 	if err == nil && s.Damage.HasLostSystemKeys() {
-		err = s.Keys.setOrDefer(append(epochSettings(state, chain), s.Moves.state.Load().encodeSettings()...)...)
+		err = s.Keys.setOrDefer(append(epochSettings(state, epochs), s.Moves.state.Load().encodeSettings()...)...)
 	}
 	if err != nil {
 		return errs.FromOpen(s.cfg.Dir, err)
@@ -297,10 +297,10 @@ func (s *Store) ResumeFromEpochs(chain []*topology.Epoch, state []byte) error {
 //
 // Invariant: every write accepted in an earlier epoch is visible to snapshots before this node answers any request
 // in the new epoch.
-func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish func()) (err error) {
+func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish func()) (err error) {
 	old := s.Place()
-	place := newPlace(chain, s.Self.UID)
-	learned := chain
+	place := newPlace(epochs, s.Self.UID)
+	learned := epochs
 	var more []Setting
 	if old == nil {
 		more, err = s.Damage.beginReplacingLostNode(place)
@@ -309,7 +309,7 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 		}
 		more = append(more, s.Loading.beginLoading(place)...)
 	} else if !place.Movable() {
-		learned = chain[old.Number:]
+		learned = epochs[old.Number:]
 	}
 	// End Paxos leases only after the epoch change. That wakes waiting prepare requests, which would be rejected
 	// during the change.
@@ -337,7 +337,7 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 			reset = old.Owned
 		}
 	} else if old != nil {
-		reset = place.reassignedWithoutMove(old.Epoch, chain)
+		reset = place.partitionsReassignedWithoutCopy(old.Epoch, epochs)
 		save = reset
 	}
 	more = slices.Concat(more, t.encodeSettings(save, reset), moves.encodeSettings())
@@ -353,7 +353,7 @@ func (s *Store) InstallEpochs(chain []*topology.Epoch, state []byte, publish fun
 		s.tree.Isolate()
 	}
 	if invariants.Enabled {
-		s.Moves.checkNewEpoch(old, place)
+		s.Moves.assertNewPartitionsWereStreamed(old, place)
 	}
 	s.place.Store(place)
 	s.Sums.noteNewEpoch()

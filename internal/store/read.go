@@ -65,7 +65,7 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	horizon := s.Horizons.horizonForToken(token)
 	check := s.beginReadCheck(token)
 	s.tree.VisitMemory(token, key, func(rec lsm.Record, found bool) {
-		if s.Moves.checkStoredThroughoutRead(moves, token, token) != nil {
+		if s.Moves.checkRangeNotMovedSince(moves, token, token) != nil {
 			return
 		}
 		c := LocalRecord{Horizon: HorizonDot(horizon)}
@@ -111,7 +111,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 	check := s.beginReadCheck(token)
 	var moved error
 	err := s.tree.Visit(token, key, func(rec lsm.Record, found bool) {
-		moved = s.Moves.checkStoredThroughoutRead(moves, token, token)
+		moved = s.Moves.checkRangeNotMovedSince(moves, token, token)
 		if moved != nil {
 			return
 		}
@@ -127,7 +127,7 @@ func (s *Store) visitRecord(key []byte, use func(LocalRecord)) error {
 		use(c)
 	})
 	if err != nil {
-		return cmp.Or(s.Moves.checkStoredThroughoutRead(moves, token, token), errs.FromEngine(err))
+		return cmp.Or(s.Moves.checkRangeNotMovedSince(moves, token, token), errs.FromEngine(err))
 	}
 	return moved
 }
@@ -169,7 +169,7 @@ func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 // throughout.
 func (s *Store) BeginScan(lo, hi uint64) (end func() error) {
 	moves := s.Moves.state.Load()
-	return func() error { return s.Moves.checkStoredThroughoutRead(moves, lo, hi) }
+	return func() error { return s.Moves.checkRangeNotMovedSince(moves, lo, hi) }
 }
 
 // StartRead runs read on a separate goroutine, so that the caller can time out if the disk hangs. It returns false if
@@ -183,13 +183,13 @@ func (s *Store) StartPeerRead(read func()) bool { return s.peerReaders.Run(read)
 // hasRecordInMemory reports, without reading the disk, whether rec or a later version is stored and no unfinished
 // Paxos round can undo that. The second result identifies the later version, if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
-	s.VisitInMemory(rec.Key, func(c LocalRecord) { held, newer = c.coversRecord(ToReplicaRecord(*rec)) })
+	s.VisitInMemory(rec.Key, func(c LocalRecord) { held, newer = c.containsOrSupersedes(ToReplicaRecord(*rec)) })
 	return held, newer
 }
 
-// coversRecord reports whether c is at least as new as r, and no unfinished Paxos round can undo that. If c has
+// containsOrSupersedes reports whether c is at least as new as r, and no unfinished Paxos round can undo that. If c has
 // overwritten r, the second result is the dot of c.
-func (c *LocalRecord) coversRecord(r replica.Record) (held bool, newer vclock.Dot) {
+func (c *LocalRecord) containsOrSupersedes(r replica.Record) (held bool, newer vclock.Dot) {
 	neitherCausal := !c.Causal && !r.Causal
 	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()
 	if overwritten {

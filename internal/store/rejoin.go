@@ -19,12 +19,12 @@ import (
 // (rule: set-aside).
 
 const (
-	// formerDir is the subdirectory that holds the data most recently set aside.
-	formerDir = "former"
-	// coldName is a file in formerDir that names the old engine's subdirectory of Config.ColdDir.
-	coldName = "cold"
-	// claimName is the name of the file that stores a MembershipClaim, encoded as an Identity.
-	claimName = "claim"
+	// setAsideDir is the subdirectory that holds the data most recently set aside.
+	setAsideDir = "former"
+	// coldDirFileName is a file in setAsideDir that names the old engine's subdirectory of Config.ColdDir.
+	coldDirFileName = "cold"
+	// membershipClaimFileName is the name of the file that stores a MembershipClaim, encoded as an Identity.
+	membershipClaimFileName = "claim"
 )
 
 // A MembershipClaim records that this node bootstrapped its own cluster by mistake. It was started with an empty directory,
@@ -35,7 +35,7 @@ type MembershipClaim struct {
 }
 
 // ClaimPath returns the path of the file that SaveClaim writes.
-func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, claimName) }
+func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, membershipClaimFileName) }
 
 // SaveClaim makes a MembershipClaim durable.
 func (s *Store) SaveClaim(c MembershipClaim) error {
@@ -59,8 +59,8 @@ func (s *Store) LoadClaim() (c MembershipClaim, ok bool) {
 // HasNoUserData reports whether the directory holds no user data.
 func (s *Store) HasNoUserData() bool { return !s.JoinFence.hasData.Load() }
 
-// isRemovedIn reports whether the node uid is missing from e or has been expelled.
-func isRemovedIn(e *topology.Epoch, uid uint64) bool {
+// isNodeRemovedInEpoch reports whether the node uid is missing from e or has been expelled.
+func isNodeRemovedInEpoch(e *topology.Epoch, uid uint64) bool {
 	i := slices.IndexFunc(e.Members, func(m topology.Member) bool { return m.UID == uid })
 	return i < 0 || e.Standing(i).Expelled
 }
@@ -73,7 +73,7 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 		return nil
 	}
 	last := chain[len(chain)-1]
-	rejoinsAfterDismissal := s.cfg.Rejoin && isRemovedIn(last, s.Self.UID)
+	rejoinsAfterDismissal := s.cfg.Rejoin && isNodeRemovedInEpoch(last, s.Self.UID)
 	if s.cfg.Abandoned || rejoinsAfterDismissal {
 		return last
 	}
@@ -86,14 +86,14 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 	return nil
 }
 
-// setDataAside closes the store and moves the engine's directory into formerDir. The rename is the commit point. After
+// setDataAside closes the store and moves the engine's directory into setAsideDir. The rename is the commit point. After
 // a crash before it, the next start repeats all steps.
 func (s *Store) setDataAside(join *topology.Epoch) error {
-	former := path.Join(s.cfg.Dir, formerDir)
-	err := s.prepareFormerDir(former, join)
+	former := path.Join(s.cfg.Dir, setAsideDir)
+	err := s.prepareSetAsideDir(former, join)
 	err = cmp.Or(err, s.Close())
 	if err == nil {
-		err = s.moveEngine(former)
+		err = s.moveEngineAside(former)
 	}
 	if err != nil {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w",
@@ -105,9 +105,9 @@ func (s *Store) setDataAside(join *topology.Epoch) error {
 	return nil
 }
 
-// prepareFormerDir removes previously set-aside data from former, and writes all files that must exist after the
+// prepareSetAsideDir removes previously set-aside data from former, and writes all files that must exist after the
 // rename.
-func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
+func (s *Store) prepareSetAsideDir(former string, join *topology.Epoch) error {
 	fsys := s.cfg.FS
 	engine := s.tree.Identity()
 	chain, err := s.storedEpochs()
@@ -118,10 +118,10 @@ func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 		return err
 	}
 	cold := hex.EncodeToString(engine[:])
-	if err := s.removeFormerEngine(former, cold); err != nil {
+	if err := s.removeSetAsideEngine(former, cold); err != nil {
 		return err
 	}
-	if err := replaceFile(fsys, path.Join(former, coldName), []byte(cold)); err != nil {
+	if err := replaceFile(fsys, path.Join(former, coldDirFileName), []byte(cold)); err != nil {
 		return err
 	}
 	id := Identity{s.cfg.Cluster, s.Self.ID, s.Self.UID, chain}
@@ -132,16 +132,16 @@ func (s *Store) prepareFormerDir(former string, join *topology.Epoch) error {
 	return s.writeIdentity(s.identityPath(), &id)
 }
 
-// removeFormerEngine deletes the engine data that an earlier rejoin set aside, including its cold tables. keep
+// removeSetAsideEngine deletes the engine data that an earlier rejoin set aside, including its cold tables. keep
 // names the current engine's cold directory, which is never deleted.
-func (s *Store) removeFormerEngine(former, keep string) error {
+func (s *Store) removeSetAsideEngine(former, keep string) error {
 	fsys := s.cfg.FS
 	if _, err := fsys.Stat(DataDir(former)); errors.Is(err, fs.ErrNotExist) {
 		// Keep the cold tables. An operator may have moved the engine's directory elsewhere, and it still needs
 		// them.
 		return nil
 	}
-	cold, _ := readFile(fsys, path.Join(former, coldName))
+	cold, _ := readFile(fsys, path.Join(former, coldDirFileName))
 	id, err := hex.DecodeString(string(cold))
 	namesEngine := err == nil && len(id) == 16 // validate the name before using it in a path to delete
 	if namesEngine && string(cold) != keep && s.cfg.ColdDir != "" {
@@ -155,8 +155,8 @@ func (s *Store) removeFormerEngine(former, keep string) error {
 	return RemoveAll(fsys, DataDir(former))
 }
 
-// moveEngine moves the closed engine into former, unless another process has opened it meanwhile.
-func (s *Store) moveEngine(former string) error {
+// moveEngineAside moves the closed engine into former, unless another process has opened it meanwhile.
+func (s *Store) moveEngineAside(former string) error {
 	fsys := s.cfg.FS
 	data := DataDir(s.cfg.Dir)
 	lock, err := fsys.Lock(path.Join(data, "lock"))

@@ -46,18 +46,18 @@ func (f staleDirState) encodeSetting() Setting {
 	return Setting{keyStaleDir, b}
 }
 
-// realLosses returns the damaged ranges that represent lost data rather than a stale directory.
-func (f staleDirState) realLosses(damaged []lsm.Range) []lsm.Range {
+// withoutStaleMarkers returns the damaged ranges that represent lost data rather than a stale directory.
+func (f staleDirState) withoutStaleMarkers(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
-// provenHorizons returns a timestamp for each partition. If the directory lacks a key written at or below it, the
+// lastValidGCHorizons returns a timestamp for each partition. If the directory lacks a key written at or below it, the
 // key was deleted. The timestamp is 0 for partitions that have lost data.
-func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
+func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
 	incomplete := partitionsInRanges(place, damaged)
-	lost := partitionsInRanges(place, former.realLosses(damaged))
+	lost := partitionsInRanges(place, former.withoutStaleMarkers(damaged))
 	for p := range former.horizons {
 		switch {
 		case lost.Has(p):
@@ -74,7 +74,7 @@ func (s *Store) provenHorizons(damaged []lsm.Range) []uint64 {
 // before this node recovers from it.
 func (h *Horizons) LastProvenHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
-	for _, stamp := range h.store.provenHorizons(h.store.tree.Damaged()) {
+	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
 		horizons = append(horizons, HorizonDot(stamp))
 	}
 	return horizons
@@ -84,13 +84,13 @@ func (h *Horizons) LastProvenHorizons() []vclock.Dot {
 // writes.
 func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	unsynced := func(r lsm.Range) bool { return r.File == 0 }
-	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().realLosses(damaged), unsynced))
+	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().withoutStaleMarkers(damaged), unsynced))
 }
 
-// markStale marks all partitions as incomplete, and preserves the current horizons in keyStaleDir.
-func (s *Store) markStale() error {
+// markDirectoryStale marks all partitions as incomplete, and preserves the current horizons in keyStaleDir.
+func (s *Store) markDirectoryStale() error {
 	before := s.tree.Damaged()
-	next := staleDirState{horizons: s.provenHorizons(before)}
+	next := staleDirState{horizons: s.lastValidGCHorizons(before)}
 	if s.Place().Alone() {
 		// The directory dates from a single-node cluster. With its GC horizons, later members' writes would look
 		// like purged deletes.

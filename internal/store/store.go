@@ -144,7 +144,7 @@ func openDir(life *run.Lifecycle, cfg Config) (*Store, error) {
 	if err := CheckBackupFinished(cfg.FS, cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := s.checkNotBackupParent(); err != nil {
+	if err := s.checkDirIsNotParentOfBackups(); err != nil {
 		return nil, err
 	}
 	if err := checkNotParentOrChildOfNode(cfg.FS, cfg.Dir); err != nil {
@@ -269,7 +269,7 @@ func (s *Store) Start() {
 	if !s.Place().Alone() {
 		// Cover the Paxos promises that the restart forgot. A single node need not, because its proposals ended
 		// with its previous process.
-		s.Ballots.restoreRangePromise()
+		s.Ballots.restorePromisesAfterRestart()
 	}
 	if s.Place().Alone() {
 		s.Horizons.alone.stamp = s.Clock.PreviousRunCeiling() // no earlier run issued a higher timestamp

@@ -13,8 +13,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// slotsInFlight is the number of checksum time buckets that cover the longest time a write can be in flight.
-const slotsInFlight = 3
+// bucketsPerWriteTimeout is the number of checksum time buckets that cover the longest time a write can be in flight.
+const bucketsPerWriteTimeout = 3
 
 // PartitionChecksums maintains a checksum per partition of the records written since the GC horizon. Replicas with
 // equal checksums have the same records, so anti-entropy need not read them (rule: equal-sums).
@@ -65,7 +65,7 @@ func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.R
 // BucketWidth returns the range of timestamps that share one checksum bucket.
 func (s *PartitionChecksums) BucketWidth() uint64 {
 	life := s.store.life
-	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/slotsInFlight, 1)
+	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/bucketsPerWriteTimeout, 1)
 }
 
 // add applies the checksums of a completed write. It ignores a write from an earlier generation, whose records may
@@ -76,7 +76,7 @@ func (s *PartitionChecksums) add(t *checksumDelta) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refreshLocked()
+	s.resetIfGenerationChangedLocked()
 	if t.generation == s.mu.moment {
 		s.mu.table.Add(t.terms)
 	}
@@ -98,7 +98,7 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	width := s.BucketWidth()
 	incomplete := s.store.Damage.IncompletePartitions()
 	s.mu.Lock()
-	s.refreshLocked()
+	s.resetIfGenerationChangedLocked()
 	for p := range partitions.All() {
 		horizon := s.store.Horizons.ForPartition(p).Recorded
 		countsAll := s.mu.known.Has(p) && !incomplete.Has(p)
@@ -122,12 +122,12 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 	return all
 }
 
-// noteHorizonRecorded marks the partitions' checksums as valid after the GC horizon has advanced, and drops the
+// noteHorizonAdvanced marks the partitions' checksums as valid after the GC horizon has advanced, and drops the
 // time buckets below it. It does nothing if the epoch has changed or data was lost in the meantime.
-func (s *PartitionChecksums) noteHorizonRecorded(partitions ring.Set, horizon uint64, began Generation) {
+func (s *PartitionChecksums) noteHorizonAdvanced(partitions ring.Set, horizon uint64, began Generation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refreshLocked()
+	s.resetIfGenerationChangedLocked()
 	if began != s.mu.moment {
 		return
 	}
@@ -143,14 +143,14 @@ func (s *PartitionChecksums) noteHorizonRecorded(partitions ring.Set, horizon ui
 func (s *PartitionChecksums) noteNewEpoch() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refreshLocked()
+	s.resetIfGenerationChangedLocked()
 	if !s.store.JoinFence.hasData.Load() && !s.store.Damage.NeedsRecovery() && defences.JoinFence {
 		s.mu.known = s.store.Place().Owned.Union(s.mu.known)
 	}
 }
 
-// refreshLocked resets the checksums if the generation has changed. s.mu must be held.
-func (s *PartitionChecksums) refreshLocked() {
+// resetIfGenerationChangedLocked resets the checksums if the generation has changed. s.mu must be held.
+func (s *PartitionChecksums) resetIfGenerationChangedLocked() {
 	place := s.store.Place()
 	if now := s.store.Generation(place.Number); now != s.mu.moment {
 		s.mu.moment = now

@@ -19,7 +19,7 @@ import (
 type ExpiryWatermark struct {
 	life    *run.Lifecycle
 	current atomic.Pointer[passedDeadline]
-	lost    atomic.Pointer[lostWatermark]
+	lost    atomic.Pointer[forgottenExpiryRange]
 }
 
 // A passedDeadline is a TTL deadline that has passed on some member's clock, and how long to remember it.
@@ -28,8 +28,8 @@ type passedDeadline struct {
 	keepUntil time.Time // measured with run.Now
 }
 
-// A lostWatermark describes the values that the node may have reported as expired just before it restarted.
-type lostWatermark struct {
+// A forgottenExpiryRange describes the values that the node may have reported as expired just before it restarted.
+type forgottenExpiryRange struct {
 	minDeadline, maxDeadline int64     // in Unix milliseconds
 	maxStamp                 uint64    // Values with a higher stamp were written after the restart.
 	keepUntil                time.Time // measured with run.Now
@@ -81,7 +81,7 @@ func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) bool {
 func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
-	w.lost.Store(&lostWatermark{
+	w.lost.Store(&forgottenExpiryRange{
 		minDeadline: began.Add(-offset).UnixMilli(),
 		maxDeadline: began.Add(offset).UnixMilli(),
 		maxStamp:    maxStamp,
@@ -99,11 +99,11 @@ func (w *ExpiryWatermark) MayBeLost() bool {
 // MayHaveForgottenExpiry reports whether the node may have reported a value in r as expired before it restarted,
 // and no longer knows that. This is possible only for MaxClockOffset after a restart.
 func (w *ExpiryWatermark) MayHaveForgottenExpiry(r *replica.Record) bool {
-	return w.lost.Load() != nil && w.lostWatermarkMayCover(r)
+	return w.lost.Load() != nil && w.mayHaveExpiredBeforeRestart(r)
 }
 
-// lostWatermarkMayCover is the slow path of MayHaveForgottenExpiry.
-func (w *ExpiryWatermark) lostWatermarkMayCover(r *replica.Record) bool {
+// mayHaveExpiredBeforeRestart is the slow path of MayHaveForgottenExpiry.
+func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 	lost := w.lost.Load()
 	if lost == nil || run.Since(lost.keepUntil) > 0 {
 		w.lost.Store(nil)

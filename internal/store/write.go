@@ -74,16 +74,16 @@ type Write struct {
 // An acceptedRecord holds what finish needs to know about a record, because the caller's memory may be invalid by
 // the time the WAL write completes.
 type acceptedRecord struct {
-	index         int        // index in Write.Records
-	tracksHistory bool       // the result of Store.tracksHistoryOf
-	parent        vclock.Dot // the plain write on which a strong write was built
-	carried       vclock.Dot // the ballot whose value a causal write carries as a sibling
+	index              int        // index in Write.Records
+	needsRetryTracking bool       // the result of Store.needsRetryTracking
+	parent             vclock.Dot // the plain write on which a strong write was built
+	carried            vclock.Dot // the ballot whose value a causal write carries as a sibling
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
-func (w *Write) addToBatch(i int, rec lsm.Record, tracksHistory bool) {
-	n := acceptedRecord{index: i, tracksHistory: tracksHistory}
-	if tracksHistory && rec.Max.Strong() {
+func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
+	n := acceptedRecord{index: i, needsRetryTracking: needsRetryTracking}
+	if needsRetryTracking && rec.Max.Strong() {
 		n.parent = paxos.ParentWriteOf(&w.Records[i].Record)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
@@ -91,7 +91,7 @@ func (w *Write) addToBatch(i int, rec lsm.Record, tracksHistory bool) {
 	}
 	// Rejecting a write as superseded guarantees that it was never the newest version here. Make the engine find an
 	// actual newer record, instead of inferring one from a table's maximum timestamp.
-	rec.Exact = tracksHistory && defences.ExactNewer
+	rec.Exact = needsRetryTracking && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
 }
@@ -145,18 +145,18 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 			}
 		}
 		if w.Source == replica.WrittenBack && len(w.Records) == 1 {
-			answered := s.answerIfStored(w, &rec)
+			answered := s.ackReadRepairIfStored(w, &rec)
 			if answered {
 				return Handled
 			}
 		}
 		switch j := s.Horizons.classifyWrite(place.Ring.Partition(rec.Token), &rec, w.Source); {
 		case j == replica.Take:
-			s.checkNoOpProposals(w.Epoch, &w.Records[i])
+			s.dropResurrectedSiblingsAsync(w.Epoch, &w.Records[i])
 			if invariants.Enabled {
 				s.assertDotIsUnique(w, &rec)
 			}
-			w.addToBatch(i, rec, s.tracksHistoryOf(w, &rec))
+			w.addToBatch(i, rec, s.needsRetryTracking(w, &rec))
 			w.checksums.addRecord(place, &w.Records[i], &rec)
 		case j == replica.Reread && w.CanReread && len(w.Records) == 1:
 			return Reread
@@ -168,10 +168,10 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 	return Handled
 }
 
-// tracksHistoryOf reports whether this node must remember if rec was ever the key's newest version. A coordinator
+// needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. A coordinator
 // needs that fact to retry a write without applying it twice (rule: plain-once). It is kept for plain and Paxos
 // writes, even those that arrive by repair, while the client's call may still be running.
-func (s *Store) tracksHistoryOf(w *Write, rec *lsm.Record) bool {
+func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
 	}
@@ -263,9 +263,9 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 	return rec, replica.OK
 }
 
-// answerIfStored completes a read repair without writing if its record is already stored or being written, and
+// ackReadRepairIfStored completes a read repair without writing if its record is already stored or being written, and
 // reports whether it did. Such redundant repairs are common, because a read does not query all owners.
-func (s *Store) answerIfStored(w *Write, rec *lsm.Record) bool {
+func (s *Store) ackReadRepairIfStored(w *Write, rec *lsm.Record) bool {
 	if s.Damage.IncompletePartitions() != nil {
 		return false
 	}
@@ -297,7 +297,7 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 		return false
 	}
 	rec, status := s.validateRecord(s.Place(), w, &w.Records[0])
-	held, newer := c.coversRecord(ToReplicaRecord(rec))
+	held, newer := c.containsOrSupersedes(ToReplicaRecord(rec))
 	if status != replica.OK || !held {
 		return false
 	}
@@ -459,7 +459,7 @@ func (w *Write) finish(err error) {
 		if client && w.Source == replica.WrittenBack {
 			*a = w.store.readRepairAnswer(rec.Token, rec.Max, rec.Newer)
 		}
-		if w.Source != replica.Fresh && n.tracksHistory && isNewest {
+		if w.Source != replica.Fresh && n.needsRetryTracking && isNewest {
 			w.store.Ballots.NoteRepairedWrite(rec.Token, rec.Max)
 		}
 		if !n.carried.IsZero() && !w.store.hasClientCallEnded(n.carried) {

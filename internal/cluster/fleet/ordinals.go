@@ -21,9 +21,9 @@ func compareOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// ownerToDisplace returns the owner that member i should replace, if any. It picks the highest ordinal above i that
+// higherOrdinalOwnerToReplace returns the owner that member i should replace, if any. It picks the highest ordinal above i that
 // is in i's zone or in a zone with more owners.
-func ownerToDisplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
+func higherOrdinalOwnerToReplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
 	for _, j := range owners {
@@ -44,7 +44,7 @@ func ownerToDisplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool
 func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
 	for _, i := range candidates {
-		owner, ok := ownerToDisplace(e, i, owners)
+		owner, ok := higherOrdinalOwnerToReplace(e, i, owners)
 		if ok {
 			owners[slices.Index(owners, owner)] = i
 		}
@@ -61,7 +61,7 @@ func HasDisplacedOwner(e *topology.Epoch) bool {
 	for _, centre := range membersByCentre(e) {
 		owners := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return e.Members[i].Weight == 0 })
 		for _, i := range centre {
-			_, ok := ownerToDisplace(e, i, owners)
+			_, ok := higherOrdinalOwnerToReplace(e, i, owners)
 			if ok {
 				return true
 			}

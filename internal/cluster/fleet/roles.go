@@ -34,7 +34,7 @@ type rolePlanner struct {
 // requires. It returns nil if e needs no change. waiting explains why an unavailable owner has not been replaced.
 // canSpare must report whether every write acknowledged by a quorum survives without the given members.
 func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, waiting, err error) {
-	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: AnnouncedPolicy(e, members), next: copyStandings(e)}
+	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: AnnouncedPolicy(e, members), next: copyMemberStates(e)}
 	if !e.Roles {
 		if s.policy.Owners > 0 {
 			next, err = e.WithRoles()
@@ -49,17 +49,17 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.isOwner(i) && (!members[i].Answered || members[i].Stop != 0) }) {
 		s.policy = e.Policy
 	}
-	s.recordStops()
+	s.recordShutdownStates()
 	if s.policy.Owners > 0 {
 		s.reinstateReturnedOwners()
 		for _, centre := range membersByCentre(e) {
 			s.chooseOwners(centre)
 		}
-		s.dropStandbys()
+		s.removeDeadStandbys()
 	} else if e.Policy.Owners > 0 {
-		s.promoteAll()
+		s.promoteAllStandbys()
 	}
-	if s.policy != e.Policy || !reflect.DeepEqual(s.next, copyStandings(e)) {
+	if s.policy != e.Policy || !reflect.DeepEqual(s.next, copyMemberStates(e)) {
 		next, err = e.WithStandings(s.policy, s.next)
 	}
 	return next, s.waiting, err
@@ -76,7 +76,7 @@ func HasMajority(e *topology.Epoch, isUp func(i int) bool) bool {
 	return reached > e.Voters()/2
 }
 
-func copyStandings(e *topology.Epoch) []topology.Standing {
+func copyMemberStates(e *topology.Epoch) []topology.Standing {
 	all := make([]topology.Standing, len(e.Members))
 	for i := range all {
 		all[i] = e.Standing(i)
@@ -84,9 +84,9 @@ func copyStandings(e *topology.Epoch) []topology.Standing {
 	return all
 }
 
-// recordStops copies each member's reported shutdown state into the next epoch. Only one owner at a time has
+// recordShutdownStates copies each member's reported shutdown state into the next epoch. Only one owner at a time has
 // permission to stop, and it loses that permission once it has restarted.
-func (p *rolePlanner) recordStops() {
+func (p *rolePlanner) recordShutdownStates() {
 	for i, m := range p.members {
 		st := &p.next[i]
 		if m.Answered && m.Stop != st.Stop {
@@ -127,8 +127,8 @@ func membersByCentre(e *topology.Epoch) (all [][]int) {
 	return all
 }
 
-// dropStandbys removes standbys that have closed permanently or have been unreachable for ReplaceAfter.
-func (p *rolePlanner) dropStandbys() {
+// removeDeadStandbys removes standbys that have closed permanently or have been unreachable for ReplaceAfter.
+func (p *rolePlanner) removeDeadStandbys() {
 	for i, m := range p.members {
 		closedPermanently := m.Silent && p.stopsWithEphemeralDisk(i)
 		if !p.HoldsData(i) && (closedPermanently || p.isUnreachableByMajority(i, p.policy.ReplaceAfter)) {
@@ -138,8 +138,8 @@ func (p *rolePlanner) dropStandbys() {
 	}
 }
 
-// promoteAll gives each standby its configured weight. It is called when the policy is removed.
-func (p *rolePlanner) promoteAll() {
+// promoteAllStandbys gives each standby its configured weight. It is called when the policy is removed.
+func (p *rolePlanner) promoteAllStandbys() {
 	for i, m := range p.members {
 		if st := &p.next[i]; st.Goal.Weight == 0 && st.Stop == 0 {
 			st.Goal.Weight = m.Weight

@@ -50,7 +50,7 @@ func NextShutdownStep(e *topology.Epoch, self int, stopID uint64, isUp func(i in
 // WithTurnToStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
 // has that permission (rule: one-turn).
 func WithTurnToStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
-	next := copyStandings(e)
+	next := copyMemberStates(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)
 }

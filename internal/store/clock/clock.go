@@ -360,7 +360,7 @@ func (c *Clock) RaiseCeilingAboveLast() error {
 	if last < c.ceiling {
 		return nil
 	}
-	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowMargin()})
+	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowDiskMargin()})
 }
 
 // nextCeiling returns the upper bound to save for the given timestamp. A crash makes the clock jump ahead to its
@@ -368,7 +368,7 @@ func (c *Clock) RaiseCeilingAboveLast() error {
 // ever further ahead, and after a restart of all members the whole cluster would follow.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	lead := c.ceilingMargin()
-	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowMargin())}
+	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
 }
 
 // ceilingMargin returns how far in the future to set a new Ceiling.
@@ -376,9 +376,9 @@ func (c *Clock) ceilingMargin() time.Duration {
 	return min(max(c.syncTime.EstimateWrites(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
-// remainingSlowMargin returns the extra margin that the previous process added to its Ceiling for a slow disk. It
+// remainingSlowDiskMargin returns the extra margin that the previous process added to its Ceiling for a slow disk. It
 // returns 0 once the time has passed that Ceiling.
-func (c *Clock) remainingSlowMargin() time.Duration {
+func (c *Clock) remainingSlowDiskMargin() time.Duration {
 	if c.StartupDelay() > 0 {
 		return c.oldSlowLead
 	}
@@ -394,7 +394,7 @@ func stampAfter(stamp uint64, d time.Duration) uint64 {
 func (c *Clock) Close() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	return c.saveCeilingLocked(Ceiling{c.Last(), c.remainingSlowMargin()})
+	return c.saveCeilingLocked(Ceiling{c.Last(), c.remainingSlowDiskMargin()})
 }
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.

@@ -158,8 +158,8 @@ func (s *TimeBuckets) DropUpTo(horizon uint64) {
 	}
 }
 
-// bufferTerms is how many record checksums a Table buffers before it adds them up.
-const bufferTerms = 256
+// maxBufferedSums is how many record checksums a Table buffers before it adds them up.
+const maxBufferedSums = 256
 
 // A RecordSum is the checksum of one record, with the partition and timestamp to count it under.
 type RecordSum struct {
@@ -190,7 +190,7 @@ func NewTable(partitions int, width uint64, horizon func(partition int) replica.
 // Add adds record checksums to the table. Their timestamps must not be 0.
 func (t *Table) Add(terms []RecordSum) {
 	t.buffer = append(t.buffer, terms...)
-	if len(t.buffer) >= bufferTerms {
+	if len(t.buffer) >= maxBufferedSums {
 		t.flushBuffer()
 	}
 }
