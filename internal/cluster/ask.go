@@ -100,9 +100,9 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, ui
 	return a
 }
 
-// UpdateAdaptiveTimeout updates a job's adaptive timeout with the result of AskWithAdaptiveTimeout. The transport closes a connection that one
-// message has blocked for a long time, possibly before the request times out. A late disconnect therefore also
-// counts as a timeout.
+// UpdateAdaptiveTimeout adjusts a job's timeout, given the result of AskWithAdaptiveTimeout. A disconnect after a
+// long wait counts as a timeout, because the transport may close a connection that is blocked by one message before
+// the request itself times out.
 func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.Allowance, step pace.Step, a Answer) {
 	blocked := errs.Is(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {

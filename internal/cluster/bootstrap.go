@@ -22,8 +22,8 @@ const bootstrapSeedTimeout = 5 * time.Second
 // only a few milliseconds.
 const bootstrapWait = time.Second
 
-// prepareBootstrap creates the first epoch if this new node may bootstrap a cluster. If there is no seed to check
-// first, it saves the epoch and returns it as a one-element chain.
+// prepareBootstrap creates the first epoch if this new node may bootstrap a cluster. If there are no seeds to
+// consult, it saves and returns the epoch. Otherwise it leaves the epoch in m.firstEpoch for bootstrapCluster.
 func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, error) {
 	switch former := m.epochBeforeRejoin(); {
 	case former != nil && m.cluster.mux == nil:
@@ -82,7 +82,7 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 			m.firstEpoch = nil
 			return nil
 		case handshakeFailed(err):
-			// A seed that rejects the handshake may be a member of a cluster.
+			// Do not bootstrap yet. The seed that rejected the handshake may already belong to a cluster.
 			return nil
 		case id.Node != "" && id.Addr == "":
 			// The seed is still starting. Reconnect, because only a new handshake will reveal its cluster.
@@ -90,7 +90,8 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 			m.bootstrapAt = t.Add(bootstrapSeedTimeout)
 			return nil
 		case id.Boot == m.cluster.store.Self.Actor:
-			// The seed's name resolved to this node, but the next connection may reach a different node.
+			// The seed's name resolved to this node. Keep waiting, because the next connection may reach a
+			// different node.
 			silent = true
 		case id.Node == "" && !isConnRefused(err) && !errs.Is(err, transport.ErrWrongCluster):
 			silent = true
@@ -106,16 +107,16 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 	return m.applyEffects(m.agent.Found(m.topologyAgentTime(t), first))
 }
 
-// growthCheckTimeout is how long a sole voter checks at startup whether its cluster has gained members. A backup
-// that is opened for the first time waits for redialWait instead, which is long enough for running members to
-// redial it.
+// A node that believes it is the only voter waits at startup to hear from members that it does not know. It
+// normally waits for growthCheckTimeout. On its first start from a backup it waits for redialWait, which gives
+// running members time to redial it.
 const (
 	growthCheckTimeout = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
 )
 
-// startCheckForUnknownMembers starts the period in which a node that is the only voter in its stored epoch e looks for members
-// that joined later. See clusterMayHaveGrown.
+// startCheckForUnknownMembers sets how long this node looks for other members before serving, if its stored epoch e
+// lists it as the only voter. The directory may be a backup from before they joined (see clusterMayHaveGrown).
 func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -126,11 +127,11 @@ func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	}
 }
 
-// AwaitBootstrap waits briefly if this node may bootstrap a cluster or be its only voter, so that its first calls
-// succeed as they would without seeds.
+// AwaitBootstrap waits briefly for a node that can become ready on its own, because it bootstraps a cluster or is
+// the only voter. Otherwise its first calls would fail while it is still checking its seeds.
 //
-// With Options.Rejoin it waits to learn whether the node was removed, and returns ErrReopen if so. On a standby
-// whose owners were stopping, it waits to learn whether they are gone, and returns ErrAbandoned if so.
+// With Options.Rejoin it also waits to learn whether the node was removed, and returns ErrReopen if so. A standby
+// that last saw the data owners shutting down waits to learn whether they are gone, and returns ErrAbandoned if so.
 func (c *Cluster) AwaitBootstrap() error {
 	if c.awaitsBootstrap {
 		_, _ = run.Wait(c.life.Context(), run.Now().Add(bootstrapWait), c.members.startupDone)
@@ -217,7 +218,8 @@ func (m *membership) describeSeeds() topology.Survey {
 		case handshakeFailed(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":
-			// Dial without backoff, because the cluster forms without seeds that are reached too late.
+			// Dial without backoff. A seed that is reached too late is left out of the new cluster's initial
+			// members.
 			p.Dial()
 		case id.Addr == "":
 			// Reconnect, because only a new handshake will reveal the starting seed's cluster.

@@ -7,11 +7,13 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// A member that starts while the other data centres are unreachable may find no majority of the voters. If it finds
-// a majority of the voters in its own centre, it becomes confined to that centre. Its calls use no remote member,
-// only members of its centre read from it, and it takes no part in ballots, horizon rounds or epoch changes. It
-// therefore serves the local consistency levels as if it had never stopped, and no cluster-wide decision depends on
-// it (rule: confined).
+// This file lets a member start while the other data centres are unreachable (rule: confined). If it reaches a
+// majority of the voters in its own centre but not in the cluster, it is "confined" to that centre:
+//   - Its calls use no remote member, and only members of its centre read from it.
+//   - It takes no part in Paxos, tombstone GC or membership changes.
+//
+// It can therefore serve the local consistency levels as if it had never stopped, and no cluster-wide decision
+// depends on it.
 
 // IsConfinedToCentre reports whether this node is restricted to its own data centre, because since starting it has reached a
 // majority of the voters there but not of the whole cluster.
@@ -52,9 +54,9 @@ func (v *View) votersInCentre() (n int) {
 	return n
 }
 
-// updateDataCentreConfinement confines this node to its data centre if it has failed to reach the other centres. It lifts the
-// confinement once a cluster-wide majority has admitted the node, or the node's membership is in doubt. A node that
-// runs on a backup is never confined, because its whole centre may have been restored.
+// updateDataCentreConfinement restricts this node to its own data centre if it has failed to reach the others since
+// starting. It ends that mode once the node reaches a cluster-wide majority, or may no longer be a member. A node
+// started from a backup never enters the mode, because its whole centre may have been restored to an old state.
 func (m *membership) updateDataCentreConfinement() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.IsConfinedToCentre() && m.admitted) {
@@ -76,8 +78,8 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
-		// After two gossip intervals, this node has agreed on a time with its data centre, and the nodes that
-		// started at the same time are confined too.
+		// Start serving within this data centre. Two gossip intervals are enough to agree on the time with the
+		// local members, and for members that started together with this node to enter the same mode.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
@@ -90,9 +92,9 @@ func (m *membership) updateDataCentreConfinement() {
 	}
 }
 
-// hasCentreQuorum reports whether recent clock readings cover a majority of the voters in this node's data centre,
-// including at least one other node. Unless one of those nodes still knows the cluster's shared time, all their
-// wall clocks must also agree with the local clock.
+// hasCentreQuorum reports whether a majority of the voters in this data centre, including at least one other node,
+// have recently reported their time. The time must also be trustworthy: either one of them is still synchronized
+// with the cluster, or all their wall clocks agree with this node's.
 func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

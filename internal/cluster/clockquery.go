@@ -14,11 +14,11 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// This file implements the client and server sides of OpClock. Each field is 8 bytes long. Version 0.1.0 does not
-// know the fields in brackets. A one-byte request is a health probe (see health.go).
+// This file implements OpClock, with which a node asks a member for its time. Each field is 8 bytes long. Version
+// 0.1.0 does not know the fields in brackets. A one-byte request is a health probe (see health.go).
 //
-//	request: UID | actor | stamp reached [| form]
-//	reply:   wall time | highest stamp reached by the asker's other starts [| stamp | shared | epoch]
+//	request: UID | ID of the sender's run | its Clock.DurableStamp [| reply form]
+//	reply:   wall time | highest DurableStamp of the sender's other runs [| timestamp | is synchronized | epoch]
 //
 // With formWithHorizons, the reply continues with the fields that appendHorizons adds, unless it comes from version
 // 0.2.0. A node that is still starting appends one more byte to a long reply. Versions up to 0.3.0 neither send nor
@@ -79,8 +79,8 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		starting:    len(body)%8 == 1,
 	}
 	r.minSkew = max(r.wall.Sub(c.cluster.life.Clock()).Abs()-r.uncertainty, 0)
-	// Cap the estimated return latency, so that timestamps never follow a time that no member has reached. If
-	// either node was paused, the round trip was long, but it is unknown which direction was delayed.
+	// Estimate the reply's travel time as half the round trip, but cap it. A long round trip may be due to a
+	// process pause in either direction, and an overestimate would push timestamps ahead of every member's clock.
 	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
 		r.stamps = sharedTimeFromStamp(uint64At(body, 2), wayBack)
@@ -95,7 +95,8 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		c.recordReading(id, r)
 		return
 	}
-	// Mark the directory as stale first, because recording the reading may make this node trust it.
+	// The reply proves that the local data directory is an old copy. Mark it as stale before recording the clock
+	// reading, which may complete the majority that lets this node serve reads.
 	c.cluster.life.Workers.Run(func() {
 		if c.cluster.store.Damage.MarkStaleDirectory("another member knows of later writes") == nil {
 			c.recordReading(id, r)
@@ -126,8 +127,9 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	return reply
 }
 
-// recordMemberIncarnation records the timestamp that a member has reached in its current run. It returns the highest
-// timestamp of the member's other runs.
+// recordMemberIncarnation remembers the timestamp that a member's current process has reported. It returns the
+// highest timestamp that the member's other processes reported, from which the member can tell whether its
+// directory was rolled back.
 func (c *clockMonitor) recordMemberIncarnation(uid uint64, present memberIncarnation) (before uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,8 +177,8 @@ func uint64At(b []byte, i int) uint64 {
 }
 
 // In a cluster with more than sampleAbove voters, a node polls the clocks of only sampleSize voters at a time, in
-// rotation. It polls all voters while it is not ready, is rejected as a duplicate, or has no majority of the
-// sampled voters confirming its clock.
+// rotation. It goes back to polling all of them while it is not ready, while another process uses its node ID, or
+// while the sampled voters do not confirm its clock.
 const (
 	sampleAbove = 16
 	sampleSize  = 4
@@ -189,8 +191,9 @@ type clockPollRotation struct {
 	next  int
 	// lastSampledAt is the last time that only a subset of the voters was polled.
 	lastSampledAt time.Time
-	// turns records when each voter, dead or alive, was last picked for polling. refusals records when it last
-	// rejected this node as a duplicate. Both are keyed by node ID and expire like clock readings.
+	// turns records when each voter, dead or alive, was last picked for polling. refusals records when each voter
+	// last rejected this node because another process uses its ID. Both are keyed by node ID and expire like clock
+	// readings.
 	turns, refusals map[string]time.Time
 }
 

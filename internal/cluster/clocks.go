@@ -31,9 +31,9 @@ type clockMonitor struct {
 	wrong atomic.Bool
 	// offset is how far the median clock is ahead of the local clock, in nanoseconds.
 	//
-	// While no majority agrees, the median may be the wrong one of two clocks, so the last agreed time is used
-	// instead. If there never was an agreed time, the slowest clock is used. That is the safe choice: no value
-	// expires early, and the shared time can jump forward immediately but needs hours to fall back.
+	// While no majority agrees on the time, the median is unreliable, as with two clocks that differ. The last
+	// agreed time is used instead or, if there is none, the slowest clock. Being slow is the safe error: no value
+	// expires early, and timestamps can jump forward at once but need hours to fall back.
 	offset atomic.Int64
 	// split is set while no majority of the clocks agrees on the time.
 	split atomic.Bool
@@ -58,14 +58,15 @@ type clockReading struct {
 	uncertainty time.Duration
 	// minSkew is a lower bound on the difference between the member's wall clock and the local wall clock.
 	minSkew time.Duration
-	// stamps is the time that the member's timestamps follow, or zero if the member has no such time yet.
+	// stamps is the time of the member's hybrid logical clock, which may differ from its wall clock. It is zero if
+	// the member has no timestamp yet.
 	stamps clock.SharedTime
 	// shared is set if the member has synchronized its timestamps with other members.
 	shared bool
 	// epoch is the newest epoch that the member knew. Older versions report 0.
 	epoch uint64
-	// starting is set if the member still refuses reads or ballots, because its directory is unverified or its clock has
-	// not passed the timestamps of its previous run.
+	// starting is set if the member does not serve reads or Paxos requests yet. It is still verifying its data
+	// directory, or waiting for its clock to pass the timestamps from before its restart.
 	starting bool
 
 	// horizons holds the member's tombstone GC horizons. It is nil unless they were requested and the member sent
@@ -101,9 +102,10 @@ func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// HasComparedClock reports whether the local clock has been checked against other members. Until then it must not be
-// used to date a data loss or a repair request, or to set the clock's upper bound. A clock that is fast at boot
-// would make the node wait out the error, and a slow clock would make it miss writes (rule: compared-first).
+// HasComparedClock reports whether the local clock has been checked against other members (rule: compared-first).
+// Until then, do not use it to timestamp a data loss or a repair request, or to set the clock's durable upper
+// bound. If it were an hour fast, the node would later have to wait for that hour. If it were slow, repair would
+// miss writes.
 func (c *Cluster) HasComparedClock() bool {
 	if c.IsDirectoryTrusted() || !defences.ComparedClock {
 		return true
@@ -176,9 +178,11 @@ func (c *Cluster) CheckStamps() error {
 	return nil
 }
 
-// pollClocks re-evaluates the local clock and requests the time from the voters that are due for polling. That
-// includes a voter that seems dead but is connected, because it may be rejecting this node's gossip as coming from
-// a duplicate. A live voter without a connection is always polled, because addrOfOtherProcessWithSameID needs a connection.
+// pollClocks re-evaluates the local clock and requests the time from the voters whose turn it is.
+//
+// Polling also helps to detect two processes with the same node ID. A connected voter is polled even if it seems
+// dead, because it may be rejecting this node's gossip for that reason. A live but unconnected voter is always
+// polled, which opens the connection that addrOfOtherProcessWithSameID needs.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -299,7 +303,8 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
-	// Store c.split first. A write reads c.offset and then c.split, so it notices if the offset is unreliable.
+	// Store c.split before c.offset. Client writes load them in the opposite order, so a write that sees an
+	// unreliable offset also sees the flag.
 	c.split.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
@@ -353,8 +358,9 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	c.cluster.store.Clock.SetSharedTime(t)
 }
 
-// initSharedTime initializes the shared time to the median wall clock if no member has issued a timestamp yet.
-// Otherwise the first member to become ready would set the time, however wrong its clock is (rule: compared-first).
+// initSharedTime sets the cluster-wide time for timestamps to the median wall clock, if no member has issued a
+// timestamp yet. Otherwise the first member to become ready would set the time, however wrong its clock is (rule:
+// compared-first).
 func (c *clockMonitor) initSharedTime() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -376,9 +382,9 @@ func sharedTimeFromStamp(stamp uint64, ago time.Duration) clock.SharedTime {
 
 // knownClockCount returns the number of voters' clocks that were read recently, including the local clock.
 //
-// On a new node it returns 0 until all live voters have replied, because only one of them may have issued
-// timestamps, and all nodes must follow that member. While only a sample is polled, it counts every voter that has
-// not rejected this node.
+// A new node gets 0 until all live voters have replied. The last to reply might be the only one that has issued
+// timestamps, which this node must then follow. In a large cluster that polls only a sample, every voter counts
+// unless it has rejected this node.
 func (c *clockMonitor) knownClockCount() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -396,8 +402,9 @@ func (c *clockMonitor) knownClockCount() int {
 	return c.countClocksLocked()
 }
 
-// isUnknownToGossip reports whether gossip has not mentioned a member since this node started, and the failure detection
-// timeout has passed. Gossip never marks a member as dead if it died before all the others started.
+// isUnknownToGossip reports whether gossip has not mentioned a member in the whole failure detection timeout since
+// this node started. This catches a member that died before all the others started, which gossip never marks as
+// dead.
 func (c *clockMonitor) isUnknownToGossip(id string) bool {
 	_, heard := c.cluster.GossipStates()[id]
 	return !heard && c.cluster.started.Load() && run.Since(c.cluster.startedAt) > c.cluster.cfg.deadAfter()

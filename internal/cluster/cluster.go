@@ -91,7 +91,7 @@ type Cluster struct {
 	trusted  atomic.Bool
 	confined atomic.Bool
 	ready    atomic.Bool
-	// retired is set once this node has turned out to be a duplicate of another process. It then rejects all
+	// retired is set once this node has given way to another process with the same node ID. It then rejects all
 	// requests.
 	retired atomic.Bool
 

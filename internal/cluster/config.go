@@ -180,19 +180,20 @@ func isLoopbackAddr(addr string) bool {
 	return host == "localhost" || ip.IsLoopback()
 }
 
-// These are the optional feature bits of the handshake. They include the node's location, because a connection may
-// be opened before the node knows any epoch.
+// These are the feature bits of the handshake. Some bits carry the node's data centre and zone, because a peer
+// needs them to choose compression and may not have the member list yet.
 const (
-	// featureWatermarks means that the node accepts replies that are prefixed with an expiry watermark (see
-	// watermark.go).
+	// featureWatermarks means that the node accepts replies prefixed with the latest TTL deadline known to have
+	// passed (see watermark.go).
 	featureWatermarks = 1 << 4
-	// featureShortPages means that the node understands a request for a short page of a scan.
+	// featureShortPages means that the node understands scan requests that ask for a smaller page of results than
+	// usual.
 	featureShortPages = 1 << 5
-	// featureSkeletons means that the node accepts read replies in the digest form of
-	// replica.Record.AsSkeletonDigest.
+	// featureSkeletons means that the node accepts read digests that hash only a record's version metadata and not
+	// its values (see replica.Record.AsSkeletonDigest).
 	featureSkeletons = 1 << 6
-	// featureRelaying means that the node accepts compressed messages, relays writes, and can stream data that it
-	// received during a move on to other nodes.
+	// featureRelaying means that the node can reduce traffic between data centres. It accepts compressed messages,
+	// and forwards writes and streamed partitions to other nodes.
 	featureRelaying = 1 << 7
 	// siteBits masks the bits that hold a hash of the node's data centre and zone.
 	siteBits = 0xffff_ff00
@@ -209,7 +210,8 @@ func (c *Config) shouldCompress(other transport.Identity) bool {
 	return other.Role == transport.RoleNode && other.Features&featureRelaying != 0 && (other.Features^c.features())&siteBits != 0
 }
 
-// SendsShortPages reports whether a member understands a request for a short page of a scan.
+// SendsShortPages reports whether a member understands scan requests that ask for a smaller page of results than
+// usual.
 func (n *Node) SendsShortPages() bool {
 	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }

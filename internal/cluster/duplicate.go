@@ -60,7 +60,8 @@ func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }
 
-// noteConnections records which members are currently connected, and expires their old read stalls.
+// noteConnections records which members are currently connected. It also lifts the penalty on members whose last
+// slow read was long ago.
 func (m *membership) noteConnections(now time.Time) {
 	for _, n := range m.cluster.View().Nodes {
 		n.clearOldReadStall(now)
@@ -95,8 +96,8 @@ func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
 	m.notePeerEpoch(from.Addr, m.cluster.View().Number+1)
 }
 
-// recentDuplicateNodeError returns the latest rejection of this node as a duplicate, or nil if there was none in the last
-// 2.5 gossip intervals.
+// recentDuplicateNodeError returns an error if a member has rejected this node in the last 2.5 gossip intervals
+// because another process uses its ID.
 func (m *membership) recentDuplicateNodeError() *duplicateNodeError {
 	if r := m.duplicate.Load(); r != nil && run.Since(r.last) < 5*m.cluster.cfg.GossipInterval/2 {
 		return r
@@ -110,9 +111,9 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// retireIfDuplicate permanently takes this node out of service if it has been unready, and rejected as a duplicate,
-// for longer than a dead process can appear alive. Otherwise this node would take over whenever the original
-// restarts.
+// retireIfDuplicate permanently takes this unready node out of service if members keep reporting another process
+// with its ID. Otherwise it would take over whenever the original restarts. It first waits long enough to rule out
+// a dead process that only appears alive.
 func (m *membership) retireIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {

@@ -51,15 +51,15 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	return nil
 }
 
-// topologyAgentTime returns the time to pass to the topology agent. It runs slower if the disk is slow. Agreeing on an
-// epoch takes at least four syncs, so a proposal would otherwise time out or be preempted before it could be
-// chosen.
+// topologyAgentTime returns the time to pass to the topology agent. This time runs slower on a slow disk, which
+// stretches the agent's timeouts. Agreeing on an epoch takes at least four syncs, so proposals would otherwise keep
+// timing out or preempting each other.
 func (m *membership) topologyAgentTime(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
-// applyEffects executes the topology agent's effects in order. If the disk is unwritable, the failed effect and all
-// later effects stay pending.
+// applyEffects performs the disk writes and sends that the topology agent has requested, in order. If the disk is
+// unwritable, the failed step and all later steps stay pending.
 func (m *membership) applyEffects(effects ...topology.Effects) error {
 	m.pending = append(m.pending, effects...)
 	for ; len(m.pending) > 0; m.pending = m.pending[1:] {
@@ -145,9 +145,9 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	return nil
 }
 
-// saveIdentity updates the second copy of the epochs, in the identity file. On a slow disk the two syncs run in the
-// background. If they blocked the membership loop, other members would declare this node dead at every epoch and
-// cancel the move that brings it data (TestSimSlowJoinerOfOneNode).
+// saveIdentity writes a backup copy of the epochs to the identity file, which takes two syncs. On a slow disk it
+// does so in the background. Blocking the membership loop would make other members declare this node dead at every
+// epoch, and cancel the transfer of data to it (TestSimSlowJoinerOfOneNode).
 func (m *membership) saveIdentity(epochs []*topology.Epoch) {
 	m.newestChain.Store(&epochs)
 	save := func() {
@@ -185,13 +185,14 @@ func (m *membership) checkMembership() {
 }
 
 // shouldRejoin reports whether a removed node with the Rejoin option should join again. A node that was told to
-// leave while this process was running stays out, unless a policy manages the members.
+// leave while this process was running stays out, unless membership is managed automatically (see Config.Policy).
 func (m *membership) shouldRejoin() bool {
 	return m.cluster.cfg.Policy.Owners > 0 || m.wasLeaving || (m.readyAt.IsZero() && !m.cluster.IsDirectoryTrusted())
 }
 
-// askSeedForEpoch asks the next seed for a newer epoch if this node cannot reach a majority of the voters. Under a
-// policy, all the members that it knows may have been replaced while it was down.
+// askSeedForEpoch asks the next seed for a newer epoch if this node cannot reach a majority of the voters. It
+// applies only to clusters that replace members automatically, where all the members that this node knows may be
+// gone.
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
@@ -210,7 +211,7 @@ func (m *membership) askForEpoch(addr string) {
 	m.send(addr, replica.OpTopology, topology.Inquiry(self, v.Number))
 }
 
-// forgetRemovedMembers discards the state kept for members of old that have since been removed.
+// forgetRemovedMembers discards the state kept for nodes that were in the previous view but are no longer members.
 func (m *membership) forgetRemovedMembers(old *View) {
 	for _, n := range old.Nodes {
 		if m.cluster.View().Node(n.UID) == nil && !n.Local() {
@@ -285,7 +286,8 @@ func (m *membership) isMemberGone(member topology.Member) (gone, sure bool) {
 	return gone, gone
 }
 
-// isKnownNotRebuilding reports whether a member is known not to be rebuilding the data of a node that it replaced.
+// isKnownNotRebuilding returns false if a member is still rebuilding the data of a lost node that it replaced, or
+// if its state is unknown.
 func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 	if member.UID == m.cluster.store.Self.UID {
 		return !m.cluster.store.Damage.IsReplacingLostNode()
@@ -294,19 +296,20 @@ func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 	return (len(g.Meta) >= metaLen && !gossipMeta(g.Meta).hasFlag(flagReplacing)) || !defences.OneReplacement
 }
 
-// stripAfter is the delay before the contents of an expired value may be discarded (stripped). It starts when the
-// slowest acceptable clock passes the expiry time. Any call that saw the value unexpired has finished by then.
+// stripAfter is how long an expired value's contents are kept after even the slowest acceptable clock has passed
+// the expiry time. Any call that saw the value unexpired has finished by then.
 const stripAfter = 10 * time.Second
 
-// stalledHorizonAge is how far tombstone GC must lag before the contents of expired values are discarded early.
-// Normal GC is preferable, because every owner's clock confirms the expiry, and no stub remains that an older
-// version would keep.
+// stalledHorizonAge is how far tombstone GC must lag before compactions free space by truncating expired values to
+// stubs. Normal GC is preferable, because every owner's clock confirms the expiry, and older releases never purge
+// such stubs.
 const stalledHorizonAge = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic
-// clock, and only jumps forward to the GC horizon, which every owner's clock has confirmed. A new node starts it at
-// the majority's wall time. A restarted node starts it at the horizon, because the clocks may be wrong after a
-// reboot.
+// clock. It also catches up with the tombstone GC horizon, a time that every owner's clock has passed.
+//
+// On a new node it starts at the majority's wall time. After a restart it starts at the GC horizon, because wall
+// clocks may be wrong after a reboot.
 type monotonicTime struct{ clock.SharedTime }
 
 func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstStart bool) time.Time {
@@ -324,12 +327,14 @@ func (e *monotonicTime) now(agreed *clock.SharedTime, horizon time.Time, firstSt
 	return e.Time.Add(run.Since(e.At))
 }
 
-// expiredValueCutoff returns a cutoff in Unix milliseconds. The contents of values that expired before it may be
-// discarded. The cutoff has passed according to the local clock, the last time that a majority agreed on, and the
-// monotonic clock (rule: deadline-stays).
+// expiredValueCutoff returns a Unix time in milliseconds. Compactions may discard the contents of values that
+// expired before it. To survive a wrong clock, it uses the earliest of the local wall time, the majority's time and
+// a monotonic estimate (rule: deadline-stays).
 //
-// It returns 0 until a majority has agreed on the time, and while the horizon is recent. It also returns 0 while a
-// member runs an older version, which would never return such a stripped value but would not purge it either.
+// It returns 0, which discards nothing, in these cases:
+//   - No majority has agreed on the time yet.
+//   - Tombstone GC is keeping up, and will remove the values anyway.
+//   - A member runs an older release, which would hide the emptied records but never purge them.
 func (m *membership) expiredValueCutoff() int64 {
 	v := m.cluster.View()
 	agreed := m.cluster.clocks.agreed.Load()

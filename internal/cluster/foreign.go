@@ -39,8 +39,8 @@ type seedDiscovery struct {
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
 	metMember bool
-	// memberBoots holds the boot IDs of the processes that have sent messages as members. They may have joined
-	// after their handshake.
+	// memberBoots holds the boot IDs of the seeds whose messages show that they are cluster members. Their
+	// handshakes may not show it, because they may have joined after connecting.
 	memberBoots map[uint64]bool
 }
 
@@ -90,9 +90,9 @@ func (m *membership) joinableSeeds() (all []string) {
 	return all
 }
 
-// acceptsTopologyMessage reports whether msg should be passed to the topology agent. A cluster cannot admit a node
-// that ignores its messages. This check therefore also keeps the node out of a second cluster that a seed joined
-// after its handshake.
+// acceptsTopologyMessage reports whether msg should be passed to the topology agent. A joining node ignores all
+// clusters but the one that it has chosen. No second cluster can then admit it, even one that a seed joined after
+// the handshake.
 func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 	if m.cluster.View() != nil {
 		return true
@@ -161,19 +161,21 @@ func errorPtrOrNil(err error) *error {
 	return &err
 }
 
-// A node that has lost its directory knows nothing about its cluster, but the members keep dialing it. So a node
-// that is not a member, or has only bootstrapped a single-node cluster, sends an inquiry to any node of another
-// cluster that dials it. It requests that node's epoch and checks whether it is listed there (rule: claimed). For
-// the inquiry it omits its own cluster ID from the handshake, so the other side needs no special support.
+// The following code lets a node that has lost its directory find its cluster again (rule: claimed). The old
+// members keep dialing it. The node asks such a caller for its epoch, and looks for itself in the member list. This
+// is called an epoch inquiry.
+//
+// A node inquires only if it has no cluster, or has merely bootstrapped a single-node cluster. It omits its own
+// cluster ID from the handshake, so the other side accepts the connection without special support.
 
 const (
-	// An epoch inquiry is resent every inquireEvery until inquiryTimeout has passed. The same address is then not
-	// asked again for inquiryCooldown.
+	// A request for another cluster's epoch is resent every inquireEvery until inquiryTimeout has passed. The same
+	// address is then not asked again for inquiryCooldown.
 	inquireEvery    = 250 * time.Millisecond
 	inquiryTimeout  = 10 * time.Second
 	inquiryCooldown = time.Minute
-	// maxInquiries limits the number of epoch inquiries that are open or cooling down. Further nodes are rejected
-	// without an inquiry.
+	// maxInquiries limits how many nodes of other clusters are being asked for their epoch, or were asked within
+	// inquiryCooldown. Further nodes are rejected without being asked.
 	maxInquiries = 64
 )
 
@@ -188,13 +190,15 @@ type epochInquiry struct {
 	since uint64
 }
 
-// epochInquiries holds the inquiries by peer address. Only the membership loop modifies it.
+// epochInquiries tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
+// it.
 type epochInquiries struct {
 	sync.Mutex
 	byAddr map[string]epochInquiry
 }
 
-// state reports whether an inquiry to addr is open, and whether a new inquiry may be started.
+// state reports whether a request for the epoch of the node at addr is pending, and whether a new request may be
+// sent.
 func (q *epochInquiries) state(addr string) (open, free bool) {
 	q.Lock()
 	defer q.Unlock()
@@ -220,14 +224,15 @@ func (q *epochInquiries) reset() {
 	q.byAddr = map[string]epochInquiry{}
 }
 
-// anyOpen reports whether any inquiry is open. It takes no lock, so only the membership loop may call it.
+// anyOpen reports whether any request for another cluster's epoch is pending. It takes no lock, so only the
+// membership loop may call it.
 func (q *epochInquiries) anyOpen() bool {
 	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.open })
 }
 
-// bootstrappedAlone reports whether this node created a single-node cluster while listening, and is still in the
-// first epoch. It is false for a directory created by Restore, which is a separate cluster on purpose and has no
-// address in its epoch.
+// bootstrappedAlone reports whether this node created a single-node cluster, possibly by mistake, and is still in
+// the first epoch. It ignores an epoch without a listen address, such as Restore writes, because that cluster is
+// separate on purpose.
 func (v *View) bootstrappedAlone() bool {
 	return v != nil && v.Number == 1 && v.Alone() && v.Members[0].Addr != ""
 }
@@ -248,8 +253,8 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// isConnForEpochInquiryOnly reports whether the connection to addr may only be used for an epoch inquiry. The peer does not
-// know that this node belongs to another cluster, and would accept its gossip.
+// isConnForEpochInquiryOnly reports whether this node hid its cluster ID from addr in order to ask for that peer's
+// epoch. Nothing else may be sent there, because the peer would mistake this node's gossip for its own cluster's.
 func (m *membership) isConnForEpochInquiryOnly(addr string) bool {
 	return m.inquiries.byAddr[addr].open && m.cluster.View() != nil
 }
@@ -300,8 +305,8 @@ func (m *membership) endEpochInquiry(now time.Time, addr string) {
 	m.disconnectOtherClusters()
 }
 
-// disconnectOtherClusters closes inbound connections from other clusters, unless an open inquiry needs them. The
-// next handshake then reveals this node's cluster ID.
+// disconnectOtherClusters closes inbound connections from other clusters, except from nodes that are still being
+// asked for their epoch. When they redial, the handshake reveals this node's cluster ID.
 func (m *membership) disconnectOtherClusters() {
 	v := m.cluster.View()
 	m.cluster.mux.HangUp(func(id transport.Identity) bool {
@@ -309,8 +314,9 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// tickEpochInquiries resends and expires epoch inquiries. It also starts inquiries to seeds of another cluster without
-// waiting for them to dial, because they may not know this node's current address.
+// tickEpochInquiries resends and expires the requests for other clusters' epochs. It also asks any seed that
+// belongs to another cluster, without waiting for the seed to dial, because the seed may not know this node's
+// current address.
 func (m *membership) tickEpochInquiries(now time.Time) {
 	if m.cluster.View().bootstrappedAlone() {
 		for _, addr := range m.seeds.addrs() {
@@ -336,8 +342,8 @@ func (m *membership) tickEpochInquiries(now time.Time) {
 	}
 }
 
-// handleEpochInquiryReply processes a topology message if it may be the reply to an epoch inquiry. If taken is true, the
-// message must not be passed to the topology agent. An error takes the node out of service.
+// handleEpochInquiryReply processes msg if it answers this node's request for another cluster's epoch. If taken is
+// true, the message must not be passed to the topology agent. An error takes the node out of service.
 func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (taken bool, err error) {
 	if !m.inquiries.anyOpen() {
 		return false, nil
@@ -382,9 +388,9 @@ func (m *membership) isListedByNameAndAddr(e *topology.Epoch) bool {
 	return ok && member.Addr == m.cluster.mux.Addr()
 }
 
-// findOwnMemberID reports whether this node, which has bootstrapped its own cluster, was really started to replace
-// a member of e. It returns the ID that the node should use in that cluster. Names and addresses get reused, so a
-// match of only one of them needs further evidence.
+// findOwnMemberID looks for this node in e, the epoch of another cluster, and returns the ID that it should use
+// there. A match means that the node was meant to replace that member, and bootstrapped its own cluster by mistake.
+// Names and addresses get reused, so a match of only one of them needs further evidence.
 func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string, ok bool) {
 	self := &m.cluster.store.Self
 	seeds := m.seeds.addrs()
@@ -408,8 +414,8 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 	return id, ok
 }
 
-// retireAsMemberOfOtherCluster takes the node out of service because another cluster lists it as a member. It saves the claim so
-// that it survives restarts, and returns the error to report.
+// retireAsMemberOfOtherCluster takes the node out of service because another cluster lists it as a member. It saves
+// that fact for later starts, and returns the error to report.
 func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
@@ -451,9 +457,9 @@ func (m *membership) checkNotMemberOfOtherCluster() error {
 	return nil
 }
 
-// The address of a seed or member may lead to a node that this node can never work with. Both keep serving, because
-// neither can know which is the right one. No call reveals that they are separate stores, so the conflict is
-// detected and reported here.
+// The following code detects and reports seed or member addresses that lead to another cluster, or to a copy of
+// this node. Both sides keep serving, because neither knows which is the right one. No call fails, so without this
+// report the operator would not notice that there are two separate stores.
 
 // A peerConflict is the reason why this node cannot work with the node at some address.
 type peerConflict int
@@ -482,8 +488,9 @@ type observedConflict struct {
 	at   time.Time
 }
 
-// A peer conflict is checked again after conflictRecheckAfter, and forgotten after conflictExpiresAfter. Handshakes
-// in between may be inconclusive, because a node hides its cluster ID during an epoch inquiry.
+// An address that led to another cluster or a copy of this node is redialed after conflictRecheckAfter. The finding
+// is kept until conflictExpiresAfter, because a single handshake may be inconclusive: a node hides its cluster ID
+// while it asks for another cluster's epoch.
 const (
 	conflictRecheckAfter = 5 * time.Second
 	conflictExpiresAfter = 30 * time.Second

@@ -44,11 +44,12 @@ const (
 	flagSlowSyncs
 )
 
-// moreFlagWatermarks is a bit in the second flag byte. It means that the node supports expiry watermarks and the
-// deletion of sets and maps that have become empty.
+// moreFlagWatermarks is a bit in the second flag byte. It means that the node shares passed TTL deadlines with its
+// peers (see watermark.go), and supports deleting sets and maps that have become empty.
 const moreFlagWatermarks = 1
 
-// lacksWatermarkSupport reports whether b comes from a version that predates expiry watermarks.
+// lacksWatermarkSupport reports whether b comes from a release that does not share passed TTL deadlines with its
+// peers (see watermark.go).
 func (b gossipMeta) lacksWatermarkSupport() bool {
 	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&moreFlagWatermarks == 0)
 }

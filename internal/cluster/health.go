@@ -24,8 +24,8 @@ const (
 	// hung. A distant member gets more time for a probe, up to maxProbeTimeout.
 	HangsAfter      = 200 * time.Millisecond
 	maxProbeTimeout = time.Second
-	// stallPenaltyDuration is how long reads prefer equally near members to a member that stalled a read. Packet
-	// loss stalls too few reads to affect the mean latency, but enough to dominate p99.
+	// stallPenaltyDuration is how long a member that stalled a read is ranked behind other members at the same
+	// distance. Mean latency alone would miss packet loss, which stalls few reads but dominates p99.
 	stallPenaltyDuration = time.Minute
 	// probeValidFor is how long a member is not probed again after a healthy reply.
 	probeValidFor = 10 * time.Millisecond
@@ -51,7 +51,7 @@ type Health struct {
 	connectedAt atomic.Int64
 	// silent is set if the member ignored a probe and has not answered a read quickly since.
 	silent atomic.Bool
-	// stalled is set when a read takes HedgeAfter or longer. It stays set only while the member is degraded.
+	// stalled is set when a read takes HedgeAfter or longer. It stays set only while the member reports a slow WAL.
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64
@@ -107,8 +107,8 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// clearOldReadStall clears the member's last read stall if it is old or explained by a slow disk. The member itself
-// reports when its disk has recovered.
+// clearOldReadStall stops penalizing the member for a stalled read after stallPenaltyDuration. It does so at once
+// if the member reports a slow disk, because that report already steers reads away and ends when the disk recovers.
 func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {

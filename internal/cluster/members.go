@@ -31,7 +31,7 @@ const (
 type membership struct {
 	cluster    *Cluster
 	confinedAt time.Time // owned by the membership loop
-	// hasLoaded is set if this process has had restored data to load.
+	// hasLoaded is set if this process has begun to load data from the archive, even if it has finished since.
 	hasLoaded bool
 	// admitted is set once this node has become ready with a majority of all voters.
 	admitted bool
@@ -44,10 +44,10 @@ type membership struct {
 	gossip     *gossip.Gossip // nil without a listener
 	agent      *topology.Agent
 	agentClock pace.DiskClock
-	// pending holds the topology agent's effects that could not be written to disk yet.
+	// pending holds the writes and sends requested by the topology agent that wait for the disk to become writable.
 	pending []topology.Effects
-	// unfence is set when the topology agent has asked to lower the join fence, which blocks reads and writes
-	// during a join.
+	// unfence is set when the topology agent has asked to unblock reads and writes after a join (see
+	// store.JoinFence).
 	unfence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
@@ -62,7 +62,8 @@ type membership struct {
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
 	wasLeaving bool
 	trustedAt  time.Time
-	// abandonedAt is when areAllOwnersGone became true. It is zero while areAllOwnersGone is false.
+	// abandonedAt is when this node first found that all data owners had stopped. It is zero while an owner may be
+	// running.
 	abandonedAt time.Time
 	// nextSeed is the round-robin counter with which askSeedForEpoch picks a seed.
 	nextSeed  int
@@ -222,7 +223,7 @@ func (m *membership) handleEvent(in loopEvent) error {
 	case in.dialedBy != nil:
 		m.handleInboundConn(now, in.dialedBy)
 	case len(m.pending) > 0:
-		// Drop the event while earlier effects wait for the disk. The protocol retransmits.
+		// Drop the event, because the topology agent's earlier state is not on disk yet. The protocol retransmits.
 	case in.call != nil:
 		return m.applyEffects(in.call(m.topologyAgentTime(now)))
 	case in.op == replica.OpTopology:
@@ -274,9 +275,9 @@ func (m *membership) tick() error {
 	if err := m.checkInitialDataSource(); err != nil {
 		return err
 	}
-	// Do not persist a clock upper bound before the wall clock has been compared with other members. An owner
-	// already accepts writes at that point. If its clock is fast, the bound would block writes after the next
-	// restart for the length of the error (rule: compared-first).
+	// Do not save an upper bound on timestamps until the wall clock has been checked against other members, even if
+	// the node already accepts writes. A bound from a clock that is an hour fast would block writes for an hour
+	// after the next restart (rule: compared-first).
 	if !m.cluster.HasComparedClock() {
 		return nil
 	}

@@ -28,12 +28,14 @@ type LiveMember struct {
 	Refusal error
 }
 
-// FindMember dials the members of another cluster's epoch, and returns one that responds within the timeout, or
-// nil. A node that rejects the handshake also counts, because a test cluster rarely has the key, certificates and
-// name of the production cluster.
+// FindRunningMember dials the members of another cluster's epoch, and returns one that responds within the timeout,
+// or nil. A node that rejects the handshake also counts as running. For example, a test cluster that restores
+// production's archive rarely has production's key, certificates and name.
 func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*LiveMember, error) {
 	mux := c.mux
-	if mux == nil { // Without a listener a node has neither a key nor TLS.
+	if mux == nil {
+		// This node has no listener, and therefore no cluster key or TLS settings. Dial through a temporary endpoint
+		// without them.
 		dialer, err := c.openDialer(nil)
 		if err != nil {
 			return nil, err
@@ -58,7 +60,8 @@ func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// Seeds are excluded because this node will join their cluster.
+			// The old cluster is still running. A seed does not count here, because this node will simply join a
+			// seed's cluster.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil

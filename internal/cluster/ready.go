@@ -115,11 +115,14 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return c.NotReadyError()
 }
 
-// checkReady marks the node as ready once it is a member, has compared clocks, epochs and horizons with a majority
-// of the voters, and its clock has passed the timestamps of its previous run. Voters that are still starting do not
-// count, because they would reject the first calls.
+// checkReady marks the node as ready once all of the following hold:
+//   - It is a member.
+//   - A majority of the voters has confirmed its clock, its epoch and that its data directory is not stale.
+//   - Its clock has passed the timestamps of its previous run.
+//
+// Voters that are still starting do not count, because they would reject the first calls.
 func (m *membership) checkReady() {
-	// Compare horizons even after the node is ready, because some members reply late.
+	// Keep checking for a stale data directory even after the node is ready, because some members reply late.
 	m.cluster.clocks.detectStaleDirFromHorizons()
 	v := m.cluster.View()
 	fullyReady := m.cluster.Ready() && !m.cluster.IsConfinedToCentre()
@@ -128,7 +131,8 @@ func (m *membership) checkReady() {
 	}
 	majority := replica.Majority(v.Voters())
 	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.readingsWithUncheckedHorizons() != nil || !m.isCurrentMember() {
-		// The order of the three checks matters, because clock readings arrive concurrently.
+		// Count the peers' replies before checking their contents. In the other order, a reply that arrives in
+		// between would count towards the majority unchecked.
 		return
 	}
 	if !m.cluster.IsDirectoryTrusted() {
@@ -137,13 +141,13 @@ func (m *membership) checkReady() {
 		m.cluster.trusted.Store(true)
 		m.trustedAt = run.Now()
 		if m.cluster.store.Self.FromCopy {
-			// If this write fails, the next start merely distrusts the data unnecessarily.
+			// Ignore a failure. The next start would merely treat the directory as an unverified backup again.
 			_ = m.cluster.store.ClearStartedFromBackup()
 		}
 	}
 	serving, starting := m.cluster.clocks.respondingVoters()
-	// With more than N voters, a majority of the voters may not include a majority of each key's owners. Wait
-	// briefly for the voters that are starting.
+	// Wait briefly for the voters that are still starting. There are more voters than replicas per key, so some
+	// keys may lack a quorum even though a majority of the voters is up.
 	if len(starting) > 0 && m.awaitsStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
@@ -355,8 +359,8 @@ const (
 )
 
 // A rejectionLog records inbound connections that were rejected for a TLS or cluster key mismatch. The accepting
-// side logs them because it may be the only side that knows the cause. The first node of a cluster is ready
-// immediately, so it would otherwise never report them.
+// side may be the only one that knows the cause. It logs them, because readiness errors are not enough: the first
+// node of a cluster is ready at once and returns none.
 type rejectionLog struct {
 	log *slog.Logger
 

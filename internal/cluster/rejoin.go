@@ -13,10 +13,12 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A service without persistent volumes is restored from its archive when empty nodes form a new cluster. But an
-// instance that starts before the old instances have exited finds their cluster, and would wait for it forever.
-// Such an abandoned instance restarts as if it had been launched later (rule: deserted). That is safe because it
-// owns no data, and the usual rules for bootstrapping and restoring apply afterwards.
+// This file handles a full restart of a cluster without persistent volumes (rule: deserted). Normally the new,
+// empty instances form a cluster and restore the archive. But an instance that starts before the old ones have
+// exited finds the old cluster, and would wait for it forever.
+//
+// Such an instance starts over once the old owners are gone. That is safe because it owns no data, and the usual
+// rules for bootstrapping and restoring apply afterwards.
 
 // abandonedAfter is how long the seeds must show that no owner is left before this node gives up on its cluster. It
 // is longer than a reconnect takes.
@@ -31,8 +33,8 @@ var ErrAbandoned = fmt.Errorf("%w: the owners of the cluster that this node has 
 // automatically.
 func (c *Cluster) RestoresAutomatically() bool { return c.cfg.RestoresAutomatically }
 
-// epochBeforeRejoin returns the last epoch of the directory that was set aside for a rejoin. It returns nil if this node
-// is not bound to an earlier cluster.
+// epochBeforeRejoin returns the last epoch that this node knew before its data was lost or set aside. It returns
+// nil if the node has no cluster to rejoin.
 func (m *membership) epochBeforeRejoin() *topology.Epoch {
 	e := m.cluster.store.Self.Former
 	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.IsAbandoned(e) {
@@ -48,7 +50,7 @@ func (c *Cluster) isStandbyOfStoppingCluster(v *View) bool {
 	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.IsAbandoned(v.Epoch)
 }
 
-// failIfAllOwnersGone returns ErrAbandoned once areAllOwnersGone has been true for abandonedAfter.
+// failIfAllOwnersGone returns ErrAbandoned once all of the cluster's data owners have been gone for abandonedAfter.
 func (m *membership) failIfAllOwnersGone(now time.Time) error {
 	if !m.areAllOwnersGone() {
 		m.abandonedAt = time.Time{}
@@ -59,7 +61,8 @@ func (m *membership) failIfAllOwnersGone(now time.Time) error {
 		return ErrAbandoned
 	}
 	if m.cluster.View() != nil {
-		// This node may merely have missed the epoch in which the standbys took over.
+		// Ask the seeds for a newer epoch before giving up. Standbys may have taken over the data without this
+		// node's knowledge.
 		for _, addr := range m.seeds.addrs() {
 			m.askForEpoch(addr)
 		}
@@ -95,8 +98,9 @@ func (m *membership) areAllOwnersGone() bool {
 	return m.noSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// noSeedMatches reports whether every seed is known to be down or not to satisfy matches. An unresponsive seed
-// makes the result false, because it may only be cut off by a network partition.
+// noSeedMatches reports whether it is certain that no running seed satisfies the predicate. A seed that refuses
+// connections is not running. An unresponsive seed makes the result false, because it may only be cut off by a
+// network partition.
 func (m *membership) noSeedMatches(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {

@@ -13,11 +13,11 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// A write is sent to each remote data centre only once. One owner there, the relay, receives the request and
-// forwards it to the other owners. The coordinator sends each of those a small call, a claim. An owner executes the
-// write once it has both the forwarded request and the claim, and then replies to the claim. No reply passes
-// through the relay. If the forwarded request does not arrive, the owner fails the claim, and the coordinator sends
-// it the request directly (rule: claimed-relay).
+// These operations send a write to each remote data centre only once (rule: claimed-relay). One owner there, the
+// relay, receives the write (opRelay) and forwards it to the other owners (opPassOn). The coordinator sends each of
+// those a small request for the result (opClaim). An owner executes the write once it has both messages, and
+// replies directly to the coordinator. If the forwarded write does not arrive, the owner replies with an error, and
+// the coordinator sends it the write itself. Field sizes are in bytes:
 //
 //	opRelay   call     id 8 | op 1 | owners 1 | UID 8 of each | request
 //	opPassOn  one-way  id 8 | op 1 | request
@@ -29,21 +29,23 @@ const (
 )
 
 const (
-	// codeNotPassedOn is the error code of an opClaim call whose write has not arrived from the relay.
+	// codeNotPassedOn is the error code with which an owner tells the coordinator that a write has not arrived from
+	// the relay.
 	codeNotPassedOn = 200
-	// resultRequestTimeout is how long an opClaim call waits for the relayed write. relayedWriteTimeout is how long a relayed write
-	// waits for its opClaim, which may have to be retried. The extra nanoseconds avoid ties with other timers in
-	// simulations.
+	// resultRequestTimeout is how long a coordinator's request for a write's result waits for the write to arrive
+	// from the relay. The extra nanoseconds avoid ties with other timers in simulations.
 	resultRequestTimeout = 250*time.Millisecond + 43*time.Nanosecond
-	relayedWriteTimeout  = 8 * resultRequestTimeout
-	// maxWaitingBytes limits the memory of all waiting claims and relayed writes. Each is charged its length plus
-	// partOverheadBytes.
+	// relayedWriteTimeout is how long a relayed write waits for the coordinator to request its result. It allows
+	// for retries of that request.
+	relayedWriteTimeout = 8 * resultRequestTimeout
+	// maxWaitingBytes limits the memory of the relayed writes and result requests that wait for each other. Each is
+	// charged its length plus partOverheadBytes.
 	maxWaitingBytes   = 32 << 20
 	partOverheadBytes = 512
 )
 
-// A relayMatcher pairs each relayed write with the coordinator's opClaim call for it. They may arrive in either
-// order.
+// A relayMatcher pairs each write forwarded by a relay with the coordinator's request for its result. They may
+// arrive in either order.
 type relayMatcher struct {
 	cluster *Cluster
 	lastID  atomic.Uint64
@@ -54,8 +56,8 @@ type relayMatcher struct {
 	}
 }
 
-// A pendingRelayPart is either an opClaim call or a relayed write that waits for its counterpart. The write is
-// prefixed with its op byte.
+// A pendingRelayPart holds whichever arrived first: a write forwarded by a relay, or the coordinator's request for
+// its result. The write is prefixed with its op byte.
 type pendingRelayPart struct {
 	resultRequest Request
 	request       []byte
@@ -92,7 +94,8 @@ func (rs *relayMatcher) serveRelay(r Request) {
 	}
 	for uid := range slices.Chunk(owners, 8) {
 		if n := rs.cluster.View().Reach(uint64At(uid, 0)); n != nil {
-			// If forwarding fails, the owner's claim times out and the coordinator sends the write directly.
+			// Ignore a failure. The owner will tell the coordinator that the write did not arrive, and the
+			// coordinator then sends it directly.
 			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:])
 		}
 	}
@@ -111,8 +114,8 @@ func (rs *relayMatcher) serveResultRequest(r Request) {
 	rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{resultRequest: r})
 }
 
-// serveOrWait executes the relayed write if the counterpart of h has already arrived. Otherwise it stores h for a
-// limited time.
+// serveOrWait executes a relayed write once both the write and the coordinator's request for its result have
+// arrived. h is one of the two. If it is the first, it is stored for a limited time.
 func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 	other, waits := rs.matchOrStore(id, h)
 	if other == nil {
@@ -131,8 +134,9 @@ func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 	rs.cluster.handlers[r.Op](r)
 }
 
-// matchOrStore removes and returns the counterpart of h. If there is none, it stores h and sets waits, unless h is
-// a duplicate or the memory limit is reached.
+// matchOrStore pairs a relayed write with the request for its result. h is one of the two. If the other is waiting,
+// it is removed and returned. Otherwise h is stored and waits is true, unless h is a duplicate or the memory limit
+// is reached.
 func (rs *relayMatcher) matchOrStore(id uint64, h *pendingRelayPart) (other *pendingRelayPart, waits bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -174,8 +178,8 @@ func (rs *relayMatcher) removeLocked(id uint64) {
 
 func (h *pendingRelayPart) size() int { return partOverheadBytes + len(h.request) }
 
-// replyWriteNotRelayed tells the coordinator that the relayed write did not arrive. It does nothing if h is a write rather
-// than a claim.
+// replyWriteNotRelayed tells the coordinator that the relayed write did not arrive. It does nothing if h holds a
+// write, because there is no request to reply to.
 func (h *pendingRelayPart) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotPassedOn, "") }
 
 // The rest of this file implements the coordinator's side of relaying.
@@ -187,7 +191,7 @@ const (
 	// relay.
 	slowLinkBytesPerSecond = 256 << 10
 	// maxUnansweredBytes limits the total size of the writes that await a reply from one member in another data
-	// centre. The send queue does not limit them, because it holds only the small opClaim messages.
+	// centre. The member's send queue does not limit them, because their contents travel through a relay.
 	maxUnansweredBytes = 32 << 20
 )
 
@@ -275,9 +279,9 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	return left
 }
 
-// requestRelayedWriteResult asks target i for the result of the relayed write. The small claim can overtake a large write, so it is
-// retried while the write may still be in transit. Resending the write itself would only congest a slow link
-// further.
+// requestRelayedWriteResult asks target i for the result of the relayed write. This small request can overtake a
+// large write, so it is retried while the write may still be in transit. Resending the write itself would only
+// congest a slow network further.
 func (m *multicast) requestRelayedWriteResult(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()

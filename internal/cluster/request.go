@@ -24,9 +24,11 @@ type Request struct {
 	Deadline time.Time
 	From     string // the sender's address
 	Op       replica.Op
-	// TakesSkeletons is set if the sender's version supports replica.Record.AsSkeletonDigest.
+	// TakesSkeletons is set if the sender accepts read digests that hash only version metadata (see
+	// replica.Record.AsSkeletonDigest).
 	TakesSkeletons bool
-	// TakesWatermarks is set if the sender's version accepts a reply that is prefixed with an expiry watermark.
+	// TakesWatermarks is set if the sender accepts replies prefixed with the latest TTL deadline known to have
+	// passed (see watermark.go).
 	TakesWatermarks bool
 
 	sender   string // the sender's node ID
@@ -172,7 +174,8 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 		// The request is meant for a member that previously had this address.
 		r.ReplyWithStatus(replica.NotOwner)
 	case epoch < v.Number && r.Op != replica.OpReport && v.Ring.Index(r.sender) < 0:
-		// The sender has been removed from the cluster, which version 0.1.0 never finds out by itself.
+		// Reject a sender that has been removed from the cluster. If it runs version 0.1.0, it does not notice its
+		// removal and keeps sending.
 		r.ReplyWithStatus(replica.Stale)
 	case epoch > v.Number:
 		c.members.notePeerEpoch(r.From, epoch)

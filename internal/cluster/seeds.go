@@ -102,8 +102,9 @@ func (s *seedList) memberAddrs(e *topology.Epoch) (addrs []string) {
 	return addrs
 }
 
-// mayJoinThrough reports whether this node may join the given cluster through addr. An address known only from
-// homeEpoch may have been reused by another cluster.
+// mayJoinThrough reports whether this node may join the given cluster through addr. A configured seed may lead to
+// any cluster. A remembered member address must lead to this node's former cluster, because another cluster may
+// have reused it.
 func (s *seedList) mayJoinThrough(addr string, cluster [16]byte) bool {
 	home := s.homeEpoch.Load()
 	return home == nil || home.Cluster == cluster || slices.Contains(s.fixed, addr) ||
@@ -186,9 +187,9 @@ func (s *seedList) lookupErrors() (all []error) {
 // restart may be about to fix are not reported for this long.
 const RollingRestartPause = 5 * time.Minute
 
-// checkFixedSeeds records whether all seeds are fixed addresses that have not led to a member for
-// RollingRestartPause. The members then find each other only through remembered addresses, and a new node with the
-// same seeds cannot join. It must run after findPeerConflicts.
+// checkFixedSeeds detects an outdated seed list, with which a new node could not join. The list is outdated if it
+// has no dns:// or srv:// entries and none of its addresses has led to a member for RollingRestartPause. Existing
+// members keep working through remembered addresses. It must run after findPeerConflicts.
 func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
@@ -207,8 +208,8 @@ func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 	if silence < RollingRestartPause/2 {
 		return
 	}
-	// A seed may be an alias of a member's address, which nothing else dials. Seeds that are down are redialed
-	// anyway.
+	// Dial the seeds before reporting them as outdated. A seed may be another name for a member's address, and
+	// nothing else would connect to it. Seeds that are down are redialed anyway.
 	for _, addr := range m.seeds.fixed {
 		if p := m.cluster.mux.Peer(addr); p.Up() {
 			p.Dial()

@@ -5,25 +5,28 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file detects a stale data directory, such as a restored disk snapshot. Every owner advances a partition's
-// closed timestamp before any owner advances the horizon to it. A node that sees a horizon above its own closed
-// timestamp therefore runs on a stale directory, and may hold values that the others have deleted and purged
-// (rule: older-copy). After each start, a node requests every voter's horizons once, together with its time. It does not
-// trust its directory until it has compared them.
+// This file detects a stale data directory, such as a restored disk snapshot, which may hold values that the other
+// nodes have deleted and purged (rule: older-copy).
+//
+// A partition's tombstone GC horizon advances to T only after every owner has saved a closed timestamp of at least
+// T. If a peer's horizon is above this node's closed timestamp, this node's disk must have been rolled back. After
+// each start, a node requests every voter's horizons along with its time, and does not trust its directory until it
+// has compared them.
 
-// A backup may be so recent that no horizon has passed it. However, a backup is marked as such, and the node treats
-// it as stale if another owner is not running on a backup. If all owners run on backups, the whole cluster has been
-// restored.
+// Comparing GC horizons cannot detect a very recent backup. But a node knows when it was started from a backup, and
+// treats its data as stale if another owner was not. If all owners were started from backups, the whole cluster has
+// been restored.
 
-// appendHorizons extends an OpClock reply. It appends whether this node runs on a backup, and the horizons of the
-// partitions shared with the member uid. The horizons are run-length encoded as (count, timestamp) pairs.
+// appendHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
+// stale. The first says whether this node was started from a backup. The rest are the tombstone GC horizons of the
+// partitions that both nodes own, run-length encoded as (count, timestamp) pairs.
 func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	v := c.cluster.View()
 	if v.Node(uid) == nil {
 		return reply
 	}
-	// Include horizons that this node reset after finding its own directory stale. They can still expose an even
-	// older directory.
+	// If this node's own directory is stale, send the GC horizons from before recovery reset them. They can still
+	// show the peer that its directory is even older.
 	proven := c.cluster.store.Horizons.LastProvenHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
@@ -36,7 +39,8 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	return reply
 }
 
-// decodeHorizons decodes the output of appendHorizons. It returns no runs if b is empty.
+// decodeHorizons decodes the run-length encoded GC horizons that appendHorizons wrote. It returns nil if b is
+// empty.
 func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
 	fromCopy = uint64At(b, 0) != 0
 	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
@@ -46,14 +50,16 @@ func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
 	return runs, fromCopy
 }
 
-// needsGCHorizonsFrom reports whether a member's horizons have not been compared since this node started.
+// needsGCHorizonsFrom reports whether this node has yet to check the member's tombstone GC horizons, which it does
+// once per start.
 func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.mu.horizonsCompared[id]
 }
 
-// readingsWithUncheckedHorizons returns the clock readings that detectStaleDirFromHorizons has not processed yet, keyed by node ID.
+// readingsWithUncheckedHorizons returns the peers' replies whose GC horizons have not been checked yet for signs of
+// a stale local directory, keyed by node ID.
 func (c *clockMonitor) readingsWithUncheckedHorizons() (waiting map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -68,9 +74,9 @@ func (c *clockMonitor) readingsWithUncheckedHorizons() (waiting map[string]clock
 	return waiting
 }
 
-// detectStaleDirFromHorizons checks the horizons reported by other members against this node's closed timestamps. Horizons
-// from a newer epoch are deferred until that epoch is installed, because this node may no longer own the
-// partitions.
+// detectStaleDirFromHorizons marks the local data directory as stale if the tombstone GC horizons reported by a
+// peer prove it to be an old copy. A report from a newer epoch waits until that epoch is installed, because this
+// node may no longer own the partitions.
 func (c *clockMonitor) detectStaleDirFromHorizons() {
 	for id, r := range c.readingsWithUncheckedHorizons() {
 		v := c.cluster.View()

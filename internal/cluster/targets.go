@@ -16,7 +16,7 @@ import (
 const HedgeAfter = 100 * time.Millisecond
 
 // An owner is slow if its read latency exceeds slowFactor times the fastest owner's latency, plus slowSlack. The
-// latencies exclude the network round trip, which is allowed to vary by a quarter.
+// latencies exclude the network round trip. A quarter of the round trip is added to the limit to allow for jitter.
 const (
 	slowFactor = 4
 	slowSlack  = 5 * time.Millisecond
@@ -52,8 +52,8 @@ type Target struct {
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
-	// turn is the member's distance after this node in the member list, and breaks ties between targets. It is 0
-	// unless this node also stores the partition.
+	// turn breaks ties between targets in favour of the member that comes next after this node in the member list.
+	// It is 0 unless this node also stores the partition.
 	turn uint16
 	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node
@@ -62,10 +62,11 @@ type Target struct {
 // Target returns n as a Target for a call that begins now.
 func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLimits} }
 
-// Targets returns the old and new owners of partition p, reusing dst, in the order in which a read should try them
-// (see isPreferredTo). Ties keep the order of the preference list, except that a node that is itself an owner
-// starts with the next member after itself. That spreads the load equally well, and lets its reads be batched on
-// one connection.
+// Targets returns the owners of partition p, including nodes that it is moving to, in the order in which a read
+// should try them (see isPreferredTo). It reuses dst.
+//
+// Ties normally keep the order of the preference list. If this node is itself an owner, it prefers the next member
+// after itself. That spreads the load equally well, and lets its reads be batched on one connection.
 func (v *View) Targets(dst []Target, p int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
@@ -144,8 +145,9 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	return t.turn < u.turn
 }
 
-// nearerThan reports whether even the best round trip to u is longer than the typical round trip to t. Until t has
-// enough samples, its best time is tripled, because the first samples may have been unusually fast.
+// nearerThan reports whether t is clearly nearer than u: t's typical round trip is well below u's best. Until t has
+// enough samples, its typical round trip is taken as three times its best, because the first samples may have been
+// unusually fast.
 func (t *Target) nearerThan(u *Target) bool {
 	return !t.Local() && IsMuchFarther(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }

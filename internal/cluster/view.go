@@ -75,8 +75,8 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 	return nil
 }
 
-// AwaitEpochUntilClose is like AwaitEpoch, for a call that Close waits for. It fails after AnnounceClose, because the node
-// learns no more epochs from then on.
+// AwaitEpochUntilClose is like AwaitEpoch, but fails once the node has announced its shutdown. The node learns no
+// more epochs then, so a call that kept waiting would delay Close.
 func (c *Cluster) AwaitEpochUntilClose(ctx context.Context, n uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -22,7 +22,7 @@ func (c *Cluster) RaiseWatermark(deadline int64) bool {
 	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
 }
 
-// clampToExpiryWatermark returns the later of t and the expiry watermark.
+// clampToExpiryWatermark returns t, or the latest TTL deadline known to have passed on any member if that is later.
 func (c *Cluster) clampToExpiryWatermark(t time.Time) time.Time {
 	if watermark := c.store.Watermark.Load(); watermark != 0 && watermark > t.UnixMilli() {
 		return time.UnixMilli(watermark)
@@ -30,17 +30,20 @@ func (c *Cluster) clampToExpiryWatermark(t time.Time) time.Time {
 	return t
 }
 
-// TakeWatermark adopts the watermark in front of a reply, if there is one, and returns the reply without it.
+// ConsumeExpiryWatermark strips the optional prefix in which a replica reports the latest TTL deadline known to
+// have passed. It records that deadline and returns the rest of the reply.
 func (c *Cluster) TakeWatermark(reply []byte) []byte {
 	if len(reply) < watermarkBytes || reply[0] != watermarkTag {
 		return reply
 	}
-	c.RaiseWatermark(int64(binary.LittleEndian.Uint64(reply[1:]))) // The watermark of a wrong clock is ignored.
+	// A deadline so far ahead that the sender's clock must be wrong is ignored.
+	c.RaiseWatermark(int64(binary.LittleEndian.Uint64(reply[1:])))
 	return reply[watermarkBytes:]
 }
 
-// WithWatermark prefixes a reply header with this node's expiry watermark, using scratch as the buffer. It returns
-// head unchanged if there is no watermark or the requester's version does not support it.
+// PrependExpiryWatermark prefixes a reply header with the latest TTL deadline known to have passed, using scratch
+// as the buffer. It returns head unchanged if there is no such deadline, or the requester's release does not
+// support the prefix.
 func (r *Request) WithWatermark(scratch, head []byte) []byte {
 	watermark := r.cluster.store.Watermark.Load()
 	if watermark == 0 || !r.TakesWatermarks {
@@ -51,8 +54,8 @@ func (r *Request) WithWatermark(scratch, head []byte) []byte {
 	return append(b, head...)
 }
 
-// TryReply is like transport.Responder.TryReply, but also sends the expiry watermark. It is used for all replies to
-// reads, Paxos prepares, scans and watch links.
+// TryReply is like transport.Responder.TryReply, but also sends the latest TTL deadline known to have passed. It is
+// used for all replies to reads, Paxos prepares, scans and watch requests.
 func (r *Request) TryReply(head, body []byte) bool {
 	var scratch [96]byte
 	return r.Responder.TryReply(r.WithWatermark(scratch[:], head), body)

@@ -22,8 +22,8 @@ type RetentionPin struct {
 	point  atomic.Pointer[PinPoint]
 }
 
-// A PinPoint records how far this node's writes had been archived at some time. It must not be modified after it
-// is passed to RetentionPin.AdvanceTo.
+// A PinPoint records how far this node's writes had been uploaded to the archive at some moment. Compactions must
+// keep the tombstones written after it. It must not be modified after it is passed to RetentionPin.AdvanceTo.
 type PinPoint struct {
 	ArchivedTail
 	// Horizons holds each partition's tombstone GC horizon when the PinPoint was captured. All later writes have
@@ -33,8 +33,8 @@ type PinPoint struct {
 	losses uint64
 }
 
-// An ArchivedTail identifies the last segment of this node's writes that had been uploaded when a PinPoint was
-// captured. Package archive calls such segments tails.
+// An ArchivedTail identifies the newest log segment that this node had uploaded to the archive when a PinPoint was
+// captured.
 type ArchivedTail struct {
 	Stream, Epoch  uint64
 	Began, Through int64
@@ -50,9 +50,9 @@ type pinFileHeader struct {
 
 func (h *RetentionPin) filePath() string { return path.Join(h.store.cfg.Dir, "archived") }
 
-// Resume reloads the retention pin that the previous process saved, and returns the last segment that was archived
-// then. Call Resume before LoadEpochs, which lets compactions start purging tombstones. The saved pin is valid only
-// for the very next start.
+// Resume reloads the saved retention pin after a restart, and returns the last log segment that was archived before
+// the restart. It ignores a pin from any run but the previous one. Call Resume before LoadEpochs, which lets
+// compactions start purging tombstones.
 func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
 	s := h.store
 	b, err := readFile(s.cfg.FS, h.filePath())
@@ -66,13 +66,14 @@ func (h *RetentionPin) Resume() (lastArchivedSegment ArchivedTail) {
 		return lastArchivedSegment
 	}
 	p := &PinPoint{head.ArchivedTail, make([]uint64, (end-n)/8), s.Damage.losses.Load()}
-	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons) // The slice was made to fit the bytes.
+	// Decoding cannot fail, because p.Horizons was sized to fit the input.
+	_, _ = binary.Decode(b[n:end], binary.LittleEndian, p.Horizons)
 	p.Closed = false
 	h.AdvanceTo(p)
 	return head.ArchivedTail
 }
 
-// PinnedPoint returns the currently pinned point, or nil.
+// PinnedPoint returns the point after which tombstones are retained for the archive, or nil if there is none.
 func (h *RetentionPin) PinnedPoint() *PinPoint { return h.point.Load() }
 
 // CapturePoint returns a PinPoint with the current tombstone GC horizons. The caller fills in ArchivedTail after
@@ -99,8 +100,9 @@ func (h *RetentionPin) currentHorizons() []uint64 {
 	return all
 }
 
-// AdvanceTo advances the retention pin to p, unless data was lost or purged since p was taken. If the file cannot be
-// written, it releases the pin.
+// AdvanceTo moves the retention pin forward to p, which lets compactions purge the tombstones before p. It does
+// nothing if data was lost or purged since p was captured. If the pin's file cannot be written, it releases the
+// pin.
 func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 	s := h.store
 	h.saving.Lock()
@@ -123,7 +125,7 @@ func (h *RetentionPin) AdvanceTo(p *PinPoint) {
 	s.tree.HorizonMoved()
 }
 
-// Release removes the retention pin, so that compactions may purge up to the horizons.
+// Release removes the retention pin, so that tombstone GC no longer waits for uploads to the archive.
 func (h *RetentionPin) Release() error {
 	h.saving.Lock()
 	defer h.saving.Unlock()

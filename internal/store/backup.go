@@ -48,7 +48,7 @@ type BackupMetadata struct {
 	Ready      bool `json:"ready"`
 	Partitions int  `json:"partitions"`
 	Lacking    int  `json:"lacking"`
-	// Numbering names the first incremental backup of the sequence that this backup continues. See series.Note.
+	// Numbering is the name of the first backup in this sequence of numbered incremental backups. See series.Note.
 	Numbering string `json:"numbering,omitempty"`
 }
 
@@ -256,9 +256,9 @@ func findBackupSubdir(fsys vfs.FS, dir string) string {
 	return ""
 }
 
-// isUnstartedBackup reports whether the directory is a backup on which no node has finished starting. That happens
-// if the first Open crashes after the engine has converted its checkpoint to a manifest. The start counters are
-// compared because version 0.2.0 leaves the metadata file in place even after a successful start.
+// isUnstartedBackup reports whether the directory is a backup whose first start as a node was interrupted. The
+// engine may have converted its checkpoint to a manifest by then, so only the metadata file identifies the backup.
+// Version 0.2.0 leaves that file behind after a successful start too, so the start counter must also be unchanged.
 func (s *Store) isUnstartedBackup() bool {
 	n, err := loadMetadata(s.cfg.FS, s.cfg.Dir)
 	starts, _ := s.Keys.GetUint64(keyStarts) // loadOrCreateIdentity reports the error
@@ -321,9 +321,9 @@ func NewestByEpoch(copies []*DirSummary) *DirSummary {
 	return slices.MaxFunc(copies, func(a, b *DirSummary) int { return cmp.Compare(a.Place.Number, b.Place.Number) })
 }
 
-// OwnedPartitions returns the partitions for which a restore may count c as a replica. The argument is the most
-// recent backup in the same restore. Partitions that were reassigned in between without copying their data are
-// excluded.
+// OwnedPartitions returns the partitions for which a restore may count backup c as a replica. It omits a partition
+// that was later assigned to another node without a data transfer. The argument is the most recent backup in the
+// restore.
 func (c *DirSummary) OwnedPartitions(newest *DirSummary) ring.Set {
 	return c.Place.Owned.Without(newest.Place.partitionsReassignedWithoutCopy(c.Place.Epoch, newest.Chain))
 }
@@ -368,7 +368,8 @@ func (s *Store) loadDirSummary(fsys vfs.FS, damaged []lsm.Range) (c *DirSummary,
 	c.Lacking = max(metadata.Lacking, c.Place.Held.Intersect(missed.Union(pending).Union(c.Incomplete)).Len())
 	switch {
 	case metadata.Ready:
-		// Trust the recorded time only if the node was ready. Otherwise it may have been running on a stale directory.
+		// Trust the backup's recorded time only if the node had verified its directory with a majority. Otherwise
+		// the data may be much older than that time.
 		c.Taken = metadata.Taken
 		c.Estimated = false
 	case s.Clock.ResumedFrom() > 0:

@@ -60,9 +60,9 @@ func (s *Store) BackupIncremental(ctx context.Context, dir string, keep int, met
 	if err := renameForDeletion(fsys, work); err != nil {
 		return inc, fmt.Errorf("kvstore: %s is left of an earlier backup and cannot be renamed; delete it: %w", work, errs.FromEngine(err))
 	}
-	// Free space for the new backup. Failures are reported by the second attempt, in pruneBackupSeries.
+	// Free space for the new backup. Ignore failures here, because pruneBackupSeries tries again and reports them.
 	deleteDiscardedBackups(fsys, dir)
-	err = s.writeIncrementalBackup(ctx, work, earlier, metadata, &inc)
+	err = s.writeNextBackup(ctx, work, earlier, metadata, &inc)
 	if err == nil {
 		err = renameDurably(fsys, work, next)
 	}
@@ -127,7 +127,9 @@ func pruneBackupSeries(fsys vfs.FS, all []series.Backup, keep int, inc *Incremen
 		inc.warnf("%s is kept as well, since all later backups may lack data", all[best].Dir)
 	}
 	for i := len(all) - 1; i >= keep; i-- {
-		if i == best || !series.IsStillBackup(fsys, all[i].Dir) { // The copy may have taken hours, so the list may be old.
+		if i == best || !series.IsStillBackup(fsys, all[i].Dir) {
+			// Keep the newest complete backup, and any directory that was renamed or opened as a node since the
+			// listing, which may be hours old.
 			continue
 		}
 		if err := renameForDeletion(fsys, all[i].Dir); err != nil {
@@ -185,8 +187,8 @@ func filterOwnBackups(fsys vfs.FS, found []series.Backup, own BackupMetadata, in
 	return earlier, nil
 }
 
-// writeIncrementalBackup writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].
-func (s *Store) writeIncrementalBackup(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalBackupResult) error {
+// writeNextBackup writes a backup to workDir, sharing unchanged files with the previous backup, earlier[0].
+func (s *Store) writeNextBackup(ctx context.Context, workDir string, earlier []series.Backup, metadata BackupMetadata, inc *IncrementalBackupResult) error {
 	fsys := s.cfg.FS
 	base := ""
 	if earlier != nil {

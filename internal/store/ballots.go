@@ -20,12 +20,12 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// Ballots holds the promises that this node has made to Paxos proposers. They are kept only in memory. After a
-// restart they are replaced by a range promise, a single ballot that counts as promised for all keys
-// (rule: blanket-promise).
+// Ballots holds the promises that this node has made to Paxos proposers. They are kept only in memory. To honour
+// them after a restart, the node promises a single ballot, at least as high as any of them, for all keys (rule:
+// blanket-promise).
 //
-// Close stores that ballot, the highest open promise, in keyBallots. While the node runs, the key holds
-// ballotsInUse, so after a crash the clock's durable upper bound is used instead.
+// After a clean shutdown, that ballot is the highest outstanding promise, which Close saves in keyBallots. After a
+// crash, the key still holds ballotsInUse, and the clock's durable upper bound is used instead.
 type Ballots struct {
 	paxos.Acceptor
 
@@ -37,10 +37,10 @@ type Ballots struct {
 	// ballotsInUse).
 	markedInUse atomic.Bool
 	// everPromised is set if this node may ever have promised a Paxos ballot. After a crash, such a node must
-	// assume that a forgotten ballot conflicts with its recent plain writes. A cluster that never uses Paxos avoids
-	// that cost.
+	// assume that a promise it has forgotten conflicts with its recent last-writer-wins writes. The flag spares
+	// that cost to clusters that never use Paxos.
 	everPromised atomic.Bool
-	// restarted is set if an earlier process may have answered writes from other nodes.
+	// restarted is set if this node may have replied to other nodes' writes before its last restart.
 	restarted atomic.Bool
 	sweeps    atomic.Uint64
 }
@@ -97,7 +97,8 @@ func (b *Ballots) IsReserved(ballot uint64) bool {
 	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryNext(ballot)
 }
 
-// Reserve durably ensures that the ballot counts as promised after any restart.
+// Reserve writes to disk whatever is needed for this node to keep a Paxos promise of the given ballot across a
+// restart.
 func (b *Ballots) Reserve(ctx context.Context, ballot uint64, deadline time.Time) error {
 	if err := b.store.changing.LockBefore(ctx, deadline); err != nil {
 		return err
@@ -131,11 +132,11 @@ func (b *Ballots) reserveLocked(ctx context.Context, ballot uint64, isOwnPromise
 	return err
 }
 
-// promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions, to cover promises that were lost or
-// that former owners made. Store.changing must be held.
+// promiseBallotForPartitionsLocked promises a Paxos ballot for every key in the partitions. This stands in for
+// promises that were lost, or that the partitions' former owners made. Store.changing must be held.
 //
-// maySkipOwner means that the partitions may have been copied from only some of their owners. This node may then
-// lack a value that an old ballot wrote, so it treats the promises as its own.
+// maySkipOwner means that the data may have been copied from only some of the owners, so a value written by an old
+// ballot may be missing here. The node then acts as if it had made and forgotten the promises itself.
 func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot uint64, maySkipOwner bool) error {
 	place := b.store.Place()
 	if !place.Strong() || partitions.Len() == 0 {
@@ -153,13 +154,13 @@ func (b *Ballots) promiseBallotForPartitionsLocked(partitions ring.Set, ballot u
 	return nil
 }
 
-// AdmitPrepare returns OK if this node may now promise the ballot for a token, given the proposer's epoch. If the status
-// is Superseded, higher is the timestamp that a ballot must exceed.
+// AdmitPrepare checks whether this node may answer a Paxos prepare request, and returns OK if so. If the ballot is
+// too low, it returns Superseded and the timestamp that the next ballot must exceed.
 func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Status, higher uint64) {
 	s := b.store
 	if s.installingEpoch.Load() {
-		// Check for an epoch change before loading the placement, so that no ballot is promised in an outgoing
-		// epoch.
+		// Reject the request while a new epoch is being installed. This check must precede s.Place below, or the
+		// ballot could be promised under the old partition assignment.
 		return replica.Stale, 0
 	}
 	place := s.Place()
@@ -174,15 +175,15 @@ func (b *Ballots) AdmitPrepare(epoch, token, ballot uint64) (status replica.Stat
 	case ballot <= s.Horizons.ForPartition(p).Promised:
 		return replica.Superseded, s.Horizons.ForPartition(p).Promised
 	case ballot <= s.Clock.PreviousRunCeiling() && place.Alone():
-		// A single node without data has no closed timestamp to reject old ballots. Reject every ballot that may
-		// date from before the restart instead.
+		// Reject every ballot that may date from before the restart. The previous case normally does that, but a
+		// single node without data never advances its closed timestamp.
 		return replica.Superseded, s.Clock.PreviousRunCeiling()
 	}
 	return replica.OK, 0
 }
 
-// endStaleLeases ends the Paxos leases on keys whose owners have changed since the previous placement, which may be
-// nil. The lease holders' proposals would be rejected anyway, and other proposers would wait needlessly.
+// endStaleLeases ends the Paxos leases on keys whose owners have changed with the new epoch. The lease holders'
+// proposals would be rejected anyway, and other proposers would wait needlessly. old is nil for the first epoch.
 func (b *Ballots) endStaleLeases(old *Place) {
 	if old == nil {
 		return
@@ -193,16 +194,16 @@ func (b *Ballots) endStaleLeases(old *Place) {
 	})
 }
 
-// MustWaitForClock reports whether a request with this timestamp must wait for the clock to catch up. After a
-// crash, the node promises a ballot in the near future for all keys. Rejecting a request with that ballot would
-// push the sender's clock into the future too.
+// MustWaitForClock reports whether a request must be deferred until the clock has passed the Paxos ballot that this
+// node promised for all keys after a crash. That ballot lies slightly in the future. A rejection would carry the
+// ballot to the sender and push the sender's clock ahead too.
 func (b *Ballots) MustWaitForClock(token, stamp uint64) bool {
 	return !b.AllPromisesBelow(stamp) && stamp <= b.RangePromise(token) && b.store.Clock.StampFromNow(time.Millisecond) < b.RangePromise(token)
 }
 
-// voteOnWrite casts this replica's vote on a client write that has just become visible. It returns zero to accept
-// the write, or the dot of the newer write or Paxos promise that supersedes it. Causal writes outside Paxos always
-// get zero, because their conflicts are detected through LocalRecord.Contested.
+// voteOnWrite decides whether this replica accepts a client write that has just become visible. It returns zero to
+// accept, or else the dot (write ID) of the newer write or Paxos promise. It always accepts a causal write made
+// without Paxos, because reads detect its conflicts (see LocalRecord.Contested).
 func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return vclock.Dot{}
@@ -210,9 +211,11 @@ func (b *Ballots) voteOnWrite(rec *lsm.Record) vclock.Dot {
 	return b.VoteOrReject(rec.Token, rec.Max, rec.Newer, run.Now)
 }
 
-// supersedingDot decides whether the reply to a read repair of write d must mention a newer local record. It must
-// if this node may reject the original write, which its coordinator would then repeat with a new timestamp (rule:
-// read-once). The result is the newer record's dot in that case, and zero otherwise.
+// supersedingDot returns the ID of the newer local write to report in the reply to a read repair of write d, or
+// zero.
+//
+// The newer write is reported only if this node may reject the original request for d. The coordinator would then
+// retry d with a new timestamp, and readers could see the value take effect twice (rule: read-once).
 func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	finality := paxos.RetryClassOf(d)
 	mayBeStampedAgain := !d.Strong() && finality != paxos.LowLevel
@@ -225,9 +228,9 @@ func (b *Ballots) supersedingDot(token uint64, d, newer vclock.Dot) vclock.Dot {
 	return newer
 }
 
-// These constants limit the disk reads spent on discarding Paxos promises. A promise older than youngPromiseAge
-// rarely becomes obsolete before the GC horizon passes it. It is checked on disk only once per fullSweepEvery
-// sweeps, unless the promise table is over half full.
+// Deciding whether a Paxos promise can be discarded may take a disk read. Promises older than youngPromiseAge get
+// that read only once in fullSweepEvery sweeps, unless the promise table is over half full. They rarely become
+// obsolete before tombstone GC passes them, which can be detected without a read.
 const (
 	youngPromiseAge = time.Second
 	fullSweepEvery  = 32
@@ -288,7 +291,8 @@ func (b *Ballots) isPromiseObsolete(p paxos.Promise, key []byte, mayReadDisk boo
 		return true
 	}
 	if p.Ballot <= b.store.Horizons.horizonForToken(p.Token) {
-		// This also catches a promise that was released, if it was the key's first: its ballot is reset to 0.
+		// Tombstone GC has passed the ballot. This is also true for a key whose only promise was withdrawn, which
+		// resets the ballot to 0.
 		return true
 	}
 	return b.localRecordSatisfies(key, mayReadDisk, func(c LocalRecord) bool { return p.IsObsolete(&c.Record, c.Horizon.Stamp) })
@@ -305,11 +309,11 @@ func (b *Ballots) localRecordSatisfies(key []byte, mayReadDisk bool, condition f
 	return err == nil && met
 }
 
-// blocksHorizonAdvance reports whether an unfinished Paxos ballot prevents advancing the partitions' GC horizon
-// (rule: missed-record). It may block on the disk.
+// blocksHorizonAdvance reports whether an unfinished Paxos ballot prevents advancing the partitions' tombstone GC
+// horizon (rule: missed-record). It may block on the disk.
 //
-// A ballot above the new horizon may have missed a record below it, and could still overwrite that record. After a
-// crash, reads would not notice, because they trust all records below the horizon. The delay is temporary: the next
+// Reads treat every record below the horizon as final. But a proposer that has not seen such a record could still
+// overwrite it, and after a crash no promise would remain to warn them. The delay is temporary, because the next
 // horizon will be above the ballot and make it obsolete.
 func (b *Ballots) blocksHorizonAdvance(partitions ring.Set, horizon uint64) bool {
 	s := b.store

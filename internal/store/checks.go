@@ -22,19 +22,19 @@ type writeID struct {
 type (
 	// submittedWriteKey records that some node has submitted the write to its WAL.
 	submittedWriteKey writeID
-	// contentHashKey is the key for the hash of the value that a coordinator sent with a dot.
+	// contentHashKey is the map key for the hash of a write's value, which must be the same at all replicas.
 	contentHashKey writeID
 	// wasNewestKey records that a write was at some point the newest version at an owner.
 	wasNewestKey struct {
 		store *Store
 		writeID
 	}
-	// wasParentWriteKey records that a replica's newest version was once a Paxos write derived from this plain
-	// write.
+	// wasParentWriteKey records that a Paxos write computed from this last-writer-wins write was once a replica's
+	// newest version.
 	wasParentWriteKey wasNewestKey
-	// arrivedSupersededKey records that an owner already stored a higher dot when it accepted the write.
+	// arrivedSupersededKey records that a replica already had a newer version of the key when the write arrived.
 	arrivedSupersededKey wasNewestKey
-	// highestDotKey is the key for the newest non-causal write that a replica has stored for a user key. It
+	// highestDotKey is the map key for the ID of a replica's newest write to a user key, ignoring causal writes. It
 	// includes the Generation, because a data loss or a new epoch may remove records.
 	highestDotKey struct {
 		store      *Store
@@ -43,8 +43,9 @@ type (
 	}
 )
 
-// highestStoredDot returns the highest dot stored for token in the current generation, or zero, together with its key
-// in the ghost state.
+// highestStoredDot returns the ID of the newest write that the simulation has seen this node store for token, and
+// the map key under which it is recorded. The ID is zero if there was no write since the last epoch change or data
+// loss.
 func (s *Store) highestStoredDot(token uint64) (name highestDotKey, dot vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
 	place := s.Place()

@@ -29,7 +29,8 @@ import (
 // An incomplete owner still accepts writes, unless it is replacing a lost directory.
 type DataLossTracker struct {
 	store *Store
-	// replicated is set if other nodes have replicas, so that this node can keep running without a corrupt file.
+	// replicated is set if other nodes have replicas, so that this node can quarantine a corrupt file and keep
+	// running.
 	replicated bool
 	// asyncSync is set if writes are acknowledged before they are synced. keyAsyncSync records that on disk.
 	asyncSync bool
@@ -146,10 +147,11 @@ func (d *DataLossTracker) MarkStaleDirectory(why string) error {
 	return nil
 }
 
-// PrepareRecovery must be called after a data loss, before the remaining data is read. It durably resets the
-// tombstone GC horizons of the affected partitions and picks a new writer ID for causal writes. A partition that
-// lost only unsynced writes keeps its horizon, because all writes below a horizon have been synced (rule:
-// kept-horizon).
+// PrepareRecovery durably resets the tombstone GC horizons of the partitions that have lost data, and picks a new
+// writer ID for causal writes. Call it after a data loss, before reading the remaining data.
+//
+// A partition that lost only unsynced writes keeps its horizon, because all writes below a horizon have been synced
+// (rule: kept-horizon).
 func (d *DataLossTracker) PrepareRecovery() (DataLoss, error) {
 	s := d.store
 	l := DataLoss{losses: d.losses.Load(), ranges: s.tree.Damaged()}
@@ -219,8 +221,9 @@ func (d *DataLossTracker) MarkRecovered(l DataLoss, partitions ring.Set, horizon
 			return err
 		}
 	}
-	// Reject all writes that this node may have promised to reject before the loss. l.UpTo covers its own promises.
-	// If it replaces a lost node, the other owners' horizons may be higher still.
+	// Before the loss, this node may have promised to reject writes below some timestamp. Keep that promise by
+	// rejecting all writes up to l.UpTo. If this node replaces a lost node, the other owners' GC horizons may be
+	// higher still, so take the maximum.
 	for p := range partitions.All() {
 		t.advanceClosedTimestamp(p, max(l.UpTo, horizons[p].Stamp))
 		t.recorded[p].Store(horizons[p].Stamp)
@@ -274,8 +277,8 @@ func (d *DataLossTracker) loadSystemKeys() error {
 				return err
 			}
 		default:
-			// The new record must supersede the old one. If the old dot is unreadable, the current time is the best
-			// guess for a higher dot.
+			// Record that system keys were lost. The new record needs a higher version than any existing one. If
+			// the existing version is unreadable, the current time is the best guess.
 			old, _, _ := s.tree.ReadToken(lsm.SystemToken, []byte(keySalvaged))
 			mark := systemKeyRecord(flagSetting(keySalvaged), lsm.Value, max(old.Max.Stamp+1, vclock.NewStamp(s.life.Clock())))
 			if err := s.tree.ApplySync([]lsm.Record{mark}); err != nil {
@@ -300,11 +303,12 @@ func (d *DataLossTracker) damagedSystemRanges() (parts []lsm.Range) {
 	return parts
 }
 
-// RestoreSystemKeys rewrites the system keys if some were lost on disk. If they are missing from memory too, the
-// node no longer knows which writes it promised to reject, so it rejects all writes up to l.UpTo.
+// RestoreSystemKeys rewrites the node's metadata from memory after some of it was lost on disk. If it is missing
+// from memory too, the node no longer knows which writes it promised to reject, so it rejects all writes up to
+// l.UpTo.
 //
-// The compensate callback lets other packages repair their own lost state. Its argument is l.UpTo in that case, and
-// 0 otherwise.
+// The compensate callback lets other packages repair their own metadata. It receives l.UpTo if metadata was missing
+// from memory, and 0 otherwise.
 func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, compensate func(closed uint64) error) error {
 	s := d.store
 	parts := d.damagedSystemRanges()
@@ -337,8 +341,8 @@ func (d *DataLossTracker) RestoreSystemKeys(l DataLoss, compensate func(closed u
 // markUnsyncedLoss marks all partitions as incomplete if the previous run acknowledged writes before syncing them
 // and did not close cleanly (rule: unsynced-lost). It also records whether this run syncs asynchronously.
 //
-// A checkpoint does not count as a crash. It is treated like any other stale directory and must keep its horizons,
-// or merging several checkpoints would resurrect deleted keys.
+// Starting from a checkpoint does not count as a crash, but is handled like any other stale directory. That
+// preserves its tombstone GC horizons, without which merging several checkpoints would resurrect deleted keys.
 func (d *DataLossTracker) markUnsyncedLoss() (err error) {
 	s := d.store
 	isAsync := s.cfg.Sync != lsm.SyncAlways
@@ -378,10 +382,12 @@ func (d *DataLossTracker) close() error {
 	return errs.FromEngine(d.store.Keys.Remove(keyAsyncSync))
 }
 
-// IsReplacingLostNode reports whether this node replaces a member whose directory was lost, and has not recovered all data
-// yet. It rejects writes to a partition until that partition is recovered, because the old node may still be alive
-// and the two must not both count towards quorums. After recovery, enough owners are in the epoch that excludes the
-// old node.
+// IsReplacingLostNode reports whether this node has replaced a member that lost its directory, and is still
+// recovering the data.
+//
+// Such a node rejects writes to each partition until it has recovered that partition. The old node may still be
+// alive, and the two must not both count towards quorums. After recovery, enough owners know that the old node was
+// replaced.
 func (d *DataLossTracker) IsReplacingLostNode() bool { return d.unwritable.Load() != nil }
 
 func (d *DataLossTracker) isUnwritable(p int) bool {
@@ -398,8 +404,9 @@ func (d *DataLossTracker) updateUnwritablePartitions(place *Place) {
 	}
 }
 
-// beginReplacingLostNode marks all partitions as incomplete if this node joins to replace a lost directory. The returned
-// settings must be saved together with the epoch. Until then it is safe to call beginReplacingLostNode again.
+// beginReplacingLostNode marks all partitions as missing data if this node joins in place of a member that lost its
+// directory. The caller must save the returned metadata together with the epoch. Until then the call may safely be
+// repeated.
 func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error) {
 	s := d.store
 	if place.Predecessors(s.Self.UID) == nil || !defences.Replacement {
@@ -412,14 +419,17 @@ func (d *DataLossTracker) beginReplacingLostNode(place *Place) ([]Setting, error
 		}
 	}
 	s.JoinFence.MarkHasData()
-	d.keysLost.Store(true) // The promises and closed timestamps of the old directory are lost with it.
+	// Treat the metadata as lost, because this node does not know which writes and Paxos ballots its predecessor
+	// promised to reject.
+	d.keysLost.Store(true)
 	d.updateUnwritablePartitions(place)
 	d.signalLoss()
 	return []Setting{flagSetting(keyReplacing), flagSetting(keySalvaged)}, nil
 }
 
-// UpdateReplacementState resumes an unfinished replacement of a lost directory, possibly from an earlier run, or records
-// that it has finished. If keyReplacing may have been lost, it is assumed to have been set.
+// UpdateReplacementState applies to a node that replaces a lost member. It blocks writes to the partitions that are
+// not recovered yet, also after a restart, and clears keyReplacing once none are left. If corruption may have
+// erased keyReplacing, it assumes that the key was set.
 func (d *DataLossTracker) UpdateReplacementState() error {
 	s := d.store
 	begun := s.Keys.Get(keyReplacing) != nil

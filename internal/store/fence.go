@@ -9,9 +9,10 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// A JoinFence blocks reads and writes while a node joins an empty cluster. Such a join copies no data, so the
-// cluster must stay empty until it ends. A member that has voted for the join cannot know whether others already
-// write to the new owners (rule: empty-join). Only one goroutine may raise and lower the fence.
+// A JoinFence blocks reads and writes while a node joins an empty cluster (rule: empty-join). Such a join copies no
+// data, so the cluster must stay empty until it ends. A member stays blocked from its vote until it learns the
+// outcome, because others may already be writing to the new owners. Only one goroutine may raise and lower the
+// fence.
 //
 // Invariant: either Raise sees hasData, or every later admitWrite sees the fence raised. Each sets its own flag
 // before it reads the other's.
@@ -39,13 +40,14 @@ func (f *JoinFence) admitWrite() bool {
 // MarkHasData records that this node holds data, so that it never agrees to a join that assumes an empty cluster.
 func (f *JoinFence) MarkHasData() { f.hasData.Store(true) }
 
-// IsRaised reports whether the fence is up.
+// IsRaised reports whether reads and writes are blocked for a join.
 func (f *JoinFence) IsRaised() bool { return f.raised.Load() }
 
-// Raise raises the fence unless this node has ever accepted data. It reports whether the node has data.
+// Raise blocks reads and writes for a join, unless this node has ever accepted data. It reports whether the node
+// has data.
 func (f *JoinFence) Raise() (hasData bool) {
 	if f.hasData.Load() {
-		// A node with data always refuses this kind of join, so there is no need to block its writers.
+		// Do not block writes. A node with data refuses any join that assumes an empty cluster.
 		return true
 	}
 	if !f.raised.Load() {
@@ -56,14 +58,14 @@ func (f *JoinFence) Raise() (hasData bool) {
 	return f.hasData.Load()
 }
 
-// Lower lowers the fence and wakes all goroutines in AwaitLowered.
+// Lower unblocks reads and writes, and wakes all goroutines in AwaitLowered.
 func (f *JoinFence) Lower() {
 	if f.raised.CompareAndSwap(true, false) {
 		close(*f.lowered.Load())
 	}
 }
 
-// AwaitLowered waits until the fence is down.
+// AwaitLowered waits until no join blocks reads and writes.
 func (f *JoinFence) AwaitLowered(ctx context.Context, deadline time.Time) (err error) {
 	if f.IsRaised() {
 		f.waiting.Add(1)

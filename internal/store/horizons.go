@@ -63,10 +63,12 @@ func HorizonDot(stamp uint64) vclock.Dot {
 	return vclock.Dot{Stamp: stamp, Actor: math.MaxUint64}
 }
 
-// ForPartition returns the closed timestamp and the horizon of partition p.
+// ForPartition returns the closed timestamp and the tombstone GC horizon of partition p.
 func (h *Horizons) ForPartition(p int) replica.Horizon {
 	t := h.currentTable()
-	recorded := t.recorded[p].Load() // The horizon is read first, so that it is never above the closed timestamp.
+	// Load the GC horizon before the closed timestamp. Otherwise a concurrent advance of both could yield a horizon
+	// above the closed timestamp.
+	recorded := t.recorded[p].Load()
 	return replica.Horizon{Promised: t.closed[p].Load(), Recorded: recorded}
 }
 
@@ -75,7 +77,7 @@ func (h *Horizons) HorizonAsDot(p int) vclock.Dot {
 	return HorizonDot(h.currentTable().recorded[p].Load())
 }
 
-// AllHorizonsAsDots returns the horizon of every partition as a dot.
+// AllHorizonsAsDots returns the tombstone GC horizon of every partition, converted by HorizonDot.
 func (h *Horizons) AllHorizonsAsDots() []vclock.Dot {
 	horizons := make([]vclock.Dot, len(h.currentTable().recorded))
 	for p := range horizons {
@@ -112,10 +114,14 @@ func (h *Horizons) Sync(partitions ring.Set) error {
 }
 
 // AdvanceHorizon durably advances the partitions' tombstone GC horizon to stamp. It fails if the epoch has changed
-// or data was lost since AdvanceClosedTimestamp, or if an unfinished Paxos ballot is in the way. actors holds each
-// owner's result from AdvanceClosedTimestamp, or nil if any result was 0.
+// or data was lost since AdvanceClosedTimestamp, or if an unfinished Paxos ballot may still overwrite an older
+// record.
 //
-// Compactions see the new horizon last, once all writes checked against the old horizon are in memtables.
+// actors lists each owner's current writer ID, as returned by AdvanceClosedTimestamp. It is nil if any owner
+// returned 0.
+//
+// Compactions use the new horizon only after all writes that were validated against the old one have reached a
+// memtable.
 func (h *Horizons) AdvanceHorizon(partitions ring.Set, stamp uint64, began Generation, actors []uint64) error {
 	s := h.store
 	t := h.currentTable()
@@ -156,9 +162,9 @@ func (h *Horizons) ResetHorizons(partitions ring.Set) error {
 	return h.saveLocked(partitions)
 }
 
-// EndedActors returns which causal writer IDs of partition p will never write again. The answer is known only for
-// the latest advance of the GC horizon. EndedActors returns nil if the arguments do not match that advance, or if
-// the next advance has begun.
+// EndedActors identifies the writer IDs that will never write to partition p again, and so can be pruned from
+// version vectors. They are determined each time the tombstone GC horizon advances. The result is nil if the given
+// epoch and horizon are not those of the latest advance, or if another advance has begun.
 func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
 	e := h.currentTable().ended[p].Load()
 	ofThatRound := e != nil && e.epoch == epoch && e.Horizon == recorded
@@ -168,8 +174,9 @@ func (h *Horizons) EndedActors(p int, epoch, recorded uint64) *replica.Ended {
 	return &e.Ended
 }
 
-// saveLocked persists the closed timestamps and horizons of the partitions, after all writes that were checked
-// against the old values. It writes only changed values but always syncs the WAL. Store.changing must be held.
+// saveLocked persists the partitions' closed timestamps and GC horizons. It first waits for the writes that were
+// validated against the old values to reach the WAL. It syncs the WAL even if no value has changed. Store.changing
+// must be held.
 func (h *Horizons) saveLocked(partitions ring.Set) error {
 	keys := &h.store.Keys
 	isSaved := func(x Setting) bool { return bytes.Equal(x.value, keys.Get(x.key)) }
@@ -202,7 +209,8 @@ func (h *Horizons) horizonForToken(token uint64) uint64 {
 // purgeableUpTo returns the dot up to which compactions may purge tombstones for the token.
 func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if token > LastToken || !defences.Purge {
-		return HorizonDot(math.MaxUint64) // system keys are not replicated
+		// Tombstones of the node's metadata can always be purged, because it is not replicated.
+		return HorizonDot(math.MaxUint64)
 	}
 	t := h.table.Load()
 	if t == nil {
@@ -212,8 +220,8 @@ func (h *Horizons) purgeableUpTo(token uint64) vclock.Dot {
 	if held := h.store.Hold.PinnedPoint(); held != nil && len(held.Horizons) == len(t.purgeable) {
 		stamp = min(stamp, held.Horizons[token>>t.shift])
 	}
-	// An idle single node may purge up to the wall clock. A busy node must not, because a running call may have
-	// read the records.
+	// Let an idle single-node cluster purge everything up to the wall clock time. A busy node must not, because a
+	// running call may have read those records and still depend on them.
 	if idle := h.alone.idle.Load(); idle > stamp && h.store.Clock.Last() <= stamp {
 		stamp = idle
 	}
@@ -227,8 +235,8 @@ const partitionsPerHorizonKey = 64
 type horizonTable struct {
 	shift            int // token >> shift is the token's partition
 	closed, recorded partitionStamps
-	// purgeable holds the timestamps up to which compactions may purge tombstones. It trails the recorded field
-	// until the new values are durable.
+	// purgeable holds the timestamps up to which compactions may purge tombstones. A new GC horizon is copied here
+	// only after it is durable.
 	purgeable partitionStamps
 	// confirmed holds the time up to which each partition's replicas were last found to be equal.
 	confirmed partitionStamps
@@ -364,7 +372,7 @@ func (h *Horizons) OldestHorizonAge() (age time.Duration) {
 	return max(age, vclock.StampTime(now).Sub(vclock.StampTime(oldest)))
 }
 
-// LowestHorizon returns the lowest horizon of an owned partition, or 0 if this node owns none.
+// LowestHorizon returns the lowest tombstone GC horizon among this node's partitions, or 0 if it owns none.
 func (h *Horizons) LowestHorizon() uint64 {
 	place := h.store.Place()
 	if place == nil || place.Owned.Len() == 0 {
@@ -394,7 +402,8 @@ func (h *Horizons) noteReplicasInSync(partitions ring.Set, horizon uint64) {
 
 // singleNodeState is the state that AdvanceOnSingleNode keeps between calls.
 type singleNodeState struct {
-	// stamp is a sample of Clock.Last, and the next field is when it was taken. Store.changing guards both.
+	// stamp is an earlier value of Clock.Last, which becomes the GC horizon once it is MaxRequest old.
+	// Store.changing guards it and its sampling time.
 	stamp uint64
 	at    time.Time
 	// idle is the GC horizon to use while the node receives no writes. It follows the wall clock, so that expired
@@ -405,14 +414,15 @@ type singleNodeState struct {
 // AdvanceOnSingleNode advances the tombstone GC horizons of a single-node cluster. It sends no messages and writes
 // nothing, so it can free space even on a full volume.
 //
-// All writes are local and finish within MaxRequest, so no write with an older timestamp can still arrive. Nor can
-// a write from an earlier run, whose timestamps are at or below the clock's durable upper bound. These horizons
-// therefore need not be durable: the next start derives a higher one from that bound. They follow timestamps, so
-// they advance even if the wall clock is set back.
+// It is safe to advance to a timestamp that is MaxRequest old, because all writes are local and finish within that
+// time. The horizons need not be durable: no write survives a restart in flight, so the next start sets them to the
+// clock's durable upper bound. They follow issued timestamps, and so advance even if the wall clock is set back.
 func (h *Horizons) AdvanceOnSingleNode() {
 	s := h.store
 	if !s.JoinFence.hasData.Load() || s.Loading.PendingPartitions() != nil || !defences.Rounds {
-		return // Others may still join, and there is nothing to purge.
+		// There is nothing to purge yet. Leave the GC horizons alone, because other nodes may still join the empty
+		// cluster.
+		return
 	}
 	t := h.currentTable()
 	partitions := s.Place().Owned.Without(s.Damage.IncompletePartitions())

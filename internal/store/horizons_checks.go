@@ -12,8 +12,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// This file contains the invariant checks for horizons, and the write ledger that they share with the checks for
-// moves. They run only under the build tag "invariants".
+// This file checks the invariants of tombstone GC under the build tag "invariants". It also defines writeLedger,
+// the record of which node has which write, which moves_checks.go uses too.
 
 // assertTimestampsOrdered asserts that purgeable <= recorded <= closed for partition p before the values are saved. A horizon
 // above the closed timestamp would admit a write whose tombstone has been purged.
@@ -27,11 +27,11 @@ func (t *horizonTable) assertTimestampsOrdered(p int) {
 	}
 }
 
-// assertAbovePurgeHorizon asserts that no new write has become visible below the purge horizon, and adds w to the ledger. It
-// guards against this sequence:
+// assertAbovePurgeHorizon asserts that no client write in w is older than the tombstones that may have been purged,
+// and adds w to the writeLedger. It guards against this sequence:
 //
-//  1. A put is held up on its way to owner A.
-//  2. The key is deleted, a round passes the delete, and A purges the tombstone.
+//  1. A put is delayed on its way to owner A.
+//  2. The key is deleted, and A later purges the tombstone.
 //  3. The put arrives. If A stored it, the key would be back.
 //
 // The test scenario lateHint in package repair reproduces it.
@@ -59,15 +59,15 @@ func (w *Write) assertAbovePurgeHorizon(err error) {
 	})
 }
 
-// assertOwnersHaveSameWrites asserts that advancing the horizon to stamp passes no write that one owner has and another lacks. It
-// guards against this sequence:
+// assertOwnersHaveSameWrites asserts that all owners have the same writes up to stamp, the new tombstone GC
+// horizon. It guards against this sequence:
 //
-//  1. Owners A and B take a delete, which C misses.
-//  2. A round records a horizon above the delete, although C has not merged it.
-//  3. A and B purge the tombstone. The next exchange brings them C's old value.
+//  1. Owners A and B store a delete, which C misses.
+//  2. The horizon advances past the delete, although C still lacks it.
+//  3. A and B purge the tombstone. Anti-entropy then brings them C's old value.
 //
-// The test scenario awhileAway in package repair reproduces it. During a move a new owner is in C's position, so no
-// horizon round may run then.
+// The test scenario awhileAway in package repair reproduces it. The horizon must not advance while a partition is
+// moving either, because a new owner may lack the delete just like C.
 func (h *Horizons) assertOwnersHaveSameWrites(partitions ring.Set, stamp uint64) {
 	place := h.store.Place()
 	invariants.Check(!partitions.Overlaps(place.InMove), "joint-quorum", "a round raises the horizon of partitions that move")
@@ -102,8 +102,8 @@ func (h *Horizons) pruneWriteLedger(partitions ring.Set, stamp uint64) {
 	})
 }
 
-// A writeLedger records which nodes of a cluster have which writes. It lives in the simulation's ghost state, so
-// that a check can examine other nodes without reading their disks. When in doubt, it avoids false alarms.
+// A writeLedger records which nodes of a simulated cluster have which writes, so that an invariant check can
+// examine other nodes without reading their disks. Uncertain cases are recorded so that they cause no false alarm.
 type writeLedger struct {
 	sync.Mutex
 	nodes map[uint64]*nodeLedger // keyed by node UID
@@ -127,7 +127,7 @@ type loggedWrite struct {
 	generation Generation
 }
 
-// A ledgerKey is the key of a cluster's writeLedger in the simulation's ghost state.
+// A ledgerKey is the key of a cluster's writeLedger in the simulation's global test state.
 type ledgerKey struct{ cluster [16]byte }
 
 // withWriteLedger calls f with the locked cluster ledger and this node's part of it. It does nothing outside a

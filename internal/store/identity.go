@@ -32,16 +32,18 @@ type LocalNode struct {
 	Actor uint64
 	// Named is set if ID comes from the options rather than being generated.
 	Named bool
-	// Former is an epoch of the cluster that this node belongs to, if its data is gone or was set
-	// aside and it has not joined since. Such a node must not form a new cluster.
+	// Former is the last known epoch of this node's cluster. It is set only while the node must rejoin because its
+	// data is gone or was set aside. Such a node must not form a new cluster.
 	Former *topology.Epoch
-	// FromCopy is set if the directory was a checkpoint or a backup, and no earlier run has called ClearStartedFromBackup.
+	// FromCopy is set if the node was started from a checkpoint or backup that no earlier run has verified against
+	// the cluster (see ClearStartedFromBackup).
 	FromCopy bool
 	// Newcomer is set if the directory has never been a cluster member, and so has no data.
 	Newcomer bool
 
 	causalActor atomic.Uint64
-	// formerActorsUpTo is an upper bound on the timestamps written by this node's earlier causal actors.
+	// formerActorsUpTo is an upper bound on the timestamps of the causal writes that this node made under its
+	// earlier writer IDs.
 	formerActorsUpTo atomic.Uint64
 	seed             uint64
 	listen           string
@@ -53,9 +55,11 @@ func (s *LocalNode) PlainActor(retryClass paxos.RetryClass) uint64 {
 	return s.Actor&^3 | uint64(retryClass)
 }
 
-// CausalActor returns the writer ID for causal writes. It differs from Actor because a version vector entry
-// supersedes all earlier writes with the same ID, which must not include plain writes. The ID is replaced whenever
-// data is lost.
+// CausalActor returns the writer ID that this node uses in version vectors. The ID is replaced whenever data is
+// lost.
+//
+// Last-writer-wins writes use a different ID. A version vector entry supersedes all earlier writes with its ID, and
+// would otherwise supersede them unseen.
 func (s *LocalNode) CausalActor() uint64 { return s.causalActor.Load() }
 
 // replaceCausalActor picks a new writer ID for causal writes, and returns an upper bound on the timestamps written
@@ -84,8 +88,8 @@ func (s *LocalNode) Jitter() time.Duration {
 	return time.Duration(run.Mix(s.UID) % uint64(time.Millisecond))
 }
 
-// startEmptyAdvice is the advice for a directory that has lost its identity. The node must keep its name. Otherwise
-// it would be a new member, and the old member would have to be removed.
+// startEmptyAdvice tells the operator how to recover a node whose identity was lost to corruption. It says to reuse
+// the node ID, because a new ID would add a member and leave the old one to be removed.
 const startEmptyAdvice = "start the node with an empty directory, " +
 	"the {NodeID|--node-id} that it had ({Status of|'kvctl status' at} another member shows it) and the others as " +
 	"{Seeds|--seeds}, and they bring its data back"

@@ -26,23 +26,23 @@ const (
 	keyNode        = "node/id"         // text
 	keyUID         = "node/uid"        // 8 bytes: identity of the directory
 	keyStarts      = "node/boots"      // 8 bytes: number of starts so far
-	keyCausal      = "node/causal"     // 8 bytes: the current actor for causal writes
+	keyCausal      = "node/causal"     // 8 bytes: the current writer ID for causal writes
 	keySalvaged    = "node/salvaged"   // flag: some system keys may have been lost
 	keyReplacing   = "node/heir"       // flag: the node replaces a lost directory and is still recovering
 	keyAsyncSync   = "node/lazy"       // flag, set while open: writes are acknowledged before the sync
 	keyCluster     = "cluster/name"    // text
 	keyCeiling     = "clock/ceiling"   // 8 bytes: upper bound on all issued timestamps
 	keySlowLead    = "clock/lead"      // 8 bytes: clock.Ceiling.SlowLead
-	keyBallots     = "ballots/floor"   // 8 bytes: the highest open promise at Close, or ballotsInUse
+	keyBallots     = "ballots/floor"   // 8 bytes: the highest outstanding Paxos promise at Close, or ballotsInUse
 	keyPromised    = "ballots/used"    // 8 bytes: 1 once the directory has promised a ballot
 	keyTopology    = "topology/state"  // the topology agent's opaque state
-	keyEpoch       = "epoch/"          // + number, 20 digits: topology.Epoch
-	keyNewest      = "topology/epoch"  // the newest topology.Epoch, if its format supports moves
+	keyEpoch       = "epoch/"          // key prefix, followed by a 20-digit epoch number; the value is a topology.Epoch
+	keyNewest      = "topology/epoch"  // the newest topology.Epoch, in clusters that support partition moves
 	keyMoves       = "move/state"      // an encoded moveState
 	KeyOptions     = "node/options"    // owned by package move
-	keyHorizon     = "horizon/"        // + partition / 64, 5 digits: (closed 8, recorded 8)*
-	KeyHintsClosed = "node/hint-floor" // 8 bytes: the closed timestamp for hints
-	KeyExchange    = "exchange/"       // + partition, 5 digits; 8 bytes: the epoch of a repair request
+	keyHorizon     = "horizon/"        // key prefix (see horizonKey); per partition, an 8-byte closed timestamp and GC horizon
+	KeyHintsClosed = "node/hint-floor" // 8 bytes: the timestamp up to which sloppy-quorum hints are rejected
+	KeyExchange    = "exchange/"       // key prefix, followed by a 5-digit partition that needs repair; 8 bytes: the request's epoch
 )
 
 // SystemKeys stores the node's metadata as system keys. Writes are always synced, regardless of the sync policy. Only one
@@ -62,8 +62,8 @@ type SystemKeys struct {
 	// deferred holds the settings that could not be written at startup because the volume was full, or nil. The
 	// next Set writes them.
 	//
-	// No local write can overtake them, because the clock calls Set before it issues its first timestamp. For
-	// remote writes, see Store.WriteAdmission.
+	// They reach the disk before any locally coordinated write, because the clock calls Set before it issues its
+	// first timestamp. For writes from other nodes, see Store.CheckAcceptsWrites.
 	deferred atomic.Pointer[[]Setting]
 	// flushing is held by the Set call that writes the deferred settings, so that a concurrent Set does not write
 	// them again over newer values.
@@ -181,7 +181,7 @@ func (k *SystemKeys) Remove(keys ...string) error {
 	return k.write(lsm.Tombstone, settings)
 }
 
-// write stores the settings, giving each record a higher dot than the record that it replaces.
+// write stores the settings, giving each record a higher version than the record that it replaces.
 func (k *SystemKeys) write(kind lsm.Kind, settings []Setting) error {
 	batch := make([]lsm.Record, len(settings))
 	k.mu.Lock()

@@ -29,7 +29,8 @@ import (
 // Only one goroutine may call MarkReceived and DropLeftover.
 type PartitionMoves struct {
 	store *Store
-	state atomic.Pointer[moveState] // nil until the epoch's format supports moves; writers hold Store.changing
+	// state is nil until the cluster's format version supports partition moves. Writers hold Store.changing.
+	state atomic.Pointer[moveState]
 	// tables serializes Ingest and DropLeftover, so that no table is ingested after its partition was dropped.
 	tables run.Semaphore
 }
@@ -64,7 +65,8 @@ func (m *PartitionMoves) load(place *Place) {
 	if len(b) == 8+2*size && binary.LittleEndian.Uint64(b) == place.MoveID() {
 		saved := ring.Set(b[8 : 8+size])
 		if m.store.Damage.HasLostSystemKeys() {
-			// Losing a corrupt table may have exposed an older version of the state.
+			// The saved state may be outdated, because its newest version may have been in a corrupt table. Assume
+			// that every partition not assigned to this node has data to drop.
 			saved = saved.Union(st.leftover.Without(place.Held))
 		}
 		st.leftover = st.leftover.Intersect(saved)
@@ -74,9 +76,10 @@ func (m *PartitionMoves) load(place *Place) {
 	m.store.JoinFence.MarkHasData()
 }
 
-// stateForEpoch returns the move state for a new epoch, and the partitions that start moving to this node. Those
-// partitions reject writes from before the move from now on, and the caller must reset their GC horizons. The old
-// placement may be nil or several epochs behind. Store.changing must be held.
+// stateForEpoch returns the moveState for a new epoch, and the partitions that start moving to this node. It makes
+// those partitions reject writes older than the move. The caller must reset their tombstone GC horizons.
+//
+// old may be nil or several epochs behind. Store.changing must be held.
 func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains ring.Set, err error) {
 	s := m.store
 	before := cmp.Or(m.state.Load(), &moveState{})
@@ -113,9 +116,9 @@ func (m *PartitionMoves) stateForEpoch(old, place *Place) (st *moveState, gains 
 	return st, gains, nil
 }
 
-// checkRangeNotMovedSince returns an error unless the node stored the tokens lo to hi during a whole read. The
-// first argument is the state when the read began. A read that overlaps with dropping the partition would wrongly
-// report "not found".
+// checkRangeNotMovedSince returns an error unless this node has stored the tokens lo to hi ever since the given
+// state was loaded. Call it after a read, which would wrongly report "not found" if its partition was dropped
+// meanwhile.
 func (m *PartitionMoves) checkRangeNotMovedSince(before *moveState, lo, hi uint64) error {
 	now := m.state.Load()
 	if now == nil {
@@ -210,8 +213,8 @@ func (pl *Place) tokenRanges(partitions ring.Set) iter.Seq2[uint64, uint64] {
 // MarkReceived records that the node has streamed all data of some partitions from their old owners, which also
 // repairs any earlier loss in the gained partitions. It fails if more data was lost since streaming began.
 //
-// The node adopts the old owners' closed timestamps and GC horizons. The horizons are capped at the start of the
-// move, because this node has only been rejecting writes older than that.
+// The node adopts the old owners' closed timestamps and tombstone GC horizons. It caps each horizon at the start of
+// the move, because it may have accepted writes with any later timestamp.
 func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Horizon, loss DataLoss, began Generation) error {
 	s := m.store
 	t := m.store.Horizons.currentTable()
@@ -236,9 +239,9 @@ func (m *PartitionMoves) MarkReceived(place *Place, horizons map[int]replica.Hor
 		m.assertStreamedAllWrites(place, done)
 	}
 	gains := done.Without(place.Owned)
-	// ApplyWrite over the old owners' Paxos promises by promising the current time for all keys. That time is high
-	// enough, because the clock has observed their replies. Owners that keep the partition do the same: with fewer
-	// replicas, the new majority may consist of nodes that never saw a ballot.
+	// Honour the old owners' Paxos promises by promising the current timestamp as a ballot for all keys. It is
+	// above their ballots, because this node's clock has observed their replies. Owners that keep the partition do
+	// this too: if the replica count shrinks, the new majority may consist of nodes that never saw a ballot.
 	if defences.MoveBlanket {
 		stamp := max(s.Clock.Last(), s.Clock.StampFromNow(0))
 		if err := s.Ballots.promiseBallotForPartitionsLocked(done, stamp, s.Place().streamingMaySkipOwner(done)); err != nil {
@@ -267,7 +270,7 @@ func (m *PartitionMoves) saveLocked(next *moveState, more []Setting) error {
 	return nil
 }
 
-// An StreamIngester writes streamed records and blocks directly into tables. Each must be added in scan order.
+// A StreamIngester writes streamed records and blocks directly into tables. They must be added in scan order.
 type StreamIngester struct {
 	store   *Store
 	engine  *lsm.Intake
@@ -288,7 +291,8 @@ func (m *PartitionMoves) Ingest(place *Place, fill func(*StreamIngester) error) 
 		in.engine = engine
 		return fill(in)
 	})
-	if rebuilding.Len() > 0 { // only for rebuilds: a move reports its own errors
+	if rebuilding.Len() > 0 {
+		// Remember a full disk only when rebuilding lost data. A partition move reports its own errors.
 		m.store.noteNoSpace(err)
 	}
 	return errs.FromEngine(err)

@@ -9,11 +9,12 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// This file contains the invariant checks for moves. They run only under the build tag "invariants", and use the
-// write ledger in horizons_checks.go.
+// This file checks the invariants of partition moves under the build tag "invariants", using the writeLedger of
+// horizons_checks.go.
 
-// assertNewPartitionsWereStreamed asserts that this node becomes an owner only of partitions that it has streamed, and updates the
-// ledger for the new placement. old is nil for a process's first epoch.
+// assertNewPartitionsWereStreamed asserts that this node becomes an owner only of partitions whose data it has
+// received. It then removes the partitions that moved away from the writeLedger. old is nil for a process's first
+// epoch.
 func (m *PartitionMoves) assertNewPartitionsWereStreamed(old, place *Place) {
 	m.store.withWriteLedger(place, func(_ *writeLedger, own *nodeLedger) {
 		if old == nil {
@@ -65,7 +66,8 @@ func (m *PartitionMoves) assertStreamedAllWrites(place *Place, partitions ring.S
 	})
 }
 
-// assertSafeToDrop asserts that no partition about to be dropped is one that other nodes expect this node to have.
+// assertSafeToDrop asserts that this node neither owns the partitions that it is about to drop, nor has reported
+// them as received.
 func (st *moveState) assertSafeToDrop() {
 	invariants.Check(!st.leftover.Overlaps(st.place.Owned), "drop-first",
 		"partitions are dropped that epoch %d has this node own", st.place.Number)

@@ -11,13 +11,14 @@ import (
 // maxNoOpChecks limits the goroutines started by dropResurrectedSiblingsAsync. At the limit, further records are not checked.
 const maxNoOpChecks = 256
 
-// dropResurrectedSiblingsAsync keeps Paxos from resurrecting an overwritten value (rule: missed-seal). A no-op proposal
-// rewrites an existing value under a new ballot. If a local causal write has already replaced that value, merging r
-// brings it back as a sibling, so a second write removes it again. The merge itself cannot do that, because it must
-// yield the same bytes in any order (invariant I2).
+// dropResurrectedSiblingsAsync keeps Paxos from resurrecting an overwritten value (rule: missed-seal).
 //
-// dropResurrectedSiblingsAsync never blocks. If its background read of the local record comes too late, as on a saturated
-// disk, the sibling stays.
+// Suppose that a local causal write has replaced value A with B, and r is a no-op Paxos proposal that rewrites A
+// under a new ballot. Storing r makes A a sibling of B, so this function removes A with a second write. The merge
+// itself cannot drop A, because merging must yield the same bytes in any order (invariant I2).
+//
+// The function never blocks. If its background read of the local record comes too late, as on a saturated disk, the
+// sibling stays.
 func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord) {
 	if !paxos.HasNoOp(&r.Record) {
 		return
@@ -45,9 +46,9 @@ func (s *Store) dropResurrectedSiblingsAsync(epoch uint64, r *replica.KeyRecord)
 	})
 }
 
-// dropResurrectedSiblings merges the incoming and the local record, and stores the result without the values that Paxos
-// re-proposed after they had been overwritten locally. It does nothing if there are no such values, or if the GC
-// horizon has moved since the local record was read.
+// dropResurrectedSiblings finds the values in a Paxos no-op proposal that a local write had already overwritten,
+// and stores the merged record without them. It writes nothing if there are none, or if the tombstone GC horizon
+// has changed since the local record was read.
 func (s *Store) dropResurrectedSiblings(epoch uint64, incoming replica.KeyRecord, own LocalRecord) {
 	merged, dropped := paxos.WithoutReplacedNoOps(incoming.Record, own.Record)
 	if !dropped {

@@ -22,7 +22,7 @@ import (
 // A Place is this node's placement: an epoch and the partitions that the node stores in it. It is immutable.
 type Place struct {
 	*topology.Epoch
-	// Self is this node's index among the members, or -1 if it was replaced, dismissed or expelled.
+	// Self is this node's index among the members, or -1 if it was replaced or removed from the cluster.
 	Self int32
 	// Owned holds the partitions that this node owns. During a move, it reflects the old assignment.
 	Owned ring.Set
@@ -38,7 +38,7 @@ type Place struct {
 	sumKey     sums.RecordHasher
 }
 
-// newPlace returns the placement of the node uid in the last epoch of chain.
+// newPlace computes which partitions the node uid stores in the last of the given epochs.
 func newPlace(epochs []*topology.Epoch, uid uint64) *Place {
 	pl := &Place{Epoch: epochs[len(epochs)-1], successors: map[uint64]uint64{}}
 	pl.sumKey = sums.NewRecordHasher(pl.Cluster)
@@ -82,7 +82,7 @@ func (pl *Place) streamingMaySkipOwner(partitions ring.Set) bool {
 	})
 }
 
-// MoveID returns the ID of the move in progress, or 0 if there is none.
+// MoveID returns the ID of the partition move in progress, or 0 if there is none.
 func (pl *Place) MoveID() uint64 {
 	if pl.Move == nil {
 		return 0
@@ -100,8 +100,9 @@ func (pl *Place) Alone() (isOnlyMember bool) {
 	return pl != nil && len(pl.Members) == 1 && pl.Self == 0
 }
 
-// missedClusterGrowth reports whether a node that believed itself the only member has skipped an epoch. A true sole
-// member creates every epoch itself, so the directory must be an old copy from before other nodes joined.
+// missedClusterGrowth reports whether this directory is an old copy from before other nodes joined. That is the
+// case if pl lists this node as the only member and next skips an epoch, because a true sole member creates every
+// epoch itself.
 func (pl *Place) missedClusterGrowth(next *Place) bool {
 	return pl.Alone() && next.Number > pl.Number+1
 }
@@ -143,8 +144,8 @@ func (pl *Place) Predecessors(uid uint64) (lost []uint64) {
 	return lost
 }
 
-// partitionsReassignedWithoutCopy returns the partitions that have gained an owner since the old epoch without data being
-// copied, as happens when a node joins an empty cluster. A node that replaces a lost directory does not count as a
+// partitionsReassignedWithoutCopy returns the partitions that have gained an owner since the old epoch without a
+// data transfer, as happens when a node joins an empty cluster. The replacement of a lost node does not count as a
 // new owner.
 func (pl *Place) partitionsReassignedWithoutCopy(old *topology.Epoch, epochs []*topology.Epoch) ring.Set {
 	if pl.Movable() {
@@ -201,7 +202,8 @@ func (s *Store) LoadEpochs() (epochs []*topology.Epoch, state []byte, err error)
 			return nil, nil, fmt.Errorf("%s: what the node knew of its cluster was lost with a damaged file; %s: %w",
 				s.cfg.Dir, wording.Of(startEmptyAdvice), errors.Join(errs.Corrupt, err))
 		}
-		s.JoinFence.MarkHasData() // The node may have had data, so it must not promise that it has none.
+		// Assume that the node has data, so that it refuses any join that requires an empty cluster.
+		s.JoinFence.MarkHasData()
 	}
 	if n := len(epochs); n > 0 {
 		if err := s.Horizons.load(epochs[n-1].Ring.Partitions()); err != nil {
@@ -266,8 +268,8 @@ func epochSettings(state []byte, epochs []*topology.Epoch) (settings []Setting) 
 	return settings
 }
 
-// ResumeFromEpochs installs the last epoch of a loaded chain while the node is opening. If system keys were lost, it saves
-// the chain and the topology agent's state again.
+// ResumeFromEpochs makes the newest of the stored epochs current while the node is opening. If metadata was lost to
+// corruption, it saves the epochs and the topology agent's state again.
 func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 	s.SaveIdentity(epochs)
 	s.place.Store(newPlace(epochs, s.Self.UID))
@@ -288,8 +290,8 @@ func (s *Store) ResumeFromEpochs(epochs []*topology.Epoch, state []byte) error {
 	return nil
 }
 
-// InstallEpochs durably stores the new epochs at the end of chain, together with the topology agent's state, and
-// makes the last one current. It calls publish before any write is accepted or any horizon is recorded in that
+// InstallEpochs saves the epochs that are new to this node, together with the topology agent's state, and makes the
+// last one current. It calls publish before any write is accepted or any tombstone GC horizon advances in that
 // epoch.
 //
 // If a node joins an empty cluster, the GC horizons of its partitions are reset, because it has not promised to
@@ -311,15 +313,16 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	} else if !place.Movable() {
 		learned = epochs[old.Number:]
 	}
-	// End Paxos leases only after the epoch change. That wakes waiting prepare requests, which would be rejected
-	// during the change.
+	// Defer ending the Paxos leases until the new epoch is installed. Ending them wakes the waiting prepare
+	// requests, which would be rejected during the installation.
 	defer s.Ballots.endStaleLeases(old)
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	s.Horizons.table.CompareAndSwap(nil, newHorizonTable(place.Ring.Partitions()))
 	t := s.Horizons.table.Load()
 	var moves *moveState
-	// The GC horizons of the first set are written to disk, and those of the second restart at zero.
+	// These are the partitions whose tombstone GC horizons must be saved to disk, and those whose horizons must be
+	// reset to zero.
 	var save, reset ring.Set
 	if place.Movable() {
 		moves, reset, err = s.Moves.stateForEpoch(old, place)
@@ -327,13 +330,14 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 			return err
 		}
 		save = reset
-		if old.Alone() { // A node that is alone keeps its horizons in memory only.
+		if old.Alone() {
+			// Save the GC horizons now, because a single-node cluster keeps them only in memory.
 			save = old.Owned
 			s.Horizons.alone.idle.Store(0)
 		}
 		if old.missedClusterGrowth(place) {
-			// The directory is stale. With its GC horizons, the writes that it missed would look like purged
-			// deletes.
+			// Reset the GC horizons of this stale directory. Otherwise the keys that it missed would be mistaken
+			// for keys that were deleted and purged.
 			reset = old.Owned
 		}
 	} else if old != nil {
@@ -349,7 +353,8 @@ func (s *Store) InstallEpochs(epochs []*topology.Epoch, state []byte, publish fu
 	}
 	t.resetHorizons(reset)
 	s.Moves.state.Store(moves)
-	if s.cfg.Listen != "" && place.Ring.Replicated() { // N may have been 1 when the engine was opened.
+	if s.cfg.Listen != "" && place.Ring.Replicated() {
+		// Let the engine quarantine corrupt files now that replicas exist. There may have been none when it was opened.
 		s.tree.Isolate()
 	}
 	if invariants.Enabled {

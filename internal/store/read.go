@@ -26,7 +26,7 @@ type LocalRecord struct {
 	// Horizon is the tombstone GC horizon of the key's partition before the read. If there is no record, every
 	// write to the key up to the horizon has been deleted.
 	Horizon vclock.Dot
-	// Doubts holds the reasons why an open Paxos ballot may still change the result.
+	// Doubts holds the reasons why an unfinished Paxos round may still change the record.
 	paxos.Doubts
 	// MayHaveExpired is set if the node may have reported the record as expired before it restarted. See
 	// ExpiryWatermark.
@@ -38,8 +38,8 @@ type LocalRecord struct {
 // replace with an older value.
 func (c *LocalRecord) MayBeContested() bool { return c.IsContestedFor(&replica.Request{}) }
 
-// IsContestedFor reports whether the read q must not rely on the record, because an unfinished Paxos round may
-// change it or it may already have been reported as expired.
+// IsContestedFor reports whether the record is too uncertain to answer the read q by itself. Either an unfinished
+// Paxos round may change it, or the node may have reported it as expired before a restart.
 func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 	if c.MayHaveExpired {
 		return true
@@ -59,7 +59,8 @@ func (c *LocalRecord) IsContestedFor(q *replica.Request) bool {
 // memory, which may be unmapped once the callback returns.
 func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	token := lsm.Token(key)
-	// Load this state before the record, to detect a partition drop, a promise sweep or a purge during the read.
+	// Load this state before the record, to detect whether the partition, Paxos promises or tombstones are
+	// discarded during the read.
 	moves := s.Moves.state.Load()
 	drops := s.Ballots.ForgetCount()
 	horizon := s.Horizons.horizonForToken(token)
@@ -83,7 +84,7 @@ func (s *Store) VisitInMemory(key []byte, use func(LocalRecord)) (used bool) {
 	return used
 }
 
-// Prefetch warms the CPU cache for reads and writes of the tokens that follow within microseconds.
+// Prefetch warms the CPU cache for keys with the given tokens. Call it microseconds before reading or writing them.
 func (s *Store) Prefetch(tokens ...uint64) { s.tree.Prefetch(tokens...) }
 
 // SyncsAsynchronously reports whether writes are acknowledged before they are synced.
@@ -153,7 +154,8 @@ func (s *Store) ReadWithDeadline(key []byte, deadline time.Time) (c LocalRecord,
 // ReadsQuickly reports whether ReadWithDeadline can be expected to return soon.
 func (s *Store) ReadsQuickly(now time.Time) bool { return s.readQueue.IsQuick(now) }
 
-// ReadWithAllSiblings rereads a record found by ScanAbove, to include any siblings that the scan omitted.
+// ReadWithAllSiblings reads the complete record for a result of ScanAbove, which may omit a key's older concurrent
+// versions (siblings).
 func (s *Store) ReadWithAllSiblings(found lsm.Record) (lsm.Record, error) {
 	whole, exists, err := s.tree.ReadToken(found.Token, found.Key)
 	if !exists {
@@ -180,15 +182,16 @@ func (s *Store) StartRead(read func()) bool { return s.readers.Run(read) }
 // own pool, so that reads waiting for a saturated disk do not take the workers that writes need.
 func (s *Store) StartPeerRead(read func()) bool { return s.peerReaders.Run(read) }
 
-// hasRecordInMemory reports, without reading the disk, whether rec or a later version is stored and no unfinished
-// Paxos round can undo that. The second result identifies the later version, if any.
+// hasRecordInMemory reports whether this node already has rec or a later version, without reading the disk. A
+// version that an unfinished Paxos round may undo does not count. The second result identifies the later version,
+// if any.
 func (s *Store) hasRecordInMemory(rec *lsm.Record) (held bool, newer vclock.Dot) {
 	s.VisitInMemory(rec.Key, func(c LocalRecord) { held, newer = c.containsOrSupersedes(ToReplicaRecord(*rec)) })
 	return held, newer
 }
 
-// containsOrSupersedes reports whether c is at least as new as r, and no unfinished Paxos round can undo that. If c has
-// overwritten r, the second result is the dot of c.
+// containsOrSupersedes reports whether c equals r or has overwritten it. In the latter case it also returns c's
+// write ID. It reports false if an unfinished Paxos round may still undo c.
 func (c *LocalRecord) containsOrSupersedes(r replica.Record) (held bool, newer vclock.Dot) {
 	neitherCausal := !c.Causal && !r.Causal
 	overwritten := neitherCausal && r.Dot.Less(c.Dot) && !c.Dot.Strong()

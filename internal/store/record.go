@@ -38,7 +38,8 @@ func ToReplicaRecord(rec lsm.Record) replica.Record {
 
 // CloneValue copies a value into memory of just its size. The copy is never nil.
 func CloneValue(value []byte) []byte {
-	clone := make([]byte, len(value)) // The compiler does not zero memory that is copied to at once.
+	// The compiler skips zeroing the new slice when make is directly followed by copy.
+	clone := make([]byte, len(value))
 	copy(clone, value)
 	return clone
 }
@@ -61,8 +62,9 @@ func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecor
 // milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
 func (s *Store) SetExpiredBefore(millis int64) { s.expiredBefore.Store(millis) }
 
-// expiredValueBytesToKeep returns how many bytes of an expired value to keep when its contents are discarded. The header of a
-// strong write is kept, because proposers use it to learn whether their writes took effect.
+// expiredValueBytesToKeep returns the length of the prefix that survives when an expired value's contents are
+// discarded. The prefix is the header of a Paxos write, from which proposers learn whether their writes took
+// effect.
 func expiredValueBytesToKeep(r *lsm.Record) int {
 	s := vclock.Sibling{Dot: r.Max, Deadline: r.Deadline, Value: r.Value}
 	return len(r.Value) - len(paxos.VisibleSibling(s).Value)

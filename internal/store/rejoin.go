@@ -19,11 +19,13 @@ import (
 // (rule: set-aside).
 
 const (
-	// setAsideDir is the subdirectory that holds the data most recently set aside.
+	// setAsideDir is the subdirectory to which a node moves its old data before it rejoins the cluster empty.
 	setAsideDir = "former"
-	// coldDirFileName is a file in setAsideDir that names the old engine's subdirectory of Config.ColdDir.
+	// coldDirFileName is a file in setAsideDir. It records which subdirectory of Config.ColdDir holds the old
+	// data's cold tables.
 	coldDirFileName = "cold"
-	// membershipClaimFileName is the name of the file that stores a MembershipClaim, encoded as an Identity.
+	// membershipClaimFileName is the file that records that another cluster lists this node as a member. It is
+	// encoded as an Identity.
 	membershipClaimFileName = "claim"
 )
 
@@ -34,10 +36,10 @@ type MembershipClaim struct {
 	Epoch *topology.Epoch // an epoch of the other cluster
 }
 
-// ClaimPath returns the path of the file that SaveClaim writes.
+// MembershipClaimPath returns the path of the file that records that another cluster lists this node as a member.
 func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, membershipClaimFileName) }
 
-// SaveClaim makes a MembershipClaim durable.
+// SaveMembershipClaim durably records that another cluster lists this node as a member.
 func (s *Store) SaveClaim(c MembershipClaim) error {
 	if s.cfg.Volatile {
 		return errors.New("it is in memory")
@@ -45,8 +47,8 @@ func (s *Store) SaveClaim(c MembershipClaim) error {
 	return s.writeIdentity(s.ClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
-// LoadClaim returns the MembershipClaim that SaveClaim stored for this directory. A corrupt file is ignored, because the conflict
-// is detected again when the other cluster's members dial this node.
+// LoadMembershipClaim returns the saved record that another cluster lists this node as a member, if any. It ignores
+// a corrupt file, because the conflict is detected again when that cluster's members dial this node.
 func (s *Store) LoadClaim() (c MembershipClaim, ok bool) {
 	b, _ := readFile(s.cfg.FS, s.ClaimPath())
 	id, err := DecodeIdentity(b)
@@ -105,8 +107,8 @@ func (s *Store) setDataAside(join *topology.Epoch) error {
 	return nil
 }
 
-// prepareSetAsideDir removes previously set-aside data from former, and writes all files that must exist after the
-// rename.
+// prepareSetAsideDir prepares for moving the node's data into the given directory. It deletes the data that an
+// earlier rejoin left there, and writes the metadata files that must exist once the data has moved.
 func (s *Store) prepareSetAsideDir(former string, join *topology.Epoch) error {
 	fsys := s.cfg.FS
 	engine := s.tree.Identity()
@@ -155,7 +157,8 @@ func (s *Store) removeSetAsideEngine(former, keep string) error {
 	return RemoveAll(fsys, DataDir(former))
 }
 
-// moveEngineAside moves the closed engine into former, unless another process has opened it meanwhile.
+// moveEngineAside moves the closed engine's files into the given directory, unless another process has opened them
+// meanwhile.
 func (s *Store) moveEngineAside(former string) error {
 	fsys := s.cfg.FS
 	data := DataDir(s.cfg.Dir)
@@ -173,8 +176,8 @@ func (s *Store) moveEngineAside(former string) error {
 	return cmp.Or(err, fsys.SyncDir(former), fsys.SyncDir(s.cfg.Dir))
 }
 
-// loadFormerIdentity gives an empty engine the node ID and cluster from the identity file of the directory's
-// previous data. It does so at every start until the node has joined.
+// loadFormerIdentity lets a node whose data is gone rejoin under its old name. It reads the node ID and the cluster
+// from the surviving identity file, at every start until the node has joined.
 func (s *Store) loadFormerIdentity() {
 	if chain, err := s.storedEpochs(); err != nil || len(chain) > 0 || s.Damage.HasLostSystemKeys() {
 		return

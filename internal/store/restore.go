@@ -22,13 +22,14 @@ const (
 	// UnfinishedDir is the subdirectory in which a restore builds the engine. It is renamed to DataDir when
 	// complete.
 	UnfinishedDir = "restore.tmp"
-	// OfflineSlices is the number of token slices in a restored engine, the same as in every node.
+	// OfflineSlices is the number of keyspace slices (token ranges with their own tables) in a restored engine.
+	// Every node uses the same number.
 	OfflineSlices      = 8
 	offlineMemoryBytes = 16 << 20
 )
 
-// An OfflineStore serves no requests and purges nothing. Package restore uses it for both its
-// sources and its target.
+// An OfflineStore is a data directory opened as the source or target of a restore. It serves no requests and purges
+// no tombstones.
 type OfflineStore struct{ Store *Store }
 
 // OpenOffline opens the engine in dir.
@@ -68,10 +69,11 @@ func (s *OfflineStore) Describe(fsys vfs.FS) (*DirSummary, error) {
 // Format returns the directory's format version, which is at least the format of its epochs.
 func (s *OfflineStore) Format() int { return s.Store.tree.Format() }
 
-// ClockUpperBound returns an upper bound on all timestamps that the store's node has issued, closed or promised.
+// ClockUpperBound returns an upper bound on all timestamps that the node has used, including closed timestamps and
+// Paxos ballots.
 func (s *OfflineStore) ClockUpperBound() uint64 { return s.Store.Clock.ResumedFrom() }
 
-// Add stores records, in any order, without checking them against horizons or ownership.
+// Add stores records in any order, without checking their age or who owns their partitions.
 func (s *OfflineStore) Add(batch []lsm.Record) error { return s.Store.tree.Apply(batch) }
 
 // Compact compacts the engine. It must be called between Add and Ingest, or Ingest may fail.
@@ -112,7 +114,8 @@ func RemoveAll(fsys vfs.FS, name string) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if errors.Is(err, fs.ErrPermission) { // The name may be a symbolic link, which List would follow.
+	if errors.Is(err, fs.ErrPermission) {
+		// Do not try to empty the directory. It may be a symbolic link, and List would follow it to unrelated files.
 		return err
 	}
 	names, _ := fsys.List(name) // if listing fails, the final Remove reports an error
@@ -194,7 +197,7 @@ func (l *RestoreProgress) resumeLoading(place *Place) error {
 	return s.Keys.setOrDefer(Setting{keyLoading, place.Ring.NewSet()})
 }
 
-// Ingest stores everything that fill adds to the intake, and then marks the partitions that fill returns as loaded.
+// Ingest stores the records that the fill callback adds, and then marks the partitions that it returns as restored.
 // After a crash between the two steps they are loaded again, which is harmless. Ingest may be called concurrently.
 func (l *RestoreProgress) Ingest(fill func(*lsm.Intake) (ring.Set, error)) error {
 	s := l.store

@@ -13,15 +13,15 @@ import (
 // keyStaleDir is the system key that holds a staleDirState. It is described in lsm/FORMAT.md.
 const keyStaleDir = "node/older"
 
-// A staleDirState preserves the tombstone GC horizons of a directory that turned out to be an old copy, because
-// recovery resets them. If all replicas are old copies and none can recover, Restore needs these horizons to
-// determine which keys were deleted. It is stored as a list of 8-byte numbers:
+// A staleDirState is saved when the data directory turns out to be an old copy. It keeps the tombstone GC horizons,
+// which recovery is about to reset. If recovery is impossible because all replicas are old copies, Restore needs
+// them to tell deleted keys from missing keys. It is stored as a list of 8-byte numbers:
 //
 //	horizon 8, for each partition | stale marker 8, any number
 type staleDirState struct {
 	horizons []uint64
-	// staleMarkers holds the lsm.Range.File values of the damaged ranges that only mark the directory as stale,
-	// rather than real data loss.
+	// staleMarkers identifies, by lsm.Range.File, the ranges that were marked as damaged only because the directory
+	// is an old copy. No file was lost in them.
 	staleMarkers []uint64
 }
 
@@ -51,8 +51,9 @@ func (f staleDirState) withoutStaleMarkers(damaged []lsm.Range) []lsm.Range {
 	return slices.DeleteFunc(slices.Clone(damaged), func(r lsm.Range) bool { return slices.Contains(f.staleMarkers, r.File) })
 }
 
-// lastValidGCHorizons returns a timestamp for each partition. If the directory lacks a key written at or below it, the
-// key was deleted. The timestamp is 0 for partitions that have lost data.
+// lastValidGCHorizons returns each partition's tombstone GC horizon, or 0 if the partition has lost data. For a
+// stale directory it returns the values from before recovery reset them. If a key written at or below the horizon
+// is absent here, it was deleted.
 func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	place := s.Place()
 	former := s.loadStaleDirState()
@@ -69,9 +70,9 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 	return former.horizons
 }
 
-// LastProvenHorizons returns each partition's GC horizon. A stale directory that is still recovering returns the
-// horizons from before they were reset. They let a peer with an even older directory find out that it is stale too,
-// before this node recovers from it.
+// LastValidGCHorizons returns each partition's tombstone GC horizon, to be sent to peers. If this node's directory
+// is stale, it returns the values from before recovery reset them. A peer with an even older directory can then
+// detect that it is stale too, before this node copies data from it.
 func (h *Horizons) LastProvenHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
@@ -87,13 +88,14 @@ func (s *Store) partitionsMissingSyncedData(damaged []lsm.Range) ring.Set {
 	return partitionsInRanges(s.Place(), slices.DeleteFunc(s.loadStaleDirState().withoutStaleMarkers(damaged), unsynced))
 }
 
-// markDirectoryStale marks all partitions as incomplete, and preserves the current horizons in keyStaleDir.
+// markDirectoryStale marks all partitions as missing data, and saves their current tombstone GC horizons in
+// keyStaleDir.
 func (s *Store) markDirectoryStale() error {
 	before := s.tree.Damaged()
 	next := staleDirState{horizons: s.lastValidGCHorizons(before)}
 	if s.Place().Alone() {
-		// The directory dates from a single-node cluster. With its GC horizons, later members' writes would look
-		// like purged deletes.
+		// Discard the GC horizons, which date from when this node was the only member. Otherwise keys written
+		// through later members would be mistaken for keys that were deleted and purged.
 		clear(next.horizons)
 	}
 	if err := s.tree.Doubt(0, LastToken, false); err != nil {
@@ -107,7 +109,8 @@ func (s *Store) markDirectoryStale() error {
 		}
 	}
 	if len(added) != 1 {
-		// A file was lost concurrently, and its damaged range cannot be distinguished from the stale marker.
+		// A file was lost concurrently, so it is unclear which damaged range was added above. Save nothing, so that
+		// both count as real data loss.
 		return nil
 	}
 	next.staleMarkers = append(s.loadStaleDirState().staleMarkers, added...)
@@ -117,9 +120,9 @@ func (s *Store) markDirectoryStale() error {
 	return nil
 }
 
-// AnyAboveClosedTimestamp reports whether a peer's GC horizon for any of the partitions is above this node's closed
-// timestamp. A horizon advances only after every owner has durably closed it, so this node's directory must then be
-// an old copy (rule: older-copy).
+// AnyAboveClosedTimestamp reports whether a peer's tombstone GC horizon is above this node's closed timestamp in
+// any of the partitions. That proves that this node's directory is an old copy: a horizon advances to T only after
+// every owner has saved a closed timestamp of at least T (rule: older-copy).
 func (h *Horizons) AnyAboveClosedTimestamp(partitions ring.Set, peerHorizons []vclock.Dot) bool {
 	for p := range partitions.All() {
 		if peerHorizons[p].Stamp > h.ForPartition(p).Promised {

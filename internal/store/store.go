@@ -80,8 +80,8 @@ type Store struct {
 	place atomic.Pointer[Place] // nil before the first epoch is known
 	// noSpaceAt is when the file system last reported no space although the engine saw free bytes.
 	noSpaceAt atomic.Pointer[time.Time]
-	// walActiveAt is the start time, in Unix nanoseconds, of the last client write that an asynchronous WAL
-	// completed.
+	// walActiveAt is when the last client write that the WAL completed had begun, in Unix nanoseconds. It is used
+	// to detect a hung disk under an asynchronous sync policy.
 	walActiveAt   atomic.Int64
 	expiredBefore atomic.Int64 // set by SetExpiredBefore
 	// installingEpoch is set while a new epoch is being installed.
@@ -89,7 +89,8 @@ type Store struct {
 	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the
 	// state that they were validated against must drain it.
 	barrier run.Barrier
-	// changing serializes changes to the placement and the horizons. It is held across the sync.
+	// changing serializes changes to the current epoch and to the tombstone GC horizons. It is held while they are
+	// synced to disk.
 	changing run.Semaphore
 }
 
@@ -267,8 +268,8 @@ func (s *Store) saveClockCeiling(c clock.Ceiling) error {
 // Start begins the store's background work, once the node is open.
 func (s *Store) Start() {
 	if !s.Place().Alone() {
-		// Cover the Paxos promises that the restart forgot. A single node need not, because its proposals ended
-		// with its previous process.
+		// Promise one high ballot for all keys, in place of the Paxos promises lost in the restart. A single-node
+		// cluster can skip this, because all its proposers died with the previous process.
 		s.Ballots.restorePromisesAfterRestart()
 	}
 	if s.Place().Alone() {

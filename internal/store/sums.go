@@ -13,15 +13,16 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// bucketsPerWriteTimeout is the number of checksum time buckets that cover the longest time a write can be in flight.
+// bucketsPerWriteTimeout sets the width of the checksums' time buckets. This many buckets span the longest time
+// that a write can be in flight.
 const bucketsPerWriteTimeout = 3
 
 // PartitionChecksums maintains a checksum per partition of the records written since the GC horizon. Replicas with
 // equal checksums have the same records, so anti-entropy need not read them (rule: equal-sums).
 //
 // The checksums live in memory, and become unknown after a restart, a data loss or a new epoch. They are valid
-// again after the next advance of the horizon, which first gives every replica the records that were not counted.
-// Correctness therefore does not depend on clocks.
+// again once the horizon has advanced, because that requires repair to copy the uncounted records to every replica.
+// This does not depend on accurate clocks.
 type PartitionChecksums struct {
 	store *Store
 	mu    struct {
@@ -42,8 +43,9 @@ type checksumDelta struct {
 	state      [sums.Bytes]byte
 }
 
-// addRecord adds the checksum of r, whose engine form is rec. A causal record is counted once under each sibling's
-// timestamp, because replicas may compare a time range that includes only some of the siblings.
+// addRecord adds the checksum of r. rec is the same record as an lsm.Record. A record with concurrent versions
+// (siblings) is counted under each version's timestamp, because replicas may compare a time range that includes
+// only some of them.
 func (t *checksumDelta) addRecord(place *Place, r *replica.KeyRecord, rec *lsm.Record) {
 	if place.Alone() {
 		return
@@ -68,8 +70,8 @@ func (s *PartitionChecksums) BucketWidth() uint64 {
 	return max(vclock.NewStamp(vclock.StampTime(0).Add(life.MaxRequest+life.MaxClockOffset))/bucketsPerWriteTimeout, 1)
 }
 
-// add applies the checksums of a completed write. It ignores a write from an earlier generation, whose records may
-// have been lost.
+// add applies the checksums of a completed write. It ignores a write that began before the last epoch change or
+// data loss, because its records may be gone.
 func (s *PartitionChecksums) add(t *checksumDelta) {
 	if len(t.terms) == 0 {
 		return
@@ -82,7 +84,8 @@ func (s *PartitionChecksums) add(t *checksumDelta) {
 	}
 }
 
-// A PartitionSum is the checksum of the records that this node has written to a partition above its horizon.
+// A PartitionSum is the checksum of the records that this node has written to a partition since its tombstone GC
+// horizon.
 type PartitionSum struct {
 	Partition int
 	// Known is false if Sum may not include all records. Sum then differs from every other owner's checksum.
@@ -106,8 +109,8 @@ func (s *PartitionChecksums) ChecksumsUpTo(partitions ring.Set, stamp uint64) []
 		all = append(all, PartitionSum{Partition: p, Known: known, Sum: s.mu.table.Buckets(p).SumBetween(horizon, stamp, width)})
 		horizons = append(horizons, horizon)
 	}
-	// Make unknown checksums differ from every peer's. The nonce also changes with stamp, until stamp is past all
-	// records that were written before the checksums were reset.
+	// Pick a nonce to add to incomplete checksums, so that they match no peer's. It varies with stamp for as long
+	// as a higher stamp could take in more uncounted records.
 	unknown := run.Mix(s.store.Self.Actor+min(stamp, s.mu.uncountedUpTo)) | 1
 	s.mu.Unlock()
 

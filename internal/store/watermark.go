@@ -35,7 +35,8 @@ type forgottenExpiryRange struct {
 	keepUntil                time.Time // measured with run.Now
 }
 
-// Load returns the watermark in Unix milliseconds, or 0 if there is none.
+// Load returns the latest TTL deadline known to have passed on any member, in Unix milliseconds, or 0 if none is
+// remembered.
 func (w *ExpiryWatermark) Load() int64 {
 	if w.current.Load() == nil {
 		return 0
@@ -76,8 +77,8 @@ func (w *ExpiryWatermark) Raise(deadline int64, now time.Time) bool {
 	}
 }
 
-// noteRestart records that a restart erased the watermark the given duration ago. maxStamp is an upper bound on the
-// timestamps that the previous process saw.
+// noteRestart records that the node restarted the given duration ago, and so forgot which TTL deadlines had passed
+// on other members. maxStamp is an upper bound on the timestamps that the previous process saw.
 func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	began := w.life.Clock().Add(-ago)
 	offset := w.life.MaxClockOffset
@@ -89,8 +90,8 @@ func (w *ExpiryWatermark) noteRestart(ago time.Duration, maxStamp uint64) {
 	})
 }
 
-// MayBeLost reports whether the node has restarted so recently that some clock may still be behind the watermark of
-// its previous process.
+// MayBeLost reports whether the node has restarted so recently that it may have forgotten a TTL deadline that has
+// passed on some members' clocks but not yet on all.
 func (w *ExpiryWatermark) MayBeLost() bool {
 	lost := w.lost.Load()
 	return lost != nil && run.Since(lost.keepUntil) <= 0
@@ -110,7 +111,8 @@ func (w *ExpiryWatermark) mayHaveExpiredBeforeRestart(r *replica.Record) bool {
 		return false
 	}
 	covered := max(lost.minDeadline, w.Load())
-	set, _ := r.Set() // The reader reports a damaged record.
+	// Ignore a decoding error, which the caller that reads the value reports.
+	set, _ := r.Set()
 	return slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool {
 		return covered < s.Deadline && s.Deadline <= lost.maxDeadline && paxos.VisibleSibling(s).Dot.Stamp <= lost.maxStamp
 	})

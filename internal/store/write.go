@@ -17,7 +17,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// An WriteOrigin says on whose behalf records are written.
+// A WriteOrigin says on whose behalf records are written.
 type WriteOrigin uint8
 
 const (
@@ -43,8 +43,8 @@ type Write struct {
 	// Valid, if not nil, is a precondition that is checked for each record's partition just before the write. If it
 	// returns false, the record is rejected with replica.Behind. It must not block.
 	Valid func(p int) bool
-	// CanReread is set if the caller handles the result Reread for a single record. Otherwise such a record is
-	// rejected with replica.Behind.
+	// CanReread is set if the caller can confirm a very old record with the other owners (see Reread). It applies
+	// only to a single-record write. Without it, such a record is rejected with replica.Behind.
 	CanReread bool
 	// CanWait is set if the caller can wait for a Paxos lease on the key to end (see KeyLeased).
 	CanWait bool
@@ -75,9 +75,9 @@ type Write struct {
 // the time the WAL write completes.
 type acceptedRecord struct {
 	index              int        // index in Write.Records
-	needsRetryTracking bool       // the result of Store.needsRetryTracking
-	parent             vclock.Dot // the plain write on which a strong write was built
-	carried            vclock.Dot // the ballot whose value a causal write carries as a sibling
+	needsRetryTracking bool       // see Store.needsRetryTracking
+	parent             vclock.Dot // for a Paxos write, the last-writer-wins write that it was computed from
+	carried            vclock.Dot // for a causal write, the ID of a Paxos write among its siblings
 }
 
 // addToBatch adds rec, the engine form of w.Records[i], to the batch.
@@ -89,8 +89,8 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		n.carried = paxos.CarriedBallot(&w.Records[i].Record)
 	}
-	// Rejecting a write as superseded guarantees that it was never the newest version here. Make the engine find an
-	// actual newer record, instead of inferring one from a table's maximum timestamp.
+	// Make the engine look up an actual newer record, instead of inferring one from a table's maximum timestamp. A
+	// "superseded" reply must be exact, because it guarantees that the write was never the newest version here.
 	rec.Exact = needsRetryTracking && defences.ExactNewer
 	w.batch = append(w.batch, rec)
 	w.accepted = append(w.accepted, n)
@@ -168,9 +168,10 @@ func (s *Store) ApplyWrite(w *Write) WriteResult {
 	return Handled
 }
 
-// needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. A coordinator
-// needs that fact to retry a write without applying it twice (rule: plain-once). It is kept for plain and Paxos
-// writes, even those that arrive by repair, while the client's call may still be running.
+// needsRetryTracking reports whether this node must remember if rec was ever the key's newest version. A
+// coordinator needs that fact to retry a write without applying it twice (rule: plain-once). It is kept for
+// last-writer-wins and Paxos writes, even those that arrive by repair, while the client's call may still be
+// running.
 func (s *Store) needsRetryTracking(w *Write, rec *lsm.Record) bool {
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
 		return false
@@ -198,8 +199,8 @@ func (s *Store) ApplyWriteAndWait(w *Write) error {
 	return err
 }
 
-// WriteAdmission returns OK if this node currently accepts writes, NotReady while the join fence is raised, or NoSpace.
-// After OK, the node is considered to have data.
+// CheckAcceptsWrites returns OK if this node currently accepts writes, and marks the node as having data. It
+// returns NotReady while a join blocks writes, and NoSpace if a full disk does.
 func (s *Store) WriteAdmission() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
@@ -250,7 +251,8 @@ func (s *Store) validateRecord(place *Place, w *Write, r *replica.KeyRecord) (ls
 		// A node that replaces a lost directory accepts only recovery writes until the partition is complete.
 		return rec, replica.NotReady
 	case s.Moves.PartitionsToDrop().Has(p), s.Loading.PendingPartitions() != nil:
-		// The partition has yet to be dropped (rule: drop-first) or loaded (rule: load-first).
+		// Reject the write until the partition's obsolete data has been dropped (rule: drop-first) and any restore
+		// has finished (rule: load-first).
 		return rec, replica.NotReady
 	case fresh && s.Ballots.MustWaitForClock(rec.Token, rec.Max.Stamp):
 		return rec, replica.NotReady
@@ -307,8 +309,8 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 	return true
 }
 
-// readRepairAnswer returns the reply to a read repair whose record, with dot d, is stored. newer is the record's
-// lsm.Record.Newer.
+// readRepairAnswer returns the reply to a read repair after its write d has been stored. newer identifies a later
+// local write to the same key, or is zero.
 func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.ManyAnswer {
 	if s.ballotMaySupersede(token, d, newer) {
 		return replica.ManyAnswer{Status: replica.Superseded}
@@ -319,16 +321,16 @@ func (s *Store) readRepairAnswer(token uint64, d, newer vclock.Dot) replica.Many
 	return replica.ManyAnswer{Dot: s.Ballots.supersedingDot(token, d, newer)}
 }
 
-// RangePromiseRejection returns the reply to a read repair of write d that conflicts only with a Paxos promise for
-// a whole token range, such as a restart makes. The reply echoes d, which tells reads confined to one data centre
-// that they may proceed.
+// RangePromiseRejection returns the reply that rejects a read repair of write d as a precaution. The node has
+// forgotten its per-key Paxos promises, for example in a restart, and one of them might conflict. The reply echoes
+// d to mark this case, because reads within one data centre may ignore it.
 func RangePromiseRejection(d vclock.Dot) replica.ManyAnswer {
 	return replica.ManyAnswer{Status: replica.Superseded, Dot: d}
 }
 
 // ballotMaySupersede reports whether a Paxos proposer that has not seen write d may overwrite it with an older
-// value. A read repair of d must not count this replica towards its quorum then (rule: firm). The last argument is
-// the write's lsm.Record.Newer.
+// value. If so, a read repair of d must not count this replica towards its quorum (rule: firm). newer identifies a
+// later local write to the same key, or is zero.
 func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	if d.Strong() {
 		return false
@@ -337,7 +339,8 @@ func (s *Store) ballotMaySupersede(token uint64, d, newer vclock.Dot) bool {
 	return ballotInTheWay && defences.ContestedReads
 }
 
-// submitToWAL passes the accepted records to the WAL. w may already have been reused when submit returns.
+// submitToWAL passes the accepted records to the WAL. The caller must not touch w afterwards, because it may
+// already have been completed and reused.
 func (s *Store) submitToWAL(w *Write) {
 	if len(w.batch) == 0 {
 		w.Done(nil)
@@ -425,7 +428,8 @@ func (w *Write) finish(err error) {
 		w.store.Throttle.NoteWriteEnd(w.Began, w.batch, err)
 	}
 	if err != nil {
-		w.InGroup = false // the WAL may reject a write on any goroutine
+		// Config.GroupDone may not follow, because the WAL can report a failure on any goroutine.
+		w.InGroup = false
 		w.store.noteNoSpace(err)
 	}
 	if w.InGroup && client && w.store.Damage.asyncSync {
@@ -453,7 +457,7 @@ func (w *Write) finish(err error) {
 			a.Dot = w.store.Ballots.voteOnWrite(rec)
 		}
 		if !a.Dot.IsZero() {
-			// A newer write or a higher promise exists (rules: superseded, vote-when-visible).
+			// A newer write or a higher Paxos promise exists (rules: superseded, vote-when-visible).
 			a.Status = replica.Superseded
 		}
 		if client && w.Source == replica.WrittenBack {

@@ -19,7 +19,8 @@ type Instance struct {
 	UsedBytes, FreeBytes int64
 	// Missed records how long this member has been unable to reach each other member.
 	Missed Absences
-	// HeldBack is set if the instance is new and fails its platform's readiness probe because an owner is missing.
+	// HeldBack is set if this new instance reports itself as not ready to its platform, such as Kubernetes, because
+	// a data owner is unreachable.
 	HeldBack bool `json:",omitempty"`
 	// Patient is set if the instance is shutting down but still has time to wait and see whether all other
 	// instances stop too.
@@ -41,11 +42,12 @@ type Absences map[uint64]time.Duration
 // briefAbsence is how long a voter may appear unreachable merely because its machine is overloaded.
 const briefAbsence = 10 * time.Second
 
-// Advance returns the absences one tick later. isUnreachable is called with each member's index in e.
+// Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
+// member's index in e.
 //
-// The voters' absences restart whenever a voter disappears or returns, because an unstable network proves nothing.
-// However, a brief absence does not restart a long absence. Otherwise a machine that stalls occasionally would
-// prevent a dead owner from ever being replaced.
+// Whenever a voter disappears or returns, the other voters' timers are reset, because the network may be at fault.
+// As an exception, a timer above briefAbsence is reset only by the return of a voter that was gone that long too.
+// Otherwise a machine that stalls occasionally would prevent a dead owner from ever being replaced.
 func (a Absences) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) Absences {
 	next := Absences{}
 	changed := false

@@ -13,7 +13,8 @@ import (
 // replacement.
 
 // minStandbyUptime is how long a standby must have been running before it takes over from an owner with a higher
-// ordinal. Pods that return together then share one move, and a crash-looping pod causes none.
+// StatefulSet ordinal. The delay lets pods that return together share one rebalancing, and keeps a crash-looping
+// pod from causing any.
 const minStandbyUptime = 30 * time.Second
 
 // compareOrdinals orders the members a and b by the numbers at the end of their names.
@@ -21,8 +22,8 @@ func compareOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// higherOrdinalOwnerToReplace returns the owner that member i should replace, if any. It picks the highest ordinal above i that
-// is in i's zone or in a zone with more owners.
+// higherOrdinalOwnerToReplace returns the owner with the highest StatefulSet ordinal above member i's, if any. To
+// keep zones balanced, it considers only owners in i's zone or in a zone with more owners.
 func higherOrdinalOwnerToReplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
@@ -39,8 +40,8 @@ func higherOrdinalOwnerToReplace(e *topology.Epoch, i int, owners []int) (owner 
 	return slices.MaxFunc(higher, func(a, b int) int { return compareOrdinals(e, a, b) }), true
 }
 
-// preferLowOrdinals returns the owners of a data centre after the candidates have replaced owners with higher
-// ordinals.
+// preferLowOrdinals replaces owners with candidates that have lower StatefulSet ordinals, and returns the resulting
+// owners.
 func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
 	for _, i := range candidates {
@@ -52,8 +53,8 @@ func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	return owners
 }
 
-// HasDisplacedOwner reports whether a standby in e, provided that it is healthy, should replace an owner with a
-// higher ordinal.
+// ShouldMoveToLowerOrdinal reports whether some standby, if healthy, should take over from an owner with a higher
+// StatefulSet ordinal.
 func HasDisplacedOwner(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
@@ -70,20 +71,20 @@ func HasDisplacedOwner(e *topology.Epoch) bool {
 	return false
 }
 
-// ownersAreStable reports whether all owners in a data centre respond and none is stopping or leaving. Otherwise
-// more urgent moves take priority.
+// ownersAreStable reports whether all owners in a data centre respond and none is stopping or leaving. Data moves
+// back to lower StatefulSet ordinals only then, because replacing an owner is more urgent.
 func (p *rolePlanner) ownersAreStable(centre []int) bool {
 	return !slices.ContainsFunc(centre, func(i int) bool {
 		return p.isOwner(i) && (!p.members[i].Answered || p.next[i].Stop != 0 || p.next[i].Leaving)
 	})
 }
 
-// AwaitsFullStop reports whether the epoch next should be delayed because it would complete a handover to higher
-// ordinals too soon.
+// ShouldDelayHandover reports whether to postpone the next epoch because it would transfer ownership from stopping
+// pods to pods with higher StatefulSet ordinals.
 //
-// When a StatefulSet stops several low ordinals together, it is usually stopping all pods, and the standbys may
-// just be slower to announce it. If it later restarts with fewer pods, the higher ordinals will be missing. So the
-// data is copied immediately, but ownership does not change while all stopping owners are Patient.
+// When several low ordinals stop together, usually all pods are stopping, and the standbys are just slower to
+// announce it. If the StatefulSet later restarts with fewer pods, the new owners would be missing. So the data is
+// copied at once, but ownership changes only when a stopping owner can wait no longer (see Instance.Patient).
 func AwaitsFullStop(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false

@@ -153,8 +153,8 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 		}
 		p.waiting = why
 	}
-	// An owner with a persistent volume normally waits for its turn to stop. It hands over its data only if another
-	// stopping or missing owner would delay that turn.
+	// Owners with persistent volumes normally stop one at a time and keep their data. An owner transfers its data
+	// to a standby only if it would have to wait for another owner that is stopping or unreachable.
 	blocksTurn := func(j int) bool {
 		missingOwner := p.isOwner(j) && p.isUnreachableByMajority(j, urgentReplaceAfter)
 		return j != i && (p.isWaitingToStop(j) || missingOwner)

@@ -6,7 +6,8 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// A HandoverQueue records when this member first saw the current move and each owner's shutdown.
+// A HandoverQueue tracks how long each stopping owner has waited to transfer its data, and how long the current
+// transfer has run, as seen by this member.
 type HandoverQueue struct {
 	move  uint64
 	began time.Time
@@ -33,12 +34,12 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 	q.stops = stops
 }
 
-// ShouldRestartMove reports whether the move in e should be replaced by a move that also covers the owners that
-// have begun to stop since.
+// ShouldRestartMove reports whether to restart the current partition move so that it also drains the owners that
+// began to shut down after it started.
 //
-// With a restart, the first owner's total wait is its wait so far plus a whole move. Without one, the last owner
-// waits for the rest of this move plus a whole move. The shorter wait wins, assuming that a move takes half the
-// grace period. A faster move finishes in time either way.
+// It minimizes the longest wait of any stopping owner. With a restart, the earliest owner waits as long as it
+// already has, plus a whole move. Without one, the latest owner waits for the rest of this move, plus a whole move.
+// A move is assumed to take half the shutdown grace period. A faster move finishes in time either way.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {
 		return false

@@ -10,13 +10,14 @@ import (
 	"example.com/kvstore/topology"
 )
 
-// urgentReplaceAfter is used instead of ReplaceAfter for an owner whose disk is known to be gone, or that blocks a
-// handover or a new instance. It is longer than a reconnect takes, but leaves most of a shutdown grace period.
+// urgentReplaceAfter is how long an owner may be unreachable before it is replaced in an urgent case: its disk is
+// known to be gone, or another instance is waiting to stop or become ready. It is longer than a reconnect takes,
+// but leaves most of a shutdown grace period. Other cases use Policy.ReplaceAfter.
 const urgentReplaceAfter = 3 * time.Second
 
-// successorTimeout is how long a majority of the voters must fail to reach a successor before the handover restarts
-// with another standby. A busy machine misses single polls, and the grace period may be too short for a second
-// move.
+// successorTimeout is how long a standby that is taking over an owner's data may be unreachable by a majority
+// before another standby is chosen. One missed poll is not enough: busy machines miss polls, and the owner's
+// shutdown grace period may be too short to start over.
 const successorTimeout = time.Second
 
 // A rolePlanner holds the inputs and the partial result of one PlanRoles call.
@@ -44,8 +45,8 @@ func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) 
 		}
 		return next, nil, err
 	}
-	// Removing the policy promotes only the standbys that are running, so keep the policy while any standby is
-	// unreachable or stopping.
+	// Postpone turning off automatic role assignment while any standby is unreachable or stopping. Turning it off
+	// makes owners of only the running standbys, so the others would be left out.
 	if s.policy.Owners == 0 && s.anyMember(func(i int) bool { return !s.isOwner(i) && (!members[i].Answered || members[i].Stop != 0) }) {
 		s.policy = e.Policy
 	}
@@ -98,8 +99,8 @@ func (p *rolePlanner) recordShutdownStates() {
 }
 
 // reinstateReturnedOwners takes back owners that were declared lost but have returned, because their data may be
-// needed to replace another owner. Doing so cancels the current move, so it is skipped if that move can finish. An
-// owner removed by an operator still has a goal weight, and stays lost.
+// needed to replace another owner. That cancels the current partition move, so it is skipped if the move can
+// finish. Owners that an operator removed, recognizable by a nonzero Goal.Weight, are not taken back.
 func (p *rolePlanner) reinstateReturnedOwners() {
 	blocked := p.anyMember(func(i int) bool {
 		return p.isOwner(i) && !p.next[i].Lost && p.isUnreachableByMajority(i, urgentReplaceAfter)
@@ -138,7 +139,8 @@ func (p *rolePlanner) removeDeadStandbys() {
 	}
 }
 
-// promoteAllStandbys gives each standby its configured weight. It is called when the policy is removed.
+// promoteAllStandbys makes each standby an owner with its configured weight. It is called when automatic role
+// assignment is turned off.
 func (p *rolePlanner) promoteAllStandbys() {
 	for i, m := range p.members {
 		if st := &p.next[i]; st.Goal.Weight == 0 && st.Stop == 0 {

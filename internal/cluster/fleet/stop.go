@@ -12,9 +12,9 @@ type ShutdownStep int
 // These are the steps of a shutdown.
 const (
 	Announce  ShutdownStep = iota // get the shutdown recorded in an epoch
-	HandOver                      // wait until a successor has the member's data
-	AwaitTurn                     // wait until the member whose turn it is to stop has restarted
-	TakeTurn                      // propose WithTurnToStop, if it is safe to stop
+	HandOver                      // wait until another member has taken over the data
+	AwaitTurn                     // wait until the member that was permitted to stop has restarted
+	TakeTurn                      // ask for permission to stop (see WithPermissionToStop), if stopping is safe
 	Retire                        // the member holds no data; close once most voters know that
 	Close                         // close now and keep the data on disk
 )
@@ -55,8 +55,8 @@ func WithTurnToStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
 	return e.WithStandings(e.Policy, next)
 }
 
-// StoppingOwner returns the ID of an owner that wants to stop but has neither handed over its data nor received
-// permission, or "". The include function selects the members to consider.
+// StoppingOwner returns the ID of an owner whose shutdown is waiting for a data transfer or for permission to stop,
+// or "" if there is none. The include function selects the members to consider.
 func StoppingOwner(e *topology.Epoch, include func(i int) bool) string {
 	for i, m := range e.Members {
 		if isHandingOver(e, i) && include(i) {
@@ -66,8 +66,8 @@ func StoppingOwner(e *topology.Epoch, include func(i int) bool) string {
 	return ""
 }
 
-// isHandingOver reports whether member i is a policy-managed owner that has announced its shutdown but does not
-// have the turn to stop.
+// isHandingOver reports whether member i has announced its shutdown, still owns data, and has no permission to stop
+// yet. It is always false unless roles are assigned automatically.
 func isHandingOver(e *topology.Epoch, i int) bool {
 	s := e.Standing(i)
 	return e.Policy.Owners > 0 && s.Stop != 0 && !s.Turn && e.Members[i].Weight > 0
@@ -90,9 +90,9 @@ func IsAbandoned(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// IsMoveFutile reports whether all owners are stopping and would still be a majority of the owners after the move
-// in e. Such a move preserves no quorum, and the few new owners would prevent the cluster from being restored from
-// its archive.
+// IsMoveFutile reports whether the current partition move cannot keep the cluster alive: all owners are shutting
+// down, and too few nodes are taking over to form a majority. Finishing it would do harm, because those few owners
+// would prevent an automatic restore from the archive.
 func IsMoveFutile(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })

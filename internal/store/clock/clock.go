@@ -32,13 +32,13 @@ const (
 // A Ceiling is the durable upper bound on the timestamps that a Clock issues.
 type Ceiling struct {
 	Stamp uint64
-	// SlowLead is the margin that was added to ceilingAhead because the disk was slow. Without it, the next start
-	// would mistake the larger margin for a wall clock that was set back.
+	// SlowLead is how much further ahead than usual Stamp was set because the disk was slow. It is saved so that
+	// the next start does not conclude from the distant Stamp that the wall clock was set back.
 	SlowLead time.Duration
 }
 
-// minCeilingRaise is the minimum distance between the current timestamp and a new upper bound. It applies when
-// timestamps are already a whole ceilingAhead in the future.
+// minCeilingRaise is the minimum distance between the current timestamp and a new durable upper bound. It matters
+// just after a crash, when the clock's jump ahead has used up the usual margin.
 const minCeilingRaise = 10 * time.Millisecond
 
 // A Clock issues this node's timestamps. It never exceeds a durable upper bound, the ceiling, and resumes from that
@@ -60,9 +60,9 @@ type Clock struct {
 	// inherited is the upper bound on the timestamps of the cluster that this cluster was restored from.
 	inherited    atomic.Uint64
 	durableStamp atomic.Uint64
-	// lastAtSave is the value that Last had when the ceiling was last saved.
+	// lastAtSave is the highest timestamp seen when the clock's upper bound was last saved.
 	lastAtSave atomic.Uint64
-	// used is set if timestamps were issued or writes accepted since the ceiling was last saved.
+	// used is set if timestamps were issued or writes accepted since the clock's upper bound was last saved.
 	used atomic.Bool
 
 	saving  run.Semaphore // held across the sync; guards ceiling
@@ -127,10 +127,11 @@ func (c *Clock) ResumedFrom() uint64 { return c.resumed }
 // ForceAdvance is like Observe but accepts the timestamp however far ahead it is.
 func (c *Clock) ForceAdvance(stamp uint64) { c.stamps.Adopt(stamp) }
 
-// Current returns this node's current timestamp, even if it is ahead of the shared time.
+// Current returns this node's current timestamp, even if it is too far ahead for other nodes to accept.
 func (c *Clock) Current() uint64 { return c.stamps.Now() }
 
-// TryNext is a non-blocking Next that discards the timestamp. It returns false if Next would wait or fail.
+// TryAdvancePast advances the clock past lowerBound without blocking. It returns false if Next would have to wait
+// for the disk, or would fail.
 func (c *Clock) TryNext(lowerBound uint64) bool {
 	c.MarkInUse()
 	_, err := c.stamps.Next(lowerBound)
@@ -143,9 +144,11 @@ func (c *Clock) Last() uint64 { return c.stamps.Last() }
 // StampFromNow returns the timestamp for the time d from now. d may be negative.
 func (c *Clock) StampFromNow(d time.Duration) uint64 { return vclock.NewStamp(c.Time().Add(d)) }
 
-// StampAhead returns a future timestamp for a caller that will issue it. Unlike StampFromNow, it counts from the
-// wall clock if that is plausible. Before clocks are synchronized, StampFromNow counts from the last issued
-// timestamp, so each call would drift further ahead.
+// StampAhead returns a timestamp that is the given duration ahead of the wall clock. It falls back to StampFromNow
+// if the wall clock seems wrong.
+//
+// Use it if the clock will then be advanced to the result. Until clocks are synchronized, StampFromNow counts from
+// the last issued timestamp, so repeated calls would drift ever further ahead.
 func (c *Clock) StampAhead(lead time.Duration) uint64 {
 	if wall := c.life.Clock(); c.Time().Sub(wall).Abs() <= c.life.MaxClockOffset {
 		return vclock.NewStamp(wall.Add(lead))
@@ -172,8 +175,8 @@ func (c *Clock) PreviousRunEnd() uint64 {
 	return c.oldCeiling
 }
 
-// DurableStamp returns a timestamp that the saved Ceiling will never fall below. Other members remember it in order to
-// detect a stale copy of this node's directory (see IsDirectoryRolledBack).
+// DurableStamp returns a timestamp that the clock's saved upper bound will never fall below. Other members remember
+// it. If this node later starts with a lower bound, its directory is an old copy (see IsDirectoryRolledBack).
 func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
 
 // UsedUntil returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
@@ -190,9 +193,9 @@ func (c *Clock) IsDirectoryRolledBack(earlierDurableStamp uint64) bool {
 	return earlierDurableStamp > c.oldCeiling
 }
 
-// StartupDelay returns how long the node must still wait after a crash for the time to pass its earlier timestamps.
-// It returns 0 if the wait would be longer than a crash can explain. Other nodes then coordinate its writes in the
-// meantime.
+// StartupDelay returns how long the node must still wait after a crash until the current time is past all
+// timestamps that it may have issued. If the wait is longer than a crash can explain, it returns 0, and other nodes
+// coordinate this node's writes instead.
 func (c *Clock) StartupDelay() time.Duration {
 	if d := vclock.StampTime(c.oldCeiling).Sub(c.timeKnownToPeers(run.Now(), c.life.Clock())); d <= ceilingAhead+c.oldSlowLead {
 		return max(d, 0)
@@ -339,7 +342,8 @@ func (c *Clock) RefreshCeiling() error {
 	return r.err
 }
 
-// raiseCeilingEarly saves a new Ceiling if the node is in use and half of the margin has been used up.
+// raiseCeilingEarly saves a higher upper bound on timestamps if the node is in use and the clock is halfway to the
+// current bound.
 func (c *Clock) raiseCeilingEarly() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -363,9 +367,11 @@ func (c *Clock) RaiseCeilingAboveLast() error {
 	return c.saveCeilingLocked(Ceiling{stampAfter(last, minCeilingRaise), c.remainingSlowDiskMargin()})
 }
 
-// nextCeiling returns the upper bound to save for the given timestamp. A crash makes the clock jump ahead to its
-// bound, so the margin is reduced by what remains of the last jump. Otherwise a crash loop would push timestamps
-// ever further ahead, and after a restart of all members the whole cluster would follow.
+// nextCeiling returns the upper bound to save for the given timestamp, normally ceilingMargin ahead of it.
+//
+// After a crash the clock resumes from its saved bound, and so runs ahead of real time. That skew is subtracted
+// from the margin. Otherwise each crash in a loop would add to the skew, and after a restart of all members the
+// whole cluster would adopt it.
 func (c *Clock) nextCeiling(stamp uint64) Ceiling {
 	lead := c.ceilingMargin()
 	return Ceiling{stampAfter(stamp, max(lead-c.SkewAfterCrash(), minCeilingRaise)), max(lead-ceilingAhead, c.remainingSlowDiskMargin())}
@@ -376,8 +382,8 @@ func (c *Clock) ceilingMargin() time.Duration {
 	return min(max(c.syncTime.EstimateWrites(ceilingAheadSyncs), ceilingAhead), maxCeilingAhead)
 }
 
-// remainingSlowDiskMargin returns the extra margin that the previous process added to its Ceiling for a slow disk. It
-// returns 0 once the time has passed that Ceiling.
+// remainingSlowDiskMargin returns how much further ahead than usual the previous process set the clock's upper
+// bound because of a slow disk. It returns 0 once the time has passed that bound.
 func (c *Clock) remainingSlowDiskMargin() time.Duration {
 	if c.StartupDelay() > 0 {
 		return c.oldSlowLead
@@ -399,7 +405,8 @@ func (c *Clock) Close() error {
 
 // saveCeilingLocked makes ceiling durable and then allows timestamps up to it. c.saving must be held.
 func (c *Clock) saveCeilingLocked(ceiling Ceiling) error {
-	// DurableStamp must not advance to the ceiling itself, because Close may lower the ceiling again.
+	// Advance DurableStamp only to the last timestamp seen, not to the new upper bound. DurableStamp must never
+	// exceed the saved bound, which Close may lower again.
 	reached := min(c.Last(), ceiling.Stamp)
 	if err := c.save(ceiling); err != nil {
 		return errs.FromEngine(err)

@@ -24,10 +24,12 @@ type SharedTime struct {
 }
 
 const (
-	// While the shared time is ahead of the wall clock, it runs slower by 1/slewDivisor.
+	// While the cluster-wide time is ahead of the wall clock, it runs slower by 1/slewDivisor so that the wall
+	// clock catches up.
 	slewDivisor = 8
-	// restartSlack is the skew tolerated in addition to MaxClockOffset while the shared time is ahead of the wall
-	// clock. After a full cluster restart, members can only estimate the shared time from their last timestamps.
+	// restartSlack is extra clock skew, beyond MaxClockOffset, that is tolerated while the cluster's timestamps run
+	// ahead of the wall clock. It is needed after a full cluster restart, when each member can only estimate the
+	// cluster-wide time from its own last timestamp.
 	restartSlack = 10 * time.Second
 )
 
@@ -90,7 +92,8 @@ func (c *Clock) timeAt(now, wall time.Time) time.Time {
 	return wall
 }
 
-// timeKnownToPeers is like timeAt but ignores local timestamps, which other nodes may not have seen.
+// timeKnownToPeers returns the current time as other nodes are expected to see it. Unlike timeAt, it never runs
+// ahead to this node's last timestamp, which they may not have seen.
 func (c *Clock) timeKnownToPeers(now, wall time.Time) time.Time {
 	if c.shared.Load() == nil {
 		return wall

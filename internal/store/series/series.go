@@ -44,8 +44,8 @@ type Backup struct {
 
 // A Note is the part of a backup's metadata file that is needed to choose among backups.
 type Note struct {
-	// Numbering identifies the backup's number sequence by the name of its first backup. Numbers restart in an
-	// empty directory, so they are comparable only within one sequence. Earlier versions omit the field.
+	// Numbering is the name of the first backup in this backup's sequence. Backup numbers restart in an empty
+	// directory, so two numbers are comparable only if Numbering is equal. Earlier releases omit the field.
 	Numbering string   `json:"numbering,omitempty"`
 	ClusterID string   `json:"cluster_id"`
 	Members   []string `json:"members"`
@@ -114,8 +114,8 @@ func List(fsys vfs.FS, dir string, now time.Time) (backups []Backup, next string
 	return newestFirst(backups), path.Join(dir, backupName(number, now)), nil
 }
 
-// newestFirst sorts backups by time, and then reorders the backups of each number sequence among themselves by
-// number, because the clock may have been set back.
+// newestFirst sorts backups from newest to oldest. It goes by start time, except that backups with the same
+// Numbering are ordered by number, because the clock may have been set back between them.
 func newestFirst(byNumber []Backup) []Backup {
 	numberings := map[string][]Backup{}
 	for _, b := range byNumber {

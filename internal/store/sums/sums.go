@@ -32,9 +32,9 @@ func NewRecordHasher(secret [16]byte) RecordHasher {
 	return RecordHasher{block}
 }
 
-// Sum returns the checksum of one record, a CBC-MAC over length-prefixed fields. Values, including the values of
-// siblings, are omitted because a dot uniquely identifies a write. The caller provides the scratch buffer state,
-// which would otherwise escape to the heap.
+// Sum returns the checksum of one record, a CBC-MAC over length-prefixed fields. It hashes no values, not even
+// those of siblings, because each write's unique ID (dot) determines its value. state is a scratch buffer, which
+// the caller provides to avoid a heap allocation.
 func (k RecordHasher) Sum(r *replica.KeyRecord, state *[Bytes]byte) Sum {
 	var set []byte
 	if r.Causal {
@@ -95,8 +95,8 @@ func Decode(b []byte) Sum {
 // maxBuckets limits the number of time buckets per partition.
 const maxBuckets = 8
 
-// TimeBuckets holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass the
-// same bucket width. If the horizon stalls, the oldest buckets are merged.
+// TimeBuckets holds the checksums of one partition, bucketed by timestamp in ascending order. All calls must pass
+// the same bucket width. If buckets pile up because tombstone GC stalls, the oldest are merged.
 type TimeBuckets []timeBucket
 
 // A timeBucket holds the checksum of the records with timestamps from low to high.
@@ -129,8 +129,8 @@ func (a timeBucket) mergedWith(b timeBucket) timeBucket {
 	return timeBucket{min(a.low, b.low), max(a.high, b.high), a.sum.Plus(b.sum)}
 }
 
-// mergeOldest merges the two oldest adjacent buckets that lie on the same side of the bucket containing the closed
-// timestamp.
+// mergeOldest frees a slot by merging the two oldest adjacent buckets. It skips any pair whose time range includes
+// the closed timestamp, because replicas are about to compare checksums up to that point.
 func (s *TimeBuckets) mergeOldest(width, closed uint64) {
 	i := 0
 	for (*s)[i].low/width <= closed/width && closed/width <= (*s)[i+1].high/width {

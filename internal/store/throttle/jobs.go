@@ -68,9 +68,9 @@ func (t *Throttle) Charge(job pace.Job, bytes int) time.Duration {
 	return wait
 }
 
-// LogBatchSize returns how many bytes a job may write to the WAL at once, up to fullSize. Client writes queue
-// behind the batch, so the size shrinks with the job's granted rate. It does not fall below the rate times the WAL
-// latency, because the job waits for each batch and could not reach its rate otherwise.
+// LogBatchSize returns how many bytes a background job may write to the WAL at once, up to fullSize. A throttled
+// job gets smaller batches, because client writes queue behind each batch. The minimum is the job's allowed rate
+// times the WAL latency: the job writes one batch at a time, and could not reach that rate with less.
 func (t *Throttle) LogBatchSize(job pace.Job, fullSize int) int {
 	rate := min(t.Grant(job).LogRate, backgroundRate)
 	duringOneWrite := int64(float64(rate) * t.WriteDelay().Seconds())

@@ -10,8 +10,8 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// rapidGrowth is the factor by which the number of reads in flight must grow during one slow read before a
-// ReadQueue sets an interim limit.
+// If the number of reads in flight grows by more than the factor rapidGrowth during one slow read, a ReadQueue caps
+// it at once, without waiting for the limiter's decision.
 const rapidGrowth = 3
 
 // A ReadQueue makes client reads wait while the disk is overloaded, as decided by a pace.ReadLimiter. It admits the
