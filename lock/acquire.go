@@ -28,8 +28,9 @@ const maxImmediateRetries = 3
 // Acquire waits until it has the lock or ctx ends. It also waits while the cluster is unavailable. Waiters are
 // served in order of arrival, and a holder that asks again waits like any other caller. The queue is stored in keys
 // that begin with name+".lock-queue". A waiter that dies delays the others by at most five seconds. Waiters use a
-// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second. Once waiters time out, those far
-// back in the queue give up their places up to two seconds before their deadlines, so that the rest can be served.
+// watch if kv is a kvstore.Watcher, and otherwise poll up to eight times a second. While waiters time out just before
+// their turns, those far back in the queue give up their places up to two seconds before their deadlines, so that
+// the rest can be served.
 //
 // ttl is how long the lock stays taken after its holder has died. A holder keeps the lock through a pause or an
 // outage of up to ttl/3, and the nodes' clocks must agree to within ttl/3. Ten seconds or more suit most uses.
@@ -109,6 +110,9 @@ type contender struct {
 	queuePosition
 	began   time.Time
 	arrival arrival
+
+	// wasFarFromHead is set once the waiter has waited behind at least protectedWaiters others in its queue.
+	wasFarFromHead bool
 
 	predecessor precedingQueue
 	// orderFailures counts the consecutive failed attempts to learn whether any earlier queue still has waiters.
@@ -252,10 +256,7 @@ func (c *contender) didWriteReachNode(err error) bool {
 // giveUp undoes the contender's writes and leaves the queue. It returns err, wrapped with the outcome of the whole
 // call.
 func (c *contender) giveUp(ctx context.Context, err error) error {
-	if ctx.Err() == context.DeadlineExceeded {
-		// Tell the other waiters that this one has timed out. The call of leave below writes the flag to the queue.
-		c.queue.overloaded = true
-	}
+	c.markOverloadIfTurnMissed(ctx)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	mayStayLocked := false

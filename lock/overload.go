@@ -2,19 +2,36 @@ package lock
 
 import (
 	"context"
+	"errors"
 	"hash/crc32"
 	"math"
 	"time"
 
+	"example.com/kvstore"
 	"example.com/kvstore/internal/base/run"
 )
 
 const (
 	// maxEarlyWithdrawal limits how long before its deadline a waiter may leave an overloaded queue.
 	maxEarlyWithdrawal = 2 * time.Second
+	// maxOverloadMark limits how long one timeout marks a queue as overloaded.
+	maxOverloadMark = 4 * time.Second
 	// protectedWaiters is the number of waiters at the head of a queue that keep their places even under overload.
 	protectedWaiters = 4
 )
+
+// isOverloaded reports whether the queue has an overload mark that has not yet expired.
+func (f queueFlags) isOverloaded() bool { return run.Now().UnixMilli() < f.overloadedUntil }
+
+// markOverloadIfTurnMissed marks the queue as overloaded if the waiter has timed out after advancing to near its
+// head. Any other timeout shows only that the caller is impatient or the holder is slow. The write that leaves the
+// queue stores the mark.
+func (c *contender) markOverloadIfTurnMissed(ctx context.Context) {
+	if ctx.Err() == context.DeadlineExceeded && c.wasFarFromHead && c.queue.waitersAhead < protectedWaiters {
+		lifetime := min(run.Since(c.began), maxOverloadMark)
+		c.queue.overloadedUntil = run.Now().Add(lifetime).UnixMilli()
+	}
+}
 
 // withdrawalTime returns the time, shortly before the deadline of ctx, at which the waiter leaves an overloaded
 // queue unless it is near the head. It returns false if ctx has no deadline. The time differs between waiters, so
@@ -32,23 +49,36 @@ func (c *contender) withdrawalTime(ctx context.Context) (time.Time, bool) {
 // shouldWithdraw reports whether the waiter should leave an overloaded queue now, because it is far from the head
 // and its deadline is near.
 func (c *contender) shouldWithdraw(ctx context.Context) bool {
-	if !c.queue.overloaded || c.queue.waitersAhead < protectedWaiters {
+	if !c.queue.isOverloaded() || c.queue.waitersAhead < protectedWaiters {
 		return false
 	}
 	at, ok := c.withdrawalTime(ctx)
 	return ok && !run.Now().Before(at)
 }
 
-// withdrawFromQueue leaves the queue and waits for ctx to end, so that the caller sees an ordinary timeout.
-func (c *contender) withdrawFromQueue(ctx context.Context) {
+// withdrawUntilQueueIsGone leaves the queue and waits until the lock has no waiters, so that the contender can start
+// again as a new caller. It returns an error only if ctx ends, which is the usual result under lasting overload.
+func (c *contender) withdrawUntilQueueIsGone(ctx context.Context) error {
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	c.leave(cleanup)
-	<-ctx.Done()
+	c.queuePosition = newQueuePosition(c.lockKey)
+	c.predecessor = precedingQueue{}
+	c.wasFarFromHead = false
+	for {
+		// Poll, because a watch would add to the cost of every hand-over.
+		if err := run.Pause(ctx, maxBackoff); err != nil {
+			return err
+		}
+		_, err := c.kv.Get(ctx, c.front.name, kvstore.Quorum)
+		if errors.Is(err, kvstore.ErrNotFound) {
+			return nil
+		}
+	}
 }
 
 // shouldInheritOverloadFlag reports whether the preceding queue is marked as overloaded and the waiter's own queue
 // is not yet.
 func (c *contender) shouldInheritOverloadFlag() bool {
-	return c.predecessor.overloaded && !c.queue.overloaded
+	return c.predecessor.isOverloaded() && !c.queue.isOverloaded()
 }

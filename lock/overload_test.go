@@ -20,6 +20,7 @@ import (
 var (
 	overloadRate    = flag.Int("arrivals", 120, "how many callers arrive per second in TestLastingOverload")
 	overloadTimeout = flag.Duration("wait", 1500*time.Millisecond, "the callers' timeout in TestLastingOverload")
+	overloadPeriod  = flag.Duration("period", 3*time.Second, "how long TestLastingOverload measures")
 )
 
 // timeBurst returns how long the lock takes to serve n callers that arrive at once. All must be served in time.
@@ -57,7 +58,7 @@ func TestLastingOverload(t *testing.T) {
 
 // servedUnderOverload returns how many callers per second get the lock once the wait has grown to their timeout.
 func servedUnderOverload(t *testing.T, kvs []kvstore.KV) float64 {
-	const measured = 3 * time.Second
+	measured := *overloadPeriod
 	timeout := *overloadTimeout
 	// The lock is held for the first timeout, so that the backlog builds up quickly.
 	holder := try(t, kvs[0])

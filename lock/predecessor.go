@@ -19,7 +19,12 @@ type precedingQueue struct {
 	index int64
 	// waiters is the number of that queue's waiters that must be served before the observing waiter.
 	waiters int
+	expires time.Time
 }
+
+// hasProbablyExpired reports whether the queue's TTL is over or nearly so. A queue whose first waiter is alive has
+// at least two thirds of its TTL left.
+func (p precedingQueue) hasProbablyExpired() bool { return p.expires.Sub(run.Now()) < minQueueTTL/3 }
 
 // awaitPredecessor is called by the first waiter of an overflow segment to wait for the queues ahead of it. It
 // returns when the preceding queue has changed or the segment's TTL needs renewal, and reports whether the waiter
@@ -39,11 +44,10 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 	if !exists {
 		c.predecessor = precedingQueue{}
 		if last.waiters > 1 || interrupted {
-			if last.serving && !q.rebuilt && !q.overloaded {
+			if last.serving && !q.rebuilt && last.hasProbablyExpired() {
 				// The preceding queue may have expired because of dead waiters, so drop this segment's dead waiters
 				// too. Waiting for its rebuilt flag is not enough, because it may be recreated and emptied during
-				// the pause below. Skip this under overload, where the likelier cause is that its last waiters
-				// timed out together.
+				// the pause below.
 				q.rebuild(ctx)
 			}
 			// The queue has probably expired rather than drained, so give its live waiters time to enter again.
@@ -58,7 +62,7 @@ func (c *contender) awaitPredecessor(ctx context.Context) bool {
 		return false
 	}
 	if c.shouldInheritOverloadFlag() {
-		q.overloaded = true
+		q.overloadedUntil = c.predecessor.overloadedUntil
 		c.enterOrRenew(ctx)
 		return false
 	}
@@ -82,7 +86,7 @@ func (c *contender) findPredecessor(ctx context.Context, low int64) (bool, error
 
 // observePredecessor reports whether a queue has waiters ahead of this contender, and if so records its state.
 func (c *contender) observePredecessor(index int64, it kvstore.Item) bool {
-	p := precedingQueue{queueFlags: decodeFlags(it), index: index}
+	p := precedingQueue{queueFlags: decodeFlags(it), index: index, expires: it.Expires}
 	entries, _ := decodeQueue(it) // An invalid queue is treated as empty.
 	p.waiters = len(entries)
 	if index == frontIndex {

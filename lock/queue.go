@@ -31,7 +31,7 @@ const (
 	// These suffixes of a queue's header line encode its queueFlags. Older versions ignore them.
 	servingFlag    = " serving"
 	rebuiltFlag    = " rebuilt"
-	overloadedFlag = " overloaded"
+	overloadedFlag = " overloaded-until="
 	// queueSuffix follows the lock's name in the keys of all its queues.
 	queueSuffix = ".lock-queue"
 )
@@ -79,15 +79,15 @@ type queue struct {
 }
 
 // queueFlags are stored in a queue's header line. They are read by the queue's waiters and by the first waiter of
-// the next segment. No flag is ever cleared.
+// the next segment. The serving and rebuilt flags are never cleared.
 type queueFlags struct {
 	// serving means that no earlier queue has waiters, so this queue's first waiter may take the lock.
 	serving bool
 	// rebuilt means that the queue's entries were dropped and its live waiters had to rejoin, which removes dead
 	// waiters.
 	rebuilt bool
-	// overloaded means that a waiter has timed out in this queue or an earlier one.
-	overloaded bool
+	// overloadedUntil is the Unix time in milliseconds until which the queue counts as overloaded.
+	overloadedUntil int64
 }
 
 // A queueEntry represents one waiter. Entries are served in ticket order.
@@ -143,7 +143,7 @@ func (q *queue) updatePosition(it kvstore.Item) {
 	flags := decodeFlags(it)
 	q.serving = q.serving || flags.serving
 	q.rebuilt = q.rebuilt || flags.rebuilt || (q.listed && offset < 0)
-	q.overloaded = q.overloaded || flags.overloaded
+	q.overloadedUntil = max(q.overloadedUntil, flags.overloadedUntil)
 	q.listed = offset >= 0
 	if q.listed {
 		wasBehind := q.waitersAhead > 0
@@ -311,8 +311,9 @@ func (q *queue) encode(entries []queueEntry) []byte {
 	if q.rebuilt {
 		value = append(value, rebuiltFlag...)
 	}
-	if q.overloaded {
+	if q.isOverloaded() {
 		value = append(value, overloadedFlag...)
+		value = strconv.AppendInt(value, q.overloadedUntil, 10)
 	}
 	for _, e := range entries {
 		value = e.appendLine(value)
@@ -333,11 +334,18 @@ func isQueue(it kvstore.Item) bool {
 
 func decodeFlags(it kvstore.Item) queueFlags {
 	header, _, _ := bytes.Cut(it.Value, newline)
-	return queueFlags{
-		serving:    bytes.Contains(header, []byte(servingFlag)),
-		rebuilt:    bytes.Contains(header, []byte(rebuiltFlag)),
-		overloaded: bytes.Contains(header, []byte(overloadedFlag)),
+	flags := queueFlags{
+		serving: bytes.Contains(header, []byte(servingFlag)),
+		rebuilt: bytes.Contains(header, []byte(rebuiltFlag)),
 	}
+	if _, number, ok := bytes.Cut(header, []byte(overloadedFlag)); ok {
+		until, err := strconv.ParseInt(string(number), 10, 64)
+		// Ignore a mark from a clock that is far ahead, because it would last too long.
+		if err == nil && until <= run.Now().Add(2*maxOverloadMark).UnixMilli() {
+			flags.overloadedUntil = until
+		}
+	}
+	return flags
 }
 
 // decodeQueue returns the entries of a queue, and none for a key without a value.

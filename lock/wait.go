@@ -32,7 +32,7 @@ func (c *contender) awaitNextAttempt(ctx context.Context, attemptErr error) erro
 		case q.needsWrite():
 			c.enterOrRenew(ctx)
 		case c.shouldWithdraw(ctx):
-			c.withdrawFromQueue(ctx)
+			return c.withdrawUntilQueueIsGone(ctx)
 		case q.waitersAhead > 0:
 			c.awaitHeadOfQueue(ctx)
 			if q.waitersAhead == 0 && q.listed && q.serving {
@@ -76,6 +76,7 @@ func (c *contender) backOff(ctx context.Context) error {
 func (c *contender) awaitHeadOfQueue(ctx context.Context) {
 	q := c.queue
 	before := c.queue.waitersAhead
+	c.wasFarFromHead = c.wasFarFromHead || before >= protectedWaiters
 	stays := func() bool { return q.waitersAhead > 0 && !q.needsWrite() && !c.shouldWithdraw(ctx) }
 	watching := ctx
 	if at, ok := c.withdrawalTime(ctx); ok && q.waitersAhead >= protectedWaiters && run.Now().Before(at) {
