@@ -71,7 +71,8 @@ func (u *updateTask) annotateErrorIfFuncWasSlow(err error) error {
 
 // attempt runs the whole Update through one node.
 func (u *updateTask) attempt(r *route) error {
-	if err := u.client.updateLimiter.acquire(u.ctx, u.key, u.deadline); err != nil {
+	limit, err := u.client.updateLimiter.acquire(u.ctx, u.key, u.deadline)
+	if err != nil {
 		return u.noReplyError(nil, err, false)
 	}
 	if end := run.Now().Add(r.MaxRequest); end.Before(u.deadline) {
@@ -90,8 +91,8 @@ func (u *updateTask) attempt(r *route) error {
 		}
 	}()
 	var p wire.Reply
-	err := u.sendAndReceive(r, &u.firstRequest, &p)
-	u.client.updateLimiter.release(u.key)
+	err = u.sendAndReceive(r, &u.firstRequest, &p)
+	u.client.updateLimiter.release(limit)
 	// Once a value has been sent, only the node's final reply can prove that nothing was stored.
 	for sentValue := false; err == nil && p.More; {
 		u.item = itemFromWire(u.key, &p.Item)

@@ -2,49 +2,85 @@ package client
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"example.com/kvstore/internal/base/run"
 	"example.com/kvstore/internal/wire"
-	"example.com/kvstore/ring"
 )
 
 // An updateLimiter limits how many Updates may be waiting on the nodes for their turn at a key. Without it, waiting
 // Updates could use all of a connection's request slots, and the running Update could not send its value. One key
-// gets at most half of the limiter's slots, so that its backlog does not delay most other keys.
+// gets at most half of the limiter's slots, so that its backlog does not delay other keys.
 type updateLimiter struct {
-	total   deadlineSemaphore
-	stripes [32]deadlineSemaphore // indexed by key hash
+	total deadlineSemaphore
+	// unused holds *keyLimit values for reuse, because a semaphore is expensive to create.
+	unused sync.Pool
+
+	mu   sync.Mutex
+	keys map[string]*keyLimit // only keys that have users
+}
+
+// A keyLimit limits the waiting Updates of one key.
+type keyLimit struct {
+	key   string
+	slots deadlineSemaphore
+	// users counts the Updates that hold a slot or wait for one. It is guarded by updateLimiter.mu.
+	users int
 }
 
 func newUpdateLimiter() *updateLimiter {
-	l := &updateLimiter{total: newDeadlineSemaphore(wire.MaxCalls / 2)}
-	for i := range l.stripes {
-		l.stripes[i] = newDeadlineSemaphore(wire.MaxCalls / 4)
+	return &updateLimiter{
+		total:  newDeadlineSemaphore(wire.MaxCalls / 2),
+		unused: sync.Pool{New: func() any { return &keyLimit{slots: newDeadlineSemaphore(wire.MaxCalls / 4)} }},
+		keys:   make(map[string]*keyLimit),
 	}
-	return l
 }
 
-func (l *updateLimiter) stripe(key string) deadlineSemaphore {
-	return l.stripes[ring.Token(key)%uint64(len(l.stripes))]
-}
-
-func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) error {
-	stripe := l.stripe(key)
-	err := stripe.acquire(ctx, deadline)
+// acquire waits for a slot for an Update of key. If it succeeds, the caller must pass the result to release.
+func (l *updateLimiter) acquire(ctx context.Context, key string, deadline time.Time) (*keyLimit, error) {
+	k := l.addUser(key)
+	err := k.slots.acquire(ctx, deadline)
 	if err != nil {
-		return err
+		l.removeUser(k)
+		return nil, err
 	}
 	err = l.total.acquire(ctx, deadline)
 	if err != nil {
-		stripe.release()
+		k.slots.release()
+		l.removeUser(k)
+		return nil, err
 	}
-	return err
+	return k, nil
 }
 
-func (l *updateLimiter) release(key string) {
+func (l *updateLimiter) release(k *keyLimit) {
 	l.total.release()
-	l.stripe(key).release()
+	k.slots.release()
+	l.removeUser(k)
+}
+
+func (l *updateLimiter) addUser(key string) *keyLimit {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	k := l.keys[key]
+	if k == nil {
+		k = l.unused.Get().(*keyLimit)
+		k.key = key
+		l.keys[key] = k
+	}
+	k.users++
+	return k
+}
+
+func (l *updateLimiter) removeUser(k *keyLimit) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	k.users--
+	if k.users == 0 {
+		delete(l.keys, k.key)
+		l.unused.Put(k)
+	}
 }
 
 // A deadlineSemaphore is a semaphore whose waiters yield to newer waiters after half of their timeout. In strict

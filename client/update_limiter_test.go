@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -33,5 +34,31 @@ func TestUpdatesOfAHotKeyDoNotDelayAnother(t *testing.T) {
 		began := time.Now()
 		require.NoError(t, update("cold"))
 		require.Less(t, time.Since(began), 200*time.Millisecond)
+	})
+}
+
+func TestSlowUpdatesOfOneKeyDelayNoOtherKey(t *testing.T) {
+	kvtest.Run(t, 1, nil, func(c *kvtest.Cluster) {
+		c.Settle()
+		kv := c.Client(nil)
+		ctx, cancel := context.WithCancel(context.Background())
+		update := func(key string, takes time.Duration) error {
+			_, err := kv.Update(ctx, key, func(kvstore.Item) ([]byte, error) {
+				time.Sleep(takes)
+				return []byte("v"), nil
+			})
+			return err
+		}
+		var hot sync.WaitGroup
+		defer hot.Wait()
+		defer cancel()
+		for range 300 {
+			hot.Go(func() { _ = update("hot", 200*time.Millisecond) }) // Most of these are cancelled.
+		}
+		for i := range 150 {
+			began := time.Now()
+			require.NoError(c.T, update(strconv.Itoa(i), 0))
+			require.Less(c.T, time.Since(began), 200*time.Millisecond, "key %d", i)
+		}
 	})
 }

@@ -1,0 +1,30 @@
+package client
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"example.com/kvstore/internal/wire"
+)
+
+func TestUpdateLimiterForgetsIdleKeys(t *testing.T) {
+	l := newUpdateLimiter()
+	var held []*keyLimit
+	// The first two keys reach their own limits, and the third is refused by the total limit.
+	for _, key := range []string{"a", "b", "c"} {
+		for range wire.MaxCalls {
+			k, err := l.acquire(t.Context(), key, time.Unix(1, 0))
+			if err == nil {
+				held = append(held, k)
+			}
+		}
+	}
+	require.Len(t, held, wire.MaxCalls/2)
+	require.Len(t, l.keys, 2)
+	for _, k := range held {
+		l.release(k)
+	}
+	require.Empty(t, l.keys)
+}
