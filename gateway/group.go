@@ -51,7 +51,7 @@ func (p *params) scanOptions() ([]kvstore.ScanOption, error) {
 			return nil, invalidf("give a group or a prefix, not both")
 		}
 		opts = append(opts, kvstore.Group(*p.group))
-		if cursorGroup == nil && p.cursor != "" && !cursor.IsText(p.cursor) {
+		if cursorGroup == nil && cursor.IsName(p.cursor, string(*p.group)) {
 			cursorGroup = p.group
 		}
 	}

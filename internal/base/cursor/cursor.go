@@ -44,6 +44,12 @@ func Encode(key string) string {
 // IsText reports whether a cursor is in the text form, which may be corrupted.
 func IsText(cursor string) bool { return strings.HasPrefix(cursor, marker) }
 
+// IsName reports whether s, which a user gave to resume a scan of a group, is a name in that group rather than a
+// cursor, intact or corrupted. The raw key of another group counts as a name, because an index may use keys as names.
+func IsName(s, scannedGroup string) bool {
+	return s != "" && !IsText(s) && !isMangled(s) && !strings.HasPrefix(s, group.Prefix(scannedGroup))
+}
+
 // Key decodes a raw or text cursor and returns its key.
 func Key(cursor string) (string, error) {
 	if isMangled(cursor) {
