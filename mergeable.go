@@ -278,6 +278,7 @@ func (s Set) Contains(ctx context.Context, element string, opts ...GetOption) (b
 // A Map is a collection of named fields that any node can modify. Each field is a counter, set or register, and
 // merges concurrent changes independently. A field is identified by its name and kind, so a counter and a set may
 // have the same name. A field is created by its first change, and a set disappears with its last element.
+// Removing the last field deletes the map's key, and with it the expiry.
 //
 // A Map is a cheap handle and caches no data. Each change to a field reads and rewrites the whole map; see
 // [Set.Update].
@@ -298,6 +299,8 @@ func (m Map) Register(name string) Register { return Register{m.at.withField(nam
 // Remove removes a field. Set elements and register values written concurrently survive. If a node concurrently
 // adds to a counter, that node's whole contribution survives, including counts that it took over from nodes that
 // have restarted.
+//
+// Removing the last field deletes the map's key, and with it the expiry.
 func (m Map) Remove(ctx context.Context, f crdt.Field, opts ...ChangeOption) error {
 	p := m.at
 	p.field = f
