@@ -131,6 +131,8 @@ type contender struct {
 	// writeInFlight is set if a write was cancelled on its way to a node. The node may still apply the write until
 	// the write's deadline.
 	writeInFlight bool
+	// cleanupSpent is the part of cleanupTimeout that was spent waiting for a write after the caller cancelled.
+	cleanupSpent time.Duration
 }
 
 func newContender(ctx context.Context, kv kvstore.KV, name string, ttl time.Duration, note []byte) (*contender, error) {
@@ -235,12 +237,51 @@ func (c *contender) writeLock(ctx context.Context, condition kvstore.PutOption) 
 	if err := c.checkReady(ctx); err != nil {
 		return kvstore.Version{}, err
 	}
-	version, err := c.put(ctx, 0, condition)
+	version, err := c.putDespiteCancel(ctx, condition)
 	if kvstore.OutcomeOf(err) == kvstore.Unknown {
 		c.mayHoldLock = true
 		c.writeInFlight = ctx.Err() == context.Canceled && !c.didWriteReachNode(err)
 	}
 	return version, err
+}
+
+// putDespiteCancel writes the lock's key, and lets the write go on for half of cleanupTimeout if ctx is cancelled.
+// A client cannot recall a write that it has sent, so an immediate undo could overtake the write and leave the lock
+// taken. A deadline needs no such delay, because the node enforces it too.
+func (c *contender) putDespiteCancel(ctx context.Context, condition kvstore.PutOption) (kvstore.Version, error) {
+	if _, embedded := bridge.Observed(c.kv).(*kvstore.DB); embedded || ctx.Done() == nil {
+		return c.put(ctx, 0, condition)
+	}
+	const grace = cleanupTimeout / 2
+	writeCtx, stop := withDelayedCancel(ctx, grace)
+	defer stop()
+	began := run.Now()
+	version, err := c.put(writeCtx, 0, condition)
+	if ctx.Err() != context.Canceled {
+		return version, err
+	}
+	c.cleanupSpent = min(run.Since(began), grace)
+	if err == nil {
+		c.mayHoldLock = true
+		return kvstore.Version{}, coord.Abort{Err: ctx.Err()}
+	}
+	return version, err
+}
+
+// withDelayedCancel returns a context that has the values and the deadline of ctx, but is cancelled later by delay.
+func withDelayedCancel(ctx context.Context, delay time.Duration) (context.Context, context.CancelFunc) {
+	delayed := context.WithoutCancel(ctx)
+	var cancel context.CancelFunc
+	if deadline, ok := ctx.Deadline(); ok {
+		delayed, cancel = context.WithDeadline(delayed, deadline)
+	} else {
+		delayed, cancel = context.WithCancel(delayed)
+	}
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(delay, cancel) })
+	return delayed, func() {
+		stop()
+		cancel()
+	}
 }
 
 // didWriteReachNode reports whether a node is known to have started the write that failed with err.
@@ -257,7 +298,7 @@ func (c *contender) didWriteReachNode(err error) bool {
 // call.
 func (c *contender) giveUp(ctx context.Context, err error) error {
 	c.markOverloadIfTurnMissed(ctx)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout-c.cleanupSpent)
 	defer cancel()
 	mayStayLocked := false
 	if c.mayHoldLock {

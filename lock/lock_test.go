@@ -249,13 +249,23 @@ func TestCancelledClaimAtANodeIsUndone(t *testing.T) {
 	})
 }
 
-func TestCancelledClaimOfAClientIsInDoubt(t *testing.T) {
+// An impatientKV abandons a write as soon as its own context ends.
+type impatientKV struct {
+	kvstore.KV
+	ctx context.Context
+}
+
+func (k impatientKV) Put(_ context.Context, key string, value []byte, opts ...kvstore.PutOption) (kvstore.Version, error) {
+	return k.KV.Put(k.ctx, key, value, opts...)
+}
+
+func TestAbandonedWriteOfAClientIsInDoubt(t *testing.T) {
 	sim.RunWhenReady(t, nil, func(t *testing.T, c *kvtest.Cluster) {
-		kv, inDoubt := struct{ kvstore.KV }{c.Client(nil)}, 0
+		kv, inDoubt := c.Client(nil), 0
 		for after := time.Duration(0); ; after += 200 * time.Microsecond {
 			cancelled, cancel := context.WithCancel(ctx)
 			time.AfterFunc(after, cancel)
-			l, err := lock.Acquire(cancelled, kv, name, ttl)
+			l, err := lock.Acquire(cancelled, impatientKV{kv, cancelled}, name, ttl)
 			if err == nil {
 				require.NoError(t, l.Release(ctx))
 				break
