@@ -66,7 +66,7 @@ func (c *Cluster) ParseAnswer(buf []byte, from *Node, body []byte, err error) An
 	if err != nil {
 		return Answer{Err: errs.FromCall(err), Unsure: errs.MayHaveActed(err)}
 	}
-	body = c.TakeWatermark(body)
+	body = c.ConsumeExpiryWatermark(body)
 	p, _, err := replica.CutReply(body)
 	if err != nil {
 		return Answer{Err: err, Unsure: true}

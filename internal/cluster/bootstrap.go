@@ -55,7 +55,7 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 	if err != nil {
 		return nil, err
 	}
-	if err := m.cluster.store.RaiseFormat(first.Format()); err != nil {
+	if err := m.cluster.store.RaiseFormatVersion(first.Format()); err != nil {
 		return nil, err
 	}
 	chain := []*topology.Epoch{first}

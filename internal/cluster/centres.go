@@ -25,8 +25,10 @@ func (c *Cluster) CanServeDefaultLevels() bool {
 	return c.Ready() && (!c.IsConfinedToCentre() || c.cfg.LocalLevels)
 }
 
-// TrustedInCentre reports whether members in the same data centre may read from this node.
-func (c *Cluster) TrustedInCentre() bool { return c.IsConfinedToCentre() || c.IsDirectoryTrusted() }
+// ServesReadsInOwnCentre reports whether members in the same data centre may read from this node.
+func (c *Cluster) ServesReadsInOwnCentre() bool {
+	return c.IsConfinedToCentre() || c.IsDirectoryTrusted()
+}
 
 // SenderMayRead reports whether the sender of the request may read from this node.
 func (r Request) SenderMayRead() bool {

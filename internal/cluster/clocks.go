@@ -165,9 +165,9 @@ func (c *Cluster) CheckWallClock() error {
 		"the other live members' clocks; set it right", errs.ClockSkew, c.life.MaxClockOffset)
 }
 
-// CheckStamps returns an error if this node must not coordinate writes, because its wall clock is wrong or other
+// CheckCanIssueTimestamps returns an error if this node must not coordinate writes, because its wall clock is wrong or other
 // members would reject its timestamps.
-func (c *Cluster) CheckStamps() error {
+func (c *Cluster) CheckCanIssueTimestamps() error {
 	if v := c.View(); v == nil || len(v.Nodes) == 1 || c.IsClockWrong() {
 		return c.CheckWallClock()
 	}

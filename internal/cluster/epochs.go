@@ -85,7 +85,7 @@ func isDiskUnwritable(err error) bool {
 // agent's messages (rule: epoch-durable).
 func (m *membership) persistAndSend(e topology.Effects) (err error) {
 	if len(e.Learned) > 0 || e.State != nil {
-		if err := m.cluster.store.RaiseFormat(m.agent.Format()); err != nil {
+		if err := m.cluster.store.RaiseFormatVersion(m.agent.Format()); err != nil {
 			return err
 		}
 	}

@@ -419,7 +419,7 @@ func (m *membership) findOwnMemberID(e *topology.Epoch, from string) (id string,
 func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error {
 	m.cluster.ready.Store(false)
 	m.cluster.trusted.Store(false)
-	if err := m.cluster.store.SaveClaim(c); err != nil {
+	if err := m.cluster.store.SaveMembershipClaim(c); err != nil {
 		m.cluster.life.Logger.Warn("kvstore: the directory does not remember that another cluster has claimed this node", "err", err)
 	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.HasNoUserData() {
 		return wording.Errorf("%w: this node was started empty and has formed a cluster, "+
@@ -440,7 +440,7 @@ func (m *membership) memberOfOtherClusterError(c store.MembershipClaim) error {
 	return wording.Errorf("%w: this node was started empty and has formed a second cluster, where another one expects its member %q. "+
 		"To join that one, start it with an empty directory, {Options.NodeID|--node-id} %s and {Options.Seeds|--seeds} %s.%s "+
 		"To keep it apart instead, stop that cluster or remove the member there, delete %s, and start it again",
-		errs.JoinRefused, c.ID, c.ID, strings.Join(m.someMemberAddrs(c.Epoch), ","), writes, m.cluster.store.ClaimPath())
+		errs.JoinRefused, c.ID, c.ID, strings.Join(m.someMemberAddrs(c.Epoch), ","), writes, m.cluster.store.MembershipClaimPath())
 }
 
 // someMemberAddrs returns the addresses of up to three other members of e.
@@ -451,7 +451,7 @@ func (m *membership) someMemberAddrs(e *topology.Epoch) []string {
 
 // checkNotMemberOfOtherCluster returns an error if an earlier run found that another cluster lists this node as a member.
 func (m *membership) checkNotMemberOfOtherCluster() error {
-	if c, ok := m.cluster.store.LoadClaim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
+	if c, ok := m.cluster.store.LoadMembershipClaim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
 		return m.memberOfOtherClusterError(c)
 	}
 	return nil

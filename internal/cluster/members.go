@@ -249,7 +249,7 @@ func (m *membership) tick() error {
 		m.tickGossip(now)
 		m.cluster.clocks.pollClocks()
 		m.askSeedForEpoch()
-		m.cluster.store.SetExpiredBefore(m.expiredValueCutoff())
+		m.cluster.store.SetExpiredValueCutoff(m.expiredValueCutoff())
 		m.noteConnections(now)
 		m.closeIdleConns(now)
 	}

@@ -31,7 +31,7 @@ type LiveMember struct {
 // FindRunningMember dials the members of another cluster's epoch, and returns one that responds within the timeout,
 // or nil. A node that rejects the handshake also counts as running. For example, a test cluster that restores
 // production's archive rarely has production's key, certificates and name.
-func (c *Cluster) FindMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*LiveMember, error) {
+func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, timeout time.Duration) (*LiveMember, error) {
 	mux := c.mux
 	if mux == nil {
 		// This node has no listener, and therefore no cluster key or TLS settings. Dial through a temporary endpoint

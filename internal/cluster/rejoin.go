@@ -37,7 +37,7 @@ func (c *Cluster) RestoresAutomatically() bool { return c.cfg.RestoresAutomatica
 // nil if the node has no cluster to rejoin.
 func (m *membership) epochBeforeRejoin() *topology.Epoch {
 	e := m.cluster.store.Self.Former
-	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.IsAbandoned(e) {
+	if e != nil && m.cluster.cfg.RestoresAutomatically && fleet.AreMostEphemeralOwnersStopping(e) {
 		return nil
 	}
 	return e
@@ -47,7 +47,7 @@ func (m *membership) epochBeforeRejoin() *topology.Epoch {
 // shutdown. v may be nil.
 func (c *Cluster) isStandbyOfStoppingCluster(v *View) bool {
 	isStandby := v != nil && v.Self >= 0 && v.Members[v.Self].Weight == 0
-	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.IsAbandoned(v.Epoch)
+	return c.cfg.RestoresAutomatically && c.mux != nil && isStandby && fleet.AreMostEphemeralOwnersStopping(v.Epoch)
 }
 
 // failIfAllOwnersGone returns ErrAbandoned once all of the cluster's data owners have been gone for abandonedAfter.

@@ -27,7 +27,7 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	}
 	// If this node's own directory is stale, send the GC horizons from before recovery reset them. They can still
 	// show the peer that its directory is even older.
-	proven := c.cluster.store.Horizons.LastProvenHorizons()
+	proven := c.cluster.store.Horizons.LastValidGCHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
 		horizons[p] = proven[p]

@@ -16,9 +16,9 @@ const (
 	watermarkBytes = 1 + 8
 )
 
-// RaiseWatermark records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns
+// RaiseExpiryWatermark records that a TTL deadline, in Unix milliseconds, has passed on some member's clock. It returns
 // false if the deadline is so far ahead that the member's clock must be wrong.
-func (c *Cluster) RaiseWatermark(deadline int64) bool {
+func (c *Cluster) RaiseExpiryWatermark(deadline int64) bool {
 	return deadline <= c.store.Watermark.Load() || c.store.Watermark.Raise(deadline, c.agreedWallTime())
 }
 
@@ -32,19 +32,19 @@ func (c *Cluster) clampToExpiryWatermark(t time.Time) time.Time {
 
 // ConsumeExpiryWatermark strips the optional prefix in which a replica reports the latest TTL deadline known to
 // have passed. It records that deadline and returns the rest of the reply.
-func (c *Cluster) TakeWatermark(reply []byte) []byte {
+func (c *Cluster) ConsumeExpiryWatermark(reply []byte) []byte {
 	if len(reply) < watermarkBytes || reply[0] != watermarkTag {
 		return reply
 	}
 	// A deadline so far ahead that the sender's clock must be wrong is ignored.
-	c.RaiseWatermark(int64(binary.LittleEndian.Uint64(reply[1:])))
+	c.RaiseExpiryWatermark(int64(binary.LittleEndian.Uint64(reply[1:])))
 	return reply[watermarkBytes:]
 }
 
 // PrependExpiryWatermark prefixes a reply header with the latest TTL deadline known to have passed, using scratch
 // as the buffer. It returns head unchanged if there is no such deadline, or the requester's release does not
 // support the prefix.
-func (r *Request) WithWatermark(scratch, head []byte) []byte {
+func (r *Request) PrependExpiryWatermark(scratch, head []byte) []byte {
 	watermark := r.cluster.store.Watermark.Load()
 	if watermark == 0 || !r.TakesWatermarks {
 		return head
@@ -58,5 +58,5 @@ func (r *Request) WithWatermark(scratch, head []byte) []byte {
 // used for all replies to reads, Paxos prepares, scans and watch requests.
 func (r *Request) TryReply(head, body []byte) bool {
 	var scratch [96]byte
-	return r.Responder.TryReply(r.WithWatermark(scratch[:], head), body)
+	return r.Responder.TryReply(r.PrependExpiryWatermark(scratch[:], head), body)
 }

@@ -178,7 +178,7 @@ func (c *Coordinator) releaseBallot(b *ballot) {
 	q := replica.Request{Epoch: b.view.Number, Stamp: c.store.Clock.Now(), Key: bytesOf(b.Key)}
 	for _, t := range b.targets {
 		if t.Local() {
-			c.owner.Release(&b.Prepare)
+			c.owner.ReleasePrepare(&b.Prepare)
 		} else if !t.Down {
 			q.To = t.UID
 			_ = c.cluster.Send(t.Node, paxos.OpRelease, b.Append(q.AppendRead(nil)), nil,

@@ -74,7 +74,7 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, er
 		}
 		epoch = max(epoch, c.store.Place().Number)
 		if epoch <= v.Number {
-			return callResult{}, f.Because(cmp.Or(c.cluster.CheckStamps(), errs.Partial))
+			return callResult{}, f.Because(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
 		}
 		v, err = c.viewAtEpoch(ctx, epoch, deadline)
 	}
@@ -83,7 +83,7 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, er
 
 // coordinateCausal performs a causal write at this node, an owner.
 func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (callResult, error) {
-	if c.cluster.CheckStamps() != nil {
+	if c.cluster.CheckCanIssueTimestamps() != nil {
 		return callResult{}, refusal{errs.ClockSkew}
 	}
 	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
@@ -347,7 +347,7 @@ func (c *Coordinator) buildCausalRecord(
 	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
 		return step, asRefusal(err)
 	}
-	if s := c.store.WriteAdmission(); s != replica.OK || v.Number != c.store.Place().Number {
+	if s := c.store.CheckAcceptsWrites(); s != replica.OK || v.Number != c.store.Place().Number {
 		return step, refusal{cmp.Or(errs.FromStatus(s), errs.Stale)}
 	}
 	set, err := c.readLocalCopy(ctx, w.Key, deadline)

@@ -32,7 +32,7 @@ func (c *Coordinator) mustForwardReads() bool {
 }
 
 func (c *Coordinator) mustForwardWrites() bool {
-	return c.cluster.CheckStamps() != nil && defences.HandOver
+	return c.cluster.CheckCanIssueTimestamps() != nil && defences.HandOver
 }
 
 // forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
@@ -59,7 +59,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResu
 	sortHealthyFirst(up)
 	out, _, err := c.tryCoordinators(ctx, v, up[:min(len(up), maxSkewForwardTargets)], &w, &f, deadline)
 	if err == errAllRefused {
-		err = f.Because(cmp.Or(c.cluster.CheckStamps(), errs.ClockSkew))
+		err = f.Because(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.ClockSkew))
 	}
 	return out, err
 }
@@ -276,7 +276,7 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	case v == nil: // The request was refused and has already been answered.
 	case !c.cluster.Ready():
 		r.ReplyWithStatus(replica.NotReady)
-	case c.cluster.CheckStamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:
+	case c.cluster.CheckCanIssueTimestamps() != nil, c.store.Clock.ObserveRecord(&q.Base) != nil:
 		r.ReplyWithStatus(replica.ClockSkew)
 	case q.Stamp != 0 && c.cluster.CountIfExpired(r.Deadline):
 		r.ReplyWithStatus(replica.Overloaded)
@@ -355,5 +355,5 @@ func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error
 	}
 	// Attach the time up to which this node treats values as expired. The forwarding node checks the record's
 	// expiry itself, and its clock may be behind.
-	r.Reply(r.WithWatermark(nil, head), p.Held.Value)
+	r.Reply(r.PrependExpiryWatermark(nil, head), p.Held.Value)
 }

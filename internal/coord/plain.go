@@ -247,7 +247,7 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 	}
 	stamp, err := c.newTimestamp(ctx, w.above.Stamp, deadline)
 	if err == nil {
-		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.PlainActor(class)}
+		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.LastWriterWinsActor(class)}
 		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryDeadline(&w.Options), Value: w.Value}
 	}
 	return err

@@ -104,7 +104,7 @@ func (b *multiKeyWrite) free() {
 // must continue individually, because they were superseded or met a newer epoch.
 func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int, failed []error) (left []int) {
 	v, deadline, err := c.beginCall(ctx)
-	if len(todo) == 0 || err != nil || c.store.WriteAdmission() != replica.OK {
+	if len(todo) == 0 || err != nil || c.store.CheckAcceptsWrites() != replica.OK {
 		return todo // The individual writes report the error.
 	}
 	fail := func(i int, err error) {

@@ -335,7 +335,7 @@ func (c *readCall) Complete(tag uint64, body []byte, err error) {
 		c.noteAnswer(int(tag), store.LocalRecord{}, 0, errs.FromCall(err))
 		return
 	}
-	p, err := replica.DecodeReadReply(c.coord.cluster.TakeWatermark(body))
+	p, err := replica.DecodeReadReply(c.coord.cluster.ConsumeExpiryWatermark(body))
 	if err == nil {
 		c.coord.cluster.ObserveReply(&p, c.targets[tag].Node)
 		err = errs.FromStatus(p.Status)

@@ -95,7 +95,7 @@ func TestWriteEndsAboveEarlierOnes(t *testing.T) {
 // TestNoGuessAtAll: in every order of votes, objections, failures and silence, a write at All is stamped again only
 // when the objections leave no majority that could have voted for it. It waits only for owners that may still answer.
 func TestNoGuessAtAll(t *testing.T) {
-	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.LocalNode).PlainActor(paxos.Tentative)}}
+	objection := writeReply{err: errs.Superseded, newer: vclock.Dot{Stamp: 9, Actor: new(store.LocalNode).LastWriterWinsActor(paxos.Tentative)}}
 	for owners := 1; owners <= 5; owners++ {
 		targets, restamps := make([]cluster.Target, owners), 0
 		var search func(now tally, objections int)

@@ -101,7 +101,7 @@ func isConditionFailure(err error) bool {
 // newTimestamp issues a timestamp, unless other nodes would refuse it or the deadline has passed. It checks the
 // deadline last, because the process may be paused at any earlier point (rule: not-late).
 func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline time.Time) (uint64, error) {
-	if err := c.cluster.CheckStamps(); err != nil {
+	if err := c.cluster.CheckCanIssueTimestamps(); err != nil {
 		return 0, err
 	}
 	stamp, err := c.store.Clock.Next(ctx, above, deadline)

@@ -75,7 +75,7 @@ func (in *Inspector) encodeStatusReply(v *cluster.View, key []byte) []byte {
 	p.Counted = true
 	incomplete := v.Held
 	needed := v.Held.Intersect(in.repair.PendingRepairs().Union(in.store.Moves.PartitionsToStream(v.Place)))
-	if in.cluster.TrustedInCentre() {
+	if in.cluster.ServesReadsInOwnCentre() {
 		incomplete = v.Held.Intersect(in.store.Damage.IncompletePartitions())
 	}
 	if incomplete.Len()+needed.Len() > 0 {

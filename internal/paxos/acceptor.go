@@ -222,7 +222,7 @@ func (a *Acceptor) removeWaitingLocked(e *promiseEntry, i int) {
 // NoteRecordSentToProposer notes that the owner sends the record r with its promise for p. It reports whether r is
 // safe from replacement by earlier ballots. horizon is the tombstone GC horizon, and must have been loaded before r
 // was read.
-func (a *Acceptor) NoteRecordShown(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
+func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horizon uint64) (uncontested bool) {
 	first, mu := a.lockShard(p.Token)
 	defer mu.Unlock()
 	e := first.find(p.Key)

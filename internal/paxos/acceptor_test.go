@@ -85,14 +85,14 @@ func TestLeaseHidesNoLapsedBallot(t *testing.T) {
 	lapsed := func() bool {
 		return a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &nothing, 0, clock).LeaseExpired
 	}
-	a.NoteRecordShown(ask(&a, &promised, key, 10), &nothing, 0)
+	a.NoteRecordSentToProposer(ask(&a, &promised, key, 10), &nothing, 0)
 	require.False(t, lapsed())
 
 	second := ask(&a, &promised, key, 20)
 	later := now.Add(time.Minute)
 	a.Prepare(later, &Prepare{Key: key, Token: token, Ballot: 30, Decided: func(replica.Status, uint64) {}})
 	require.Equal(t, []uint64{10, 20}, promised)
-	a.NoteRecordShown(second, &nothing, 0)
+	a.NoteRecordSentToProposer(second, &nothing, 0)
 	require.True(t, lapsed())
 }
 
@@ -105,8 +105,8 @@ func TestLateReadOfAReleasedPrepare(t *testing.T) {
 	second := *released
 	second.ID++
 	a.Prepare(now, &second)
-	a.NoteRecordShown(&second, &old, 0)
-	a.NoteRecordShown(released, &put, 0)
+	a.NoteRecordSentToProposer(&second, &old, 0)
+	a.NoteRecordSentToProposer(released, &put, 0)
 	require.True(t, a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &put, 0, clock).Contested)
 	require.False(t, a.DoubtsAboutRecord(a.ForgetCount(), token, []byte(key), &old, 0, clock).Contested)
 }

@@ -164,7 +164,7 @@ func distinctVersions(siblings []vclock.Sibling) (distinct []vclock.Sibling) {
 }
 
 // IsExpiryDelete reports whether a sibling is the delete of a value that had expired.
-func IsExpiry(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
+func IsExpiryDelete(s vclock.Sibling) bool { return decodeHeaderWithoutReceipts(&s).Expiry }
 
 // VisibleRecord applies VisibleSibling to a record that is not causal. A record that only re-proposes a key's
 // absence is returned as not found.

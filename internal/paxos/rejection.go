@@ -154,7 +154,7 @@ func ParentWriteOf(r *replica.Record) vclock.Dot {
 }
 
 // ProposedSiblingDot returns the dot of the first sibling of r that was written through Paxos, or zero.
-func CarriedBallot(r *replica.Record) vclock.Dot {
+func ProposedSiblingDot(r *replica.Record) vclock.Dot {
 	if s, found := strongSiblingOf(r); found {
 		return s.Dot
 	}

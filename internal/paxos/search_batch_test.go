@@ -58,7 +58,7 @@ func (s *search) prepare(w *world, c, i int) (promised bool) {
 	s.with(o, func(a *Acceptor) {
 		p.Decided = func(status replica.Status, _ uint64) { promised = status == replica.OK }
 		if a.Prepare(now, p); promised {
-			o.answers[c] = answer{o.record, true, !a.NoteRecordShown(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
+			o.answers[c] = answer{o.record, true, !a.NoteRecordSentToProposer(p, held, w.horizonIf(o.recorded)), o.recorded && o.record == 0, o.answers[c].release}
 		}
 	})
 	if promised && w.isMajority(w.gave(c)) {

@@ -223,7 +223,7 @@ func skipsSharedPartition(v *cluster.View, chunk Chunk, shared ring.Set) bool {
 
 // antiEntropyPeers returns the sorted UIDs of the live members with which this node can run anti-entropy.
 func (r *Repair) antiEntropyPeers(v *cluster.View) (uids []uint64) {
-	if v.Self < 0 || !r.cluster.TrustedInCentre() || !defences.Exchange {
+	if v.Self < 0 || !r.cluster.ServesReadsInOwnCentre() || !defences.Exchange {
 		return nil
 	}
 	for i := range v.Nodes {

@@ -143,7 +143,7 @@ func (c *comparison) pacingJob() pace.Job {
 func (c *comparison) reportTombstoneGCLag() {
 	if c.pacingJob() == pace.Round {
 		due := vclock.StampTime(c.repair.store.Clock.StampFromNow(-c.repair.life.MaxRequest - c.repair.life.MaxClockOffset))
-		c.repair.store.Throttle.NoteDebtAge(pace.Round, due.Sub(vclock.StampTime(c.lowestGCHorizon().Stamp)))
+		c.repair.store.Throttle.NoteBacklogAge(pace.Round, due.Sub(vclock.StampTime(c.lowestGCHorizon().Stamp)))
 	}
 }
 

@@ -134,7 +134,7 @@ func (r *Repair) prepareRecovery(v *cluster.View) (err error) {
 	if err := damage.RestoreSystemKeys(loss, compensate); err != nil {
 		return err
 	}
-	return damage.ClearUnownedLosses()
+	return damage.ClearLossesOfUnownedPartitions()
 }
 
 // recoverReplicaSet recovers partitions that have the same owners. It starts with those whose tombstone GC horizon

@@ -422,7 +422,7 @@ func (r *Repair) replicaSetsDueForGC(v *cluster.View, nextIdleGroup *int) (due [
 // horizon should advance because of recent writes or expired data.
 func (r *Repair) gcHorizonIfIdle(v *cluster.View, g cluster.Group) uint64 {
 	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
-	raisedTwiceSinceLastWrite := before > r.store.Clock.UsedUntil()
+	raisedTwiceSinceLastWrite := before > r.store.Clock.WriteStampUpperBound()
 	if raisedTwiceSinceLastWrite && vclock.StampTime(last).UnixMilli() > r.store.Engine().Expired() {
 		return last
 	}
@@ -439,7 +439,7 @@ func (r *Repair) runPeriodicGCRound(v *cluster.View, g cluster.Group) error {
 		return err
 	}
 	last, before := r.recentHorizons.minAcrossPartitions(v, g.Partitions)
-	used := r.store.Clock.UsedUntil()
+	used := r.store.Clock.WriteStampUpperBound()
 	raisedOnceSinceLastWrite := before <= used && used < last
 	if !raisedOnceSinceLastWrite {
 		return nil

@@ -94,7 +94,7 @@ func (b *Ballots) SetStartTime(ago time.Duration) {
 
 // IsReserved reports whether a ballot may be promised without a write to the disk. It never blocks.
 func (b *Ballots) IsReserved(ballot uint64) bool {
-	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryNext(ballot)
+	return b.markedInUse.Load() && b.everPromised.Load() && b.store.Clock.TryAdvancePast(ballot)
 }
 
 // Reserve writes to disk whatever is needed for this node to keep a Paxos promise of the given ballot across a

@@ -190,8 +190,8 @@ func (d *DataLossTracker) RecoveryDelay(l DataLoss) time.Duration {
 	return vclock.StampTime(l.UpTo).Add(d.MinRecoveryDelay() - d.store.life.MaxClockOffset).Sub(d.store.Clock.Time())
 }
 
-// ClearUnownedLosses clears the data loss markers of partitions that this node does not store.
-func (d *DataLossTracker) ClearUnownedLosses() error {
+// ClearLossesOfUnownedPartitions clears the data loss markers of partitions that this node does not store.
+func (d *DataLossTracker) ClearLossesOfUnownedPartitions() error {
 	d.store.changing.Lock() // Without the lock the node might gain one of the partitions meanwhile.
 	defer d.store.changing.Unlock()
 	ranges := d.store.tree.Damaged()

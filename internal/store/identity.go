@@ -49,9 +49,9 @@ type LocalNode struct {
 	listen           string
 }
 
-// PlainActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
+// LastWriterWinsActor returns the writer ID for a last-writer-wins write. Its low two bits tell replicas whether the write
 // may be retried with a new timestamp.
-func (s *LocalNode) PlainActor(retryClass paxos.RetryClass) uint64 {
+func (s *LocalNode) LastWriterWinsActor(retryClass paxos.RetryClass) uint64 {
 	return s.Actor&^3 | uint64(retryClass)
 }
 
@@ -145,7 +145,7 @@ func (s *Store) loadOrCreateIdentity() error {
 		causal = cmp.Or(old, causal)
 	}
 	if !defences.CausalActors {
-		causal = self.PlainActor(paxos.Tentative)
+		causal = self.LastWriterWinsActor(paxos.Tentative)
 	}
 	self.causalActor.Store(causal)
 	return errs.FromEngine(set(Setting{keyNode, id}, Setting{keyCluster, []byte(s.cfg.Cluster)},

@@ -236,9 +236,11 @@ func (s *Store) storedEpochs() (epochs []*topology.Epoch, err error) {
 
 func epochKey(n uint64) string { return fmt.Sprintf("%s%020d", keyEpoch, n) }
 
-// RaiseFormat marks the directory so that versions that do not support the given epoch format refuse to open it. It
+// RaiseFormatVersion marks the directory so that versions that do not support the given epoch format refuse to open it. It
 // must be called before the first epoch in that format is saved (rule: format-first).
-func (s *Store) RaiseFormat(format int) error { return errs.FromEngine(s.tree.RaiseFormatTo(format)) }
+func (s *Store) RaiseFormatVersion(format int) error {
+	return errs.FromEngine(s.tree.RaiseFormatTo(format))
+}
 
 // SaveEpochs durably stores epochs, and the topology agent's state unless it is nil.
 func (s *Store) SaveEpochs(state []byte, epochs []*topology.Epoch) error {

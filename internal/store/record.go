@@ -58,9 +58,9 @@ func CompareKeys(a, b []byte) int {
 // EngineRecord converts r to an lsm.Record, for callers that fill an OfflineStore.
 func EngineRecord(r *replica.KeyRecord) (lsm.Record, error) { return engineRecord(r) }
 
-// SetExpiredBefore lets the engine discard the contents of values that expired before the given Unix time in
+// SetExpiredValueCutoff lets the engine discard the contents of values that expired before the given Unix time in
 // milliseconds. With 0, the initial value, it discards none (rule: deadline-stays).
-func (s *Store) SetExpiredBefore(millis int64) { s.expiredBefore.Store(millis) }
+func (s *Store) SetExpiredValueCutoff(millis int64) { s.expiredBefore.Store(millis) }
 
 // expiredValueBytesToKeep returns the length of the prefix that survives when an expired value's contents are
 // discarded. The prefix is the header of a Paxos write, from which proposers learn whether their writes took

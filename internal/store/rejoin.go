@@ -37,20 +37,20 @@ type MembershipClaim struct {
 }
 
 // MembershipClaimPath returns the path of the file that records that another cluster lists this node as a member.
-func (s *Store) ClaimPath() string { return path.Join(s.cfg.Dir, membershipClaimFileName) }
+func (s *Store) MembershipClaimPath() string { return path.Join(s.cfg.Dir, membershipClaimFileName) }
 
 // SaveMembershipClaim durably records that another cluster lists this node as a member.
-func (s *Store) SaveClaim(c MembershipClaim) error {
+func (s *Store) SaveMembershipClaim(c MembershipClaim) error {
 	if s.cfg.Volatile {
 		return errors.New("it is in memory")
 	}
-	return s.writeIdentity(s.ClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
+	return s.writeIdentity(s.MembershipClaimPath(), &Identity{s.cfg.Cluster, c.ID, s.Self.UID, []*topology.Epoch{c.Epoch}})
 }
 
 // LoadMembershipClaim returns the saved record that another cluster lists this node as a member, if any. It ignores
 // a corrupt file, because the conflict is detected again when that cluster's members dial this node.
-func (s *Store) LoadClaim() (c MembershipClaim, ok bool) {
-	b, _ := readFile(s.cfg.FS, s.ClaimPath())
+func (s *Store) LoadMembershipClaim() (c MembershipClaim, ok bool) {
+	b, _ := readFile(s.cfg.FS, s.MembershipClaimPath())
 	id, err := DecodeIdentity(b)
 	if err != nil || id.UID != s.Self.UID || len(id.Chain) != 1 {
 		return MembershipClaim{}, false
@@ -80,7 +80,7 @@ func (s *Store) epochToRejoin() *topology.Epoch {
 		return last
 	}
 	// Leave a cluster that this node bootstrapped by mistake only if it has no data and no other members.
-	c, ok := s.LoadClaim()
+	c, ok := s.LoadMembershipClaim()
 	claimed := ok && c.ID == s.Self.ID
 	if claimed && last.Number == 1 && s.HasNoUserData() {
 		return c.Epoch
@@ -101,7 +101,7 @@ func (s *Store) setDataAside(join *topology.Epoch) error {
 		return fmt.Errorf("setting the old data aside; if that cannot work here, start with an empty directory: %w",
 			errs.FromOpen(s.cfg.Dir, err))
 	}
-	_ = s.cfg.FS.Remove(s.ClaimPath()) // a leftover file is ignored, because the new directory has another UID
+	_ = s.cfg.FS.Remove(s.MembershipClaimPath()) // a leftover file is ignored, because the new directory has another UID
 	s.life.Logger.Warn("kvstore: this node joins its cluster as an empty one; its old data is set aside, and may be deleted",
 		"directory", former)
 	return nil

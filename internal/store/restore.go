@@ -86,9 +86,9 @@ func (s *OfflineStore) Ingest(records iter.Seq[lsm.Record]) error {
 	return errs.FromEngine(s.Store.tree.Ingest(records))
 }
 
-// BootstrapLike makes the store the only member of a new cluster with the same settings as old. If bootstrapping
+// BootstrapWithSettingsOf makes the store the only member of a new cluster with the same settings as old. If bootstrapping
 // were left to Open, a node with Seeds would try to join the old cluster.
-func (s *OfflineStore) BootstrapLike(old *topology.Epoch, format int, ceiling uint64) error {
+func (s *OfflineStore) BootstrapWithSettingsOf(old *topology.Epoch, format int, ceiling uint64) error {
 	if err := s.Store.loadOrCreateIdentity(); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (s *OfflineStore) BootstrapLike(old *topology.Epoch, format int, ceiling ui
 	}
 	first.Ballots = format >= 3
 	first.Roles = format >= 4
-	if err := s.Store.RaiseFormat(first.Format()); err != nil {
+	if err := s.Store.RaiseFormatVersion(first.Format()); err != nil {
 		return err
 	}
 	chain := []*topology.Epoch{first}

@@ -73,7 +73,7 @@ func (s *Store) lastValidGCHorizons(damaged []lsm.Range) []uint64 {
 // LastValidGCHorizons returns each partition's tombstone GC horizon, to be sent to peers. If this node's directory
 // is stale, it returns the values from before recovery reset them. A peer with an even older directory can then
 // detect that it is stale too, before this node copies data from it.
-func (h *Horizons) LastProvenHorizons() []vclock.Dot {
+func (h *Horizons) LastValidGCHorizons() []vclock.Dot {
 	var horizons []vclock.Dot
 	for _, stamp := range h.store.lastValidGCHorizons(h.store.tree.Damaged()) {
 		horizons = append(horizons, HorizonDot(stamp))

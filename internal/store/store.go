@@ -83,7 +83,7 @@ type Store struct {
 	// walActiveAt is when the last client write that the WAL completed had begun, in Unix nanoseconds. It is used
 	// to detect a hung disk under an asynchronous sync policy.
 	walActiveAt   atomic.Int64
-	expiredBefore atomic.Int64 // set by SetExpiredBefore
+	expiredBefore atomic.Int64 // set by SetExpiredValueCutoff
 	// installingEpoch is set while a new epoch is being installed.
 	installingEpoch atomic.Bool
 	// barrier tracks the writes that have been validated but not yet submitted to the WAL. Code that changes the

@@ -87,7 +87,7 @@ func (w *Write) addToBatch(i int, rec lsm.Record, needsRetryTracking bool) {
 		n.parent = paxos.ParentWriteOf(&w.Records[i].Record)
 	}
 	if rec.Kind == lsm.Causal && !rec.Max.Strong() {
-		n.carried = paxos.CarriedBallot(&w.Records[i].Record)
+		n.carried = paxos.ProposedSiblingDot(&w.Records[i].Record)
 	}
 	// Make the engine look up an actual newer record, instead of inferring one from a table's maximum timestamp. A
 	// "superseded" reply must be exact, because it guarantees that the write was never the newest version here.
@@ -115,7 +115,7 @@ const (
 
 // ApplyWrite validates the records of w and submits the acceptable ones to the WAL. It never blocks.
 func (s *Store) ApplyWrite(w *Write) WriteResult {
-	switch status := s.WriteAdmission(); status {
+	switch status := s.CheckAcceptsWrites(); status {
 	case replica.OK:
 	case replica.NotReady:
 		return EpochChanging
@@ -201,7 +201,7 @@ func (s *Store) ApplyWriteAndWait(w *Write) error {
 
 // CheckAcceptsWrites returns OK if this node currently accepts writes, and marks the node as having data. It
 // returns NotReady while a join blocks writes, and NoSpace if a full disk does.
-func (s *Store) WriteAdmission() replica.Status {
+func (s *Store) CheckAcceptsWrites() replica.Status {
 	s.Clock.MarkInUse()
 	asyncNotRecorded := s.Damage.asyncSync && s.Keys.deferred.Load() != nil
 	if asyncNotRecorded && !s.Place().Alone() {
@@ -295,7 +295,7 @@ func (s *Store) ConfirmReadRepairFromDisk(w *Write) bool {
 	c, err := s.Read(w.Records[0].Key)
 	// Check the epoch after reading the record. If it is still valid now, the record was stored before any
 	// ownership change.
-	if err != nil || s.WriteAdmission() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
+	if err != nil || s.CheckAcceptsWrites() != replica.OK || s.installingEpoch.Load() || s.Damage.IncompletePartitions() != nil {
 		return false
 	}
 	rec, status := s.validateRecord(s.Place(), w, &w.Records[0])

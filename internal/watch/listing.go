@@ -368,7 +368,7 @@ func (s *watchedOwner) isStillNeeded() bool {
 
 // readLocalPage reads a scan page from the local store.
 func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
-	if !h.cluster.TrustedInCentre() || h.store.JoinFence.IsRaised() {
+	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsRaised() {
 		return replica.ScanReply{}, errs.NotReady
 	}
 	return h.owner.ScanPage(new(owner.Arena), &q, owner.PageOptions{}, run.Now().Add(h.life.MaxRequest))

@@ -361,7 +361,7 @@ func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.ListReply, error) {
 		})
 		return cluster.Decode(a, owner.DecodeListReply)
 	}
-	if !h.cluster.TrustedInCentre() || h.store.JoinFence.IsRaised() {
+	if !h.cluster.ServesReadsInOwnCentre() || h.store.JoinFence.IsRaised() {
 		return owner.ListReply{}, errs.NotReady
 	}
 	return h.owner.ScanPageForWatch(&q, deadline)

@@ -259,7 +259,7 @@ func expiredAt(old *State[ReadResult], r ReadResult) int64 {
 		if !newest.Tombstone {
 			return vclock.Expiry(newest.Deadline)
 		}
-		if paxos.IsExpiry(set.Siblings[0]) {
+		if paxos.IsExpiryDelete(set.Siblings[0]) {
 			// The node that found the value expired may have a faster clock, so cap the result at the time of the read.
 			if old != nil && old.Deadline != 0 {
 				return min(old.Deadline, r.At.UnixMilli())

@@ -229,7 +229,7 @@ func (o *reporter) serveLink(l *servedPollLink) {
 		case asked == nil:
 		case mustDrop:
 			asked.answer(wire.LinkReply{Gone: true}, nil)
-		case !o.cluster.TrustedInCentre() || o.store.JoinFence.IsRaised():
+		case !o.cluster.ServesReadsInOwnCentre() || o.store.JoinFence.IsRaised():
 			asked.answer(wire.LinkReply{}, errs.NotReady)
 		default:
 			asked.answer(p, nil)

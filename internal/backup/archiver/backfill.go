@@ -474,7 +474,7 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 // archived log, or uploads base backups if the node is alone or its upload buffer overflowed.
 func (m *maintenance) backfillAtClose(ctx context.Context) error {
 	// IsCaughtUp reflects a buffer overflow only after the next log segment is uploaded, so ask the collector too.
-	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.TrustedInCentre() {
+	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.ServesReadsInOwnCentre() {
 		return nil
 	}
 	for {

@@ -265,7 +265,7 @@ func (r *Restorer) checkOldClusterStopped(ctx context.Context) error {
 	if !wasQuiet && r.Store.Place() == nil {
 		r.Life.Logger.Info("kvstore: watching whether a cluster still writes to the archive", "for", r.catalog.MaxTailInterval())
 	}
-	switch sign, err := r.Cluster.FindMember(ctx, h.Epoch, memberDialTimeout); {
+	switch sign, err := r.Cluster.FindRunningMember(ctx, h.Epoch, memberDialTimeout); {
 	case err != nil:
 		return notReadyError{fmt.Errorf("the members of the archived cluster cannot be called: %v", err)}
 	case sign != nil && sign.Refusal != nil:

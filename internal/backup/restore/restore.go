@@ -125,7 +125,7 @@ func populateStore(life *run.Lifecycle, fsys vfs.FS, s *store.OfflineStore, from
 	if format >= 3 {
 		ceiling = max(ceiling, c.ClockUpperBound())
 	}
-	return s.BootstrapLike(old, format, ceiling)
+	return s.BootstrapWithSettingsOf(old, format, ceiling)
 }
 
 // mergeSources yields the merged record of each key with a token from lo to hi, in the engine's order.

@@ -55,7 +55,7 @@ func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 
 // ShouldMoveToLowerOrdinal reports whether some standby, if healthy, should take over from an owner with a higher
 // StatefulSet ordinal.
-func HasDisplacedOwner(e *topology.Epoch) bool {
+func ShouldMoveToLowerOrdinal(e *topology.Epoch) bool {
 	if !e.Policy.Persistent || e.Policy.Owners == 0 {
 		return false
 	}
@@ -85,7 +85,7 @@ func (p *rolePlanner) ownersAreStable(centre []int) bool {
 // When several low ordinals stop together, usually all pods are stopping, and the standbys are just slower to
 // announce it. If the StatefulSet later restarts with fewer pods, the new owners would be missing. So the data is
 // copied at once, but ownership changes only when a stopping owner can wait no longer (see Instance.Patient).
-func AwaitsFullStop(e, next *topology.Epoch, members []Member) bool {
+func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false
 	}

@@ -146,7 +146,7 @@ func (s state) stopSteps(t *testing.T, i int) []state {
 			p.down, p.forGood, p.closed = true, !s.Policy.Persistent, step == Retire || s.Standing(i).Turn || !s.Policy.Persistent
 		})}
 	case step == TakeTurn && s.count(func(j int) bool { return s.HoldsData(j) && !s.up(j) || s.lacks(j) }) == 0:
-		next, err := WithTurnToStop(s.Epoch, i)
+		next, err := WithPermissionToStop(s.Epoch, i)
 		require.NoError(t, err)
 		return []state{s.entering(next)}
 	}

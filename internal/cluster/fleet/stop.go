@@ -47,9 +47,9 @@ func NextShutdownStep(e *topology.Epoch, self int, stopID uint64, isUp func(i in
 	return TakeTurn
 }
 
-// WithTurnToStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
+// WithPermissionToStop returns the next epoch, which permits the member at index self to stop. Only one member at a time
 // has that permission (rule: one-turn).
-func WithTurnToStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
+func WithPermissionToStop(e *topology.Epoch, self int) (*topology.Epoch, error) {
 	next := copyMemberStates(e)
 	next[self].Turn = true
 	return e.WithStandings(e.Policy, next)
@@ -84,8 +84,8 @@ func NeedsOwners(e *topology.Epoch, centre string) bool {
 	return e.Policy.Owners > 0 && owners < max(e.Policy.Owners, e.Ring.N())
 }
 
-// IsAbandoned reports whether most owners in e have announced their shutdown, and their disks are ephemeral.
-func IsAbandoned(e *topology.Epoch) bool {
+// AreMostEphemeralOwnersStopping reports whether most owners in e have announced their shutdown, and their disks are ephemeral.
+func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
@@ -96,7 +96,7 @@ func IsAbandoned(e *topology.Epoch) bool {
 func IsMoveFutile(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
-	return e.Move != nil && IsAbandoned(e) && stopping == all && stoppingAfter > allAfter/2
+	return e.Move != nil && AreMostEphemeralOwnersStopping(e) && stopping == all && stoppingAfter > allAfter/2
 }
 
 // countStopping returns how many of the included members are stopping, and how many are included in total.

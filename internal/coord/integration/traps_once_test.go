@@ -27,7 +27,7 @@ var farApart = kvtest.Options{MinDelay: 10 * time.Millisecond, MaxDelay: 10 * ti
 // plainRecord is a write at Quorum that a node stamps so far ahead of its time.
 func plainRecord(c *kvtest.Cluster, node int, ahead time.Duration, value string) replica.Record {
 	s := probe.Store(db(c, node))
-	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.StampFromNow(ahead), Actor: s.Self.PlainActor(paxos.Tentative)}, Value: []byte(value)}
+	return replica.Record{Dot: vclock.Dot{Stamp: s.Clock.StampFromNow(ahead), Actor: s.Self.LastWriterWinsActor(paxos.Tentative)}, Value: []byte(value)}
 }
 
 // overwrittenBeforeWriteBack: a read finds a put at one owner, and another put reaches the other two before

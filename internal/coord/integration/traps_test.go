@@ -192,7 +192,7 @@ func deleteReadBesideASeal(t *testing.T, c *kvtest.Cluster) error {
 	sealed, err := held.Set()
 	require.NoError(t, err)
 	found := paxos.PrepareResult{Ballot: promise(t, c, "key", 1, 2), Set: sealed}
-	s.Ballots.NoteRecordShown(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
+	s.Ballots.NoteRecordSentToProposer(&paxos.Prepare{Key: "key", Token: ring.Token("key"), Ballot: found.Ballot}, &held.Record, held.Horizon.Stamp)
 	copyTo(t, c, 2, "key", replica.FromSet(found.NoOpRecord()))
 	deleted := replica.FromSet(sealed.Write(sealed.History, vclock.Sibling{Dot: vclock.Dot{Stamp: found.Ballot + 1, Actor: 1}, Tombstone: true}))
 	copyTo(t, c, 0, "key", deleted)

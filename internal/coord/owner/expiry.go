@@ -46,7 +46,7 @@ func (o *Owner) ConfirmExpiry(q *replica.ManyRequest, deadline time.Time) replic
 func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadline time.Time) replica.Status {
 	// First raise the expiry watermark, the time up to which values count as expired whatever the local clock says.
 	// A Paxos ballot or new owner that arrives after the checks below then also treats the value as expired.
-	raised := o.cluster.RaiseWatermark(expired.Deadline)
+	raised := o.cluster.RaiseExpiryWatermark(expired.Deadline)
 	if !raised {
 		return replica.ClockSkew
 	}
@@ -86,5 +86,5 @@ func (o *Owner) raiseWatermarkIfExpired(r *replica.Record) bool {
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
 		return false
 	}
-	return o.cluster.RaiseWatermark(deadline)
+	return o.cluster.RaiseExpiryWatermark(deadline)
 }

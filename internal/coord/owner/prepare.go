@@ -217,7 +217,7 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 		return
 	}
 	c.MayHaveExpired = false
-	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteRecordShown(&p.Prepare, &c.Record, c.Horizon.Stamp)}
+	c.Doubts = paxos.Doubts{Contested: !p.owner.store.Ballots.NoteRecordSentToProposer(&p.Prepare, &c.Record, c.Horizon.Stamp)}
 	p.answer(replica.OK, c, 0)
 }
 

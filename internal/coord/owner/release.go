@@ -27,7 +27,7 @@ func (r *releasedPrepares) has(p *paxos.Prepare) bool { return r.slot(p).Load() 
 
 // ReleasePrepare withdraws a Paxos prepare whose proposer will never send an accept for that ballot. It works even
 // if the prepare has not arrived yet.
-func (o *Owner) Release(p *paxos.Prepare) {
+func (o *Owner) ReleasePrepare(p *paxos.Prepare) {
 	o.released.add(p)
 	o.store.Ballots.ReleasePrepare(run.Now(), p)
 }
@@ -35,7 +35,7 @@ func (o *Owner) Release(p *paxos.Prepare) {
 func (o *Owner) serveRelease(r cluster.Request) {
 	q, p, err := paxos.DecodePrepare(r.Body)
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
-		o.Release(&p)
+		o.ReleasePrepare(&p)
 		r.ReplyWithStatus(replica.OK)
 	}
 }

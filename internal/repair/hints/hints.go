@@ -160,7 +160,7 @@ func (h *Hints) StoreHintLocally(rec replica.KeyRecord, owners []uint64) {
 // StoreSloppyHint stores a sloppy-quorum hint on this node, for a write made in the given epoch. It calls done,
 // which must not block, with OK once the hint is durable.
 func (h *Hints) StoreSloppyHint(epoch uint64, rec replica.KeyRecord, owners []uint64, done func(replica.Status)) {
-	status := h.store.WriteAdmission()
+	status := h.store.CheckAcceptsWrites()
 	switch {
 	case status != replica.OK:
 		done(status)

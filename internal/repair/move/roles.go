@@ -111,7 +111,7 @@ func anyMemberStopping(v *cluster.View) bool {
 func (m *Mover) rolesMayChange(v *cluster.View) bool {
 	downOrShortOfOwners := func(n cluster.Node) bool { return !n.Up() || fleet.NeedsOwners(v.Epoch, n.Centre) }
 	membersChange := anyMemberStopping(v) || len(m.currentAbsences()) > 0 || slices.ContainsFunc(v.Nodes, downOrShortOfOwners)
-	return v.Policy != m.cfg.Policy || membersChange || fleet.HasDisplacedOwner(v.Epoch)
+	return v.Policy != m.cfg.Policy || membersChange || fleet.ShouldMoveToLowerOrdinal(v.Epoch)
 }
 
 // fleetMembers converts the members' reports to the input of package fleet.
@@ -136,10 +136,10 @@ func (s *memberPoll) planRoles() (next *topology.Epoch, waiting, err error) {
 }
 
 // shouldAwaitClusterShutdown reports whether the epoch next should be delayed because all instances may be about to
-// stop. See fleet.AwaitsFullStop.
+// stop. See fleet.ShouldDelayHandover.
 func (s *memberPoll) shouldAwaitClusterShutdown(next *topology.Epoch) bool {
 	members, err := s.fleetMembers()
-	return err == nil && fleet.AwaitsFullStop(s.Epoch, next, members)
+	return err == nil && fleet.ShouldDelayHandover(s.Epoch, next, members)
 }
 
 // explainPendingOwnerReplacement returns the reason why an absent or stopping owner has not been replaced yet, or nil.
@@ -289,7 +289,7 @@ func (m *Mover) advanceShutdown(ctx context.Context, v *cluster.View, checkSafe 
 		if err := checkSafe(ctx); err != nil {
 			return err
 		}
-		next, err := fleet.WithTurnToStop(v.Epoch, self)
+		next, err := fleet.WithPermissionToStop(v.Epoch, self)
 		if err != nil {
 			return err
 		}

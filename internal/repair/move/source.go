@@ -43,7 +43,7 @@ func (m *Mover) servePageRequest(r cluster.Request) {
 	}
 	// Include the expiry watermark, so that the new owner knows which records this node has already confirmed as
 	// expired.
-	r.Reply(r.WithWatermark(nil, head), body)
+	r.Reply(r.PrependExpiryWatermark(nil, head), body)
 }
 
 // readPage reads the token range that q requests, and returns the head and body of an encoded replica.Pulled. The

@@ -132,7 +132,7 @@ func (c *Clock) Current() uint64 { return c.stamps.Now() }
 
 // TryAdvancePast advances the clock past lowerBound without blocking. It returns false if Next would have to wait
 // for the disk, or would fail.
-func (c *Clock) TryNext(lowerBound uint64) bool {
+func (c *Clock) TryAdvancePast(lowerBound uint64) bool {
 	c.MarkInUse()
 	_, err := c.stamps.Next(lowerBound)
 	return err == nil
@@ -179,9 +179,9 @@ func (c *Clock) PreviousRunEnd() uint64 {
 // it. If this node later starts with a lower bound, its directory is an old copy (see IsDirectoryRolledBack).
 func (c *Clock) DurableStamp() uint64 { return c.durableStamp.Load() }
 
-// UsedUntil returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
+// WriteStampUpperBound returns an upper bound on the timestamps of all writes that this node has issued or accepted. It does
 // not change while the node is idle.
-func (c *Clock) UsedUntil() uint64 {
+func (c *Clock) WriteStampUpperBound() uint64 {
 	if c.used.Load() {
 		return math.MaxUint64
 	}

@@ -8,9 +8,9 @@ import (
 	"example.com/kvstore/replica"
 )
 
-// NoteDebtAge records that a job is starting on work that has already been outstanding for the given time. Without
+// NoteBacklogAge records that a job is starting on work that has already been outstanding for the given time. Without
 // this call, the age counts from when the job became active.
-func (t *Throttle) NoteDebtAge(job pace.Job, age time.Duration) {
+func (t *Throttle) NoteBacklogAge(job pace.Job, age time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.debts.NoteDebtAge(run.Now(), job, age)
