@@ -218,7 +218,7 @@ func (s *segmentFile) ignoreHeaderErrorIfUnused(badHead error, required bool) er
 	return nil
 }
 
-// A endOfValidData is where the valid commit groups of a segment end.
+// An endOfValidData is where the valid commit groups of a segment end.
 type endOfValidData struct {
 	off int64
 	// damage describes the invalid bytes at off. It is returned if a durable commit group turns out to be missing.
