@@ -190,10 +190,10 @@ func (c counter) add(d vclock.Dot, delta int64, id string, actorEnded func(vcloc
 	return next.dropOldestRequestIDs(duplicates), nil
 }
 
-// addInSeparateTotal starts an additional subtotal for an actor whose subtotal would overflow an int64. The
-// counter's value may still be small, if other actors have added deltas of the opposite sign. The new subtotal
-// holds delta and as many of the actor's existing subtotals as fit. Increments that were counted twice stay
-// recorded, so that reads continue to subtract them.
+// addInSeparateTotal starts an additional total for an actor whose total would overflow an int64. The counter's
+// value may still be small, if other actors have added deltas of the opposite sign. The new total holds delta and as
+// many of the actor's existing totals as fit. Increments that were counted twice stay recorded, so that reads
+// continue to subtract them.
 func (c counter) addInSeparateTotal(d vclock.Dot, delta int64, id string) counter {
 	next := counter{requests: c.requests}
 	n := delta

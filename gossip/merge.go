@@ -88,7 +88,7 @@ func (g *Gossip) Step(now time.Time, msg []byte) []Message {
 // probe. It does so even if they are implausibly high, or lower than the recorded values.
 //
 // The probe contained the recorded values, and the member normally raises its own above them. A lower reply means
-// that the recorded values were forged and are too high for that.
+// that the recorded values were forged and are too high for the member to refute.
 func (g *Gossip) adoptVersionFromDirectAck(h *header) {
 	m := g.findMember(h.from.id)
 	v := h.from.version

@@ -35,11 +35,12 @@ type arrivalGate struct {
 
 // An arrival tracks one call of Acquire while it waits at an arrivalGate or counts towards its limit.
 type arrival struct {
-	gate    *arrivalGate // nil after end
+	gate    *arrivalGate // nil after leaveGate
 	hasSlot bool
 }
 
-// enterGate waits until the gate admits the caller, in order of arrival. The caller must call end, even if begin fails.
+// enterGate waits until the gate admits the caller, in order of arrival. The caller must call leaveGate, even after
+// an error.
 func (a *arrival) enterGate(ctx context.Context, kv kvstore.KV, name string) error {
 	key := gateKey{bridge.Observed(kv), name}
 	if !reflect.ValueOf(key.kv).Comparable() {

@@ -164,9 +164,8 @@ const (
 	// One in warmEvery reads of a frequently read table also caches the neighbouring records. That costs about as
 	// much as the other reads together. Doing it on every read would occupy all cores for seconds.
 	warmEvery = 16
-	// warmLargeEvery replaces warmEvery for tables with very large records. Caching a record's neighbours adds
-	// fewer records the larger they are. Above smallRecordBytes it is therefore done more often, up to once every
-	// warmLargeEvery reads.
+	// warmLargeEvery is the shortest interval between two reads that warm the cache. The interval shrinks from
+	// warmEvery as records grow beyond smallRecordBytes, because each such read then caches fewer of them.
 	warmLargeEvery   = 4
 	smallRecordBytes = 128
 

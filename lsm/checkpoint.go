@@ -443,7 +443,7 @@ func Inspect(fsys vfs.FS, dir, cold string) (_ Report, system []Record, err erro
 	return c.report, slices.SortedFunc(maps.Values(found), func(a, b Record) int { return bytes.Compare(a.Key, b.Key) }), nil
 }
 
-// systemRecords maps each system key, under which a node stores its own state, to its newest record.
+// systemRecords maps each key at SystemToken, where a node stores its own state, to its newest record.
 type systemRecords map[string]Record
 
 func (n systemRecords) add(r *Record) {

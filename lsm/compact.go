@@ -122,6 +122,7 @@ type compactionJob struct {
 	// coversAllRuns is set if the job reads every run of the keyspace slice.
 	coversAllRuns bool
 	// keyGroupOnly is set if the job compacts only one key group, a set of keys that are stored next to each other.
+	// See groups.go.
 	keyGroupOnly bool
 	// cold is set if the output goes to the cold directory.
 	cold bool

@@ -177,9 +177,9 @@ func (v *version) isAnyDropped(f *tableFile, lo, hi uint64) bool {
 // the table.
 const minTrimFraction = 0.01
 
-// pickTableToTrim returns a job that rewrites one table without its dropped token ranges, or nil. It picks the
-// table that frees the most bytes, preferring tables that would fit on disk even if they did not shrink. The output
-// size is only an estimate, and a job that keeps running out of space would block the other tables.
+// pickTableToTrim returns a job that rewrites one table without its dropped token ranges, or nil. It picks the table
+// that frees the most bytes, preferring tables that would fit on disk even if they did not shrink. The output size
+// is only an estimate, and a job that keeps running out of space would keep the other tables from being trimmed.
 func (t *Tree) pickTableToTrim(v *version, availableBytes int64) *compactionJob {
 	availableBytes += t.space.fileBytes.Load()
 	sure := t.bestTableToTrim(v, func(bytes, _ int64) bool { return bytes <= availableBytes })

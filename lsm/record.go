@@ -106,7 +106,7 @@ func (t *Tree) mergeRecords(a, b Record) Record {
 }
 
 // normalizeCausal validates a causal record and sets its Min and Max dots (write IDs). If it is equivalent to a
-// single last-writer-wins write, it becomes a plain record.
+// single last-writer-wins write, it becomes a last-writer-wins record.
 func (t *Tree) normalizeCausal(r *Record) error {
 	s, err := vclock.DecodeSet(r.Value)
 	if err != nil {

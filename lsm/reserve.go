@@ -43,8 +43,8 @@ func (t *Tree) largestMemtableSize() (n int64) {
 	return n
 }
 
-// minReserveCapacity returns the memtable size for whose flush disk space must be reserved. That is the current
-// size plus the bytes that asynchronous writers can add before the next check.
+// minReserveCapacity returns the memtable size that the flush reserve must cover: the current size, plus the bytes
+// that asynchronous writers can add before the next check.
 func (t *Tree) minReserveCapacity(memtableBytes int64) int64 {
 	if t.o.Sync.async {
 		return max(memtableBytes, min(memtableBytes+t.space.maxBuffered.Load(), t.o.MemtableBytes))

@@ -309,7 +309,7 @@ func (v *version) newerDotInImmutableMemtables(r *Record) (newer vclock.Dot) {
 	return newer
 }
 
-// maxNewerDotInDamagedRanges returns an upper bound on the dots (write IDs) of r's key that were lost with corrupt
+// maxNewerDotInDamagedRanges returns an upper bound on the dots (write IDs) that r's key may have had in corrupt
 // files. It returns zero if no known bound is newer than r.
 func (v *version) maxNewerDotInDamagedRanges(r *Record) (bound vclock.Dot) {
 	for i := range v.damaged {
@@ -371,9 +371,9 @@ func (v *version) newerDotInTables(t *Tree, r *Record, bound vclock.Dot) vclock.
 }
 
 // supersedingDot returns the ID of a stored write that overrides the multi-version (causal) record r, or zero if
-// there is none. That is a later write by the same actor, or the point up to which the key's version vector
-// includes all writes. Writes of other actors are concurrent and do not override r. If the key cannot be read, it
-// returns the bound argument.
+// there is none. That is a later write by the same actor, or the floor of the key's history, up to which it includes
+// all writes. Writes of other actors are concurrent and do not override r. If the key cannot be read, it returns the
+// bound argument.
 func (v *version) supersedingDot(t *Tree, r *Record, bound vclock.Dot) vclock.Dot {
 	l := t.lookups.Get().(*lookup)
 	defer t.lookups.Put(l)

@@ -17,7 +17,7 @@ import (
 // Invariant: Recorded <= Promised.
 type Horizon struct{ Promised, Recorded uint64 }
 
-// Forgotten detects local values that another owner has deleted and whose tombstones it has since purged. It
+// Forgotten detects local values that were deleted on another owner, which has since purged the tombstones. It
 // returns a record that removes those values when merged with local, or false if there are none.
 //
 // A value counts as deleted if it is no newer than the tombstone GC horizon and remote lacks it. The record remote
@@ -126,8 +126,8 @@ func (e *Ended) Has(actorsLastDot vclock.Dot) (actorHasEnded bool) {
 	return actorsLastDot.Stamp <= e.Horizon && !slices.Contains(e.Current, actorsLastDot.Actor)
 }
 
-// Open reports whether an owner may still use e to compact CRDT counters. Compaction adds the subtotals of writers
-// that no longer exist to the owner's subtotal, and must happen only once.
+// Open reports whether an owner may still use e to compact CRDT counters. Compaction adds the totals of ended actors
+// to the owner's own total, and must happen only once.
 //
 // Open returns false as soon as the owners start to agree on the next tombstone GC horizon. They merge their data
 // during that agreement, so whoever compacts afterwards sees all earlier compactions.

@@ -133,7 +133,7 @@ func (r *Read) Horizon() (maxGCHorizon uint64) {
 // Disputed reports whether the value that the read found may have been deleted. That is the case if some owner
 // lacks the key although the value is older than that owner's tombstone GC horizon.
 //
-// The owner must once have held the value. Unless it has lost data, it has deleted the value and purged the
+// That owner has received all writes that old. Unless it has lost data, it has therefore purged the value's
 // tombstone. The reply with the value then predates the delete, or comes from a stale data directory.
 func (r *Read) Disputed() (valueMayBeDeleted bool) {
 	return r.absent != 0 && r.merged.Found() && r.merged.hasLiveValueAtGCHorizon(r.Horizon())

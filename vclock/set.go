@@ -17,7 +17,7 @@ type Sibling struct {
 	Value    []byte
 }
 
-// Expiry returns the expiry time that a deadline represents, in Unix milliseconds, which is its absolute value.
+// Expiry returns the absolute value of a deadline, which is the expiry time in Unix milliseconds.
 //
 // A replica negates the deadline when it discards the bytes of an expired value. The value then looks expired even
 // to a node with a slow clock. In a merge, a copy that still has the bytes wins.

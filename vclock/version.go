@@ -5,7 +5,7 @@ package vclock
 //
 // Own cannot always be added to Past, because a version vector entry includes all earlier writes through the same
 // node. Suppose that clients A and then B write through one node without seeing each other. Adding B's dot to B's
-// history would also add A's, and B's next write would supersede a value that nobody had read.
+// history would also add A's dot, and B's next write would supersede a value that nobody had read.
 //
 // Invariant: Past does not contain Own, unless Own is zero (there is none).
 type Version struct {

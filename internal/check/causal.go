@@ -13,7 +13,7 @@ import (
 // write supersedes the values that its client had read. A last-writer-wins write may supersede any earlier or
 // concurrent write.
 //
-// A value that an acknowledged causal write has superseded must be gone. The exception is the same client's
+// A value that an acknowledged causal write has superseded must be gone. The exception is the writing client's own
 // previous write, which the coordinator may not have known about.
 func checkCausalDurability(ops []Op, final Op) string {
 	shown := final.returnedValues()

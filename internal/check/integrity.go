@@ -7,7 +7,7 @@ import (
 )
 
 // Integrity checks that every value read had not expired, and was written to the same key by a call that began
-// before the read ended (K6). It also checks that no two writes have the same dot, or write ID (I6).
+// before the read ended (K6). It also checks that no two writes have the same ID, called a dot (I6).
 func Integrity(history []Op) []Violation {
 	var violations []Violation
 	for _, ops := range groupByKey(history) {

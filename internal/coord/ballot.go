@@ -33,7 +33,7 @@ const leaseRoundTrips = 3
 type ballot struct {
 	paxos.Prepare
 	// asksAll sends the prepare to all owners instead of only a majority. It is set when competing ballots are
-	// likely, because they are blocked for as long as this prepare waits for an unresponsive owner.
+	// likely, because they would be blocked for as long as this prepare waits for an unresponsive owner.
 	asksAll bool
 	// waitsForAll requires a promise from every live owner.
 	waitsForAll bool

@@ -144,8 +144,8 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 		return p.failure.Because(err)
 	}
 	// Start over if one of the key's siblings expired during the prepare. A put may have replaced all siblings just
-	// before that expiry. The calls would then see the remaining sibling, which was never the key's value (rule:
-	// sibling-expiry). Reads perform this check themselves.
+	// before that expiry. The calls would then see the remaining sibling alone, a state that the key never had
+	// (rule: sibling-expiry). Reads perform this check themselves.
 	if !b.readOnly && siblings.LosesSiblingBetween(b.found.Set, asked, b.now) {
 		p.coord.releaseBallot(&b.ballot)
 		return nil
@@ -183,8 +183,8 @@ func (p *ballotPhase) appendBatchCalls(calls []*strongCall) []*strongCall {
 		if c.waitsForAll != first.waitsForAll { // An owner that hangs must not hold up calls that need only a majority.
 			continue
 		}
-		// Keep a slow Update function out of another call's batch, which it would delay. A longer lease marks such
-		// a function.
+		// A call with a longer lease has a slow Update function. Keep it out of another call's batch, which it would
+		// delay.
 		slow := c.lease != initialLease || (c.maxTurnDuration(p.queue) != initialLease && !anyHasSentWrite(p.queue.calls))
 		if (slow && c != first) || len(calls) == paxos.MaxBatch {
 			break

@@ -127,8 +127,8 @@ func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 }
 
 // markWritesSentLocked records that the batch's record is being sent. This also affects waiting calls outside the
-// batch. A value's header lists only the last ballot that each node wrote, called its receipt (rule: receipts). See
-// TestCallThatSitsOutABatchLosesItsReceipt:
+// batch. A value's header lists only the last ballot under which each node wrote, called that node's receipt
+// (rule: receipts). See TestCallThatSitsOutABatchLosesItsReceipt:
 //
 //  1. Call X writes under ballot 10. Owner A stores the record, but B and C have promised a higher ballot.
 //  2. This node's ballot 20 finds the record at A. Call Y builds on it, and receipt 20 replaces receipt 10.

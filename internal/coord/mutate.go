@@ -184,8 +184,9 @@ func (c *Coordinator) buildMutationRecord(
 }
 
 // isIncludedInLaterChange reports whether a live value already includes the mutation attempt d, which a
-// last-writer-wins write has superseded. That happens if a later mutation started from d's result. It returns
-// errOutcomeUnknown if a value's causal context no longer tracks writes as old as d individually.
+// last-writer-wins write has superseded. That happens if a later mutation started from d's result, because a
+// mutation writes the whole value. It returns errOutcomeUnknown if a value's causal context no longer tracks writes
+// as old as d individually.
 func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.

@@ -60,8 +60,8 @@ type strongCall struct {
 	// batches only with each other, because their batch must re-propose the merged record instead of writing a new
 	// value.
 	causalRecord *vclock.Set
-	// absenceIsFinal requires that a partly stored earlier write which this call misses can never become visible
-	// later. A Strong get guarantees this.
+	// absenceIsFinal means that if this call misses an earlier, partly stored write, that write must never become
+	// visible. A Strong get guarantees this.
 	absenceIsFinal bool
 	// waitsForAll requires a promise from every live owner, because the call must find a record that only a
 	// minority may hold.

@@ -92,7 +92,7 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	}
 	c.leaveQueue()
 	if c.ended {
-		// The call completed just as its wait was given up, so report its result.
+		// A batch completed the call just before it left the queue, so report its result.
 		return true, nil
 	}
 	c.failure.Cause = errQueuedTooLong

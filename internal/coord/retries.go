@@ -24,9 +24,9 @@ const (
 	maxBallotAhead = 50 * time.Millisecond
 	// maxBackoff limits the pause between the Paxos ballots of a queue that keeps failing.
 	maxBackoff = 50 * time.Millisecond
-	// maxLowBallots is how often a proposer with nothing to write tries a Paxos ballot just above the record's
-	// timestamp, before it uses the current time. Several tries may be needed, because each refusal reveals only
-	// one timestamp to exceed.
+	// maxLowBallots is how many times a proposer with nothing to write tries a Paxos ballot just above the record's
+	// timestamp, before it uses the current time. Several tries may be needed, because each refusal reveals only one
+	// timestamp to exceed.
 	maxLowBallots = 6
 	// slowAccept is the duration above which an accept may outlast even the longest lease.
 	slowAccept = paxos.MaxLease / 2

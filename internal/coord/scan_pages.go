@@ -131,9 +131,9 @@ func pageMemory(ranges int) *owner.Arena {
 	return owner.NewArena()
 }
 
-// pageShrinkLevel returns how often the page size must be halved to suit the slowest owner. It returns 0 if any
-// owner can only send full pages. Pages are merged only up to the end of the shortest, so most of that owner's page
-// would be wasted.
+// pageShrinkLevel returns how many times the page size must be halved to suit the slowest owner. It returns 0 if any
+// owner can only send full pages. Otherwise most of that owner's page would be wasted, because pages are merged only
+// up to the end of the shortest.
 func (s *Scan) pageShrinkLevel(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {

@@ -276,7 +276,7 @@ func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 
 // verdict returns the result of the attempt. It differs from Verdict in one case: a superseded write may already
 // have been read, and too few owners have answered to tell. A retry with a new timestamp could apply the write
-// twice, so it waits for more answers or fails.
+// twice, so the write waits for more answers or fails instead.
 func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 	wouldRestamp := t.Verdict() == replica.Restamp && !t.preempted && !t.isReadRepair
 	if !wouldRestamp {

@@ -162,9 +162,9 @@ func maskWhere(targets []cluster.Target, meets func(cluster.Target) bool) (set u
 	return set
 }
 
-// targetsToAvoid returns a bit mask of the owners that an optional read attempt should not wait for. It always
-// includes the owners that are down or not responding. It also includes owners that stall, if the level can be met
-// without them.
+// targetsToAvoid returns a bit mask of the owners that a read should not wait for if it can run Paxos instead. The
+// mask always includes the owners that are down or not responding. It also includes owners that stall, if the level
+// can be met without them.
 func targetsToAvoid(targets []cluster.Target, need replica.Need) uint64 {
 	unresponsive := maskWhere(targets, func(t cluster.Target) bool { return t.Down || t.Health.Stalls() })
 	if need.Possible(unresponsive, len(targets)) {

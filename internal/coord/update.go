@@ -200,19 +200,19 @@ func cloneValues(set vclock.Set) vclock.Set {
 	return set
 }
 
-// A Step holds the extra settings of an Update that runs a Redis script. Such an Update always uses Paxos, whatever
-// the node's conflict resolver, or fails with ErrNoBallot. Its delete is written even if no value was found,
-// because an owner that was not asked may have a value.
+// A Step holds the extra settings of an Update that runs a Redis command or script. Such an Update always uses
+// Paxos, whatever the node's conflict resolver, or fails with ErrNoBallot. Its delete is written even if no value
+// was found, because an owner that was not asked may have a value.
 type Step struct {
 	// Expires is the expiry time of the new value, or zero for none. The Update's function sets it.
 	Expires time.Time
-	// SparesUnseen is set by the Update function to delete only the values that it has seen. Concurrent changes
-	// that the Paxos prepare did not find then survive.
+	// SparesUnseen is set by the Update function to make its delete causal, so that it removes only the values that
+	// the function has seen. Concurrent changes that the Paxos prepare did not find then survive.
 	SparesUnseen bool
 }
 
-// ErrNoBallot means that a Redis script's Update cannot use Paxos. Either its consistency level is below a
-// majority, or the cluster still uses a data format from before Paxos was added in format 3.
+// ErrNoBallot means that an Update for a Redis command or script cannot use Paxos. Either its consistency level is
+// below a majority, or the cluster has not reached data format 3, which added Paxos.
 var ErrNoBallot = fmt.Errorf("%w: the update would take no ballot", errs.Invalid)
 
 type redisContextKey struct{}

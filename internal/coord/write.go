@@ -27,7 +27,8 @@ type Write struct {
 	StrictType bool
 	// ReturnsValue means that the caller wants the value that results from Mutation.
 	ReturnsValue bool
-	// Step holds the extra settings of an Update that runs a Redis script. It is nil for all other writes.
+	// Step holds the extra settings of an Update that runs a Redis command or script. It is nil for all other
+	// writes.
 	Step *Step
 
 	above vclock.Dot // the write's timestamp must exceed this dot

@@ -294,8 +294,8 @@ func (in *Inspector) OthersRefuseWrites(v *cluster.View, answers []cluster.Answe
 // or "". A node that is behind in this way reports itself as unhealthy.
 //
 // Two exceptions keep all nodes from becoming unhealthy at once. The result is "" if every responding member is
-// behind too, as under overload or packet loss. Members in other data centres are ignored, because all local nodes
-// miss their writes during a WAN outage.
+// behind too, as under overload or packet loss. Members in other data centres are ignored, because during a WAN
+// outage they hold writes for every local node.
 func (in *Inspector) HolderOfMissedWrites(v *cluster.View, answers []cluster.Answer) string {
 	keepers := map[uint64]string{} // keyed by the UID of the member that missed writes
 	for target, kept := range in.hints.Backlogs() {

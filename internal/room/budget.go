@@ -36,8 +36,8 @@ func NewBudget(limit int64) *Budget {
 }
 
 // Add counts n bytes as used without waiting for a reservation, or releases them if n is negative. It returns the
-// total number of bytes in use. These bytes leave less memory to reserve, but one reservation at a time is always
-// granted.
+// total number of bytes in use. These bytes leave less memory to reserve, but a reservation is always granted if it
+// is the only one.
 func (b *Budget) Add(n int64) (all int64) {
 	all = b.unclaimed.Add(n) + b.claimed.Load()
 	if n < 0 {

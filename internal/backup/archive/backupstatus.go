@@ -99,7 +99,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Check whether the current base backup keeps log segments from being pruned. Such segments retain deleted
+	// Log segments cannot be pruned until a base backup contains all their writes. Until then they retain deleted
 	// values and may need an old encryption key, which are reasons to take a new base backup.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
 		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)

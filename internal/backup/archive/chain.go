@@ -66,9 +66,9 @@ func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssump
 	return last.Through
 }
 
-// fullyArchivedSince holds two times from which the archive is complete for one node. From the time in the field
-// held, the archive has all data that the node stored. From the time in the field logged, it has at least the
-// writes that the node received in one ownership interval. Either may be the constant never.
+// fullyArchivedSince records when the archive becomes complete for one node. held is the time from which it has all
+// data that the node stored. logged is the time from which it has at least the writes that the node received in one
+// ownership interval. A time that is not reached is the constant never.
 type fullyArchivedSince struct{ held, logged int64 }
 
 // fullyArchivedTimesOfOwner returns the times at which one owner's data is fully archived, on top of the base backup b:

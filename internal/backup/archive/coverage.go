@@ -58,7 +58,7 @@ type partitionClass struct {
 	history *History
 	// partition is the first partition of the class. It represents all the others.
 	partition int
-	// The three lists below are ordered from oldest to newest.
+	// intervals, bases and patches are ordered from oldest to newest.
 	intervals []ownershipInterval
 	bases     []baseBackup
 	patches   []*Upload

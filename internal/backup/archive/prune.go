@@ -186,8 +186,8 @@ func (p *Pruner) keepSpareTopologyCopies(ctx context.Context, c *Catalog, obsole
 	return rest, nil
 }
 
-// encryptionKeyOfTopologyCopy returns the encryption key of an ownership assignment copy. isIntact is false if the
-// copy is defective.
+// encryptionKeyOfTopologyCopy returns the encryption key of one copy of an ownership assignment. isIntact is false
+// if the copy is defective.
 func (p *Pruner) encryptionKeyOfTopologyCopy(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil

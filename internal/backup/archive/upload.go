@@ -22,8 +22,8 @@ const (
 	entryBytes     = 20
 )
 
-// An Upload describes one log segment, base backup, incremental backup or ownership assignment. It is stored as a
-// head object and zero or more parts.
+// An Upload describes one log segment (Tail), base backup (Base), incremental backup (Patch) or ownership assignment
+// (Placement). It is stored as a head object and zero or more parts.
 type Upload struct {
 	Name
 	Header

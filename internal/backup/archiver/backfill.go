@@ -393,8 +393,8 @@ func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp 
 		counts := need.HasBase && slices.Contains(state.caughtUpOwners, s.self)
 		if !counts {
 			isCaughtUp = false
-			// Count the writes dropped from the upload buffer as saved if an incremental backup has them and this
-			// node has missed a change of owners. Such a node cannot do more to catch up.
+			// A node that has missed a change of owners cannot catch up fully. One incremental backup is all that it
+			// can do, and that saves the writes that were dropped from its upload buffer.
 			hasMadeUp = hasMadeUp && state.missedOwnerChange && m.patched.Has(p)
 		}
 		if need.Suspect {

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// The time between two audits is one of these intervals multiplied by the number of owners, because a bucket
+	// The time between two bucket audits is one of these intervals multiplied by the number of owners, because an
 	// audit reads the new headers of all owners.
 	busyAuditInterval = 15 * time.Second
 	idleAuditInterval = 8 * time.Hour

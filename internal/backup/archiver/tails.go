@@ -124,8 +124,8 @@ func (t *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	t.sending = t.archiver.collector.swapBatch(t.free)
 	if !t.sending.full {
-		// Let the store purge tombstones up to this point only if the buffer did not overflow. After an overflow,
-		// an incremental backup must start from the old point to include the dropped records.
+		// Advance the retention pin, which lets the store purge tombstones, only if the buffer did not overflow.
+		// After an overflow, an incremental backup must start from the old pin to include the dropped records.
 		t.sending.pinPoint = hold
 	}
 	t.wake.Clear()

@@ -10,8 +10,8 @@ const (
 	WaitBack = true
 	// ReadRepair extends read repair to all owners that are behind, beyond those that the quorum needs.
 	ReadRepair = true
-	// Digests makes a read fetch an owner's full value if that owner's digest matches no value that the read
-	// already has.
+	// Digests makes a read fetch full values if an owner's digest may stand for a newer or concurrent value that the
+	// read lacks.
 	Digests = true
 	// SpareReads makes a read or scan ask another owner when the first ones are slow (a hedged read).
 	SpareReads = true
@@ -20,8 +20,8 @@ const (
 	// LookAgain repeats a read whose read repair was very slow. In that time, an owner that counted towards the
 	// quorum may have lost the record.
 	LookAgain = true
-	// Disputed keeps a read from returning a value on the word of a minority of owners, if another owner may have
-	// deleted the value and purged the tombstone (I5).
+	// Disputed keeps a read from returning a value that only a minority of the owners holds, if another owner may
+	// have deleted the value and purged the tombstone (I5).
 	Disputed = true
 	// SpannedRound repeats a read that found nothing if tombstone GC may have advanced between the owners' answers.
 	SpannedRound = true
@@ -134,14 +134,14 @@ const (
 	// Late makes a coordinator reject a causal write if, while it prepared the write, the timestamp became too old
 	// to accept or tombstone GC advanced.
 	Late = true
-	// ForgottenBase keeps a CRDT mutation from resurrecting values that this owner purged after the mutation had
-	// read them.
+	// ForgottenBase keeps a CRDT mutation from resurrecting values that it has read, but that this owner has deleted
+	// and purged.
 	ForgottenBase = true
 	// ShortRounds limits a tombstone GC round to as many partitions as can finish in time. It also keeps waiting
 	// for a slow owner that makes progress.
 	ShortRounds = true
-	// SameHorizon makes a node that lost unsynced writes discard its tombstone GC horizons if they differ from the
-	// other owners'.
+	// SameHorizon makes a node that lost unsynced writes keep only the tombstone GC horizons that the other owners
+	// have too.
 	SameHorizon = true
 )
 
@@ -306,8 +306,8 @@ const (
 	PlainOnce = true
 	// AgreedTime makes a strong write evaluate expiry by the time that most members' clocks show.
 	AgreedTime = true
-	// Beside keeps the causal writes that a Paxos proposal replaces as siblings until the proposal is chosen.
-	// Otherwise their values could be lost if the proposal fails.
+	// Beside keeps causal writes as siblings of the Paxos proposal that replaces them, until that proposal is
+	// chosen. Otherwise their values could be lost if the proposal fails.
 	Beside = true
 	// SharedPhases lets a Paxos phase for a batch of calls continue as long as any of those calls is still waiting.
 	SharedPhases = true

@@ -18,7 +18,7 @@ const (
 	CatchUp
 	// Round reconciles replicas so that the tombstone GC horizon can advance.
 	Round
-	// Archive uploads data that the backup archive lacks: WAL segments, incremental backups and initial full
+	// Archive uploads data that the backup archive lacks: log segments, incremental backups and initial base
 	// backups.
 	Archive
 

@@ -362,8 +362,8 @@ const (
 	// Runs with records above the tombstone GC horizon are compacted separately until they reach AboveHorizonRatio of
 	// the bottom run's size. The value is low enough that these extra runs do not cause write throttling.
 	AboveHorizonRatio = 0.25
-	// A tiered compaction avoids mixing runs that are older and newer than the tombstone GC horizon. It waits for
-	// enough runs of one kind as long as its keyspace slice has at most fewRuns runs.
+	// A tiered compaction avoids mixing runs that are older and newer than the tombstone GC horizon. While its
+	// keyspace slice has at most fewRuns runs, it waits until there are enough of one kind.
 	fewRuns = 2 * RunsPerTier
 )
 

@@ -87,7 +87,7 @@ type Buffer struct {
 	mu struct {
 		sync.Mutex
 		group Group
-		// softLimit is the size of commit group at which appends start to fail. It is at most limit.
+		// softLimit is the commit group size at which appends start to fail. It is at most limit.
 		softLimit int
 		// parked lists the writers waiting for buffer space.
 		parked []*SpaceWaiter

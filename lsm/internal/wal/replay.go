@@ -200,7 +200,7 @@ func (r *replayer) replaySegment(fs vfs.FS, dir string, number uint64, required 
 	return r.checkSegmentEnd(s, end, required)
 }
 
-// ignoreHeaderErrorIfUnused handles a segment whose head failed to decode. It returns nil if the segment was never
+// ignoreHeaderErrorIfUnused handles a segment whose header failed to decode. It returns nil if the segment was never
 // used, and otherwise badHead.
 func (s *segmentFile) ignoreHeaderErrorIfUnused(badHead error, required bool) error {
 	if required || errors.Is(badHead, base.ErrIncompatible) {
