@@ -56,7 +56,7 @@ func (c *Catalog) BackupStatusFunc(h *History, now int64, keep time.Duration) fu
 	}
 }
 
-func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest encryptionKey) BackupStatus {
+func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey encryptionKey) BackupStatus {
 	if len(c.intervals) == 0 {
 		return BackupStatus{}
 	}
@@ -93,7 +93,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	if p.base != nil {
 		cost = p.base.Bytes * share / p.base.partitionCount()
 	}
-	rekey := p.base != nil && p.base.key.id != newest.id
+	rekey := p.base != nil && p.base.key.id != currentKey.id
 	for _, s := range p.sources {
 		if s.Highest <= horizon {
 			spared += s.Bytes + requestBytes
@@ -102,7 +102,7 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, newest enc
 	// Log segments cannot be pruned until a base backup contains all their writes. Until then they retain deleted
 	// values and may need an old encryption key, which are reasons to take a new base backup.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
-		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != newest.id)
+		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})
 	n.Stale = p.ended < keepFrom && (len(p.sources) > 0 || pins || rekey || (b.upload == nil && c.history.parent != nil))
 	n.Outdated = (horizon > b.horizon && (spared > cost+slackBytes || n.Stale)) || (n.Stale && rekey)

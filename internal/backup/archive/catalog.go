@@ -34,9 +34,9 @@ type Catalog struct {
 	// lost holds the unreadable token ranges that a partial restore has found in each upload. The key is the
 	// upload's partName(0).
 	lost map[Name]lostTokenRanges
-	// compactedTails lists the log segments that are redundant because they were compacted into another, intact
+	// compactedSegments lists the log segments that are redundant because they were compacted into another, intact
 	// segment.
-	compactedTails []Name
+	compactedSegments []Name
 }
 
 // EmptyCatalog returns a catalog without objects. Call Refresh on it to list the bucket.
@@ -106,9 +106,9 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 		}
 		uploads = append(uploads, read...)
 		names = slices.DeleteFunc(names, func(n Name) bool {
-			obsolete := slices.ContainsFunc(read, func(u *Upload) bool { return u.includes(n) })
+			obsolete := slices.ContainsFunc(read, func(u *Upload) bool { return u.supersedes(n) })
 			if obsolete && n.Kind == Tail {
-				next.compactedTails = append(next.compactedTails, n)
+				next.compactedSegments = append(next.compactedSegments, n)
 			}
 			return obsolete
 		})
@@ -188,8 +188,8 @@ func (c *Catalog) headObjectNames() []Name {
 	return names
 }
 
-// includes reports whether the upload n contains all the data of the upload other.
-func (n Name) includes(other Name) bool {
+// supersedes reports whether the upload n contains all the data of the upload other.
+func (n Name) supersedes(other Name) bool {
 	return n.Stream == other.Stream && n.Cluster == other.Cluster && n.Kind == other.Kind &&
 		(n.Kind == Placement || (n.Kind == Tail && n.From <= other.From && other.Through <= n.Through))
 }
@@ -198,7 +198,7 @@ func (n Name) includes(other Name) bool {
 // only if one of the first is defective.
 func splitRedundantUploads(names []Name) (first, copies []Name) {
 	for _, n := range names {
-		if len(first) > 0 && first[len(first)-1].includes(n) {
+		if len(first) > 0 && first[len(first)-1].supersedes(n) {
 			copies = append(copies, n)
 		} else {
 			first = append(first, n)
@@ -288,7 +288,7 @@ func (c *Catalog) recordMissingUploads(absent []*Defect) {
 	known := c.Defects
 	for _, a := range absent {
 		for _, f := range known {
-			if a.name.includes(f.name) || (a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
+			if a.name.supersedes(f.name) || (a.name.Kind == Base && a.name.UID == f.name.UID && a.name.Through == f.name.Through) {
 				a.text = f.text
 				a.kind = f.kind
 				a.missing = f.missing

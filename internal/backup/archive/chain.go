@@ -17,27 +17,27 @@ type logSegmentChain struct {
 	markers []EpochMarker
 }
 
-// epochEntryTime returns when the node first entered the given epoch or a later one. It returns the constant never
+// timeNodeEnteredEpoch returns when the node first entered the given epoch or a later one. It returns the constant never
 // if these log segments show no such epoch.
-func (c *logSegmentChain) epochEntryTime(epoch uint64) int64 {
+func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 	if i := slices.IndexFunc(c.markers, func(m EpochMarker) bool { return m.Epoch >= epoch }); i >= 0 {
 		return c.markers[i].Time
 	}
 	return never
 }
 
-// wasRecordingDuringBackup reports whether these log segments span the whole time in which the node took the given
+// spansBackup reports whether these log segments span the whole time in which the node took the given
 // backup. If so, they contain the writes that came too late for it. The backup must also lie within the ownership
 // interval t.
-func (c *logSegmentChain) wasRecordingDuringBackup(upload *Upload, t *ownershipInterval) bool {
+func (c *logSegmentChain) spansBackup(upload *Upload, t *ownershipInterval) bool {
 	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
 	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
 }
 
 // reachesStartOfIncrementalBackup reports whether these log segments extend to the time at which the given
 // incremental backup takes over.
-func (c *logSegmentChain) reachesStartOfIncrementalBackup(patch *Upload) bool {
-	return c.first.Stream == patch.GapStream && c.first.From <= patch.GapFrom && patch.GapFrom <= c.last.Through
+func (c *logSegmentChain) reachesStartOfIncrementalBackup(incremental *Upload) bool {
+	return c.first.Stream == incremental.GapStream && c.first.From <= incremental.GapFrom && incremental.GapFrom <= c.last.Through
 }
 
 // An inactivityAssumption says for how long after its last uploaded log segment a node is assumed to have had no
@@ -45,12 +45,12 @@ func (c *logSegmentChain) reachesStartOfIncrementalBackup(patch *Upload) bool {
 type inactivityAssumption int
 
 const (
-	// asUploaded assumes nothing about the time after the last log segment.
-	asUploaded inactivityAssumption = iota
-	// asIdle assumes that an idle node stays idle until its next heartbeat.
-	asIdle
-	// asClosed is like asIdle, and also assumes that a closed node stays closed.
-	asClosed
+	// assumeNothing assumes nothing about the time after the last log segment.
+	assumeNothing inactivityAssumption = iota
+	// assumeStillIdle assumes that an idle node stays idle until its next heartbeat.
+	assumeStillIdle
+	// assumeStillIdleOrClosed is like assumeStillIdle, and also assumes that a closed node stays closed.
+	assumeStillIdleOrClosed
 )
 
 // logCompleteUntil returns the time up to which the log segments in ch contain all of their node's writes. This is
@@ -58,18 +58,18 @@ const (
 func (h *History) logCompleteUntil(ch *logSegmentChain, assumed inactivityAssumption) int64 {
 	last := ch.last
 	switch {
-	case last.Closed && assumed == asClosed && last == h.LastTail(last.UID):
+	case last.Closed && assumed == assumeStillIdleOrClosed && last == h.LastTail(last.UID):
 		return never
-	case last.Idle && assumed != asUploaded && last == h.LastTail(last.UID):
+	case last.Idle && assumed != assumeNothing && last == h.LastTail(last.UID):
 		return last.Through + (Heartbeat + time.Minute).Milliseconds()
 	}
 	return last.Through
 }
 
-// fullyArchivedSince records when the archive becomes complete for one node. held is the time from which it has all
+// coverageStartTimes records when the archive becomes complete for one node. held is the time from which it has all
 // data that the node stored. logged is the time from which it has at least the writes that the node received in one
 // ownership interval. A time that is not reached is the constant never.
-type fullyArchivedSince struct{ held, logged int64 }
+type coverageStartTimes struct{ held, logged int64 }
 
 // fullyArchivedTimesOfOwner returns the times at which one owner's data is fully archived, on top of the base backup b:
 //   - held: the archive has every record newer than b's tombstone GC horizon that the owner stored.
@@ -78,10 +78,10 @@ type fullyArchivedSince struct{ held, logged int64 }
 func (c *partitionClass) fullyArchivedTimesOfOwner(
 	uid uint64, t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged Spans) {
-	var starts []fullyArchivedSince // one for each chain visited so far
+	var starts []coverageStartTimes // one for each chain visited so far
 	wasInInterval := false
 	for _, ch := range c.history.chains[uid] {
-		from := fullyArchivedSince{held: c.storedDataArchivedSince(ch, t, b), logged: never}
+		from := coverageStartTimes{held: c.storedDataArchivedSince(ch, t, b), logged: never}
 
 		// If the node's archived log is unbroken since before this ownership interval, it contains every write that
 		// the node logged in the interval. The exception is a node that enters the interval a second time:
@@ -94,13 +94,13 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 		if ch.markers[0].Epoch < t.first && !wasInInterval {
 			from.logged = 0
 		}
-		wasInInterval = wasInInterval || ch.epochEntryTime(t.first) < never
+		wasInInterval = wasInInterval || ch.timeNodeEnteredEpoch(t.first) < never
 
 		from = c.fillLogGapsFromBackups(from, ch, t, starts)
 		starts = append(starts, from)
 
 		through := c.history.logCompleteUntil(ch, assumed)
-		if ch.epochEntryTime(t.next) < never {
+		if ch.timeNodeEnteredEpoch(t.next) < never {
 			// The owner has moved on to a later ownership interval, so its log for this interval stays complete
 			// forever.
 			through = never
@@ -118,10 +118,10 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	since := int64(never)
 	// The base backup has every write up to b.horizon. If the archived log of this ownership interval starts before
 	// that time, it has all newer records, because no record is logged before its timestamp.
-	if ch.epochEntryTime(t.first) < StampMillis(b.horizon) {
+	if ch.timeNodeEnteredEpoch(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}
-	if b.upload != nil && ch.wasRecordingDuringBackup(b.upload, t) {
+	if b.upload != nil && ch.spansBackup(b.upload, t) {
 		since = min(since, b.ended)
 	}
 	// Use an incremental backup only if it starts at or before b.horizon, up to which the base backup is complete.
@@ -132,9 +132,9 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	//   3. B and C upload incremental backups that start at 20. No upload has the write.
 	//
 	// TestAPatchCountsOnlyForABaseWhoseHorizonItReaches reproduces this.
-	for _, patch := range c.patches {
-		if ch.wasRecordingDuringBackup(patch, t) && patch.extentOf(c.partition).Horizon <= b.horizon {
-			since = min(since, patch.Through)
+	for _, incremental := range c.incrementals {
+		if ch.spansBackup(incremental, t) && incremental.extentOf(c.partition).Horizon <= b.horizon {
+			since = min(since, incremental.Through)
 		}
 	}
 	return since
@@ -150,19 +150,19 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 //
 // TestAPatchBridgesAGapFromItsEndOn reproduces this.
 func (c *partitionClass) fillLogGapsFromBackups(
-	from fullyArchivedSince, ch *logSegmentChain, t *ownershipInterval, earlier []fullyArchivedSince,
-) fullyArchivedSince {
+	from coverageStartTimes, ch *logSegmentChain, t *ownershipInterval, earlier []coverageStartTimes,
+) coverageStartTimes {
 	chains := c.history.chains[ch.first.UID]
-	for _, patch := range c.patches {
-		if !ch.wasRecordingDuringBackup(patch, t) || !patch.extentOf(c.partition).Bridges {
+	for _, incremental := range c.incrementals {
+		if !ch.spansBackup(incremental, t) || !incremental.extentOf(c.partition).Bridges {
 			continue
 		}
 		for i, before := range earlier {
-			if chains[i].reachesStartOfIncrementalBackup(patch) {
+			if chains[i].reachesStartOfIncrementalBackup(incremental) {
 				// The node is fully archived once the log before the gap is complete and the incremental backup has
 				// finished. Keep the earliest such time.
-				from.held = min(from.held, max(before.held, patch.Through))
-				from.logged = min(from.logged, max(before.logged, patch.Through))
+				from.held = min(from.held, max(before.held, incremental.Through))
+				from.logged = min(from.logged, max(before.logged, incremental.Through))
 			}
 		}
 	}

@@ -9,9 +9,9 @@ import (
 // verifyPages reads every page of an upload, starting at firstPart. The head object counts as the last part. After
 // each page it calls onPage with the page's part number.
 func (r *Remote) verifyPages(ctx context.Context, u *Upload, firstPart int, onPage func(part int) error) error {
-	f := r.newFetchGroup(ctx)
+	f := r.newPagePrefetcher(ctx)
 	defer f.Close()
-	for c := f.openAt(u, firstPart, allTokens, partBytes); ; {
+	for c := f.openCursorAtPart(u, firstPart, allTokens, partBytes); ; {
 		if err := c.next(0); err != nil || c.done {
 			return err
 		}

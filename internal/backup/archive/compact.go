@@ -27,26 +27,26 @@ func GracePeriod(keep time.Duration) time.Duration { return min(keep/7, 24*time.
 // NextTailsToCompact chooses consecutive log segments of one node to compact, or returns nil. It normally combines
 // only segments of the same compaction level. If ended is true, no more segments will follow, so levels may be
 // mixed.
-func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Upload {
-	for first := range tails {
+func NextTailsToCompact(segments []*Upload, ended bool, keep time.Duration) []*Upload {
+	for first := range segments {
 		n := 0
 		bytes := int64(0)
 		full := false
-		for _, u := range tails[first:] {
-			follows := n == 0 || u.From == tails[first+n-1].Through
-			alike := u.MayHaveHoles() == tails[first].MayHaveHoles() && (u.Level == tails[first].Level || ended)
+		for _, u := range segments[first:] {
+			follows := n == 0 || u.From == segments[first+n-1].Through
+			alike := u.MayHaveHoles() == segments[first].MayHaveHoles() && (u.Level == segments[first].Level || ended)
 			if !follows || !alike {
 				break
 			}
 			bytes += u.Bytes
-			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-tails[first].From > max(GracePeriod(keep), time.Minute).Milliseconds())
+			full = bytes > maxCompactionBytes || (bytes > 0 && u.Through-segments[first].From > max(GracePeriod(keep), time.Minute).Milliseconds())
 			if full || n == TailsPerCompaction {
 				break
 			}
 			n++
 		}
 		if n == TailsPerCompaction || (n >= 3 && full) || (n >= 2 && ended) {
-			return tails[first : first+n]
+			return segments[first : first+n]
 		}
 	}
 	return nil
@@ -54,17 +54,17 @@ func NextTailsToCompact(tails []*Upload, ended bool, keep time.Duration) []*Uplo
 
 // CompactTails uploads one log segment that contains all the records of the given segments, and reads it back. It
 // does not delete its inputs.
-func (r *Remote) CompactTails(ctx context.Context, tails []*Upload, random uint64, pause func() error) (*Upload, error) {
+func (r *Remote) CompactTails(ctx context.Context, segments []*Upload, random uint64, pause func() error) (*Upload, error) {
 	if invariants.Enabled {
-		checkSegmentsContiguous(tails)
+		checkSegmentsContiguous(segments)
 	}
-	last := tails[len(tails)-1]
+	last := segments[len(segments)-1]
 	name := last.Name
-	name.From = tails[0].From
+	name.From = segments[0].From
 	name.Random = random
 	name.N = 0
 	w := r.NewWriter(ctx, name)
-	f := r.newFetchGroup(ctx)
+	f := r.newPagePrefetcher(ctx)
 	defer w.Abandon()
 	defer f.Close()
 	w.ReadBack = true
@@ -78,13 +78,13 @@ func (r *Remote) CompactTails(ctx context.Context, tails []*Upload, random uint6
 		Start:   last.Start,
 		Reached: last.Reached,
 	}
-	w.Level = 1 + slices.MaxFunc(tails, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
+	w.Level = 1 + slices.MaxFunc(segments, func(a, b *Upload) int { return cmp.Compare(a.Level, b.Level) }).Level
 	var cursors []*cursor
-	for _, u := range tails {
+	for _, u := range segments {
 		w.Marks = appendEpochMarkers(w.Marks, u.Marks)
 		w.Clock = max(w.Clock, u.Clock)
 		w.Keep = max(w.Keep, u.Keep)
-		cursors = append(cursors, f.open(u, allTokens, compactionReadAheadBytes/TailsPerCompaction))
+		cursors = append(cursors, f.openCursor(u, allTokens, compactionReadAheadBytes/TailsPerCompaction))
 	}
 	if err := mergeCursors(cursors, 0, store.LastToken, func(c *cursor) error { return w.addEncoded(c.token, c.encoded) }); err != nil {
 		return nil, err

@@ -12,7 +12,7 @@ import (
 // A tail in the middle of a stream is lost. A fold of the others would claim its times.
 func TestNoFoldSpansAGap(t *testing.T) {
 	r := newTrio(t)
-	tails := []*Upload{r.tail(ownerA, 10, 20), r.tail(ownerA, 20, 30), r.tail(ownerA, 40, 50)}
+	tails := []*Upload{r.logSegment(ownerA, 10, 20), r.logSegment(ownerA, 20, 30), r.logSegment(ownerA, 40, 50)}
 	require.Equal(t, tails[:2], NextTailsToCompact(tails, true, time.Hour))
 	require.Empty(t, NextTailsToCompact(tails[1:], true, time.Hour))
 }
@@ -29,7 +29,7 @@ func (b garblingBucket) Put(ctx context.Context, name string, data []byte) error
 // The caller of Fold deletes the tails as soon as it has succeeded.
 func TestAFoldFailsIfTheBucketGarblesIt(t *testing.T) {
 	r := newTrio(t)
-	tails := []*Upload{r.tail(ownerA, 10, 20, plain("k", 15, nil)), r.tail(ownerA, 20, 30)}
+	tails := []*Upload{r.logSegment(ownerA, 10, 20, plain("k", 15, nil)), r.logSegment(ownerA, 20, 30)}
 	before := r.objects()
 	r.bucket = garblingBucket{r.bucket}
 	_, err := r.CompactTails(t.Context(), tails, 99, t.Context().Err)

@@ -59,9 +59,9 @@ type partitionClass struct {
 	// partition is the first partition of the class. It represents all the others.
 	partition int
 	// intervals, bases and patches are ordered from oldest to newest.
-	intervals []ownershipInterval
-	bases     []baseBackup
-	patches   []*Upload
+	intervals    []ownershipInterval
+	bases        []baseBackup
+	incrementals []*Upload
 	// covered holds the times that can be restored from some base backup. coveredIfIdle adds the times that can be
 	// restored if idle nodes have stayed idle.
 	covered, coveredIfIdle Spans
@@ -95,11 +95,11 @@ func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass 
 	c.collectBackups()
 	for i := range c.bases {
 		b := &c.bases[i]
-		b.complete, b.caughtUpOwners = c.timesWithNoWriteMissing(b, asUploaded)
+		b.complete, b.caughtUpOwners = c.timesWithNoWriteMissing(b, assumeNothing)
 		b.covered = b.dropTimesBeforeSnapshot(b.complete)
 		c.covered = union(c.covered, b.covered)
 
-		completeIfIdle, _ := c.timesWithNoWriteMissing(b, asIdle)
+		completeIfIdle, _ := c.timesWithNoWriteMissing(b, assumeStillIdle)
 		c.coveredIfIdle = union(c.coveredIfIdle, b.dropTimesBeforeSnapshot(completeIfIdle))
 	}
 	return c
@@ -111,13 +111,13 @@ func (c *partitionClass) collectBackups() {
 	if beganEmpty || c.history.parent != nil {
 		c.bases = append(c.bases, baseBackup{ended: c.history.Tails[0].Began})
 	}
-	for _, u := range c.history.basesAndPatches {
+	for _, u := range c.history.backups {
 		switch x := u.extentOf(c.partition); {
 		case x == nil:
 		case u.Kind == Base:
 			c.bases = append(c.bases, baseBackup{upload: u, horizon: x.Horizon, epoch: u.Epoch, ended: u.Through})
 		default:
-			c.patches = append(c.patches, u)
+			c.incrementals = append(c.incrementals, u)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 
 // timesWithNoWriteMissing returns the times at which the base backup b and the later uploads contain every
 // acknowledged write. It also returns the owners whose next log segments will extend these times.
-func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivityAssumption) (complete Spans, counting []uint64) {
+func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivityAssumption) (complete Spans, caughtUp []uint64) {
 	if b.upload == nil {
 		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
@@ -175,7 +175,7 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		// Check whether a read quorum has archived all earlier ownership intervals to their end. In that case
 		// noneMissing extends to infinity. Only the last iteration's caught-up owners are returned.
 		hasEarlierIntervals := noneMissing.contains(never)
-		counting = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
+		caughtUp = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
 			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
@@ -185,7 +185,7 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		}
 		complete = union(complete, intersection(noneMissing, c.timesIntervalWasCurrent(i, assumed)))
 	}
-	return complete, counting
+	return complete, caughtUp
 }
 
 // fullyArchivedTimesPerOwner returns, by member index, the times at which each owner's data is fully archived. See

@@ -12,31 +12,31 @@ import (
 
 func TestATimeIsCoveredOnceAReadQuorumHasArchivedIt(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 20)
-	r.tail(ownerB, 10, 20)
-	r.tail(ownerC, 10, 40)
+	r.logSegment(ownerA, 10, 20)
+	r.logSegment(ownerB, 10, 20)
+	r.logSegment(ownerC, 10, 40)
 	r.scan(ownerC, Base, 15, 11)
 	require.Equal(t, spanBetween(15, 20), r.covered())
 
-	r.tail(ownerB, 20, 30, plain("missed by C", 25, nil))
+	r.logSegment(ownerB, 20, 30, plain("missed by C", 25, nil))
 	require.Equal(t, spanBetween(15, 30), r.covered())
 	require.Equal(t, []string{"missed by C"}, r.keysAt(30))
 }
 
 func TestABaseCoversNoTimeBeforeItWasRead(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 40)
-	r.tail(ownerB, 10, 40)
+	r.logSegment(ownerA, 10, 40)
+	r.logSegment(ownerB, 10, 40)
 	r.scan(ownerA, Base, 30, 11, plain("k", 25, []byte("y")))
 	require.Equal(t, spanBetween(30, 40), r.covered())
 }
 
 func TestAPatchCountsOnlyForABaseWhoseHorizonItReaches(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 11, 12)
+	r.logSegment(ownerA, 11, 12)
 	r.scan(ownerA, Base, 12, 10)
 	for _, uid := range []uint64{ownerB, ownerC} {
-		r.tail(uid, 25, 40)
+		r.logSegment(uid, 25, 40)
 		r.scan(uid, Patch, 26, 20)
 	}
 	require.Empty(t, r.covered())
@@ -50,13 +50,13 @@ func TestAPatchBridgesAGapFromItsEndOn(t *testing.T) {
 	const afterCrash = 7
 	for gapFrom, want := range map[int64]Spans{20: {{15, 20}, {40, 50}}, 21: {{15, 20}}} {
 		r := newTrio(t)
-		r.tail(ownerB, 10, 50)
+		r.logSegment(ownerB, 10, 50)
 		r.scan(ownerB, Base, 15, 11)
-		r.tail(ownerA, 10, 20)
-		r.tailOf(ownerA, afterCrash, []EpochMarker{r.mark(30)}, 50)
+		r.logSegment(ownerA, 10, 20)
+		r.logSegmentOf(ownerA, afterCrash, []EpochMarker{r.mark(30)}, 50)
 		w := r.beginAt(ownerA, Patch, 40, 40)
 		w.Stream, w.Epoch, w.GapStream, w.GapFrom = afterCrash, r.epoch.Number, ownerA, gapFrom
-		w.sealer = w.key.sealer(w.Name)
+		w.sealer = w.key.newSealer(w.Name)
 		w.AddPartition(0, dotAt(18).Stamp, true)
 		r.finish(w, plain("k", 28, nil))
 		require.Equal(t, want, r.covered(), "the patch bridges from %d", gapFrom)
@@ -79,12 +79,12 @@ func (r trio) nextTerm() {
 func TestANewTermDoesNotMakeUpForAGapInTheOneBefore(t *testing.T) {
 	r := newTrio(t)
 	r.scan(ownerA, Base, 15, 11)
-	r.tail(ownerA, 10, 20)
-	r.tail(ownerB, 10, 20)
+	r.logSegment(ownerA, 10, 20)
+	r.logSegment(ownerB, 10, 20)
 	back := r.mark(30)
 	r.nextTerm()
 	for _, uid := range []uint64{ownerA, ownerB} {
-		r.tailOf(uid, 10+uid, []EpochMarker{back, r.mark(35)}, 50)
+		r.logSegmentOf(uid, 10+uid, []EpochMarker{back, r.mark(35)}, 50)
 	}
 	require.Equal(t, spanBetween(15, 20), r.covered())
 	require.Empty(t, r.catalog().Histories[0].CaughtUpOwners(0), "the owners have to upload a patch or a base")
@@ -101,8 +101,8 @@ func TestATermWithoutTailsBreaksTheSequence(t *testing.T) {
 		}
 		r.nextTerm()
 		marks = append(marks, r.mark(30))
-		r.tailOf(ownerA, ownerA, marks, 50)
-		r.tailOf(ownerB, ownerB, marks, 50)
+		r.logSegmentOf(ownerA, ownerA, marks, 50)
+		r.logSegmentOf(ownerB, ownerB, marks, 50)
 		require.Equal(t, want, r.covered(), "a tail tells of the second term: %v", isKnown)
 	}
 }
@@ -113,18 +113,18 @@ func TestAnOwnerThatEntersATermTwiceDoesNotCountByItsSecondChain(t *testing.T) {
 	r.scan(ownerA, Base, 15, 11)
 	began, putBack := r.mark(10), r.mark(30)
 	r.nextTerm()
-	r.tailOf(ownerB, ownerB, []EpochMarker{began, r.mark(20)}, 50)
-	r.tailOf(ownerA, ownerA, []EpochMarker{began, r.mark(20)}, 25)
-	r.tailOf(ownerA, onTheCopy, []EpochMarker{putBack, r.mark(35)}, 50)
+	r.logSegmentOf(ownerB, ownerB, []EpochMarker{began, r.mark(20)}, 50)
+	r.logSegmentOf(ownerA, ownerA, []EpochMarker{began, r.mark(20)}, 25)
+	r.logSegmentOf(ownerA, onTheCopy, []EpochMarker{putBack, r.mark(35)}, 50)
 	require.Equal(t, spanBetween(15, 25), r.covered())
 }
 
 // Owners 1 and 3 have acknowledged a write before any archived. Only the base of owner 1 has it, since owner 2 has missed it.
 func TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne(t *testing.T) {
 	r := newTrio(t)
-	r.tail(1, 10, 20)
+	r.logSegment(1, 10, 20)
 	r.scan(1, Base, 11, 2, plain("acknowledged", 5, nil))
-	r.tail(2, 10, 30)
+	r.logSegment(2, 10, 30)
 	r.scan(2, Patch, 12, 2)
 	r.scan(2, Base, 25, 3)
 
@@ -170,23 +170,23 @@ func TestAMoveIsCoveredOnlyWhileItsNewOwnersWereInIt(t *testing.T) {
 	for uid := uint64(1); uid <= 3; uid++ {
 		archives(uid, oldOwnersLearn)
 	}
-	complete, _ := c.timesWithNoWriteMissing(&baseBackup{}, asUploaded)
+	complete, _ := c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.False(t, complete.contains(40))
 
 	c.intervals[1].epoch = e
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, asUploaded)
+	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.True(t, complete.contains(40), "the move was given up")
 	c.intervals[1].epoch = moving
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, asUploaded)
+	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.False(t, complete.contains(40), "the move has gone on behind a fence")
 	c.intervals = append(c.intervals, ownershipInterval{first: next + 1, next: never, epoch: e, began: 55, followsPrevious: true})
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, asUploaded)
+	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.True(t, complete.contains(40), "and was given up then")
 	c.intervals = c.intervals[:2]
 	c.intervals[1].epoch = moved
 
 	archives(4, newOwnersLearn)
-	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, asUploaded)
+	complete, _ = c.timesWithNoWriteMissing(&baseBackup{}, assumeNothing)
 	require.True(t, complete.contains(newOwnersLearn-1))
 	require.False(t, complete.contains(40))
 }
@@ -210,7 +210,7 @@ func TestAMoveIsCoveredOnlyWhileEachCentreWasInIt(t *testing.T) {
 		tail := &Upload{Name: Name{From: 5, Through: 60, UID: m.UID}}
 		c.history.chains[m.UID] = []*logSegmentChain{{tail, tail, []EpochMarker{{Time: 5}, {Time: 10, Epoch: 1}, {Time: learns, Epoch: next}}}}
 	}
-	in := c.timesBeforeNewOwnersTookOver(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, asUploaded)
+	in := c.timesBeforeNewOwnersTookOver(&ownershipInterval{first: 1, next: next, epoch: &topology.Epoch{Ring: target, Members: members}}, assumeNothing)
 	require.True(t, in.contains(29))
 	require.False(t, in.contains(40))
 }

@@ -31,9 +31,9 @@ type History struct {
 	coveredIfIdle Spans
 	// parent is the cluster that this cluster was restored from, or nil if the archive no longer contains the
 	// restored state.
-	parent          *History
-	basesAndPatches []*Upload
-	placements      map[uint64]*topology.Epoch
+	parent     *History
+	backups    []*Upload
+	placements map[uint64]*topology.Epoch
 	// placementByEpoch maps each epoch that a log segment mentions to the number of its ownership assignment.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
@@ -90,7 +90,7 @@ func newHistory(uploads []*Upload) *History {
 		case u.Kind == Tail:
 			h.addLogSegment(u)
 		case u.Kind == Base || u.Kind == Patch:
-			h.basesAndPatches = append(h.basesAndPatches, u)
+			h.backups = append(h.backups, u)
 		}
 		h.highestStamp = max(h.highestStamp, u.Highest)
 	}
@@ -183,7 +183,7 @@ func (h *History) partitionSignature(p int, placements []uint64) (sum uint64) {
 			sum = run.Mix(sum)
 		}
 	}
-	for _, u := range h.basesAndPatches {
+	for _, u := range h.backups {
 		if x := u.extentOf(p); x != nil {
 			sum = run.Mix(run.Mix(sum^u.Random) ^ x.Horizon)
 			if x.Bridges {
@@ -230,7 +230,7 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 		}
 		scanned := chains[len(chains)-1].last.Scanned
 		isLatestUpload := func(u *Upload) bool { return u.UID == uid && u.Through == scanned }
-		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.basesAndPatches, isLatestUpload) {
+		if scanned > h.Covered.Last() && !slices.ContainsFunc(h.backups, isLatestUpload) {
 			n := Name{Cluster: h.Cluster, Kind: Base, UID: uid, Through: scanned}
 			defects = append(defects, &Defect{n, fmt.Sprintf("the object with the data that node %s had at %s is missing",
 				h.nodeID(uid), FormatTime(scanned)), errs.Corrupt, true})
@@ -281,7 +281,7 @@ func (h *History) LastChange() (last int64) {
 			last = max(last, c.markers[len(c.markers)-1].Time)
 		}
 	}
-	for _, u := range h.basesAndPatches {
+	for _, u := range h.backups {
 		last = max(last, u.Through)
 	}
 	return last

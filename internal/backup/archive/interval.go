@@ -42,7 +42,7 @@ func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 	t.forced = slices.ContainsFunc(e.Holders(c.partition), func(i int32) bool { return e.Standing(int(i)).Expelled })
 	for _, chains := range c.history.chains {
 		for _, ch := range chains {
-			t.began = min(t.began, ch.epochEntryTime(t.first))
+			t.began = min(t.began, ch.timeNodeEnteredEpoch(t.first))
 		}
 	}
 	c.intervals = append(c.intervals, t)
@@ -95,7 +95,7 @@ func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assu
 		var last int64
 		for _, ch := range c.history.chains[t.epoch.Members[owner].UID] {
 			if ch.markers[0].Epoch < t.next {
-				last = max(last, min(c.history.logCompleteUntil(ch, assumed), ch.epochEntryTime(t.next)))
+				last = max(last, min(c.history.logCompleteUntil(ch, assumed), ch.timeNodeEnteredEpoch(t.next)))
 			}
 		}
 		in[owner] = spanBetween(0, last)

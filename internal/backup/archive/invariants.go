@@ -45,10 +45,10 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		}
 		isSilent := func(owner int32) bool {
 			return !slices.ContainsFunc(c.history.chains[t.epoch.Members[owner].UID], func(ch *logSegmentChain) bool {
-				return ch.last.Through >= at || ch.epochEntryTime(t.next) < never
+				return ch.last.Through >= at || ch.timeNodeEnteredEpoch(t.next) < never
 			})
 		}
-		hasQuorum = hasQuorum || !hasMajority(restore.QuorumGroups(t.epoch.Ring, c.partition), isSilent)
+		hasQuorum = hasQuorum || !hasMajorityInAnyGroup(restore.QuorumGroups(t.epoch.Ring, c.partition), isSilent)
 	}
 	invariants.Check(hasQuorum, "archive-covers", "partition %d is covered at %d, which the tails of a majority do not reach",
 		c.partition, at)
@@ -61,24 +61,24 @@ func (c *partitionClass) checkCaughtUpOwners() {
 		return
 	}
 	e := c.intervals[len(c.intervals)-1].epoch
-	counting := c.history.CaughtUpOwners(c.partition)
+	caughtUp := c.history.CaughtUpOwners(c.partition)
 	lastChange := c.history.LastChange()
 	groups := slices.Concat(restore.QuorumGroups(e.Ring, c.partition), restore.QuorumGroups(e.Target(), c.partition))
-	for _, uid := range counting {
+	for _, uid := range caughtUp {
 		at := c.history.LastTail(uid).Through
 		isBehind := func(owner int32) bool {
 			other := e.Members[owner].UID
-			return !slices.Contains(counting, other) || c.history.LastTail(other).Through < at
+			return !slices.Contains(caughtUp, other) || c.history.LastTail(other).Through < at
 		}
-		if at >= lastChange && !hasMajority(groups, isBehind) {
+		if at >= lastChange && !hasMajorityInAnyGroup(groups, isBehind) {
 			invariants.Check(c.covered.contains(at), "archive-covers",
-				"the owners %x count for partition %d and have reached %d, but it is covered at %v", counting, c.partition, at, c.covered)
+				"the owners %x count for partition %d and have reached %d, but it is covered at %v", caughtUp, c.partition, at, c.covered)
 		}
 	}
 }
 
-// hasMajority reports whether the matching owners form a majority in at least one of the given sets of owners.
-func hasMajority(groups [][]int32, matches func(owner int32) bool) bool {
+// hasMajorityInAnyGroup reports whether the matching owners form a majority in at least one of the given sets of owners.
+func hasMajorityInAnyGroup(groups [][]int32, matches func(owner int32) bool) bool {
 	return slices.ContainsFunc(groups, func(owners []int32) bool {
 		others := slices.DeleteFunc(slices.Clone(owners), matches)
 		return len(owners)-len(others) >= replica.Majority(len(owners))
@@ -102,8 +102,8 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 				"part %d of %v is deleted, but its head is not", i, u.Name)
 		}
 	}
-	for _, n := range c.compactedTails {
-		isReplaced := slices.ContainsFunc(c.uploads, func(fold *Upload) bool { return fold.includes(n) && p.verified[fold.Name] != 0 })
+	for _, n := range c.compactedSegments {
+		isReplaced := slices.ContainsFunc(c.uploads, func(compacted *Upload) bool { return compacted.supersedes(n) && p.verified[compacted.Name] != 0 })
 		invariants.Check(isReplaced || !toDelete[n.String()], "archive-keeps",
 			"%v is deleted, but no compacted tail that includes it was verified", n)
 	}
@@ -171,9 +171,9 @@ func (h *History) checkRestorableAfterPruning(left *History, from int64, isDelet
 
 // checkSegmentsContiguous asserts that the log segments to compact follow each other without a gap. The output is
 // named after their whole time span, and would hide a gap.
-func checkSegmentsContiguous(tails []*Upload) {
-	for i, next := range tails[1:] {
-		invariants.Check(next.Stream == tails[i].Stream && next.From <= tails[i].Through, "archive-covers",
-			"a compacted tail hides the gap between %v and %v", tails[i].Name, next.Name)
+func checkSegmentsContiguous(segments []*Upload) {
+	for i, next := range segments[1:] {
+		invariants.Check(next.Stream == segments[i].Stream && next.From <= segments[i].Through, "archive-covers",
+			"a compacted tail hides the gap between %v and %v", segments[i].Name, next.Name)
 	}
 }

@@ -29,8 +29,8 @@ func (l lostTokenRanges) overlaps(lo, hi uint64) bool {
 	return slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= hi && lo <= r.hi })
 }
 
-// excludeFrom returns a filter that is like wanted, but rejects the pages and parts that are lost.
-func (l lostTokenRanges) excludeFrom(wanted TokenFilter) TokenFilter {
+// excludeFromFilter returns a filter that is like wanted, but rejects the pages and parts that are lost.
+func (l lostTokenRanges) excludeFromFilter(wanted TokenFilter) TokenFilter {
 	return func(lo, hi uint64) bool {
 		return wanted(lo, hi) && !slices.ContainsFunc(l, func(r tokenRange) bool { return r.lo <= lo && hi <= r.hi })
 	}
@@ -69,7 +69,7 @@ func (r *Remote) findUnreadablePages(ctx context.Context, u *Upload) (lost lostT
 		for _, e := range entries {
 			read := func() ([]byte, error) { return r.get(ctx, name, start+e.offset, e.size) }
 			page := pageReader{upload: u, indexEntry: e, window: fetchWindow{name: name, part: i, offset: e.offset, fetchData: read}}
-			if err := note(page.open(), tokenRange{e.lo, e.hi}); err != nil {
+			if err := note(page.decodeCurrentPage(), tokenRange{e.lo, e.hi}); err != nil {
 				return nil, err
 			}
 		}

@@ -9,28 +9,28 @@ import (
 // endToken is the token of an exhausted cursor. No key hashes to it.
 const endToken = math.MaxUint64
 
-// A fetchGroup manages the goroutines that prefetch pages for one reader.
-type fetchGroup struct {
+// A pagePrefetcher manages the goroutines that prefetch pages for one reader.
+type pagePrefetcher struct {
 	remote  *Remote
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-func (r *Remote) newFetchGroup(ctx context.Context) *fetchGroup {
-	f := &fetchGroup{remote: r}
+func (r *Remote) newPagePrefetcher(ctx context.Context) *pagePrefetcher {
+	f := &pagePrefetcher{remote: r}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	return f
 }
 
-// open starts to fetch an upload, and returns a cursor positioned before its first record. The cursor buffers two
+// openCursor starts to fetch an upload, and returns a cursor positioned before its first record. The cursor buffers two
 // windows of about windowBytes each.
-func (f *fetchGroup) open(u *Upload, wanted TokenFilter, windowBytes int) *cursor {
-	return f.openAt(u, 0, wanted, windowBytes)
+func (f *pagePrefetcher) openCursor(u *Upload, wanted TokenFilter, windowBytes int) *cursor {
+	return f.openCursorAtPart(u, 0, wanted, windowBytes)
 }
 
-// openAt is like open, but skips the parts before firstPart.
-func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted TokenFilter, windowBytes int) *cursor {
+// openCursorAtPart is like open, but skips the parts before firstPart.
+func (f *pagePrefetcher) openCursorAtPart(u *Upload, firstPart int, wanted TokenFilter, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
 	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchWindow)}, close: cancel}
 	f.running.Go(func() { f.remote.fetchPages(ctx, u, firstPart, wanted, windowBytes, c.windows) })
@@ -38,7 +38,7 @@ func (f *fetchGroup) openAt(u *Upload, firstPart int, wanted TokenFilter, window
 }
 
 // Close cancels all requests and waits for the fetching goroutines to exit.
-func (f *fetchGroup) Close() {
+func (f *pagePrefetcher) Close() {
 	f.cancel()
 	f.running.Wait()
 }
@@ -62,7 +62,7 @@ type cursor struct {
 // call, so that waiting cursors use little memory.
 func (c *cursor) advance(from uint64) error {
 	if c.pageUnopened && c.hi >= from {
-		if err := c.open(); err != nil {
+		if err := c.decodeCurrentPage(); err != nil {
 			return err
 		}
 		c.rest = c.records

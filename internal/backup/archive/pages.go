@@ -123,7 +123,7 @@ func (p *pageReader) next(from uint64) error {
 	if err := p.seek(from); err != nil || p.done {
 		return err
 	}
-	return p.open()
+	return p.decodeCurrentPage()
 }
 
 // seek moves to the next page that has a token at or above from, without decoding the page.
@@ -154,7 +154,7 @@ func (p *pageReader) seek(from uint64) error {
 	return nil
 }
 
-func (p *pageReader) open() (err error) {
+func (p *pageReader) decodeCurrentPage() (err error) {
 	if p.window.data == nil {
 		p.window.data, err = p.window.fetchData()
 	}

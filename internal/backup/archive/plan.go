@@ -92,7 +92,7 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 			clear(holders)
 		}
 	}
-	for _, u := range slices.Concat(c.history.Tails, c.patches) {
+	for _, u := range slices.Concat(c.history.Tails, c.incrementals) {
 		if holders[u.UID] && u.mayHaveRecordsNewerThan(b.horizon, at) {
 			found = append(found, recordSource{u, at})
 		}

@@ -75,7 +75,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 	keepFrom := p.RetentionStart(c, now)
 	obsolete, replacements := c.findObsolete(keepFrom, GracePeriod(p.Keep).Milliseconds())
-	obsolete, err := p.keepSpareTopologyCopies(ctx, c, obsolete, replacements)
+	obsolete, err := p.excludeSparePlacements(ctx, c, obsolete, replacements)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 	}
 
 	objects := p.expiredOrphans(c, now)
-	for _, head := range slices.Concat(obsolete, c.compactedTails) {
+	for _, head := range slices.Concat(obsolete, c.compactedSegments) {
 		p.deleted[head] = true
 		objects = append(objects, c.objectNamesOfUpload(head)...)
 	}
@@ -158,21 +158,21 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// keepSpareTopologyCopies removes spare copies of retained ownership assignments from the obsolete list. Recent
+// excludeSparePlacements removes spare copies of retained ownership assignments from the obsolete list. Recent
 // spares are kept in case the copy in use gets corrupted. A spare is still deleted if it is defective, or if it
 // uses an old encryption key, which could otherwise never be retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in
 // package archiver).
-func (p *Pruner) keepSpareTopologyCopies(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
+func (p *Pruner) excludeSparePlacements(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
 	copies := map[Name]encryptionKey{}
 	for _, n := range obsolete {
 		i := slices.IndexFunc(replacements, func(u *Upload) bool {
-			return n.Kind == Placement && u.includes(n) && u.Through-n.Through < GracePeriod(p.Keep).Milliseconds()
+			return n.Kind == Placement && u.supersedes(n) && u.Through-n.Through < GracePeriod(p.Keep).Milliseconds()
 		})
 		if i < 0 {
 			rest = append(rest, n)
 			continue
 		}
-		sealedWith, isIntact, err := p.encryptionKeyOfTopologyCopy(ctx, c, n)
+		sealedWith, isIntact, err := p.readEncryptionKeyOf(ctx, c, n)
 		switch {
 		case err != nil:
 			return nil, err
@@ -186,9 +186,9 @@ func (p *Pruner) keepSpareTopologyCopies(ctx context.Context, c *Catalog, obsole
 	return rest, nil
 }
 
-// encryptionKeyOfTopologyCopy returns the encryption key of one copy of an ownership assignment. isIntact is false
+// readEncryptionKeyOf returns the encryption key of one copy of an ownership assignment. isIntact is false
 // if the copy is defective.
-func (p *Pruner) encryptionKeyOfTopologyCopy(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
+func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
 	}
@@ -261,11 +261,11 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 	return nil
 }
 
-// compactionOutputs returns the log segments that replace c.compactedTails.
+// compactionOutputs returns the log segments that replace c.compactedSegments.
 func (c *Catalog) compactionOutputs() (found []*Upload) {
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {
-			if slices.ContainsFunc(c.compactedTails, u.includes) {
+			if slices.ContainsFunc(c.compactedSegments, u.supersedes) {
 				found = append(found, u)
 			}
 		}

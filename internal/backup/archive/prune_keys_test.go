@@ -20,11 +20,11 @@ func TestPrunerThatLacksAKeyDeletesNothing(t *testing.T) {
 
 	record := plain("k", 12, nil)
 	r.scan(ownerA, Base, 11, 11)
-	obsolete := r.tail(ownerA, 10, 20, record)
-	r.tail(ownerA, 20, 100)
+	obsolete := r.logSegment(ownerA, 10, 20, record)
+	r.logSegment(ownerA, 20, 100)
 	r.scan(ownerA, Base, 40, 35, record)
 	r.Remote = withBothKeys
-	r.tail(ownerA, 100, 110, plain("rotated", 105, nil))
+	r.logSegment(ownerA, 100, 110, plain("rotated", 105, nil))
 	before := r.objects()
 
 	r.Remote = withOldKey

@@ -37,7 +37,7 @@ func (r trio) restoreAt(at, through int64) {
 	require.NoError(r.t, err)
 	e.Ballots, e.Roles, e.Origin = true, true, v.Origin(true).String()
 	r.enter(e)
-	r.tailOf(ownerD, ownerD, []EpochMarker{{Time: at + 1}, r.mark(at + 1)}, through, plain("child", at+2, nil))
+	r.logSegmentOf(ownerD, ownerD, []EpochMarker{{Time: at + 1}, r.mark(at + 1)}, through, plain("child", at+2, nil))
 }
 
 func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
@@ -53,8 +53,8 @@ func TestNothingGoesBeforeItsReplacementWasRead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newTrio(t)
 			r.scan(ownerA, Base, 11, 11)
-			r.tail(ownerB, 10, 100)
-			tails := []*Upload{r.tail(ownerA, 10, 20, record), r.tail(ownerA, 20, 100)}
+			r.logSegment(ownerB, 10, 100)
+			tails := []*Upload{r.logSegment(ownerA, 10, 20, record), r.logSegment(ownerA, 20, 100)}
 			require.NoError(t, r.prune(50))
 			replacement := replace(r, tails)
 			r.damage(replacement)
@@ -76,9 +76,9 @@ func withLargeBase(t *testing.T) (r trio, tail, base *Upload) {
 	value := make([]byte, partBytes/2+1)
 	rand.NewChaCha8([32]byte{}).Read(value)
 	r = newTrio(t)
-	r.tail(ownerB, 10, 100)
-	tail = r.tail(ownerA, 10, 20)
-	r.tail(ownerA, 20, 100)
+	r.logSegment(ownerB, 10, 100)
+	tail = r.logSegment(ownerA, 10, 20)
+	r.logSegment(ownerA, 20, 100)
 	w := r.beginAt(ownerA, Base, 40, 40)
 	w.Epoch = r.epoch.Number
 	w.AddPartition(0, dotAt(35).Stamp, false)
@@ -146,10 +146,10 @@ func TestInterruptedVerificationMissesNoDamage(t *testing.T) {
 
 func TestTailsStayFromTheHorizonOfABase(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 100)
-	old := r.tail(ownerB, 10, 15)
-	r.tail(ownerB, 15, 30, plain("missed by A", 25, nil))
-	r.tail(ownerB, 30, 100)
+	r.logSegment(ownerA, 10, 100)
+	old := r.logSegment(ownerB, 10, 15)
+	r.logSegment(ownerB, 15, 30, plain("missed by A", 25, nil))
+	r.logSegment(ownerB, 30, 100)
 	r.scan(ownerA, Base, 40, 20)
 	require.NoError(t, r.prune(50))
 	require.NotContains(t, r.objects(), old.String())
@@ -159,10 +159,10 @@ func TestTailsStayFromTheHorizonOfABase(t *testing.T) {
 // C does not count, so the time stays covered without its tail.
 func TestPruningKeepsAWriteThatOnlyOneOwnerHas(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 100)
-	r.tail(ownerB, 10, 100)
-	old := r.tail(ownerC, 10, 15, plain("in the base", 12, nil))
-	r.tail(ownerC, 22, 30, plain("below a quorum", 25, nil))
+	r.logSegment(ownerA, 10, 100)
+	r.logSegment(ownerB, 10, 100)
+	old := r.logSegment(ownerC, 10, 15, plain("in the base", 12, nil))
+	r.logSegment(ownerC, 22, 30, plain("below a quorum", 25, nil))
 	r.scan(ownerA, Base, 40, 20, plain("in the base", 12, nil))
 	require.NoError(t, r.prune(50))
 	require.NotContains(t, r.objects(), old.String())
@@ -171,8 +171,8 @@ func TestPruningKeepsAWriteThatOnlyOneOwnerHas(t *testing.T) {
 
 func TestTheLatestStateStaysHoweverOldItIs(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 30, plain("k", 25, nil))
-	r.tail(ownerB, 10, 30)
+	r.logSegment(ownerA, 10, 30, plain("k", 25, nil))
+	r.logSegment(ownerB, 10, 30)
 	r.scan(ownerA, Base, 15, 11)
 	require.NoError(t, r.prune(1000))
 	require.Equal(t, []string{"k"}, r.keysAt(0))
@@ -180,8 +180,8 @@ func TestTheLatestStateStaysHoweverOldItIs(t *testing.T) {
 
 func TestABaseThatCoversNothingReplacesNoOther(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 100)
-	r.tail(ownerB, 10, 100)
+	r.logSegment(ownerA, 10, 100)
+	r.logSegment(ownerB, 10, 100)
 	r.scan(ownerA, Base, 15, 11)
 	r.scan(ownerA, Base, 60, 12)
 	newest := r.scan(ownerA, Base, 62, 13)
@@ -192,8 +192,8 @@ func TestABaseThatCoversNothingReplacesNoOther(t *testing.T) {
 
 func TestAParentStaysWhileItsChildBuildsOnIt(t *testing.T) {
 	r := newTrio(t)
-	parents := r.tail(ownerA, 10, 20, plain("parent", 18, nil))
-	r.tail(ownerB, 10, 20)
+	parents := r.logSegment(ownerA, 10, 20, plain("parent", 18, nil))
+	r.logSegment(ownerB, 10, 20)
 	r.scan(ownerA, Base, 15, 11)
 	r.restoreAt(20, 100)
 	require.NoError(t, r.prune(50))
@@ -207,8 +207,8 @@ func TestAParentStaysWhileItsChildBuildsOnIt(t *testing.T) {
 
 func TestOnlyTheSoleSuccessorPrunes(t *testing.T) {
 	r := newTrio(t)
-	r.tail(ownerA, 10, 20)
-	r.tail(ownerB, 10, 20)
+	r.logSegment(ownerA, 10, 20)
+	r.logSegment(ownerB, 10, 20)
 	r.scan(ownerA, Base, 15, 11)
 	parent := r.epoch
 	r.restoreAt(20, 100)
@@ -219,7 +219,7 @@ func TestOnlyTheSoleSuccessorPrunes(t *testing.T) {
 	require.NoError(t, r.prune(50))
 	require.Equal(t, before, r.objects(), "the parent has pruned")
 
-	r.tail(ownerA, 20, 30, plain("after the restore", 25, nil))
+	r.logSegment(ownerA, 20, 30, plain("after the restore", 25, nil))
 	r.epoch, before = child, r.objects()
 	require.NoError(t, r.prune(50))
 	require.Equal(t, before, r.objects(), "the child has pruned after a fork")
@@ -231,9 +231,9 @@ func TestAPrunerMayStopAfterAnyDelete(t *testing.T) {
 	began := r.mark(10)
 	r.nextTerm()
 	for _, uid := range []uint64{ownerA, ownerB} {
-		r.tailOf(uid, uid, []EpochMarker{began}, 20)
-		r.tailOf(uid, uid, []EpochMarker{{20, began.Epoch, began.Placement}, r.mark(25)}, 30)
-		r.tail(uid, 30, 100)
+		r.logSegmentOf(uid, uid, []EpochMarker{began}, 20)
+		r.logSegmentOf(uid, uid, []EpochMarker{{20, began.Epoch, began.Placement}, r.mark(25)}, 30)
+		r.logSegment(uid, 30, 100)
 	}
 	r.scan(ownerA, Base, 40, 35, plain("k", 12, nil))
 
@@ -294,8 +294,8 @@ func TestOnlyPartsThatStayWithoutAHeadAreDeleted(t *testing.T) {
 // The base of owner 2 is obsolete for its partition. But while another partition is behind, a check would miss it.
 func TestTheLastBaseOfANodeStaysUntilAllIsCovered(t *testing.T) {
 	r := newTrio(t)
-	r.tail(1, 10, 100)
-	r.tail(2, 10, 100)
+	r.logSegment(1, 10, 100)
+	r.logSegment(2, 10, 100)
 	r.scan(1, Base, 15, 11)
 	r.scan(2, Base, 20, 12)
 	r.scan(1, Base, 30, 13)
@@ -315,8 +315,8 @@ func TestTwoPrunersDoNotDeleteWhatTheOtherReliesOn(t *testing.T) {
 	const spacing = 10
 	for early := int64(10); early < 30; early++ {
 		r := newTrio(t)
-		r.tail(ownerA, 10, 100)
-		r.tail(ownerB, 10, 100)
+		r.logSegment(ownerA, 10, 100)
+		r.logSegment(ownerB, 10, 100)
 		for _, ended := range []int64{15, 20, 24, 33, 90} {
 			r.scan(ownerA, Base, ended, ended-2)
 		}

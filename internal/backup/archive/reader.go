@@ -27,7 +27,7 @@ type Sink struct {
 
 // A Reader reads token ranges of a view in ascending order. It must be closed, and cannot be used after an error.
 type Reader struct {
-	*fetchGroup
+	*pagePrefetcher
 	view    *View
 	wanted  TokenFilter
 	cursors map[*Upload]*cursor
@@ -53,7 +53,7 @@ type keyVersions struct {
 
 // NewReader returns a Reader that prefetches the pages that wanted accepts. It cannot read any other pages.
 func (v *View) NewReader(ctx context.Context, wanted TokenFilter) *Reader {
-	return &Reader{fetchGroup: v.catalog.remote.newFetchGroup(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
+	return &Reader{pagePrefetcher: v.catalog.remote.newPagePrefetcher(ctx), view: v, wanted: wanted, cursors: map[*Upload]*cursor{}}
 }
 
 // Read passes the keys with tokens from lo to hi to the sink.
@@ -78,21 +78,21 @@ func (r *Reader) Read(lo, hi uint64, sink Sink) error {
 
 func (r *Reader) cursorFor(u *Upload, cursorCount int) *cursor {
 	if r.cursors[u] == nil {
-		r.cursors[u] = r.open(u, r.view.catalog.lostTokensOf(u).excludeFrom(r.wanted), readAheadBytes/2/cursorCount)
+		r.cursors[u] = r.openCursor(u, r.view.catalog.lostTokensOf(u).excludeFromFilter(r.wanted), readAheadBytes/2/cursorCount)
 	}
 	return r.cursors[u]
 }
 
 func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
-	var tails []*cursor
+	var segments []*cursor
 	for _, s := range p.sources {
 		c := r.cursorFor(s.Upload, len(p.sources))
 		c.cutoff = s.cutoff
-		tails = append(tails, c)
+		segments = append(segments, c)
 	}
 	r.horizon = p.horizon
 	for lo <= hi {
-		cursors := tails
+		cursors := segments
 		last := hi
 		r.blocks = lsm.Blocks{}
 		r.blockRecords = nil
@@ -102,7 +102,7 @@ func (r *Reader) executePlan(p *readPlan, lo, hi uint64) error {
 				return err
 			}
 			if !base.done && base.lo <= hi {
-				cursors = append(tails, base)
+				cursors = append(segments, base)
 				last = min(hi, base.hi)
 				r.blocks = lsm.Blocks{Lo: max(lo, base.lo), Hi: last, Floor: store.HorizonDot(math.MaxUint64), Encoded: base.blocks}
 			}
@@ -229,13 +229,13 @@ func (r *Reader) flush() error {
 	}
 	for i := range r.keys {
 		k := &r.keys[i]
-		tailed := k.all.Found()
-		if !tailed {
+		hasReplayedRecord := k.all.Found()
+		if !hasReplayedRecord {
 			k.all.Record, k.base = k.base, k.all.Record
 		} else if err := mergeInto(&k.all.Record, &k.base); err != nil {
 			return errors.Join(errs.Corrupt, err)
 		}
-		if tailed && k.all.Causal {
+		if hasReplayedRecord && k.all.Causal {
 			if err := r.removePurgedSiblings(k); err != nil {
 				return err
 			}

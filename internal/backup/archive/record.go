@@ -10,13 +10,13 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// fixedBytes is the size of the first three fields of an encoded record. The encoding is
+// recordPrefixBytes is the size of the first three fields of an encoded record. The encoding is
 //
 //	kind 1 | actor 8 | stamp 8, big-endian | lag | deadline | key length | value length | key | value
 //
 // The four fields after the stamp are unsigned varints. lag is the number of milliseconds from the record's
 // timestamp until the node logged it.
-const fixedBytes = 17
+const recordPrefixBytes = 17
 
 // StampMillis converts a hybrid logical clock timestamp to Unix milliseconds.
 func StampMillis(stamp uint64) int64 { return vclock.StampTime(stamp).UnixMilli() }
@@ -43,11 +43,11 @@ type record struct {
 
 // decode parses the record at the start of b, and reports whether it is valid.
 func (r *record) decode(b []byte) bool {
-	if len(b) < fixedBytes || b[0] < byte(lsm.Value) || b[0] > byte(lsm.Causal) {
+	if len(b) < recordPrefixBytes || b[0] < byte(lsm.Value) || b[0] > byte(lsm.Causal) {
 		return false
 	}
 	var fields [4]uint64
-	rest := b[fixedBytes:]
+	rest := b[recordPrefixBytes:]
 	for i := range fields {
 		if len(rest) > 0 && rest[0] < 0x80 {
 			fields[i] = uint64(rest[0])
@@ -100,7 +100,7 @@ const (
 
 // Add copies a record that was logged at the given time.
 func (b *Buffer) Add(r *lsm.Record, logged int64) {
-	maxSize := fixedBytes + 4*binary.MaxVarintLen64 + len(r.Key) + len(r.Value)
+	maxSize := recordPrefixBytes + 4*binary.MaxVarintLen64 + len(r.Key) + len(r.Value)
 	n := len(b.chunks)
 	if n == 0 || len(b.chunks[n-1])+maxSize > chunkBytes {
 		b.chunks = slices.Grow(b.chunks, 1)[:n+1]

@@ -45,7 +45,7 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 		for _, n := range heads {
 			switch u := c.heads[n]; {
 			case n.Cluster != h.Cluster:
-			case u != nil && r.reliesOn(u):
+			case u != nil && r.needsUpload(u):
 				replacements = append(replacements, u)
 			case r.isObsolete(n, u):
 				names = append(names, n)
@@ -75,13 +75,13 @@ type retentionPlan struct {
 	// keepsInitialState is set if some partition still replays its log on the cluster's initial state, instead of
 	// on an uploaded base backup.
 	keepsInitialState bool
-	// tailsFrom is the time from which log segments and incremental backups are retained.
-	tailsFrom int64
+	// keepLogFrom is the time from which log segments and incremental backups are retained.
+	keepLogFrom int64
 }
 
 // planRetention chooses the uploads that are needed to restore the time from and all later times.
 func (h *History) planRetention(from, spacing int64) *retentionPlan {
-	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, tailsFrom: from}
+	r := &retentionPlan{history: h, bases: map[*Upload]bool{}, keepLogFrom: from}
 	for _, c := range h.classes {
 		for _, b := range c.baseBackupsToKeep(from, spacing) {
 			if b.upload == nil {
@@ -97,33 +97,33 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 			//   3. The write is only in log segments of B and C that ended before 40.
 			//
 			// TestTailsStayFromTheHorizonOfABase reproduces this.
-			r.tailsFrom = min(r.tailsFrom, StampMillis(b.horizon))
+			r.keepLogFrom = min(r.keepLogFrom, StampMillis(b.horizon))
 		}
 	}
 	return r
 }
 
-// reliesOn reports whether u is a retained base backup, or an ownership assignment that a retained log segment may
+// needsUpload reports whether u is a retained base backup, or an ownership assignment that a retained log segment may
 // need.
-func (r *retentionPlan) reliesOn(u *Upload) bool {
+func (r *retentionPlan) needsUpload(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
 	}
 	mayNeedIt := func(m EpochMarker) bool { return m.Epoch > 0 && m.Placement <= u.Stream }
-	return slices.ContainsFunc(r.history.Tails, func(tail *Upload) bool {
-		return tail.Through >= r.tailsFrom && slices.ContainsFunc(tail.Marks, mayNeedIt)
+	return slices.ContainsFunc(r.history.Tails, func(segment *Upload) bool {
+		return segment.Through >= r.keepLogFrom && slices.ContainsFunc(segment.Marks, mayNeedIt)
 	})
 }
 
-// isObsolete reports whether the upload named n can be deleted, given that reliesOn is false for it. u is nil if
+// isObsolete reports whether the upload named n can be deleted, given that needsUpload is false for it. u is nil if
 // the header is unread or defective. A defective base backup is deleted only when it is old, because its contents
 // are unknown.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
-	isOld := n.Through < r.tailsFrom
+	isOld := n.Through < r.keepLogFrom
 	if n.Kind != Base {
 		return isOld
 	}
-	isIntact := slices.Contains(r.history.basesAndPatches, u)
+	isIntact := slices.Contains(r.history.backups, u)
 	return (isOld || isIntact) && !r.wouldBeReportedMissing(n)
 }
 
@@ -137,7 +137,7 @@ func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 // refers to the base backup.
 func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	last := r.history.LastTail(base.UID)
-	isNamed := last != nil && last.Through >= r.tailsFrom && base.Through >= last.Scanned
+	isNamed := last != nil && last.Through >= r.keepLogFrom && base.Through >= last.Scanned
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 

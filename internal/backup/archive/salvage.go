@@ -17,36 +17,36 @@ import (
 // newest base backup in which its page is intact, and merged with every readable page of the log segments and
 // incremental backups.
 
-// A salvageSet holds all of one cluster's uploads whose headers are readable, even if their pages are not.
-type salvageSet struct {
+// A salvageableCluster holds all of one cluster's uploads whose headers are readable, even if their pages are not.
+type salvageableCluster struct {
 	cluster    string
 	origin     Origin
-	parent     *salvageSet
+	parent     *salvageableCluster
 	begin, end int64
 	// hasPlacement is set if the archive still has a record of the cluster's topology. Otherwise origin, partitions
 	// and members are guesses.
-	hasPlacement           bool
-	partitions, members    int
-	bases, tailsAndPatches []*Upload // sorted by end time
+	hasPlacement        bool
+	partitions, members int
+	bases, replayable   []*Upload // sorted by end time
 	// expelled maps the UID of an expelled node to the first ownership assignment that shows it as expelled.
 	expelled map[uint64]uint64
 }
 
-// salvageableClusters returns a salvageSet for each cluster that has data, with the newest cluster last.
-func (c *Catalog) salvageableClusters() (all []*salvageSet) {
-	byCluster := map[string]*salvageSet{}
+// salvageableClusters returns a salvageableCluster for each cluster that has data, with the newest cluster last.
+func (c *Catalog) salvageableClusters() (all []*salvageableCluster) {
+	byCluster := map[string]*salvageableCluster{}
 	uploads := slices.DeleteFunc(slices.Collect(maps.Values(c.heads)), func(u *Upload) bool { return u == nil })
 	slices.SortFunc(uploads, func(a, b *Upload) int {
 		return cmp.Or(cmp.Compare(a.Through, b.Through), cmp.Compare(a.Random, b.Random))
 	})
 	for _, u := range uploads {
 		if byCluster[u.Cluster] == nil {
-			byCluster[u.Cluster] = &salvageSet{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
+			byCluster[u.Cluster] = &salvageableCluster{cluster: u.Cluster, begin: u.From, partitions: 1, expelled: map[uint64]uint64{}}
 			all = append(all, byCluster[u.Cluster])
 		}
-		byCluster[u.Cluster].add(u)
+		byCluster[u.Cluster].addUpload(u)
 	}
-	all = slices.DeleteFunc(all, func(r *salvageSet) bool { return r.end == 0 })
+	all = slices.DeleteFunc(all, func(r *salvageableCluster) bool { return r.end == 0 })
 	for i, r := range all {
 		if !r.hasPlacement && i > 0 {
 			// A later cluster may write to an archive only if it was restored from it, so assume that the previous
@@ -54,21 +54,21 @@ func (c *Catalog) salvageableClusters() (all []*salvageSet) {
 			r.origin = Origin{Cluster: all[i-1].cluster, At: all[i-1].end, Generation: all[i-1].origin.Generation + 1}
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *salvageSet) int { return a.origin.Generation - b.origin.Generation })
+	slices.SortStableFunc(all, func(a, b *salvageableCluster) int { return a.origin.Generation - b.origin.Generation })
 	for i, r := range all {
-		r.parent = findSalvageSet(all[:i], r.origin.Cluster)
+		r.parent = findSalvageableCluster(all[:i], r.origin.Cluster)
 	}
 	return all
 }
 
-func findSalvageSet(all []*salvageSet, cluster string) *salvageSet {
-	if i := slices.IndexFunc(all, func(r *salvageSet) bool { return r.cluster == cluster }); i >= 0 {
+func findSalvageableCluster(all []*salvageableCluster, cluster string) *salvageableCluster {
+	if i := slices.IndexFunc(all, func(r *salvageableCluster) bool { return r.cluster == cluster }); i >= 0 {
 		return all[i]
 	}
 	return nil
 }
 
-func (r *salvageSet) add(u *Upload) {
+func (r *salvageableCluster) addUpload(u *Upload) {
 	if u.Kind == Placement {
 		r.hasPlacement = true
 		r.partitions = u.epoch.Ring.Partitions()
@@ -86,7 +86,7 @@ func (r *salvageSet) add(u *Upload) {
 	if u.Kind == Base {
 		r.bases = append(r.bases, u)
 	} else {
-		r.tailsAndPatches = append(r.tailsAndPatches, u)
+		r.replayable = append(r.replayable, u)
 	}
 	if n := len(u.Extents); n > 0 && !r.hasPlacement {
 		// Guess the number of partitions, which is a power of two, from the highest partition seen.
@@ -94,14 +94,14 @@ func (r *salvageSet) add(u *Upload) {
 	}
 }
 
-// partition returns the partition that contains token, and the partition's last token.
-func (r *salvageSet) partition(token uint64) (p int, hi uint64) {
+// partitionOfToken returns the partition that contains token, and the partition's last token.
+func (r *salvageableCluster) partitionOfToken(token uint64) (p int, hi uint64) {
 	shift := 64 - bits.Len(uint(r.partitions-1))
 	return int(token >> shift), min(token|(1<<shift-1), store.LastToken)
 }
 
-func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readPlan {
-	partition, hi := r.partition(token)
+func (r *salvageableCluster) planRead(c *Catalog, token uint64, reached, at int64) readPlan {
+	partition, hi := r.partitionOfToken(token)
 	p := readPlan{hi: hi}
 	epoch := uint64(0)
 	var incomplete []*Upload
@@ -127,7 +127,7 @@ func (r *salvageSet) planRead(c *Catalog, token uint64, reached, at int64) readP
 		p = r.parent.planRead(c, token, r.origin.Reached, r.origin.At)
 		p.hi = min(p.hi, hi)
 	}
-	for _, u := range r.tailsAndPatches {
+	for _, u := range r.replayable {
 		givenUp := cmp.Or(r.expelled[u.UID], never) < epoch
 		if u.mayHaveRecordsNewerThan(p.horizon, at) && !givenUp {
 			p.sources = append(p.sources, recordSource{u, at})
@@ -145,7 +145,7 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	}
 	isBeyondHelp := errors.Is(err, errs.Incompatible) || (at != 0 && !errors.Is(err, errs.Corrupt))
 	upTo := cmp.Or(at, never)
-	all := slices.DeleteFunc(c.salvageableClusters(), func(r *salvageSet) bool {
+	all := slices.DeleteFunc(c.salvageableClusters(), func(r *salvageableCluster) bool {
 		return !strings.HasPrefix(r.cluster, cluster) || r.begin > upTo
 	})
 	if isBeyondHelp || len(all) == 0 {
@@ -159,9 +159,9 @@ func (c *Catalog) PartialView(cluster string, at, now int64) (*View, error) {
 	return v, nil
 }
 
-// catalogWithoutLostPages returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
+// catalogWithLostPagesMarked returns a catalog that marks the unreadable pages of the defective upload as lost. It checks the
 // whole upload, so that each defective upload causes at most one retry of a partial read.
-func (v *View) catalogWithoutLostPages(ctx context.Context, defect *Defect) (*Catalog, error) {
+func (v *View) catalogWithLostPagesMarked(ctx context.Context, defect *Defect) (*Catalog, error) {
 	next := *v.catalog
 	upload := defect.name.partName(0)
 	next.lost = map[Name]lostTokenRanges{upload: {{0, endToken}}}
@@ -189,7 +189,7 @@ func (v *View) catalogWithoutLostPages(ctx context.Context, defect *Defect) (*Ca
 func (v *View) MayLackWrites(lo, hi uint64) bool {
 	isCovered := v.history != nil
 	for token := lo; isCovered && token <= min(hi, store.LastToken); {
-		p, last := v.salvage.partition(token)
+		p, last := v.salvage.partitionOfToken(token)
 		isCovered = v.history.classOf[p].covered.latestUpTo(v.At) >= max(v.Reached, 1)
 		token = last + 1
 	}

@@ -60,9 +60,9 @@ func (k encryptionKey) appendPreamble(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[len(b)-12:], castagnoli))
 }
 
-// find returns the key that a preamble identifies. The preamble's checksum distinguishes a wrong key from
+// findByPreamble returns the key that a preamble identifies. The preamble's checksum distinguishes a wrong key from
 // corruption. A reader with keys rejects unencrypted objects, because anybody could have written them.
-func (keys Keys) find(n Name, preamble []byte) (encryptionKey, error) {
+func (keys Keys) findByPreamble(n Name, preamble []byte) (encryptionKey, error) {
 	for _, k := range keys {
 		if bytes.Equal(k.appendPreamble(nil), preamble) {
 			return k, nil
@@ -92,7 +92,7 @@ type sealer struct {
 	checksumSeed uint32
 }
 
-func (k encryptionKey) sealer(n Name) sealer {
+func (k encryptionKey) newSealer(n Name) sealer {
 	upload := n.partName(0).String()
 	if k.secret == nil {
 		return sealer{checksumSeed: crc32.Checksum([]byte(upload), castagnoli)}

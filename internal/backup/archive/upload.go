@@ -16,10 +16,10 @@ import (
 
 const (
 	// maxPageBytes limits the size of a page. It allows for the largest record in addition to the page's blocks.
-	maxPageBytes   = 2 * store.MaxRecordBytes
-	maxHeaderBytes = 8 << 20
-	maxObjectBytes = 2 * maxPageBytes
-	entryBytes     = 20
+	maxPageBytes    = 2 * store.MaxRecordBytes
+	maxHeaderBytes  = 8 << 20
+	maxObjectBytes  = 2 * maxPageBytes
+	indexEntryBytes = 20
 )
 
 // An Upload describes one log segment (Tail), base backup (Base), incremental backup (Patch) or ownership assignment
@@ -127,12 +127,12 @@ func PlacementNumberOf(e *topology.Epoch) (number uint64) {
 }
 
 // AddPartition adds partition p to h.Extents. Partitions must be added in ascending order.
-func (h *Header) AddPartition(p int, horizon uint64, bridges bool) {
-	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, horizon, bridges}) {
+func (h *Header) AddPartition(p int, horizon uint64, fillsLogGap bool) {
+	if n := len(h.Extents) - 1; n >= 0 && h.Extents[n] == (Extent{h.Extents[n].First, p - 1, horizon, fillsLogGap}) {
 		h.Extents[n].Last = p
 		return
 	}
-	h.Extents = append(h.Extents, Extent{p, p, horizon, bridges})
+	h.Extents = append(h.Extents, Extent{p, p, horizon, fillsLogGap})
 }
 
 // extentOf returns the extent that contains partition p, or nil.
@@ -150,11 +150,11 @@ func (r *Remote) ReadHeader(ctx context.Context, n Name) (*Upload, error) {
 	if err != nil {
 		return nil, err
 	}
-	k, err := r.keys.find(n, b[:preambleBytes])
+	k, err := r.keys.findByPreamble(n, b[:preambleBytes])
 	if err != nil {
 		return nil, err
 	}
-	u := &Upload{Name: n, key: k, sealer: k.sealer(n)}
+	u := &Upload{Name: n, key: k, sealer: k.newSealer(n)}
 	packed, opened := u.sealer.open(nil, b[preambleBytes:], []byte(n.String()))
 	text, unpacked := decompress(nil, packed, maxHeaderBytes)
 	decoded := u.decode(text)
@@ -202,7 +202,7 @@ func (e indexEntry) append(index []byte) []byte {
 
 func decodeIndex(index []byte) (entries []indexEntry, ok bool) {
 	var last indexEntry
-	for ; len(index) >= entryBytes; index = index[entryBytes:] {
+	for ; len(index) >= indexEntryBytes; index = index[indexEntryBytes:] {
 		e := indexEntry{
 			lo:     binary.LittleEndian.Uint64(index),
 			hi:     binary.LittleEndian.Uint64(index[8:]),
@@ -220,8 +220,8 @@ func decodeIndex(index []byte) (entries []indexEntry, ok bool) {
 
 // lastToken returns the highest token of the upload's pages. The last page is always in the head object.
 func (h *Header) lastToken() uint64 {
-	if len(h.Index) < entryBytes {
+	if len(h.Index) < indexEntryBytes {
 		return 0
 	}
-	return binary.LittleEndian.Uint64(h.Index[len(h.Index)-entryBytes+8:])
+	return binary.LittleEndian.Uint64(h.Index[len(h.Index)-indexEntryBytes+8:])
 }

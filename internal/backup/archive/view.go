@@ -23,7 +23,7 @@ type View struct {
 	catalog *Catalog
 	history *History // may be nil if salvage is set
 	// salvage, if not nil, is read instead of history. It is set in partial views.
-	salvage *salvageSet
+	salvage *salvageableCluster
 	// exact is set if the caller asked for the time At, and exactly that time can be restored.
 	exact bool
 	// partial is set if defects after the time Reached are tolerated.
@@ -114,7 +114,7 @@ func (v *View) checkUploadLag() error {
 	enough := written - (maxCoverageLag + v.catalog.MaxTailInterval()).Milliseconds()
 	for _, c := range v.history.classes {
 		reachesEnough := func(b baseBackup) bool {
-			complete, _ := c.timesWithNoWriteMissing(&b, asClosed)
+			complete, _ := c.timesWithNoWriteMissing(&b, assumeStillIdleOrClosed)
 			return b.dropTimesBeforeSnapshot(complete).Last() >= enough
 		}
 		if !slices.ContainsFunc(c.bases, reachesEnough) {
@@ -231,16 +231,16 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 // ViewOfOrigin returns the view that o describes. It fails if the archive has lost objects that the view needs.
 func (c *Catalog) ViewOfOrigin(o Origin) (*View, error) {
 	if !o.Partial {
-		return c.restorableViewOfOrigin(o)
+		return c.restorableViewAt(o)
 	}
-	r := findSalvageSet(c.salvageableClusters(), o.Cluster)
+	r := findSalvageableCluster(c.salvageableClusters(), o.Cluster)
 	if r == nil {
 		return nil, c.notRestorableError(c.Histories, o.At)
 	}
 	return &View{At: o.At, Reached: o.Reached, catalog: c, history: c.History(o.Cluster), salvage: r, partial: true}, nil
 }
 
-func (c *Catalog) restorableViewOfOrigin(o Origin) (*View, error) {
+func (c *Catalog) restorableViewAt(o Origin) (*View, error) {
 	histories, err := c.matchingHistories(o.Cluster)
 	if err != nil {
 		return nil, err
@@ -285,7 +285,7 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 		return nil, failed
 	}
 	if v.salvage != nil {
-		c, err := v.catalogWithoutLostPages(ctx, defect)
+		c, err := v.catalogWithLostPagesMarked(ctx, defect)
 		if err != nil {
 			return nil, err
 		}
@@ -295,7 +295,7 @@ func (v *View) RecoverFrom(ctx context.Context, failed error) (*View, error) {
 	if err != nil {
 		return nil, err
 	}
-	next, err := c.restorableViewOfOrigin(v.Origin(false))
+	next, err := c.restorableViewAt(v.Origin(false))
 	if err == nil {
 		next.usesEarliestBase = v.usesEarliestBase
 	}

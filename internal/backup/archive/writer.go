@@ -43,18 +43,18 @@ var writerBufferPool = sync.Pool{New: func() any { return new(writerBuffers) }}
 
 // NewWriter begins an upload.
 func (r *Remote) NewWriter(ctx context.Context, n Name) *Writer {
-	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].sealer(n)}, Pause: func() error { return nil },
+	return &Writer{Upload: Upload{Name: n, key: r.keys[0], sealer: r.keys[0].newSealer(n)}, Pause: func() error { return nil },
 		writerBuffers: writerBufferPool.Get().(*writerBuffers), ctx: ctx, remote: r}
 }
 
 // Add appends a record to the open page. Records must be added in token order. Add never blocks, so it may be
 // called during an engine scan.
 func (w *Writer) Add(r *lsm.Record) {
-	w.trackRecord(r.Token, r.Max.Stamp)
+	w.extendPageBounds(r.Token, r.Max.Stamp)
 	w.records = appendRecord(w.records, r, 0)
 }
 
-func (w *Writer) trackRecord(token, stamp uint64) {
+func (w *Writer) extendPageBounds(token, stamp uint64) {
 	if len(w.records) == 0 {
 		w.page.lo = token
 	}
@@ -82,7 +82,7 @@ func (w *Writer) addEncoded(token uint64, encoded []byte) error {
 			return err
 		}
 	}
-	w.trackRecord(token, stampOf(encoded))
+	w.extendPageBounds(token, stampOf(encoded))
 	w.records = append(w.records, encoded...)
 	if w.PendingBytes() < PageBytes {
 		return nil
@@ -131,7 +131,7 @@ func (w *Writer) endPart() error {
 	w.Parts = append(w.Parts, w.part)
 	w.Index = nil
 	w.object = object[:0]
-	return w.store(w.Name.partName(number), object)
+	return w.putObject(w.Name.partName(number), object)
 }
 
 // Finish stores the head object, which completes the upload. The upload may exist even if Finish returns an error.
@@ -146,7 +146,7 @@ func (w *Writer) Finish() (*Upload, error) {
 	packed := s2.Encode(nil, text)
 	w.N = len(packed) + w.sealer.overhead()
 	w.object = slices.Insert(w.object, 0, w.sealer.seal(w.key.appendPreamble(nil), packed, []byte(w.String()))...)
-	if err := w.store(w.Name, w.object); err != nil {
+	if err := w.putObject(w.Name, w.object); err != nil {
 		return nil, err
 	}
 	w.object = w.object[:0]
@@ -163,7 +163,7 @@ func (w *Writer) Abandon() {
 	}
 }
 
-func (w *Writer) store(n Name, object []byte) error {
+func (w *Writer) putObject(n Name, object []byte) error {
 	if !w.ReadBack {
 		return w.remote.put(w.ctx, n.String(), object)
 	}

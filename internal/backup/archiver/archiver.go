@@ -39,8 +39,8 @@ type Archiver struct {
 	cluster *cluster.Cluster
 
 	collector   recordCollector
-	tails       logUploader
-	maintenance maintenance
+	logUploader logUploader
+	maintenance maintenanceWorker
 	idCounter   atomic.Uint64
 	opened      time.Time
 	noRetries   atomic.Bool // set by StopRetrying
@@ -49,11 +49,11 @@ type Archiver struct {
 		sync.Mutex
 		// last is the newest log segment uploaded since the node started.
 		last *archive.Upload
-		// newTails lists the uploaded log segments that the maintenance loop has not seen yet.
-		newTails []*archive.Upload
-		// auditResult is the result of the last audit of the bucket.
-		auditResult auditResult
-		stageErrors [numStages]error
+		// newSegments lists the uploaded log segments that the maintenance loop has not seen yet.
+		newSegments []*archive.Upload
+		// lastAuditResult is the result of the last audit of the bucket.
+		lastAuditResult auditResult
+		stageErrors     [numStages]error
 		// reportedUntil is the highest restorable time that Status has derived from the members' reports. An audit
 		// that finds lost objects may reset it.
 		reportedUntil int64
@@ -82,16 +82,16 @@ const (
 // cluster.Listen.
 func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) *Archiver {
 	a := &Archiver{Config: cfg, life: life, store: st, cluster: cl, opened: run.Now()}
-	a.tails = logUploader{
+	a.logUploader = logUploader{
 		archiver:    a,
 		busy:        run.NewSemaphore(1),
 		wake:        run.NewSignal(),
 		previousRun: st.Hold.Resume(),
 		free:        new(logBatch),
 	}
-	a.maintenance = maintenance{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
+	a.maintenance = maintenanceWorker{archiver: a, wake: run.NewSignal(), catalog: cfg.Remote.EmptyCatalog(), pruner: archive.Pruner{Keep: cfg.Keep}}
 	cfg.Remote.RequireDirectory(cfg.LocalState.get().Directory)
-	a.collector.init(a, a.tails.previousRun.Through)
+	a.collector.init(a, a.logUploader.previousRun.Through)
 	st.SetArchiveObserver(a.collector.addRecord)
 	cl.HandleBroadcast(opArchive, a.handleReportRequest)
 	return a
@@ -99,7 +99,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, cfg Config) 
 
 // Start begins the background work.
 func (a *Archiver) Start() {
-	a.life.Go(a.tails.loop)
+	a.life.Go(a.logUploader.loop)
 	a.life.Go(a.maintenance.loop)
 	a.life.Go(a.releaseTombstonesOnLowDisk)
 }
@@ -113,17 +113,17 @@ func (a *Archiver) Close(ctx context.Context) error {
 	}
 	var lastErr error
 	for {
-		err := a.tails.flush(ctx, flushIfDue)
+		err := a.logUploader.flush(ctx, flushIfDue)
 		if err == nil {
-			err = a.maintenance.backfillAtClose(ctx)
+			err = a.maintenance.uploadBackupsAtClose(ctx)
 		}
 		if err == nil {
-			err = a.tails.flush(ctx, flushAtClose)
+			err = a.logUploader.flush(ctx, flushAtClose)
 		}
 		// Writes dropped from the upload buffer are an error only if this node still owns partitions. Otherwise the
 		// new owners archive them.
 		isOwner := a.store.Place().Owned.Len() > 0
-		if err == nil && isOwner && a.tails.overflowStream.Load() != 0 {
+		if err == nil && isOwner && a.logUploader.overflowStream.Load() != 0 {
 			return errWritesDropped
 		}
 		switch {

@@ -46,7 +46,7 @@ type auditSnapshot struct {
 
 // An auditResult holds the findings of a bucket audit that Status needs.
 type auditResult struct {
-	auditScope
+	streamAndPlacement
 	// caughtUpStreams identifies the members whose data is fully archived, by the IDs of their log streams. It is
 	// nil unless this node is one of them.
 	caughtUpStreams []uint64
@@ -57,32 +57,32 @@ type auditResult struct {
 	covered archive.Spans
 }
 
-func (a *Archiver) auditResult() auditResult {
+func (a *Archiver) lastAuditResult() auditResult {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.mu.auditResult
+	return a.mu.lastAuditResult
 }
 
 // IsCaughtUp reports whether the archive contains everything that it needs from this node, up to the node's last
 // log segment.
 func (a *Archiver) IsCaughtUp() bool {
-	known := a.auditResult()
-	return known.since != 0 && known.auditScope == a.auditScope()
+	known := a.lastAuditResult()
+	return known.since != 0 && known.streamAndPlacement == a.currentStreamAndPlacement()
 }
 
 var errVanished = errors.New("kvstore: objects that this node has just written are not in the archive; see that nothing else deletes there")
 
 // auditBucket uploads a log segment, refreshes the catalog and checks the archive's health. reports is in the order
 // of v.Nodes, and may be nil.
-func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
-	err := m.archiver.tails.flush(ctx, flushAlways)
+func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, reports []memberReport) (*auditSnapshot, error) {
+	err := m.archiver.logUploader.flush(ctx, flushAlways)
 	last := m.archiver.lastLogSegment()
-	now := auditScope{last.Stream, archive.PlacementNumberOf(v.Epoch)}
+	now := streamAndPlacement{last.Stream, archive.PlacementNumberOf(v.Epoch)}
 	if now != m.audited {
 		m.audited = now
 		m.behindSince = run.Now()
-		m.patched = nil
-		m.ownTails = nil
+		m.withIncremental = nil
+		m.ownSegments = nil
 	}
 	m.unfinished = false
 	if err != nil {
@@ -96,11 +96,11 @@ func (m *maintenance) auditBucket(ctx context.Context, v *cluster.View, reports 
 	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
 		// Force a reconnect, which uploads the ownership assignment again.
-		m.archiver.tails.connected.Store(false)
+		m.archiver.logUploader.connected.Store(false)
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
 	}
-	m.ownTails = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
+	m.ownSegments = slices.DeleteFunc(slices.Clone(s.history.Tails), func(t *archive.Upload) bool { return t.Stream != last.Stream })
 	if held := m.archiver.store.Hold.PinnedPoint(); held != nil && held.Stream != last.Stream && s.isLogArchivedThrough(held.Stream, held.Through) {
 		s.gap = held
 	}
@@ -155,7 +155,7 @@ func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64)
 
 // checkArchiveHealth returns an error if the archive has a problem that needs an operator, such as a second writing
 // cluster or a defect.
-func (m *maintenance) checkArchiveHealth(h *archive.History) error {
+func (m *maintenanceWorker) checkArchiveHealth(h *archive.History) error {
 	c := m.catalog
 	switch newest := c.Histories[len(c.Histories)-1]; {
 	case c.CheckNotForked() != nil:
@@ -181,7 +181,7 @@ func (m *maintenance) checkArchiveHealth(h *archive.History) error {
 
 // logHarmlessDefect logs the newest defect once. The defect needs no repair, but whatever deleted the object may
 // delete more.
-func (m *maintenance) logHarmlessDefect() {
+func (m *maintenanceWorker) logHarmlessDefect() {
 	if len(m.catalog.Defects) == 0 {
 		return
 	}
@@ -195,22 +195,22 @@ func (m *maintenance) logHarmlessDefect() {
 
 // fullyArchivedLogStreams returns the stream IDs of the members whose partitions are all fully archived, and the UIDs of
 // the other owners.
-func (s *auditSnapshot) fullyArchivedLogStreams() (streams, uncounted []uint64) {
-	isUncounted := make([]bool, len(s.Nodes))
+func (s *auditSnapshot) fullyArchivedLogStreams() (streams, laggingUIDs []uint64) {
+	isLagging := make([]bool, len(s.Nodes))
 	for p := range s.Ring.Partitions() {
-		counting := s.history.CaughtUpOwners(p)
+		caughtUp := s.history.CaughtUpOwners(p)
 		for _, i := range s.Ring.Owners(p) {
-			isUncounted[i] = isUncounted[i] || !slices.Contains(counting, s.Nodes[i].UID)
+			isLagging[i] = isLagging[i] || !slices.Contains(caughtUp, s.Nodes[i].UID)
 		}
 	}
 	for i, n := range s.Nodes {
-		if isUncounted[i] {
-			uncounted = append(uncounted, n.UID)
+		if isLagging[i] {
+			laggingUIDs = append(laggingUIDs, n.UID)
 		} else if last := s.history.LastTail(n.UID); last != nil {
 			streams = append(streams, last.Stream)
 		}
 	}
-	return streams, uncounted
+	return streams, laggingUIDs
 }
 
 func (s *auditSnapshot) isPruner() bool { return s.healthyUploaders[0] == s.self && s.Owned.Len() > 0 }
@@ -236,8 +236,8 @@ type uploadTask struct {
 	partitions ring.Set
 }
 
-// backfill makes one upload for the most urgent task, if there is any.
-func (m *maintenance) backfill(ctx context.Context, s *auditSnapshot) error {
+// uploadNextBackup makes one upload for the most urgent task, if there is any.
+func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *auditSnapshot) error {
 	tasks, isCaughtUp := m.planUploads(s)
 	m.publishAuditResult(s, isCaughtUp && s.bucketIsShared)
 	for _, c := range tasks {
@@ -246,7 +246,7 @@ func (m *maintenance) backfill(ctx context.Context, s *auditSnapshot) error {
 		}
 		done, err := m.runUploadTask(ctx, s.Place, c)
 		if c.kind == archive.Patch {
-			m.patched = m.patched.Union(done)
+			m.withIncremental = m.withIncremental.Union(done)
 		} else {
 			m.madeBase = true
 		}
@@ -263,8 +263,8 @@ const (
 	leaveAlone backfillAction = iota
 	// raiseHorizon makes the tombstone GC horizon advance, because an upload would be useless until then.
 	raiseHorizon
-	bridgeGap
-	makePatch
+	fillLogGap
+	makeIncremental
 	makeBase
 	renewBase
 )
@@ -272,30 +272,30 @@ const (
 // backfillConditions holds the inputs to the choice of a backfillAction that are the same for all partitions.
 type backfillConditions struct {
 	closing bool
-	// lastChance is set if the node is closing after its upload buffer overflowed. The other owners may not have
+	// closingAfterOverflow is set if the node is closing after its upload buffer overflowed. The other owners may not have
 	// archived the dropped writes either.
-	lastChance bool
+	closingAfterOverflow bool
 	// leavesToOthers is set if this node should not upload, because another owner may still do so.
 	leavesToOthers bool
 	// awaitsGCHorizon is set if the node has so much data that it should wait for the tombstone GC horizon to advance.
 	// Only one owner then has to upload that data.
 	awaitsGCHorizon bool
-	// tailsBegan is the start of this node's current stream of log segments, in Unix milliseconds.
-	tailsBegan int64
+	// logStreamBegan is the start of this node's current stream of log segments, in Unix milliseconds.
+	logStreamBegan int64
 	// rolledBackAt is nonzero if the node runs on a stale data directory. See savedState.PutBack.
 	rolledBackAt int64
 }
 
-func (m *maintenance) backfillConditions(s *auditSnapshot) backfillConditions {
+func (m *maintenanceWorker) backfillConditions(s *auditSnapshot) backfillConditions {
 	waited := run.Since(cmp.Or(m.behindSince, run.Now()))
 	c := backfillConditions{closing: m.archiver.life.Stopped()}
 	engine := m.archiver.store.Engine().Metrics()
-	c.tailsBegan = m.archiver.lastLogSegment().Began
+	c.logStreamBegan = m.archiver.lastLogSegment().Began
 	// A node that shuts down normally leaves backups to the other owners. If its upload buffer overflowed, it must
 	// save the dropped writes itself. It starts with an incremental backup, which stays usable if another owner
 	// uploads a base backup later.
-	c.lastChance = c.closing && m.archiver.tails.overflowStream.Load() != 0 && !s.Alone()
-	if !s.Alone() && !c.lastChance {
+	c.closingAfterOverflow = c.closing && m.archiver.logUploader.overflowStream.Load() != 0 && !s.Alone()
+	if !s.Alone() && !c.closingAfterOverflow {
 		c.leavesToOthers = c.closing || waited < waitForOtherOwners+m.archiver.Every
 		large := int64(engine.TableBytes)+engine.MemtableBytes > smallStoreBytes
 		isDown := func(n cluster.Node) bool { return !n.Up() }
@@ -336,29 +336,29 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 
 // chooseCatchUpAction chooses the action for a partition that this node has not fully archived. patched is true if
 // the node has already uploaded an incremental backup for it.
-func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, patched bool) backfillAction {
+func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, hasIncremental bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster no longer has. A
 	// restore would revive them, unless it starts from a base backup whose horizon is later than the rollback.
 	mayRevive := c.rolledBackAt != 0 && archive.StampMillis(min(state.ownHorizon, state.Horizon)) <= c.rolledBackAt
-	gapIsBridgeable := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
-	roundIsDue := c.awaitsGCHorizon && archive.StampMillis(state.ownHorizon) <= c.tailsBegan
-	patchSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
+	canFillGap := s.gap != nil && s.Ring.Changed(p) <= s.gap.Epoch
+	roundIsDue := c.awaitsGCHorizon && archive.StampMillis(state.ownHorizon) <= c.logStreamBegan
+	incrementalSuffices := state.HasBase && state.Uploaded && state.ownHorizon <= state.Horizon
 	switch {
 	case mayRevive && archive.StampMillis(state.ownHorizon) <= c.rolledBackAt:
 		return raiseHorizon
 	case mayRevive:
 		// An incremental backup cannot undo the rolled-back writes, so a new base backup is needed.
-	case gapIsBridgeable && !patched:
-		return bridgeGap
-	case c.lastChance && !patched:
-		return makePatch
+	case canFillGap && !hasIncremental:
+		return fillLogGap
+	case c.closingAfterOverflow && !hasIncremental:
+		return makeIncremental
 	case state.missedOwnerChange || c.leavesToOthers:
 		return leaveAlone
 	case roundIsDue && !state.Uploaded:
 		return raiseHorizon
-	case patchSuffices:
-		return makePatch
+	case incrementalSuffices:
+		return makeIncremental
 	}
 	if s.shouldUploadBaseBackup(p, state.caughtUpOwners) {
 		return makeBase
@@ -368,77 +368,77 @@ func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partit
 
 // planUploads returns the uploads to make, most urgent first. It also reports whether all of this node's partitions
 // are fully archived.
-func (m *maintenance) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp bool) {
-	bridge := uploadTask{kind: archive.Patch, job: pace.Archive, pin: s.gap, partitions: s.Ring.NewSet()}
-	patch := uploadTask{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
+func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCaughtUp bool) {
+	gapFill := uploadTask{kind: archive.Patch, job: pace.Archive, pin: s.gap, partitions: s.Ring.NewSet()}
+	incremental := uploadTask{kind: archive.Patch, job: pace.Archive, partitions: s.Ring.NewSet()}
 	base := uploadTask{kind: archive.Base, job: pace.Archive, partitions: s.Ring.NewSet()}
 	renewal := uploadTask{kind: archive.Base, job: pace.Routine, partitions: s.Ring.NewSet()}
-	needOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
+	statusOf := m.catalog.BackupStatusFunc(s.history, m.archiver.collector.now(), m.archiver.Keep)
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)
 	isCaughtUp = true
 	// hasMadeUp stays true if the writes that this node dropped from its buffer are now archived.
-	hasMadeUp := true
-	wakes := false
+	droppedWritesSaved := true
+	needsHigherHorizon := false
 	for p := range s.Owned.All() {
 		horizon := m.archiver.store.Horizons.ForPartition(p).Recorded
-		need := needOf(p, horizon)
+		status := statusOf(p, horizon)
 		state := partitionState{
-			BackupStatus:      need,
+			BackupStatus:      status,
 			partition:         p,
 			ownHorizon:        horizon,
 			caughtUpOwners:    s.history.CaughtUpOwners(p),
-			missedOwnerChange: need.OwnersSinceEpoch > s.Number,
+			missedOwnerChange: status.OwnersSinceEpoch > s.Number,
 		}
-		counts := need.HasBase && slices.Contains(state.caughtUpOwners, s.self)
-		if !counts {
+		isArchived := status.HasBase && slices.Contains(state.caughtUpOwners, s.self)
+		if !isArchived {
 			isCaughtUp = false
 			// A node that has missed a change of owners cannot catch up fully. One incremental backup is all that it
 			// can do, and that saves the writes that were dropped from its upload buffer.
-			hasMadeUp = hasMadeUp && state.missedOwnerChange && m.patched.Has(p)
+			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
-		if need.Suspect {
+		if status.Suspect {
 			// Treat the node as busy, so that the next bucket audit comes soon.
 			m.wroteAt = run.Now()
 		}
-		if incomplete.Has(p) || need.Recovering {
+		if incomplete.Has(p) || status.Recovering {
 			continue
 		}
 		var todo backfillAction
-		if counts {
+		if isArchived {
 			todo = c.chooseBackupRenewalAction(s, &state)
 		} else {
-			todo = c.chooseCatchUpAction(s, &state, m.patched.Has(p))
+			todo = c.chooseCatchUpAction(s, &state, m.withIncremental.Has(p))
 		}
 		switch todo {
 		case raiseHorizon:
-			wakes = true
-		case bridgeGap:
-			bridge.partitions.Add(p)
-		case makePatch:
-			patch.partitions.Add(p)
+			needsHigherHorizon = true
+		case fillLogGap:
+			gapFill.partitions.Add(p)
+		case makeIncremental:
+			incremental.partitions.Add(p)
 		case makeBase:
 			base.partitions.Add(p)
 		case renewBase:
 			renewal.partitions.Add(p)
 		}
 	}
-	if wakes && !c.closing {
+	if needsHigherHorizon && !c.closing {
 		m.triggerGCHorizonAdvance()
 	}
-	if hasMadeUp {
-		m.archiver.tails.overflowStream.CompareAndSwap(m.audited.stream, 0)
+	if droppedWritesSaved {
+		m.archiver.logUploader.overflowStream.CompareAndSwap(m.audited.stream, 0)
 	}
-	if bridge.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
-		m.archiver.tails.bridgedStream.Store(m.audited.stream)
+	if gapFill.partitions.Len() == 0 && !s.Owned.Overlaps(incomplete) {
+		m.archiver.logUploader.gapsFilledBeforeStream.Store(m.audited.stream)
 	}
-	bridge.gap, bridge.partitions = m.bridges.oldestGap(s, bridge.partitions)
-	return []uploadTask{bridge, patch, base, renewal}, isCaughtUp
+	gapFill.gap, gapFill.partitions = m.gapBackups.oldestGap(s, gapFill.partitions)
+	return []uploadTask{gapFill, incremental, base, renewal}, isCaughtUp
 }
 
 // triggerGCHorizonAdvance makes the tombstone GC horizons advance in an idle cluster, by issuing a timestamp as a
 // write would. It also schedules an early audit of the bucket.
-func (m *maintenance) triggerGCHorizonAdvance() {
+func (m *maintenanceWorker) triggerGCHorizonAdvance() {
 	// If this fails, the next bucket audit tries again.
 	_, _ = m.archiver.store.Clock.Next(m.archiver.life.Context(), 0, run.Now().Add(m.archiver.life.MaxRequest))
 	m.wroteAt = run.Now()
@@ -446,8 +446,8 @@ func (m *maintenance) triggerGCHorizonAdvance() {
 
 // publishAuditResult makes the result of a bucket audit available to Status. s is nil if the audit did not find
 // this node's log segments.
-func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
-	next := auditResult{auditScope: m.audited, at: m.archiver.collector.now()}
+func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
+	next := auditResult{streamAndPlacement: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
 		// Leave out earlier times, which may be pruned before the next bucket audit.
@@ -463,16 +463,16 @@ func (m *maintenance) publishAuditResult(s *auditSnapshot, isCaughtUp bool) {
 	}
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
-	m.archiver.mu.auditResult = next
+	m.archiver.mu.lastAuditResult = next
 	if !isCaughtUp && (s == nil || len(m.catalog.Defects) > 0) {
 		m.archiver.mu.reportedUntil = 0
 		m.archiver.mu.uploadedUntil = 0
 	}
 }
 
-// backfillAtClose uploads missing data during shutdown, without help from other members. It fills a gap in the
+// uploadBackupsAtClose uploads missing data during shutdown, without help from other members. It fills a gap in the
 // archived log, or uploads base backups if the node is alone or its upload buffer overflowed.
-func (m *maintenance) backfillAtClose(ctx context.Context) error {
+func (m *maintenanceWorker) uploadBackupsAtClose(ctx context.Context) error {
 	// IsCaughtUp reflects a buffer overflow only after the next log segment is uploaded, so ask the collector too.
 	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.ServesReadsInOwnCentre() {
 		return nil
@@ -480,7 +480,7 @@ func (m *maintenance) backfillAtClose(ctx context.Context) error {
 	for {
 		s, err := m.auditBucket(ctx, m.archiver.cluster.View(), nil)
 		if err == nil {
-			err = m.backfill(ctx, s)
+			err = m.uploadNextBackup(ctx, s)
 		}
 		if err != nil || !m.unfinished {
 			return err

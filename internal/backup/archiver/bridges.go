@@ -23,26 +23,26 @@ type logUploadProgress struct {
 	point  atomic.Pointer[store.PinPoint] // nil until a point is recorded
 }
 
-// A logGapBackup describes a partition's latest incremental backup that filled a gap in the archived log.
-type logGapBackup struct {
+// A gapFillingBackup describes a partition's latest incremental backup that filled a gap in the archived log.
+type gapFillingBackup struct {
 	from    *store.PinPoint
 	into    *logUploadProgress
 	through int64 // when the backup finished
 }
 
-// logGapBackups tracks the incremental backups with which this process has filled gaps in the archived log. The
+// gapFillTracker tracks the incremental backups with which this process has filled gaps in the archived log. The
 // entries are valid only while the tombstone retention pin stays at the same point.
-type logGapBackups struct {
+type gapFillTracker struct {
 	pin         *store.PinPoint
-	byPartition map[int]logGapBackup
+	byPartition map[int]gapFillingBackup
 }
 
 // recordBackup records an incremental backup of the given partitions. It discards the earlier entries if the
 // retention pin has moved.
-func (bs *logGapBackups) recordBackup(pin *store.PinPoint, partitions ring.Set, b logGapBackup) {
+func (bs *gapFillTracker) recordBackup(pin *store.PinPoint, partitions ring.Set, b gapFillingBackup) {
 	if bs.pin != pin {
 		bs.pin = pin
-		bs.byPartition = map[int]logGapBackup{}
+		bs.byPartition = map[int]gapFillingBackup{}
 	}
 	for p := range partitions.All() {
 		bs.byPartition[p] = b
@@ -50,7 +50,7 @@ func (bs *logGapBackups) recordBackup(pin *store.PinPoint, partitions ring.Set, 
 }
 
 // nextBackupStart returns the point from which the next incremental backup of partition p must start.
-func (bs *logGapBackups) nextBackupStart(s *auditSnapshot, p int) *store.PinPoint {
+func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.PinPoint {
 	b, isBridged := bs.byPartition[p]
 	if !isBridged || bs.pin != s.gap {
 		return s.gap
@@ -69,7 +69,7 @@ func (bs *logGapBackups) nextBackupStart(s *auditSnapshot, p int) *store.PinPoin
 
 // oldestGap returns the earliest unfilled gap in the archived log of the given partitions, and the partitions that
 // have this gap. gap is nil if the set is empty.
-func (bs *logGapBackups) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
+func (bs *gapFillTracker) oldestGap(s *auditSnapshot, partitions ring.Set) (gap *store.PinPoint, behind ring.Set) {
 	behind = s.Ring.NewSet()
 	for p := range partitions.All() {
 		own := bs.nextBackupStart(s, p)

@@ -69,7 +69,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.markEpochLocked()
+	c.recordEpochChangeLocked()
 	b := c.mu.batch
 	if archive.StampMillis(r.Max.Stamp) > c.mu.time || run.Since(c.mu.readAt) > clockReadInterval {
 		c.nowLocked()
@@ -85,7 +85,7 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 	b.Add(&r, c.mu.time)
 	if c.mu.idle || b.Bytes() >= c.a.BufferBytes/3 {
 		c.mu.idle = false
-		c.a.tails.wake.Set()
+		c.a.logUploader.wake.Set()
 	}
 }
 
@@ -113,10 +113,10 @@ func (c *recordCollector) now() int64 {
 func (a *Archiver) NoteEpochEntered() {
 	a.collector.mu.Lock()
 	defer a.collector.mu.Unlock()
-	a.collector.markEpochLocked()
+	a.collector.recordEpochChangeLocked()
 }
 
-func (c *recordCollector) markEpochLocked() {
+func (c *recordCollector) recordEpochChangeLocked() {
 	s := c.a.store
 	b := c.mu.batch
 	place := s.Place()
@@ -148,7 +148,7 @@ func (c *recordCollector) markEpochLocked() {
 	if c.a.cluster.Ready() {
 		c.nowLocked()
 	}
-	c.a.tails.wake.Set()
+	c.a.logUploader.wake.Set()
 }
 
 // endBatchLocked closes the current batch to new records. A batch spans at least a millisecond, so that the names
@@ -164,7 +164,7 @@ func (c *recordCollector) endBatchLocked() {
 func (c *recordCollector) swapBatch(next *logBatch) *logBatch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.markEpochLocked()
+	c.recordEpochChangeLocked()
 	b := c.mu.batch
 	next.Reset()
 	b.full = b.through != 0

@@ -165,26 +165,26 @@ type loader struct {
 	bytes    atomic.Int64
 }
 
-// A readFunc adds the records with tokens from lo to hi to in, and returns their total size.
-type readFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
+// A readRangeFunc adds the records with tokens from lo to hi to in, and returns their total size.
+type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // splitAndLoad divides the pending partitions into ranges, and loads the ranges concurrently.
 func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ring.Set) error) error {
 	pending := l.restorer.Store.Loading.PendingPartitions().List()
 	shares := slices.Collect(slices.Chunk(pending, len(pending)/l.restorer.loaders+1))
-	return loadConcurrently(ctx, shares, func(ctx context.Context, share []uint32) error {
-		return load(ctx, l.place.Ring.NewSet(share...))
+	return loadConcurrently(ctx, shares, func(ctx context.Context, toLoad []uint32) error {
+		return load(ctx, l.place.Ring.NewSet(toLoad...))
 	})
 }
 
 // loadConcurrently calls load concurrently for each set of partitions. The first error cancels the other calls. A
 // failed bucket request does not, because on a slow network that could waste minutes of work.
-func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.Context, []uint32) error) error {
+func loadConcurrently(ctx context.Context, partitionGroups [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var failedRequest atomic.Pointer[archive.BucketError]
-	run.ForEachParallel(len(shares), shares, func(share []uint32) {
-		err := load(ctx, share)
+	run.ForEachParallel(len(partitionGroups), partitionGroups, func(toLoad []uint32) {
+		err := load(ctx, toLoad)
 		if request, ok := errors.AsType[*archive.BucketError](err); ok {
 			failedRequest.Store(request)
 		} else if err != nil {
@@ -198,7 +198,7 @@ func loadConcurrently(ctx context.Context, shares [][]uint32, load func(context.
 }
 
 func (l *loader) loadFromBackups(ctx context.Context, copies *restore.BackupSet) error {
-	if l.restorer.originOf(copies) != l.origin {
+	if l.restorer.restorePointOf(copies) != l.origin {
 		return fmt.Errorf("%w: these are other backups than the restore began with; give all nodes the same", errs.Incompatible)
 	}
 	read := func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
@@ -211,7 +211,7 @@ func (l *loader) loadFromBackups(ctx context.Context, copies *restore.BackupSet)
 		l.restorer.Store.Clock.ForceAdvance(highest)
 		return bytes, err
 	}
-	return l.splitAndLoad(ctx, func(ctx context.Context, share ring.Set) error { return l.ingest(ctx, share, read) })
+	return l.splitAndLoad(ctx, func(ctx context.Context, toLoad ring.Set) error { return l.ingest(ctx, toLoad, read) })
 }
 
 func (l *loader) loadFromArchive(ctx context.Context) error {
@@ -284,17 +284,17 @@ func formatRanges(numbers []int) string {
 // nothing is missing up to the restored time.
 func (r *Restorer) PartialRestoreWarning() string { return *cmp.Or(r.partialWarning.Load(), new("")) }
 
-func (l *loader) loadFromView(ctx context.Context, share ring.Set) error {
+func (l *loader) loadFromView(ctx context.Context, toLoad ring.Set) error {
 	partitions := l.place.Ring
 	reader := l.view.NewReader(ctx, func(lo, hi uint64) bool {
 		p := partitions.Partition(lo)
-		for p < partitions.Partition(hi) && !share.Has(p) {
+		for p < partitions.Partition(hi) && !toLoad.Has(p) {
 			p++
 		}
-		return share.Has(p)
+		return toLoad.Has(p)
 	})
 	defer reader.Close()
-	return l.ingest(ctx, share, func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
+	return l.ingest(ctx, toLoad, func(in *lsm.Intake, lo, hi uint64) (bytes int, err error) {
 		err = reader.Read(lo, hi, archive.Sink{
 			Record: func(r *replica.KeyRecord) error {
 				rec, err := store.EngineRecord(r)
@@ -315,13 +315,13 @@ func (l *loader) loadFromView(ctx context.Context, share ring.Set) error {
 }
 
 // ingest reads the given partitions with read, and commits them to the store in chunks.
-func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) error {
-	for share.Len() > 0 && ctx.Err() == nil {
+func (l *loader) ingest(ctx context.Context, toLoad ring.Set, read readRangeFunc) error {
+	for toLoad.Len() > 0 && ctx.Err() == nil {
 		done := l.place.Ring.NewSet()
 		bytes := 0
 		until := run.Now().Add(chunkTime)
 		err := l.restorer.Store.Loading.Ingest(func(in *lsm.Intake) (ring.Set, error) {
-			for p := range share.All() {
+			for p := range toLoad.All() {
 				lo, hi := l.place.Tokens(p)
 				n, err := read(in, lo, hi)
 				if err != nil {
@@ -338,7 +338,7 @@ func (l *loader) ingest(ctx context.Context, share ring.Set, read readFunc) erro
 		if err != nil {
 			return err
 		}
-		share = share.Without(done)
+		toLoad = toLoad.Without(done)
 		l.restorer.lastLoadError.Store(nil)
 		l.restorer.Life.Logger.Info("kvstore: "+l.restorer.Progress().Error(), "bytes", l.bytes.Add(int64(bytes)))
 	}

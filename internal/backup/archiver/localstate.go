@@ -101,15 +101,15 @@ func (l *LocalState) update(edit func(*savedState)) {
 
 // isOlderThan reports whether the data directory was rolled back to a state from before this node uploaded the
 // given log segment.
-func (r savedState) isOlderThan(tail *archive.Upload) bool {
-	switch tail.Start {
+func (r savedState) isOlderThan(segment *archive.Upload) bool {
+	switch segment.Start {
 	case 0:
 		// Version 0.4.0 did not record which run wrote a log segment.
 		return false
 	case r.Start:
-		return tail.Reached > r.Ceiling || (tail.Closed && !r.Closing)
+		return segment.Reached > r.Ceiling || (segment.Closed && !r.Closing)
 	}
-	return tail.Through >= r.Since
+	return segment.Through >= r.Since
 }
 
 var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of its directory, " +
@@ -118,36 +118,36 @@ var errStaleDirectory = errors.New("kvstore: this node runs on an older copy of 
 
 // detectStaleDirectory checks, once per run, whether the data directory was replaced by an older copy. last names
 // the node's newest log segment, or is zero.
-func (t *logUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
-	known := t.archiver.LocalState.get()
-	if known.Start == t.archiver.store.Self.Actor {
+func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Name) error {
+	known := up.archiver.LocalState.get()
+	if known.Start == up.archiver.store.Self.Actor {
 		return nil
 	}
 	isOlder := last.Cluster != "" && known.IsBackup
 	if last.Cluster != "" && !isOlder {
-		tail, err := t.archiver.Remote.ReadHeader(ctx, last)
+		segment, err := up.archiver.Remote.ReadHeader(ctx, last)
 		if _, isDefect := errors.AsType[*archive.Defect](err); err != nil && !isDefect {
 			return err
 		}
-		isOlder = err == nil && known.isOlderThan(tail)
+		isOlder = err == nil && known.isOlderThan(segment)
 	}
 	if isOlder || known.IsBackup || known.PutBack != 0 {
-		if err := t.checkMembershipNotRolledBack(ctx); err != nil {
+		if err := up.checkMembershipNotRolledBack(ctx); err != nil {
 			return err
 		}
 	}
 	if isOlder {
 		// Forget the log position from which the next incremental backup would continue, and release its
 		// tombstones. That log contains writes that were rolled back.
-		if err := t.archiver.store.Hold.Release(); err != nil {
+		if err := up.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
-		t.previousRun = store.ArchivedTail{}
-		t.archiver.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
+		up.previousRun = store.ArchivedTail{}
+		up.archiver.life.Logger.Warn("kvstore: the archive is ahead of this node's directory, which is an older copy; it gets new bases")
 	}
-	now := max(t.archiver.collector.now(), last.Through+1)
-	t.archiver.LocalState.update(func(r *savedState) {
-		r.Start = t.archiver.store.Self.Actor
+	now := max(up.archiver.collector.now(), last.Through+1)
+	up.archiver.LocalState.update(func(r *savedState) {
+		r.Start = up.archiver.store.Self.Actor
 		r.Since = now
 		r.Ceiling = 0
 		r.Closing = false
@@ -161,12 +161,12 @@ func (t *logUploader) detectStaleDirectory(ctx context.Context, last archive.Nam
 
 // checkMembershipNotRolledBack returns an error if the whole cluster was rolled back to before a membership change.
 // New base backups cannot fix that, because the archive would still expect log segments from the later owners.
-func (t *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
-	catalog, err := t.archiver.Remote.EmptyCatalog().Refresh(ctx)
+func (up *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
+	catalog, err := up.archiver.Remote.EmptyCatalog().Refresh(ctx)
 	if err != nil {
 		return err
 	}
-	epoch := t.archiver.store.Place().Epoch
+	epoch := up.archiver.store.Place().Epoch
 	if h := catalog.History(archive.ClusterIDOf(epoch)); h != nil && !h.IsConsistentWithEpoch(epoch) {
 		return wording.Errorf("%w: the cluster was put back to before a change of its members, which its archive cannot follow; "+
 			"give all members an empty directory or prefix as {Options.Archive|--archive}", errs.Incompatible)
@@ -177,24 +177,24 @@ func (t *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 // warnIfArchiveVanished warns if this node has archived before but the bucket has no objects of the cluster. A
 // different bucket is assumed to be intended, and is only logged. The same directory is reported as an error,
 // because its volume is probably not mounted.
-func (t *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
-	known := t.archiver.LocalState.get()
-	dir := t.archiver.Remote.Directory()
+func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
+	known := up.archiver.LocalState.get()
+	dir := up.archiver.Remote.Directory()
 	switch {
-	case listing.HasCluster(cluster) || (!known.Stored && t.previousRun.Stream == 0):
+	case listing.HasCluster(cluster) || (!known.Stored && up.previousRun.Stream == 0):
 	case dir != "" && dir == known.Directory:
-		t.archiver.recordStageResult(stageFindEarlierUploads, fmt.Errorf("kvstore: all that was archived to %s has gone, "+
+		up.archiver.recordStageResult(stageFindEarlierUploads, fmt.Errorf("kvstore: all that was archived to %s has gone, "+
 			"and is written there anew; "+
 			"if its volume is not mounted, stop this node, move the new files onto the volume, mount it, and start the node; "+
 			"if it is lost, restart this node", dir))
 	default:
-		t.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; " +
+		up.archiver.life.Logger.Warn("kvstore: the archive has nothing of what this node has archived before, and begins anew; " +
 			"unless that is meant, check its address and volume")
 	}
 }
 
 // checkRestoreSource records an error if the source for automatic restores cannot read what this node archives.
-func (m *maintenance) checkRestoreSource(ctx context.Context, last *archive.Upload) {
+func (m *maintenanceWorker) checkRestoreSource(ctx context.Context, last *archive.Upload) {
 	if m.archiver.AutoRestoreSource == nil || m.sourceCompared {
 		return
 	}

@@ -33,13 +33,13 @@ const (
 // errInterrupted ends routine work when a bucket audit is more urgent.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// An auditScope identifies this node's current log stream and the current ownership assignment. When either
+// An streamAndPlacement identifies this node's current log stream and the current ownership assignment. When either
 // changes, the bucket must be audited again.
-type auditScope struct{ stream, placement uint64 }
+type streamAndPlacement struct{ stream, placement uint64 }
 
-// maintenance audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
+// maintenanceWorker audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
 // are owned by loop, and by Close after loop has returned.
-type maintenance struct {
+type maintenanceWorker struct {
 	archiver *Archiver
 	wake     run.Signal
 	// auditWanted requests a bucket audit, because an upload has failed or another member has uploaded a base
@@ -49,22 +49,22 @@ type maintenance struct {
 	catalog *archive.Catalog
 	pruner  archive.Pruner
 
-	audited   auditScope
+	audited   streamAndPlacement
 	auditedAt time.Time
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
 	wroteAt     time.Time
 	// unfinished is set if the last bucket audit left work to do.
 	unfinished bool
-	// patched holds the partitions for which this node has uploaded an incremental backup since its log last broke
+	// withIncremental holds the partitions for which this node has uploaded an incremental backup since its log last broke
 	// off or the owners changed.
-	patched ring.Set
-	// ownTails lists this node's uploaded log segments, from the log stream that the last bucket audit examined.
-	ownTails []*archive.Upload
+	withIncremental ring.Set
+	// ownSegments lists this node's uploaded log segments, from the log stream that the last bucket audit examined.
+	ownSegments []*archive.Upload
 
-	bridges logGapBackups
-	// uploads adapts the size limit of base and incremental backups to recent failures.
-	uploads pace.Allowance
+	gapBackups gapFillTracker
+	// uploadSizeLimit adapts the size limit of base and incremental backups to recent failures.
+	uploadSizeLimit pace.Allowance
 
 	// madeBase is set when this node starts to upload a base backup. It is cleared once the node has nothing left
 	// to upload.
@@ -80,11 +80,11 @@ type maintenance struct {
 	lastLoggedDefect string
 }
 
-func (a *Archiver) auditScope() auditScope {
-	return auditScope{a.lastLogSegment().Stream, a.collector.placementNumber()}
+func (a *Archiver) currentStreamAndPlacement() streamAndPlacement {
+	return streamAndPlacement{a.lastLogSegment().Stream, a.collector.placementNumber()}
 }
 
-func (m *maintenance) loop() {
+func (m *maintenanceWorker) loop() {
 	ctx := m.archiver.life.Context()
 	for next := run.Forever; ; next = m.nextAuditTime() {
 		wakeAt := next
@@ -96,7 +96,7 @@ func (m *maintenance) loop() {
 			return
 		}
 		wanted := m.auditWanted.Swap(false)
-		isDue := wanted || m.archiver.auditScope() != m.audited || !run.Now().Before(next)
+		isDue := wanted || m.archiver.currentStreamAndPlacement() != m.audited || !run.Now().Before(next)
 		if !isDue {
 			isDue = m.pollForBucketChanges(ctx)
 		}
@@ -106,9 +106,9 @@ func (m *maintenance) loop() {
 			m.requestUploadsFromMembers(ctx, m.archiver.cluster.View(), run.Since(m.auditedAt))
 		}
 		m.takeNewLogSegments()
-		if archive.NextTailsToCompact(m.ownTails, false, m.archiver.Keep) != nil {
+		if archive.NextTailsToCompact(m.ownSegments, false, m.archiver.Keep) != nil {
 			var err error
-			m.ownTails, err = m.compactLogSegments(ctx, m.ownTails, false)
+			m.ownSegments, err = m.compactLogSegments(ctx, m.ownSegments, false)
 			m.handleCleanupResult(ctx, err)
 		}
 	}
@@ -117,7 +117,7 @@ func (m *maintenance) loop() {
 // pollForBucketChanges is a cheap check of the bucket for an idle node, whose full audits are hours apart. It
 // reports whether another cluster has written to the bucket, or an upload has disappeared. Other nodes' log
 // segments are ignored, because they disappear whenever they are compacted.
-func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
+func (m *maintenanceWorker) pollForBucketChanges(ctx context.Context) (changed bool) {
 	last := m.archiver.lastLogSegment()
 	if !last.Idle || min(run.Since(m.auditedAt), run.Since(m.polledAt)) < archive.Heartbeat/2 {
 		return false
@@ -133,10 +133,10 @@ func (m *maintenance) pollForBucketChanges(ctx context.Context) (changed bool) {
 		return n.Cluster == last.Cluster && n.Kind != archive.Tail && !listing.HasObject(n)
 	})
 	isUnlisted := func(t *archive.Upload) bool { return !listing.HasObject(t.Name) }
-	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownTails, isUnlisted)
+	return foreign.Cluster != "" || gone.Cluster != "" || slices.ContainsFunc(m.ownSegments, isUnlisted)
 }
 
-func (m *maintenance) nextAuditTime() time.Time {
+func (m *maintenanceWorker) nextAuditTime() time.Time {
 	owners := time.Duration(m.archiver.store.Place().Voters())
 	pause := idleAuditInterval * owners
 	switch {
@@ -157,13 +157,13 @@ func backOff(lasted time.Duration) time.Duration {
 
 // auditAndRepair audits the archive and uploads at most one missing base or incremental backup. If nothing is
 // missing, one node of the cluster also prunes.
-func (m *maintenance) auditAndRepair(ctx context.Context) {
+func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	defer func() { m.auditedAt = run.Now() }()
 	v := m.archiver.cluster.View()
 	reports := m.archiver.collectReports(ctx, v, m.archiver.collector.now())
 	s, err := m.auditBucket(ctx, v, reports)
 	if err == nil {
-		err = m.backfill(ctx, s)
+		err = m.uploadNextBackup(ctx, s)
 	}
 	m.archiver.recordStageResult(stageBackfill, err)
 	if err != nil {
@@ -187,8 +187,8 @@ func (m *maintenance) auditAndRepair(ctx context.Context) {
 // become restorable. It also asks those in toNotify to check the bucket for missing data. Idle members would do
 // neither for a long time. A member that stays behind is asked again later; waited is how long this node has been
 // asking.
-func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
-	since := m.archiver.auditResult().since
+func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
+	since := m.archiver.lastAuditResult().since
 	isOwed := false
 	var unheard []uint64
 	for i, r := range m.archiver.collectReports(ctx, v, since, m.toNotify...) {
@@ -206,12 +206,12 @@ func (m *maintenance) requestUploadsFromMembers(ctx context.Context, v *cluster.
 
 // handleCleanupResult records the result of compaction or pruning. If they found a defective object, it schedules a
 // bucket audit to replace the data.
-func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
+func (m *maintenanceWorker) handleCleanupResult(ctx context.Context, err error) {
 	if defect, ok := errors.AsType[*archive.Defect](err); ok {
 		var without *archive.Catalog
 		without, err = m.catalog.RefreshExcludingDefect(ctx, defect)
 		m.catalog = cmp.Or(without, m.catalog)
-		m.ownTails = nil
+		m.ownSegments = nil
 		m.unfinished = err == nil
 	}
 	m.archiver.recordStageResult(stageCleanup, err)
@@ -219,9 +219,9 @@ func (m *maintenance) handleCleanupResult(ctx context.Context, err error) {
 
 // pruneAndCompact prunes the archive, and compacts the segments of logs that are no longer written to, including
 // those of earlier clusters.
-func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
+func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View, h *archive.History) error {
 	m.pruner.Pause = m.newInterruptiblePacer(ctx, pace.Routine)
-	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.auditResult().at); err != nil {
+	if err := m.pruner.Prune(ctx, m.catalog, h.Cluster, m.archiver.lastAuditResult().at); err != nil {
 		return err
 	}
 	ended := map[uint64][]*archive.Upload{}
@@ -246,54 +246,54 @@ func (m *maintenance) pruneAndCompact(ctx context.Context, v *cluster.View, h *a
 	return nil
 }
 
-// takeNewLogSegments adds the recently uploaded log segments to ownTails.
-func (m *maintenance) takeNewLogSegments() {
+// takeNewLogSegments adds the recently uploaded log segments to ownSegments.
+func (m *maintenanceWorker) takeNewLogSegments() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
-	for _, t := range m.archiver.mu.newTails {
-		if t.Stream == m.audited.stream && (len(m.ownTails) == 0 || t.From >= m.ownTails[len(m.ownTails)-1].Through) {
-			m.ownTails = append(m.ownTails, t)
+	for _, t := range m.archiver.mu.newSegments {
+		if t.Stream == m.audited.stream && (len(m.ownSegments) == 0 || t.From >= m.ownSegments[len(m.ownSegments)-1].Through) {
+			m.ownSegments = append(m.ownSegments, t)
 		}
 		if t.Bytes > 0 {
 			m.wroteAt = run.Now()
 		}
 	}
-	m.archiver.mu.newTails = nil
+	m.archiver.mu.newSegments = nil
 }
 
 // compactLogSegments compacts the log segments of one stream, deletes the inputs, and returns the segments that
 // remain.
-func (m *maintenance) compactLogSegments(ctx context.Context, tails []*archive.Upload, ended bool) ([]*archive.Upload, error) {
+func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*archive.Upload, ended bool) ([]*archive.Upload, error) {
 	for {
-		inputs := archive.NextTailsToCompact(tails, ended, m.archiver.Keep)
+		inputs := archive.NextTailsToCompact(segments, ended, m.archiver.Keep)
 		if inputs == nil {
-			return tails, nil
+			return segments, nil
 		}
 		compacted, err := m.archiver.Remote.CompactTails(ctx, inputs, m.archiver.newRandomID(), m.newInterruptiblePacer(ctx, pace.Routine))
 		if err != nil {
-			return tails, err
+			return segments, err
 		}
 		for i := 0; i < len(inputs) && err == nil; i++ {
 			err = m.archiver.Remote.Delete(ctx, inputs[i])
 		}
-		first := slices.Index(tails, inputs[0])
-		tails = slices.Replace(tails, first, first+len(inputs), compacted)
+		first := slices.Index(segments, inputs[0])
+		segments = slices.Replace(segments, first, first+len(inputs), compacted)
 		if err != nil || (!ended && !m.unfinished && run.Now().After(m.nextAuditTime())) {
-			return tails, err
+			return segments, err
 		}
 	}
 }
 
 // newInterruptiblePacer is like newPacer, but its function returns errInterrupted when the last bucket audit is out
 // of date. It also speeds the job up while log segments are waiting to be compacted.
-func (m *maintenance) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
+func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
 	pause := m.archiver.newPacer(ctx)
 	return func() error {
-		if m.archiver.auditScope() != m.audited {
+		if m.archiver.currentStreamAndPlacement() != m.audited {
 			return errInterrupted
 		}
 		m.archiver.mu.Lock()
-		waiting := len(m.archiver.mu.newTails)
+		waiting := len(m.archiver.mu.newSegments)
 		m.archiver.mu.Unlock()
 		if waiting > archive.TailsPerCompaction {
 			return pause(pace.Archive)

@@ -56,7 +56,7 @@ type Restorer struct {
 	loaders  int
 	choosing sync.Once
 	choice   atomic.Pointer[restorePointChoice]
-	catalog  *archive.Catalog // owned by the goroutine that runs chooseOrigin
+	catalog  *archive.Catalog // owned by the goroutine that runs chooseRestorePoint
 	// quietCatalog is the bucket's contents when the old cluster was last confirmed to have stopped uploading.
 	quietCatalog   *archive.Catalog
 	lastLoadError  atomic.Pointer[error]
@@ -92,7 +92,7 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 	r.choosing.Do(func() {
 		r.choice.Store(&restorePointChoice{err: notReadyError{errors.New("it is looking at the archive or the backups")}})
 		if mayWait {
-			r.chooseOrigin()
+			r.chooseRestorePoint()
 		} else {
 			r.Life.Go(r.chooseOriginLoop)
 		}
@@ -104,11 +104,11 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
 }
 
-// chooseOriginLoop repeats chooseOrigin until the cluster has formed, because the other initial members may start
+// chooseOriginLoop repeats chooseRestorePoint until the cluster has formed, because the other initial members may start
 // much later. Backups do not change, so for them one success is enough.
 func (r *Restorer) chooseOriginLoop() {
 	for r.Store.Place() == nil && !r.Life.Stopped() {
-		r.chooseOrigin()
+		r.chooseRestorePoint()
 		if r.choice.Load().err == nil && (r.Source == nil || r.Source.Remote == nil) {
 			return
 		}
@@ -116,15 +116,15 @@ func (r *Restorer) chooseOriginLoop() {
 	}
 }
 
-func (r *Restorer) chooseOrigin() {
+func (r *Restorer) chooseRestorePoint() {
 	var c restorePointChoice
 	ctx := r.Life.Context()
 	switch {
 	case r.Source == nil:
 	case r.Source.Remote == nil:
-		c.origin, c.err = r.originFromBackups()
+		c.origin, c.err = r.restorePointFromBackups()
 	default:
-		c.origin, c.err = r.originFromArchive(ctx)
+		c.origin, c.err = r.restorePointFromArchive(ctx)
 	}
 	if c.err == nil && r.Archiver != nil {
 		c.err = r.checkTargetArchive(ctx, c.origin)
@@ -165,15 +165,15 @@ func (r *Restorer) withBackups(use func(*restore.BackupSet) error) error {
 	return use(copies)
 }
 
-func (r *Restorer) originFromBackups() (o archive.Origin, err error) {
+func (r *Restorer) restorePointFromBackups() (o archive.Origin, err error) {
 	err = r.withBackups(func(c *restore.BackupSet) error {
-		o = r.originOf(c)
+		o = r.restorePointOf(c)
 		return nil
 	})
 	return o, err
 }
 
-func (r *Restorer) originOf(c *restore.BackupSet) archive.Origin {
+func (r *Restorer) restorePointOf(c *restore.BackupSet) archive.Origin {
 	return archive.Origin{
 		Cluster: archive.ClusterIDOf(c.Epoch),
 		Asked:   r.Source.At,
@@ -182,7 +182,7 @@ func (r *Restorer) originOf(c *restore.BackupSet) archive.Origin {
 	}
 }
 
-func (r *Restorer) originFromArchive(ctx context.Context) (o archive.Origin, err error) {
+func (r *Restorer) restorePointFromArchive(ctx context.Context) (o archive.Origin, err error) {
 	if r.catalog == nil {
 		r.catalog = r.Source.Remote.EmptyCatalog()
 	}

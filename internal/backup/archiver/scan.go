@@ -41,44 +41,44 @@ type partitionScanner struct {
 
 // runUploadTask uploads one base or incremental backup with the first partitions of a task, and returns the
 // partitions that it included.
-func (m *maintenance) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
+func (m *maintenanceWorker) runUploadTask(ctx context.Context, place *store.Place, c uploadTask) (ring.Set, error) {
 	s := partitionScanner{
 		Writer: m.archiver.Remote.NewWriter(ctx, m.archiver.newUploadName(c.kind, m.audited.stream, m.archiver.collector.now())),
 		store:  m.archiver.store,
 	}
 	defer s.Abandon()
-	step := m.uploads.Next()
+	step := m.uploadSizeLimit.Next()
 	began := run.Now()
-	end := m.archiver.tails.end.Load()
-	done, err := m.uploadPartitions(ctx, &s, place, c, uploadLimit(step))
+	end := m.archiver.logUploader.progress.Load()
+	done, err := m.uploadPartitions(ctx, &s, place, c, maxUploadBytes(step))
 	if err != nil {
 		m.lowerUploadSizeLimit(s.Bytes)
 		return nil, err
 	}
-	if s.Bytes >= uploadLimit(step) {
-		m.uploads.Answered(step, run.Since(began), uploadTime)
+	if s.Bytes >= maxUploadBytes(step) {
+		m.uploadSizeLimit.Answered(step, run.Since(began), uploadTime)
 	}
 	if c.gap != nil && end.stream == m.audited.stream {
-		m.bridges.recordBackup(c.pin, done, logGapBackup{from: c.gap, into: end, through: s.Through})
+		m.gapBackups.recordBackup(c.pin, done, gapFillingBackup{from: c.gap, into: end, through: s.Through})
 	}
 	return done, nil
 }
 
-func uploadLimit(step pace.Step) int64 {
+func maxUploadBytes(step pace.Step) int64 {
 	_, size := step.Shape(1, uploadBytes, 0)
 	return int64(size)
 }
 
 // lowerUploadSizeLimit limits the next uploads to half the size at which an upload failed. Otherwise an upload that takes
 // longer than the time between two write bursts or outages would never finish.
-func (m *maintenance) lowerUploadSizeLimit(failedAt int64) {
-	for step := m.uploads.Next(); failedAt > 0 && uploadLimit(step) > failedAt/2 && !step.IsLast(); step = m.uploads.Next() {
-		m.uploads.TimedOut(step)
+func (m *maintenanceWorker) lowerUploadSizeLimit(failedAtBytes int64) {
+	for step := m.uploadSizeLimit.Next(); failedAtBytes > 0 && maxUploadBytes(step) > failedAtBytes/2 && !step.IsLast(); step = m.uploadSizeLimit.Next() {
+		m.uploadSizeLimit.TimedOut(step)
 	}
 }
 
 // uploadPartitions adds the task's partitions to s until it has limit bytes, and then finishes the upload.
-func (m *maintenance) uploadPartitions(
+func (m *maintenanceWorker) uploadPartitions(
 	ctx context.Context, s *partitionScanner, place *store.Place, c uploadTask, limit int64,
 ) (ring.Set, error) {
 	s.Epoch = place.Number
@@ -111,7 +111,7 @@ func (m *maintenance) uploadPartitions(
 	if _, err := s.Finish(); err != nil {
 		return nil, err
 	}
-	m.archiver.tails.lastScanEnd.Store(s.Through)
+	m.archiver.logUploader.lastBackupEnd.Store(s.Through)
 	m.archiver.life.Logger.Debug("kvstore: archived", "kind", c.kind, "partitions", done.Len(), "bytes", s.Bytes)
 	return done, nil
 }

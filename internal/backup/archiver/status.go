@@ -55,7 +55,7 @@ type memberReport struct {
 
 func (a *Archiver) localReport() memberReport {
 	last := a.lastLogSegment()
-	known := a.auditResult()
+	known := a.lastAuditResult()
 	r := memberReport{Through: last.Through, Current: last.Through, Stream: last.Stream, Placement: known.placement, Audited: known.at,
 		Covered: known.covered[max(len(known.covered)-maxSpans, 0):]}
 	if last.Idle {
@@ -65,7 +65,7 @@ func (a *Archiver) localReport() memberReport {
 			r.Current = min(now, last.Through+archive.Heartbeat.Milliseconds())
 		}
 	}
-	if known.auditScope == (auditScope{last.Stream, a.collector.placementNumber()}) {
+	if known.streamAndPlacement == (streamAndPlacement{last.Stream, a.collector.placementNumber()}) {
 		r.Since = known.since
 		r.Counting = known.caughtUpStreams
 	}
@@ -100,16 +100,16 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 // requestLogUploadThrough makes this node upload a log segment that reaches the given time. The time is capped to
 // what another member's clock could show.
 func (a *Archiver) requestLogUploadThrough(through int64) {
-	if last := a.lastLogSegment().Through; last != 0 && through > max(last, a.tails.requestedThrough.Load()) {
-		a.tails.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
-		a.tails.wake.Set()
+	if last := a.lastLogSegment().Through; last != 0 && through > max(last, a.logUploader.requestedThrough.Load()) {
+		a.logUploader.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
+		a.logUploader.wake.Set()
 	}
 }
 
 // collectReports asks all members for their reports, and returns them in the order of v.Nodes. A member that does
 // not answer gets an empty report.
-func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, tailThrough int64, toAudit ...uint64) []memberReport {
-	key := binary.LittleEndian.AppendUint64(nil, uint64(tailThrough))
+func (a *Archiver) collectReports(ctx context.Context, v *cluster.View, uploadThrough int64, toAudit ...uint64) []memberReport {
+	key := binary.LittleEndian.AppendUint64(nil, uint64(uploadThrough))
 	own := make(chan cluster.Answer, 1)
 	for _, uid := range toAudit {
 		key = binary.LittleEndian.AppendUint64(key, uid)

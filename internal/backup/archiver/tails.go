@@ -18,9 +18,9 @@ const (
 	maxRetryDelay = 2 * time.Second
 	// refusedRetryDelay is the delay after an error that needs an operator, such as a wrong key.
 	refusedRetryDelay = time.Minute
-	// emptyTailsUntilIdle is the number of empty log segments that are uploaded after the last write, at doubling
+	// emptySegmentsUntilIdle is the number of empty log segments that are uploaded after the last write, at doubling
 	// intervals. The last of them declares the node idle.
-	emptyTailsUntilIdle = 3
+	emptySegmentsUntilIdle = 3
 	// minPinInterval is the minimum time between two updates of the point up to which the store may purge
 	// tombstones. Each update writes a file.
 	minPinInterval = 10 * time.Second
@@ -41,16 +41,16 @@ type logUploader struct {
 	wake     run.Signal
 	// requestedThrough is the time through which a member has asked this node to upload a log segment.
 	requestedThrough atomic.Int64
-	// lastScanEnd is the end time of this node's latest base or incremental backup.
-	lastScanEnd atomic.Int64
-	// bridgedStream is the ID of the latest log stream whose preceding gaps have all been filled by incremental
+	// lastBackupEnd is the end time of this node's latest base or incremental backup.
+	lastBackupEnd atomic.Int64
+	// gapsFilledBeforeStream is the ID of the latest log stream whose preceding gaps have all been filled by incremental
 	// backups.
-	bridgedStream atomic.Uint64
+	gapsFilledBeforeStream atomic.Uint64
 	// overflowStream is the ID of the log stream that began after the upload buffer overflowed. It is reset to 0
 	// once the dropped records are archived.
 	overflowStream atomic.Uint64
-	// end records how far the current log stream has been uploaded while an earlier gap remains unfilled.
-	end atomic.Pointer[logUploadProgress]
+	// progress records how far the current log stream has been uploaded while an earlier gap remains unfilled.
+	progress atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
 	// upload its ownership assignment again.
 	connected atomic.Bool
@@ -63,97 +63,97 @@ type logUploader struct {
 	stream        store.ArchivedTail
 	lastPlacement uint64
 	sending, free *logBatch
-	// emptyTailCount is the number of consecutive log segments without changes.
-	emptyTailCount       int
+	// emptySegmentCount is the number of consecutive log segments without changes.
+	emptySegmentCount    int
 	sentAt, pinSampledAt time.Time
 }
 
-func (t *logUploader) loop() {
-	ctx := t.archiver.life.Context()
+func (up *logUploader) loop() {
+	ctx := up.archiver.life.Context()
 	retry := minRetryDelay
-	for !t.archiver.life.Stopped() {
-		next := run.Now().Add(t.archiver.Every + t.archiver.store.Self.Jitter())
+	for !up.archiver.life.Stopped() {
+		next := run.Now().Add(up.archiver.Every + up.archiver.store.Self.Jitter())
 		var err error
 		switch {
-		case !t.archiver.collector.hasEverStoredPartitions():
-		case t.archiver.cluster.Ready() || t.archiver.lastLogSegment().Through != 0:
-			err = t.flush(ctx, flushIfDue)
-			t.archiver.recordStageResult(stageSend, err)
+		case !up.archiver.collector.hasEverStoredPartitions():
+		case up.archiver.cluster.Ready() || up.archiver.lastLogSegment().Through != 0:
+			err = up.flush(ctx, flushIfDue)
+			up.archiver.recordStageResult(stageSend, err)
 		default:
-			next = run.Now().Add(minRetryDelay + t.archiver.store.Self.Jitter())
+			next = run.Now().Add(minRetryDelay + up.archiver.store.Self.Jitter())
 		}
 		switch {
 		case err == nil:
 			retry = minRetryDelay
-			_, _ = run.Wait(ctx, next, t.wake)
+			_, _ = run.Wait(ctx, next, up.wake)
 		case errs.Is(err, errs.Incompatible):
-			t.archiver.life.Pause(refusedRetryDelay)
+			up.archiver.life.Pause(refusedRetryDelay)
 		default:
-			t.archiver.maintenance.auditWanted.Store(true)
-			t.archiver.life.Pause(retry)
+			up.archiver.maintenance.auditWanted.Store(true)
+			up.archiver.life.Pause(retry)
 			retry = min(2*retry, maxRetryDelay)
 		}
 	}
 }
 
 // flush uploads everything that the node has logged so far.
-func (t *logUploader) flush(ctx context.Context, when flushMode) error {
-	if err := t.busy.LockBefore(ctx, run.Forever); err != nil {
+func (up *logUploader) flush(ctx context.Context, when flushMode) error {
+	if err := up.busy.LockBefore(ctx, run.Forever); err != nil {
 		return err
 	}
-	defer t.busy.Unlock()
-	if err := t.connect(ctx); err != nil {
+	defer up.busy.Unlock()
+	if err := up.connect(ctx); err != nil {
 		return err
 	}
 	if when == flushAtClose {
-		t.archiver.LocalState.update(func(r *savedState) { r.Closing = true })
+		up.archiver.LocalState.update(func(r *savedState) { r.Closing = true })
 	}
-	if t.sending != nil {
-		if err := t.send(ctx, false); err != nil {
+	if up.sending != nil {
+		if err := up.uploadBatch(ctx, false); err != nil {
 			return err
 		}
 	}
-	var hold *store.PinPoint
-	if when == flushAtClose || run.Since(t.pinSampledAt) >= minPinInterval {
-		hold = t.archiver.store.Hold.CapturePoint()
-		t.pinSampledAt = run.Now()
+	var pinPoint *store.PinPoint
+	if when == flushAtClose || run.Since(up.pinSampledAt) >= minPinInterval {
+		pinPoint = up.archiver.store.Hold.CapturePoint()
+		up.pinSampledAt = run.Now()
 	}
-	if when == flushIfDue && !t.isUploadDue() {
-		t.advanceRetentionPin(hold)
+	if when == flushIfDue && !up.isUploadDue() {
+		up.advanceRetentionPin(pinPoint)
 		return nil
 	}
-	t.sending = t.archiver.collector.swapBatch(t.free)
-	if !t.sending.full {
+	up.sending = up.archiver.collector.swapBatch(up.free)
+	if !up.sending.full {
 		// Advance the retention pin, which lets the store purge tombstones, only if the buffer did not overflow.
 		// After an overflow, an incremental backup must start from the old pin to include the dropped records.
-		t.sending.pinPoint = hold
+		up.sending.pinPoint = pinPoint
 	}
-	t.wake.Clear()
-	if !t.sending.follows {
-		t.beginLogStream(t.sending)
+	up.wake.Clear()
+	if !up.sending.follows {
+		up.beginLogStream(up.sending)
 	}
-	return t.send(ctx, when == flushAtClose)
+	return up.uploadBatch(ctx, when == flushAtClose)
 }
 
-func (t *logUploader) isUploadDue() bool {
-	pause := t.archiver.Every<<t.emptyTailCount - t.archiver.Every/2
-	if t.emptyTailCount == emptyTailsUntilIdle {
+func (up *logUploader) isUploadDue() bool {
+	pause := up.archiver.Every<<up.emptySegmentCount - up.archiver.Every/2
+	if up.emptySegmentCount == emptySegmentsUntilIdle {
 		pause = archive.Heartbeat
 	}
-	return t.archiver.collector.hasUnarchivedChanges() || run.Since(t.sentAt) >= pause || t.stream.Through < t.requestedThrough.Load()
+	return up.archiver.collector.hasUnarchivedChanges() || run.Since(up.sentAt) >= pause || up.stream.Through < up.requestedThrough.Load()
 }
 
 // connect checks that the bucket belongs to this cluster and matches the data directory.
-func (t *logUploader) connect(ctx context.Context) error {
-	if t.connected.Load() {
+func (up *logUploader) connect(ctx context.Context) error {
+	if up.connected.Load() {
 		return nil
 	}
-	epoch := t.archiver.store.Place().Epoch
+	epoch := up.archiver.store.Place().Epoch
 	origin, err := archive.ParseOrigin(epoch.Origin)
 	if err != nil {
 		return err
 	}
-	listing, err := t.archiver.Remote.List(ctx)
+	listing, err := up.archiver.Remote.List(ctx)
 	if err != nil {
 		return err
 	}
@@ -162,54 +162,54 @@ func (t *logUploader) connect(ctx context.Context) error {
 	}
 	// Find this node's newest log segment, to detect a stale data directory or a bucket that has changed since the
 	// last run.
-	last := listing.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == t.archiver.store.Self.UID })
-	t.warnIfArchiveVanished(listing, archive.ClusterIDOf(epoch))
-	if err := t.detectStaleDirectory(ctx, last); err != nil {
+	last := listing.NewestUpload(func(n archive.Name) bool { return n.Kind == archive.Tail && n.UID == up.archiver.store.Self.UID })
+	up.warnIfArchiveVanished(listing, archive.ClusterIDOf(epoch))
+	if err := up.detectStaleDirectory(ctx, last); err != nil {
 		return err
 	}
-	t.previousRun.Closed = t.previousRun.Closed && last.Stream == t.previousRun.Stream && last.Through == t.previousRun.Through
-	t.lastPlacement = 0
-	t.connected.Store(true)
+	up.previousRun.Closed = up.previousRun.Closed && last.Stream == up.previousRun.Stream && last.Through == up.previousRun.Through
+	up.lastPlacement = 0
+	up.connected.Store(true)
 	return nil
 }
 
 // beginLogStream starts a new stream of log segments with b, or resumes the stream that the previous run closed
 // cleanly.
-func (t *logUploader) beginLogStream(b *logBatch) {
-	stream := t.archiver.newRandomID()
-	if t.stream.Stream != 0 {
-		t.overflowStream.Store(stream)
-		t.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
-			"from", archive.FormatTime(t.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
+func (up *logUploader) beginLogStream(b *logBatch) {
+	stream := up.archiver.newRandomID()
+	if up.stream.Stream != 0 {
+		up.overflowStream.Store(stream)
+		up.archiver.life.Logger.Warn("kvstore: the bucket has not kept up with the writes; this node makes up for them from its disk",
+			"from", archive.FormatTime(up.stream.Through), "until", archive.FormatTime(b.markers[0].Time))
 	}
-	t.stream = store.ArchivedTail{Stream: stream, Began: b.markers[0].Time}
-	if t.previousRun.Closed {
-		t.stream = t.previousRun
-		b.markers[0].Time = t.previousRun.Through
+	up.stream = store.ArchivedTail{Stream: stream, Began: b.markers[0].Time}
+	if up.previousRun.Closed {
+		up.stream = up.previousRun
+		b.markers[0].Time = up.previousRun.Through
 	}
-	t.previousRun = store.ArchivedTail{}
-	t.end.Store(&logUploadProgress{stream: t.stream.Stream})
+	up.previousRun = store.ArchivedTail{}
+	up.progress.Store(&logUploadProgress{stream: up.stream.Stream})
 }
 
-func (t *logUploader) send(ctx context.Context, closed bool) error {
-	b := t.sending
-	if err := t.uploadNewTopologies(ctx, b); err != nil {
+func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
+	b := up.sending
+	if err := up.uploadNewPlacements(ctx, b); err != nil {
 		return err
 	}
-	empty := min(t.emptyTailCount+1, emptyTailsUntilIdle)
+	empty := min(up.emptySegmentCount+1, emptySegmentsUntilIdle)
 	if b.hasUnarchivedChanges() {
 		empty = 0
 	}
-	w := t.archiver.Remote.NewWriter(ctx, t.archiver.newUploadName(archive.Tail, t.stream.Stream, b.markers[0].Time))
+	w := up.archiver.Remote.NewWriter(ctx, up.archiver.newUploadName(archive.Tail, up.stream.Stream, b.markers[0].Time))
 	defer w.Abandon()
 	w.Through = b.through
-	w.Header = archive.Header{Began: t.stream.Began, Marks: b.markers, Idle: empty == emptyTailsUntilIdle && !closed, Closed: closed,
-		Every: t.archiver.Every.Milliseconds(), Keep: t.archiver.Keep.Milliseconds(), Scanned: t.lastScanEnd.Load(),
-		Clock: t.archiver.store.Clock.Last(),
-		Start: t.archiver.store.Self.Actor, Reached: t.archiver.store.Clock.DurableStamp()}
-	pause := t.archiver.newPacer(ctx)
+	w.Header = archive.Header{Began: up.stream.Began, Marks: b.markers, Idle: empty == emptySegmentsUntilIdle && !closed, Closed: closed,
+		Every: up.archiver.Every.Milliseconds(), Keep: up.archiver.Keep.Milliseconds(), Scanned: up.lastBackupEnd.Load(),
+		Clock: up.archiver.store.Clock.Last(),
+		Start: up.archiver.store.Self.Actor, Reached: up.archiver.store.Clock.DurableStamp()}
+	pause := up.archiver.newPacer(ctx)
 	w.Pause = func() error {
-		if t.archiver.collector.isNearUploadSize() {
+		if up.archiver.collector.isNearUploadSize() {
 			// Skip the pause, because a buffer overflow would slow writers down more than this upload does.
 			return nil
 		}
@@ -222,66 +222,66 @@ func (t *logUploader) send(ctx context.Context, closed bool) error {
 	if err != nil {
 		return err
 	}
-	t.stream.Through = b.through
-	t.stream.Closed = closed
-	t.sending = nil
-	t.free = b
-	t.emptyTailCount = empty
-	t.sentAt = run.Now()
+	up.stream.Through = b.through
+	up.stream.Closed = closed
+	up.sending = nil
+	up.free = b
+	up.emptySegmentCount = empty
+	up.sentAt = run.Now()
 	if u.Idle {
-		t.free = new(logBatch)
+		up.free = new(logBatch)
 	}
-	t.archiver.mu.Lock()
-	t.archiver.mu.last = u
-	t.archiver.mu.newTails = append(t.archiver.mu.newTails, u)
-	t.archiver.mu.Unlock()
-	t.archiver.collector.markBatchSent(u.Idle)
-	t.archiver.maintenance.wake.Set()
-	t.advanceRetentionPin(b.pinPoint)
-	t.archiver.LocalState.update(func(r *savedState) {
+	up.archiver.mu.Lock()
+	up.archiver.mu.last = u
+	up.archiver.mu.newSegments = append(up.archiver.mu.newSegments, u)
+	up.archiver.mu.Unlock()
+	up.archiver.collector.markBatchSent(u.Idle)
+	up.archiver.maintenance.wake.Set()
+	up.advanceRetentionPin(b.pinPoint)
+	up.archiver.LocalState.update(func(r *savedState) {
 		r.Stored = true
 		r.Missed = false
-		r.Directory = t.archiver.Remote.Directory()
+		r.Directory = up.archiver.Remote.Directory()
 	})
 	return nil
 }
 
-// uploadNewTopologies uploads the new ownership assignments that the batch refers to. Reading them back verifies,
+// uploadNewPlacements uploads the new ownership assignments that the batch refers to. Reading them back verifies,
 // at each startup, that the bucket stores data correctly.
-func (t *logUploader) uploadNewTopologies(ctx context.Context, b *logBatch) error {
+func (up *logUploader) uploadNewPlacements(ctx context.Context, b *logBatch) error {
 	for i, m := range b.markers {
-		if m.Placement <= t.lastPlacement {
+		if m.Placement <= up.lastPlacement {
 			continue
 		}
-		w := t.archiver.Remote.NewWriter(ctx, t.archiver.newUploadName(archive.Placement, m.Placement, b.through))
+		w := up.archiver.Remote.NewWriter(ctx, up.archiver.newUploadName(archive.Placement, m.Placement, b.through))
 		w.ReadBack = true
 		w.Topology, _ = b.epochs[i].AppendBinary(nil) // Encoding an epoch cannot fail.
 		if _, err := w.Finish(); err != nil {
 			return err
 		}
-		t.lastPlacement = m.Placement
+		up.lastPlacement = m.Placement
 	}
 	return nil
 }
 
 // advanceRetentionPin lets compactions purge tombstones up to a point before which all writes are archived. It
 // keeps the old point while a gap in the archived log still awaits an incremental backup.
-func (t *logUploader) advanceRetentionPin(to *store.PinPoint) {
-	old := t.archiver.store.Hold.PinnedPoint()
+func (up *logUploader) advanceRetentionPin(to *store.PinPoint) {
+	old := up.archiver.store.Hold.PinnedPoint()
 	switch {
 	case to == nil:
 		return
 	case old == nil:
-	case old.Stream != t.stream.Stream && t.bridgedStream.Load() != t.stream.Stream:
-		to.Stream = t.stream.Stream
-		to.Began = t.stream.Began
-		to.Through = t.stream.Through
-		t.end.Load().point.Store(to)
+	case old.Stream != up.stream.Stream && up.gapsFilledBeforeStream.Load() != up.stream.Stream:
+		to.Stream = up.stream.Stream
+		to.Began = up.stream.Began
+		to.Through = up.stream.Through
+		up.progress.Load().point.Store(to)
 		return
-	case old.Stream == t.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !t.stream.Closed:
+	case old.Stream == up.stream.Stream && old.Epoch == to.Epoch && slices.Equal(old.Horizons, to.Horizons) && !up.stream.Closed:
 		return
 	}
-	t.stream.Epoch = to.Epoch
-	to.ArchivedTail = t.stream
-	t.archiver.store.Hold.AdvanceTo(to)
+	up.stream.Epoch = to.Epoch
+	to.ArchivedTail = up.stream
+	up.archiver.store.Hold.AdvanceTo(to)
 }

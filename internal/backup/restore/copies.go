@@ -65,14 +65,14 @@ func OpenCompleteSet(life *run.Lifecycle, fsys vfs.FS, from []string, before tim
 // sorts them by copying them into hintStore, which must be empty. That store is then merged like any other source,
 // so that the backups' tombstone GC horizons apply to hints too, and an old hint cannot resurrect a deleted key.
 func (c *BackupSet) open(
-	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, cold string,
+	life *run.Lifecycle, fsys vfs.FS, hintStore *store.OfflineStore, from []string, scratchDir, coldDir string,
 	checkSources func([]*store.DirSummary) error,
 ) error {
 	var contents []*store.DirSummary
 	for i, dir := range DistinctDirs(from) {
 		src := &source{dir: dir}
 		c.sources = append(c.sources, src)
-		if err := src.open(life, fsys, cold, path.Join(scratchDir, fmt.Sprint(i))); err != nil {
+		if err := src.open(life, fsys, coldDir, path.Join(scratchDir, fmt.Sprint(i))); err != nil {
 			return store.WrapRestoreSourceError(src.dir, err)
 		}
 		contents = append(contents, src.contents)

@@ -33,24 +33,24 @@ type Coverage struct {
 
 // CheckCoverage checks that the backups can be restored together, and reports how much of the cluster they contain.
 // copies must not be empty.
-func CheckCoverage(copies []*store.DirSummary) (Coverage, error) {
-	newest := store.NewestByEpoch(copies)
+func CheckCoverage(backups []*store.DirSummary) (Coverage, error) {
+	newest := store.NewestByEpoch(backups)
 	v := Coverage{newest: newest}
-	for _, c := range copies {
+	for _, c := range backups {
 		differs := func(e *topology.Epoch) bool { return e.Number == c.Place.Number && e.Hash() != c.Place.Hash() }
 		if c.Place.Cluster != v.newest.Place.Cluster || slices.ContainsFunc(newest.Chain, differs) {
 			return Coverage{}, fmt.Errorf("%w: %s and %s are of different clusters; restore each cluster by itself",
 				errs.Incompatible, c.Dir, newest.Dir)
 		}
 	}
-	if v.newest.Place.Alone() && len(copies) > 1 {
+	if v.newest.Place.Alone() && len(backups) > 1 {
 		// Refuse several backups of a single-node cluster. Such a node does not record up to when it has purged
 		// tombstones, so a restore could not tell which keys of an older backup were deleted.
 		return Coverage{}, errs.Invalidf("the sources are copies of a single node, and older ones would bring deleted keys back; " +
 			"name only the newest")
 	}
 	byMember := make([][]*store.DirSummary, len(v.newest.Place.Members))
-	for _, c := range copies {
+	for _, c := range backups {
 		uid := v.newest.Place.Successor(c.UID)
 		if i := slices.IndexFunc(v.newest.Place.Members, func(m topology.Member) bool { return m.UID == uid }); i >= 0 {
 			byMember[i] = append(byMember[i], c)
@@ -58,17 +58,17 @@ func CheckCoverage(copies []*store.DirSummary) (Coverage, error) {
 			v.addNotef("%s is of %s, which is no member in epoch %d", c.Dir, c.Node, v.newest.Place.Number)
 		}
 	}
-	v.countIncompletePartitions(copies, byMember)
-	v.describeGaps(copies, byMember)
+	v.countIncompletePartitions(backups, byMember)
+	v.describeGaps(backups, byMember)
 	return v, nil
 }
 
 // countIncompletePartitions sets v.Missing, v.Short and v.AsOf.
-func (v *Coverage) countIncompletePartitions(copies []*store.DirSummary, byMember [][]*store.DirSummary) {
+func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMember [][]*store.DirSummary) {
 	r := v.newest.Place.Ring
 	missing := r.Select(func(int) bool { return true })
 	complete := map[*store.DirSummary]ring.Set{}
-	for _, c := range copies {
+	for _, c := range backups {
 		owned := c.OwnedPartitions(v.newest)
 		missing = missing.Without(owned.Without(c.Lost))
 		complete[c] = owned.Without(c.Incomplete)
@@ -126,7 +126,7 @@ func QuorumGroups(r *ring.Ring, p int) [][]int32 {
 
 // describeGaps explains in v.Gaps why acknowledged writes may be missing, and adds less serious findings to
 // v.Notes.
-func (v *Coverage) describeGaps(copies []*store.DirSummary, byMember [][]*store.DirSummary) {
+func (v *Coverage) describeGaps(backups []*store.DirSummary, byMember [][]*store.DirSummary) {
 	var absent []string
 	for i, memberCopies := range byMember {
 		switch id := v.newest.Place.Members[i].ID; {
@@ -157,7 +157,7 @@ func (v *Coverage) describeGaps(copies []*store.DirSummary, byMember [][]*store.
 	if v.Gaps != nil {
 		v.AsOf = time.Time{}
 	}
-	for _, c := range copies {
+	for _, c := range backups {
 		if c.Lacking > 0 {
 			v.addNotef("%s lacks data of %d of its %d partitions", c.Dir, c.Lacking, max(c.Lacking, c.Place.Held.Len()))
 		}
@@ -181,8 +181,8 @@ func (v *Coverage) addNotef(format string, a ...any) {
 
 // checkSourcesSuffice returns an error unless the backups are sufficient for a restore with these options. It logs
 // what the restore may lack.
-func checkSourcesSuffice(copies []*store.DirSummary, o Options, log *slog.Logger) error {
-	v, err := CheckCoverage(copies)
+func checkSourcesSuffice(backups []*store.DirSummary, o Options, log *slog.Logger) error {
+	v, err := CheckCoverage(backups)
 	switch {
 	case err != nil:
 		return err
@@ -206,12 +206,12 @@ func (v *Coverage) Err() error {
 	if v.Gaps == nil {
 		return nil
 	}
-	return gapError(strings.Join(v.Gaps, "; "))
+	return incompleteBackupsError(strings.Join(v.Gaps, "; "))
 }
 
-// A gapError wraps errs.DataLoss but has its own message, because the backups may be incomplete without being
+// A incompleteBackupsError wraps errs.DataLoss but has its own message, because the backups may be incomplete without being
 // corrupt.
-type gapError string
+type incompleteBackupsError string
 
-func (e gapError) Error() string { return "kvstore: " + string(e) }
-func (gapError) Unwrap() error   { return errs.DataLoss }
+func (e incompleteBackupsError) Error() string { return "kvstore: " + string(e) }
+func (incompleteBackupsError) Unwrap() error   { return errs.DataLoss }

@@ -48,7 +48,7 @@ type cursor struct {
 	atCurrentKey bool
 }
 
-func (src *source) open(life *run.Lifecycle, fsys vfs.FS, cold, work string) error {
+func (src *source) open(life *run.Lifecycle, fsys vfs.FS, coldDir, workDir string) error {
 	if err := store.CheckBackupFinished(fsys, src.dir); err != nil {
 		return err
 	}
@@ -64,25 +64,25 @@ func (src *source) open(life *run.Lifecycle, fsys vfs.FS, cold, work string) err
 			names, err = fsys.List(data)
 		}
 	}
-	if err = cmp.Or(err, fsys.MkdirAll(work)); err != nil {
+	if err = cmp.Or(err, fsys.MkdirAll(workDir)); err != nil {
 		return err
 	}
 	view := tableOverlayFS{fsys, map[string]string{}}
 	for _, name := range names {
-		if err := view.add(path.Join(data, name), path.Join(work, name)); err != nil {
+		if err := view.add(path.Join(data, name), path.Join(workDir, name)); err != nil {
 			return err
 		}
 	}
 	cfg := store.Config{Dir: src.dir, FS: view}
-	if cold != "" {
-		cfg.ColdDir = path.Join(work, "cold")
+	if coldDir != "" {
+		cfg.ColdDir = path.Join(workDir, "cold")
 		// The engine must not move any more tables to the cold directory.
 		cfg.ColdAfter = math.MaxInt64
-		if err := view.addColdTables(cold, cfg.ColdDir); err != nil {
+		if err := view.addColdTables(coldDir, cfg.ColdDir); err != nil {
 			return err
 		}
 	}
-	s, err := store.OpenOffline(life, cfg, work)
+	s, err := store.OpenOffline(life, cfg, workDir)
 	if err != nil {
 		return err
 	}
