@@ -71,10 +71,10 @@ func (c *Coordinator) prepare(ctx context.Context, b *ballot, f *Failure, deadli
 	set, err := out.Set()
 	promised := out.Verdict == replica.Done && err == nil && !out.possiblyPurged
 	if promised {
-		holders := holdersNeeded(b.targets, Quorum, b.need, out.behindHorizon)
+		holders := copiesRequiredForRead(b.targets, Quorum, b.need, out.olderThanGCHorizon)
 		found := paxos.PrepareResult{Ballot: b.Ballot, Set: set, Horizon: out.horizon, Chosen: c.isChosen(b.targets, holders, &out)}
 		if invariants.Enabled {
-			c.checkPrepareFindsChosen(b.Key, &found)
+			c.checkPrepareFoundChosenRecord(b.Key, &found)
 		}
 		return found, nil
 	}
@@ -162,7 +162,7 @@ func (c *Coordinator) awaitNewerEpochOrFail(
 // finalOrRetryableError returns the call's final error if err is set or the deadline has passed. Otherwise it returns
 // errPreempted, which asks for a retry.
 func (c *Coordinator) finalOrRetryableError(ctx context.Context, f *Failure, deadline time.Time, err error) error {
-	if err == nil && !hasTime(ctx, deadline) {
+	if err == nil && !hasTimeLeft(ctx, deadline) {
 		f.Cause = errPreempted
 		err = WaitError(ctx, replica.Pending)
 	}
@@ -198,7 +198,7 @@ func (c *Coordinator) accept(ctx context.Context, b *ballot, set vclock.Set, f *
 	if invariants.Enabled {
 		c.checkOneRecordPerBallot(b)
 	}
-	q := replica.Request{Key: bytesOf(b.Key), Record: call.recordOf(set)}
+	q := replica.Request{Key: bytesOf(b.Key), Record: call.encodeRecord(set)}
 	out := call.send(ctx, b.view, &q, b.targets, b.need, f, deadline)
 	if out.Verdict == replica.Done {
 		if invariants.Enabled {

@@ -25,7 +25,7 @@ const (
 // A batch is a promised ballot and the calls that share it. strongCall.advanceQueue drives it through three steps:
 //
 //  1. beginBatch collects the waiting calls and gets a majority to promise a ballot.
-//  2. decideInBatch lets each call decide, seeing the writes of the calls before it. Nothing is sent yet.
+//  2. addDecisionToBatch lets each call decide, seeing the writes of the calls before it. Nothing is sent yet.
 //  3. endBatch sends the last value or a no-op, or releases the ballot. On success all calls end.
 //     Otherwise they wait for the next batch, where they learn whether their writes took effect.
 //
@@ -33,12 +33,12 @@ const (
 // the queue's turn owns the batch, except for the fields that Coordinator.queues guards.
 type batch struct {
 	ballot
-	isLowBallot  bool                // the ballot is the lowest that the owners allow
-	aheadOfClock bool                // the ballot is a timestamp in the near future
-	readOnly     bool                // no call in the batch can write
-	found        paxos.PrepareResult // the records that came with the promises
-	began        time.Time           // when the ballot was promised, by run.Now
-	now          time.Time           // the time against which the calls check expiry
+	usesLowestBallot bool                // the ballot is the lowest that the owners allow
+	aheadOfClock     bool                // the ballot is a timestamp in the near future
+	readOnly         bool                // no call in the batch can write
+	found            paxos.PrepareResult // the records that came with the promises
+	began            time.Time           // when the ballot was promised, by run.Now
+	now              time.Time           // the time against which the calls check expiry
 
 	// calls were all queued before the prepare was sent (see appendBatchCalls). calls[:next] have had their turn to
 	// decide.
@@ -67,7 +67,7 @@ type batch struct {
 func (c *strongCall) advanceQueue() error {
 	if err := c.phaseErr; err != nil {
 		c.phaseErr = nil
-		return c.relabelSharedError(err)
+		return c.errorFromBatchFailure(err)
 	}
 	if c.decideErr != nil {
 		return c.decideErr
@@ -75,26 +75,26 @@ func (c *strongCall) advanceQueue() error {
 	q := c.queue
 	b := q.batch
 	if b == nil {
-		return c.runPhase(&batch{})
+		return c.runPrepareOrAccept(&batch{})
 	}
 	c.coord.queues.Lock()
 	next := b.nextCallLocked()
 	if next != nil && next != c && next.runsFunction {
-		q.giveTurnLocked(next)
+		q.setActiveCallLocked(next)
 	}
 	c.coord.queues.Unlock()
 	switch {
 	case next == nil:
-		return c.runPhase(b)
+		return c.runPrepareOrAccept(b)
 	case next == c:
-		return c.decideInBatch(b)
+		return c.addDecisionToBatch(b)
 	case !next.runsFunction:
 		next.decideOnBehalfOfWaiter(b)
 	}
 	return nil
 }
 
-// decideOnBehalfOfWaiter runs decideInBatch for the waiting call c on the current goroutine. Waking c's own
+// decideOnBehalfOfWaiter runs addDecisionToBatch for the waiting call c on the current goroutine. Waking c's own
 // goroutine would take longer than the decision itself, and would delay all other Paxos ballots for the key.
 func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
 	c.leaveMu.Lock()
@@ -103,10 +103,10 @@ func (c *strongCall) decideOnBehalfOfWaiter(b *batch) {
 		// The call has just left the queue.
 		return
 	}
-	c.decideErr = c.decideInBatch(b)
+	c.decideErr = c.addDecisionToBatch(b)
 	if c.decideErr != nil {
 		c.coord.queues.Lock()
-		c.queue.giveTurnLocked(c)
+		c.queue.setActiveCallLocked(c)
 		c.coord.queues.Unlock()
 	}
 }
@@ -132,7 +132,7 @@ func (p *ballotPhase) beginBatch(b *batch) error {
 	if err != nil {
 		return err
 	}
-	if b.isLowBallot && !b.found.Chosen {
+	if b.usesLowestBallot && !b.found.Chosen {
 		p.coord.mergeMinorityWrites(p.ctx, &b.ballot, &b.found, p.deadline)
 	}
 	b.uncancellable = q.hadCancelledBatch
@@ -209,11 +209,11 @@ func (b *batch) nextCallLocked() *strongCall {
 	return nil
 }
 
-// decideInBatch obtains the call's decision and applies it to the batch's pending record.
-func (c *strongCall) decideInBatch(b *batch) error {
+// addDecisionToBatch obtains the call's decision and applies it to the batch's pending record.
+func (c *strongCall) addDecisionToBatch(b *batch) error {
 	b.next++
 	b.pending.BeginCall(len(b.calls) - b.next)
-	d, err := c.decideUnlessApplied(b)
+	d, err := c.decideUnlessAlreadyApplied(b)
 	addsValue := d.write != nil && !d.write.Tombstone
 	if err == nil && b.view.AnyFull && addsValue && !c.proposal.HasSentWrite() {
 		err = c.coord.checkFreeSpace(b.targets, b.need, &c.failure)

@@ -20,8 +20,8 @@ type valueBuffer struct {
 	borrowed *[]byte // from largeValuePool, or nil
 }
 
-// memoryFor returns a buffer for about size bytes. The caller stores the filled slice back through the pointer.
-func (b *valueBuffer) memoryFor(size int) *[]byte {
+// bufferForSize returns a buffer for about size bytes. The caller stores the filled slice back through the pointer.
+func (b *valueBuffer) bufferForSize(size int) *[]byte {
 	if size <= maxRetainedValueBytes {
 		return &b.own
 	}
@@ -34,7 +34,7 @@ func (b *valueBuffer) memoryFor(size int) *[]byte {
 // copyOf copies value into the buffer, replacing its contents. It skips the copy if value already is the buffer's
 // content.
 func (b *valueBuffer) copyOf(value []byte) []byte {
-	memory := b.memoryFor(len(value))
+	memory := b.bufferForSize(len(value))
 	if len(value) > 0 && len(value) == len(*memory) && &value[0] == &(*memory)[0] {
 		return value
 	}

@@ -20,8 +20,8 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// A callResult is the result of a causal write or a forwarded call.
-type callResult struct {
+// A versionedResult is the result of a causal write or a forwarded call.
+type versionedResult struct {
 	// version includes the write itself and all earlier writes that the writer had seen.
 	version vclock.Version
 	// Found is the merge of the owners' answers or, for a mutation, the record that it produced.
@@ -39,30 +39,30 @@ func (c *Coordinator) putCausal(ctx context.Context, w Write) (vclock.Version, e
 		}
 		w.Seen = vclock.Version{Past: set.History}
 	}
-	out, err := c.routeCausal(ctx, &w)
+	out, err := c.routeCausalWrite(ctx, &w)
 	return out.version, err
 }
 
-// routeCausal finds an owner to coordinate w, preferring this node. All nodes send updates and mutations to the
+// routeCausalWrite finds an owner to coordinate w, preferring this node. All nodes send updates and mutations to the
 // key's first healthy owner, which serializes them unless something fails. At a local level only owners in this
 // data centre are asked.
-func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, error) {
-	f := w.failure()
+func (c *Coordinator) routeCausalWrite(ctx context.Context, w *Write) (versionedResult, error) {
+	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
 	for range MaxAttempts {
 		if err != nil {
-			return callResult{}, f.Because(err)
+			return versionedResult{}, f.Because(err)
 		}
 		p := v.Partition(bytesOf(w.Key))
 		targets, _, failed := chooseTargets(v, p, &f, nil)
 		if failed != nil {
-			return callResult{}, failed
+			return versionedResult{}, failed
 		}
 		if w.Level.isLocal() {
-			targets = slices.DeleteFunc(targets, isInOtherCentre)
+			targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 		}
 		if defences.CausalOwners {
-			targets = slices.DeleteFunc(targets, isIncoming)
+			targets = slices.DeleteFunc(targets, isNewOwner)
 		}
 		if w.failOnUnseen || w.Mutation != nil {
 			sortInRingOrder(v, p, targets)
@@ -74,29 +74,29 @@ func (c *Coordinator) routeCausal(ctx context.Context, w *Write) (callResult, er
 		}
 		epoch = max(epoch, c.store.Place().Number)
 		if epoch <= v.Number {
-			return callResult{}, f.Because(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
+			return versionedResult{}, f.Because(cmp.Or(c.cluster.CheckCanIssueTimestamps(), errs.Partial))
 		}
 		v, err = c.viewAtEpoch(ctx, epoch, deadline)
 	}
-	return callResult{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
+	return versionedResult{}, f.Because(fmt.Errorf("%w: it met a newer epoch %d times in a row", errs.NotReady, MaxAttempts))
 }
 
-// coordinateCausal performs a causal write at this node, an owner.
-func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (callResult, error) {
+// coordinateCausalWrite performs a causal write at this node, an owner.
+func (c *Coordinator) coordinateCausalWrite(ctx context.Context, v *cluster.View, w *Write, deadline time.Time) (versionedResult, error) {
 	if c.cluster.CheckCanIssueTimestamps() != nil {
-		return callResult{}, refusal{errs.ClockSkew}
+		return versionedResult{}, refusalError{errs.ClockSkew}
 	}
 	if !v.Owned.Has(v.Partition(bytesOf(w.Key))) && defences.CausalOwners {
-		return callResult{}, refusal{errs.NotOwner}
+		return versionedResult{}, refusalError{errs.NotOwner}
 	}
 	if w.Mutation != nil && c.writePathOf(w) == ballotPath {
 		// Nodes of version 0.3.0 forward mutations that now need a Paxos ballot.
 		made, err := c.mutateStrong(ctx, w, deadline)
 		set, _ := made.Set() // A record that was just encoded always decodes.
-		return callResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
+		return versionedResult{vclock.Version{Past: set.History}, Found{Record: made}}, err
 	}
 	if !w.failOnUnseen && w.Mutation == nil {
-		return c.storeCausal(ctx, v, *w, deadline)
+		return c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
 	}
 	who := w.from
 	if w.Mutation != nil {
@@ -105,9 +105,9 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 		who += " mutation"
 	}
 	if err := c.precedence.AwaitTurn(ctx, w.Key, who, deadline); err != nil {
-		return callResult{}, w.failure().Because(err)
+		return versionedResult{}, w.newFailure().Because(err)
 	}
-	out, err := c.storeCausal(ctx, v, *w, deadline)
+	out, err := c.storeAndReplicateCausalWrite(ctx, v, *w, deadline)
 	if errors.Is(err, errs.Conflict) {
 		c.precedence.ReserveTurn(w.Key, who)
 	} else {
@@ -116,9 +116,9 @@ func (c *Coordinator) coordinateCausal(ctx context.Context, v *cluster.View, w *
 	return out, err
 }
 
-// storeCausal syncs a causal write to the local WAL, and then sends it to the other owners.
-func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (callResult, error) {
-	f := w.failure()
+// storeAndReplicateCausalWrite syncs a causal write to the local WAL, and then sends it to the other owners.
+func (c *Coordinator) storeAndReplicateCausalWrite(ctx context.Context, v *cluster.View, w Write, deadline time.Time) (versionedResult, error) {
+	f := w.newFailure()
 	p := v.Partition(bytesOf(w.Key))
 	targets, need, err := chooseTargets(v, p, &f, nil)
 	// Exempt mutations from the free-space check, like deletes, because a mutation may end up deleting the key.
@@ -127,7 +127,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		err = c.checkFreeSpace(targets, need, &f)
 	}
 	if err != nil {
-		return callResult{}, err
+		return versionedResult{}, err
 	}
 	w.above = vclock.Dot{}
 	shadowed := false        // a last-writer-wins write superseded the previous attempt
@@ -136,12 +136,12 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		// Reserve the call first, so that an overloaded node stores nothing.
 		call := c.writes.Get()
 		if call == nil {
-			return callResult{}, f.Because(errTooManyWrites)
+			return versionedResult{}, f.Because(errTooManyWrites)
 		}
-		step, err := c.applyCausal(ctx, v, &w, &f, deadline)
+		step, err := c.applyCausalWriteLocally(ctx, v, &w, &f, deadline)
 		if err != nil {
 			c.writes.Put(call)
-			_, isRefusal := err.(refusal)
+			_, isRefusal := err.(refusalError)
 			switch conflict, isConflict := err.(*Conflict); {
 			case isConflict:
 				conflict.Unknown = f.Unknown
@@ -150,21 +150,21 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			case !isRefusal || f.Unknown:
 				err = f.Because(err)
 			}
-			return callResult{}, err
+			return versionedResult{}, err
 		}
 		// The write is stored locally, so any failure from here on has an unknown outcome.
 		f.Unknown = true
-		doubts := c.store.Ballots.DoubtsAboutRecord(step.forgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
+		doubts := c.store.Ballots.DoubtsAboutRecord(step.promiseForgetCount, ring.Token(w.Key), bytesOf(w.Key), &step.record, step.horizon, run.Now)
 		call.localContested = doubts.Any()
 		ownersHold, err := c.replicate(ctx, v, call, &replica.Request{Key: bytesOf(w.Key), Record: step.record}, &f, deadline)
 		votedBesideBallot := err == nil && w.needsMajority(v) && c.causalWriteNeedsBallot(w.Key, &step, ownersHold)
 		if err == errPreempted || votedBesideBallot {
-			out, again, err := c.resolveCausalWithBallot(ctx, &w, &step, deadline)
+			out, again, err := c.commitCausalWriteWithPaxos(ctx, &w, &step, deadline)
 			if err != nil || !again {
 				return out, err
 			}
 			if attempt == MaxAttempts {
-				return callResult{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
+				return versionedResult{}, f.Because(fmt.Errorf("%w: strong writes have superseded it %d times in a row",
 					errs.Timeout, MaxAttempts))
 			}
 			w.Seen = step.version
@@ -174,7 +174,7 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 			continue
 		}
 		if err != nil {
-			return callResult{}, err
+			return versionedResult{}, err
 		}
 		held, err := replica.Join(step.record, ownersHold)
 		set, decodeErr := held.Set()
@@ -182,26 +182,26 @@ func (c *Coordinator) storeCausal(ctx context.Context, v *cluster.View, w Write,
 		visible := set.Floor.Less(step.dot)
 		switch {
 		case err != nil:
-			return callResult{}, f.Because(err)
+			return versionedResult{}, f.Because(err)
 		case visible && step.renewsDot:
 			// This attempt only gave the mutation a new timestamp, so return the value that the first attempt
 			// produced.
-			return callResult{step.version, Found{Record: first}}, nil
+			return versionedResult{step.version, Found{Record: first}}, nil
 		case visible || !defences.Restamp:
 			if w.Mutation != nil {
 				// Return the mutation's own result, because the other owners' records may already include later
 				// changes.
 				held = step.record
 			}
-			return callResult{step.version, Found{Record: held}}, nil
+			return versionedResult{step.version, Found{Record: held}}, nil
 		case step.dot.Stamp <= c.store.Horizons.ForPartition(p).Promised:
 			// Fail, because the clock has jumped and tombstone GC has passed the write's timestamp. GC makes the
 			// write look superseded in the key's history, whether or not a newer write has really replaced it.
-			return callResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
+			return versionedResult{}, f.Because(fmt.Errorf("%w: a horizon passed the write while it was on its way", errs.Timeout))
 		case shadowed:
 			// The retry was superseded too, but counts as a success. It is newer than everything that the owners
 			// held at the first attempt, so the superseding write is concurrent and can be ordered after it.
-			return callResult{step.version, Found{Record: step.record}}, nil
+			return versionedResult{step.version, Found{Record: step.record}}, nil
 		}
 		// Another owner holds a newer last-writer-wins write, which hides this write. Retry with a higher
 		// timestamp, and let the retry replace the first attempt (rule: not-shadowed).
@@ -254,11 +254,11 @@ func (c *Coordinator) replicate(
 
 // A causalAttempt is one attempt of a causal write at its coordinator.
 type causalAttempt struct {
-	forgetCount uint64 // see paxos.Acceptor.ForgetCount
-	horizon     uint64 // the tombstone GC horizon when the local copy was read
-	dot         vclock.Dot
-	version     vclock.Version
-	record      replica.Record
+	promiseForgetCount uint64 // see paxos.Acceptor.ForgetCount
+	horizon            uint64 // the tombstone GC horizon when the local copy was read
+	dot                vclock.Dot
+	version            vclock.Version
+	record             replica.Record
 	// absorbedRetiredActors is set if the attempt may have compacted a counter, by taking over the totals of
 	// writers that will never write again. Such an attempt becomes invalid if tombstone GC starts to advance in the
 	// partition.
@@ -267,9 +267,9 @@ type causalAttempt struct {
 	renewsDot bool
 }
 
-// applyCausal assigns w a dot, merges it into the local copy, and waits for the sync. After an error nothing was
+// applyCausalWriteLocally assigns w a dot, merges it into the local copy, and waits for the sync. After an error nothing was
 // stored, unless f.Unknown is set.
-func (c *Coordinator) applyCausal(
+func (c *Coordinator) applyCausalWriteLocally(
 	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
 ) (step causalAttempt, err error) {
 	// Wait before taking the key lock, so that several writes wait concurrently.
@@ -306,7 +306,7 @@ func (c *Coordinator) applyCausal(
 	if verdict != store.Handled {
 		unlock()
 		_ = c.store.AwaitEpochChange(ctx, deadline) // Wait, so that the next attempt uses the new epoch.
-		return step, refusal{errs.Stale}
+		return step, refusalError{errs.Stale}
 	}
 	failed, err := run.Wait(ctx, deadline, synced)
 	ignoresFailure := failed != errs.Behind && !defences.SyncFirst
@@ -342,13 +342,13 @@ func (c *Coordinator) buildCausalRecord(
 	if c.cluster.CountIfExpired(deadline) {
 		return step, errs.Timeout
 	}
-	step.forgetCount = c.store.Ballots.ForgetCount()
+	step.promiseForgetCount = c.store.Ballots.ForgetCount()
 	step.horizon = c.store.Horizons.ForPartition(v.Partition(bytesOf(w.Key))).Recorded
 	if err := c.store.JoinFence.AwaitLowered(ctx, deadline); err != nil {
 		return step, asRefusal(err)
 	}
 	if s := c.store.CheckAcceptsWrites(); s != replica.OK || v.Number != c.store.Place().Number {
-		return step, refusal{cmp.Or(errs.FromStatus(s), errs.Stale)}
+		return step, refusalError{cmp.Or(errs.FromStatus(s), errs.Stale)}
 	}
 	set, err := c.readLocalCopy(ctx, w.Key, deadline)
 	if err != nil {
@@ -376,7 +376,7 @@ func (c *Coordinator) buildCausalRecord(
 	if !defences.KeepUnseen {
 		seen = vclock.Version{Past: set.History}
 	}
-	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryDeadline(&w.Options), Value: w.Value}
+	value := vclock.Sibling{Dot: step.dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryUnixMillis(&w.Options), Value: w.Value}
 	slowestClock := run.Earlier(now, vclock.StampTime(step.dot.Stamp)).Add(-c.life.MaxClockOffset)
 	set, step.version, err = siblings.Replace(set, seen, value, now, slowestClock)
 	if err == nil {
@@ -448,15 +448,15 @@ func (c *Coordinator) causalWriteNeedsBallot(key string, step *causalAttempt, ow
 	return hidden && c.store.Ballots.MayRejectWrite(ring.Token(key), step.dot, true)
 }
 
-// resolveCausalWithBallot gets a causal write chosen under a ballot of its own, after a conflict with another
+// commitCausalWriteWithPaxos gets a causal write chosen under a ballot of its own, after a conflict with another
 // ballot. This defeats all lower ballots, which could supersede the write unseen or restore the values that it
 // replaced.
 //
 // mustRetry is true if a ballot has already superseded the write. The caller must then repeat the write with a
 // timestamp above the returned record.
-func (c *Coordinator) resolveCausalWithBallot(
+func (c *Coordinator) commitCausalWriteWithPaxos(
 	ctx context.Context, w *Write, step *causalAttempt, deadline time.Time,
-) (result callResult, mustRetry bool, err error) {
+) (result versionedResult, mustRetry bool, err error) {
 	call := c.newStrongCall(ctx, w.Op, w.Key, w.Level, deadline)
 	call.failure.Unknown = true
 	call.above = step.dot.Stamp
@@ -498,7 +498,7 @@ func (c *Coordinator) resolveCausalWithBallot(
 	result.version = step.version
 	result.Record = step.record
 	if mustRetry || aboveFloor {
-		result.Record = foundFromSet(out.chosen, 0).Record
+		result.Record = readResultFromSiblings(out.chosen, 0).Record
 	}
 	return result, mustRetry, err
 }

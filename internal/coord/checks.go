@@ -13,37 +13,37 @@ import (
 // Most of these assertions compare different nodes through the ghost state, an exact global record that only
 // simulations keep. Callers test invariants.Enabled first.
 
-// A clusterKey qualifies a key with its cluster, because a simulation may restore a second cluster.
-type clusterKey struct {
+// A clusterScopedKey qualifies a key with its cluster, because a simulation may restore a second cluster.
+type clusterScopedKey struct {
 	cluster [16]byte
 	key     string
 }
 
 // These types are keys in the ghost state, a global map that simulations keep for assertions.
 type (
-	// ghostRecordSent records, for assertions, that some proposer has sent a Paxos accept with this ballot.
-	ghostRecordSent struct {
-		clusterKey
+	// sentAcceptKey records, for assertions, that some proposer has sent a Paxos accept with this ballot.
+	sentAcceptKey struct {
+		clusterScopedKey
 		ballot uint64
 	}
-	// ghostLastChosen is the map key under which assertions keep a key's highest chosen Paxos ballot.
-	ghostLastChosen clusterKey
-	// ghostParentWrite records, for assertions, that a value chosen by Paxos was computed from this
+	// lastChosenBallotKey is the map key under which assertions keep a key's highest chosen Paxos ballot.
+	lastChosenBallotKey clusterScopedKey
+	// writeReadByPaxosKey records, for assertions, that a value chosen by Paxos was computed from this
 	// last-writer-wins write.
-	ghostParentWrite struct {
-		clusterKey
+	writeReadByPaxosKey struct {
+		clusterScopedKey
 		write vclock.Dot
 	}
 )
 
-func (c *Coordinator) clusterKey(key string) clusterKey {
-	return clusterKey{c.store.Place().Cluster, strings.Clone(key)}
+func (c *Coordinator) scopeKeyToCluster(key string) clusterScopedKey {
+	return clusterScopedKey{c.store.Place().Cluster, strings.Clone(key)}
 }
 
 // checkOneRecordPerBallot asserts that no node has already sent a record under the Paxos ballot (invariant I6).
 func (c *Coordinator) checkOneRecordPerBallot(b *ballot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		_, again := ghost.LoadOrStore(ghostRecordSent{c.clusterKey(b.Key), b.Ballot}, nil)
+		_, again := ghost.LoadOrStore(sentAcceptKey{c.scopeKeyToCluster(b.Key), b.Ballot}, nil)
 		invariants.Check(!again, "prepare", "a second record of %q goes out under the ballot %d", b.Key, b.Ballot)
 	}
 }
@@ -54,23 +54,23 @@ func (c *Coordinator) recordChosenForAssertions(b *ballot, set vclock.Set) {
 	if ghost == nil {
 		return
 	}
-	key := c.clusterKey(b.Key)
+	key := c.scopeKeyToCluster(b.Key)
 	record := replica.FromSet(set)
-	ghost.Note(ghostParentWrite{key, paxos.ParentWriteOf(&record)})
-	if last, ok := ghost.Load(ghostLastChosen(key)); !ok || last.(uint64) < b.Ballot {
-		ghost.Store(ghostLastChosen(key), b.Ballot)
+	ghost.Note(writeReadByPaxosKey{key, paxos.ParentWriteOf(&record)})
+	if last, ok := ghost.Load(lastChosenBallotKey(key)); !ok || last.(uint64) < b.Ballot {
+		ghost.Store(lastChosenBallotKey(key), b.Ballot)
 	}
 }
 
-// checkPrepareFindsChosen asserts the central property of Paxos: a successful prepare finds every record chosen under a
+// checkPrepareFoundChosenRecord asserts the central property of Paxos: a successful prepare finds every record chosen under a
 // lower ballot, or its successor (I11). It is skipped under an asynchronous sync policy, where a crash may lose the
 // record.
-func (c *Coordinator) checkPrepareFindsChosen(key string, found *paxos.PrepareResult) {
+func (c *Coordinator) checkPrepareFoundChosenRecord(key string, found *paxos.PrepareResult) {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil || c.store.SyncsAsynchronously() {
 		return
 	}
-	kept, _ := ghost.Load(ghostLastChosen(c.clusterKey(key)))
+	kept, _ := ghost.Load(lastChosenBallotKey(c.scopeKeyToCluster(key)))
 	chosen, _ := kept.(uint64)
 	if found.Horizon < chosen && chosen < found.Ballot {
 		invariants.Check(found.Contains(paxos.Dot(chosen)), "prepare", "the ballot %d of %q finds %v, although %d was chosen",
@@ -78,13 +78,13 @@ func (c *Coordinator) checkPrepareFindsChosen(key string, found *paxos.PrepareRe
 	}
 }
 
-// checkNothingBuiltOnWrite asserts that no value chosen by Paxos was computed from w, a Quorum write that is about
+// checkNoChosenValueDerivesFrom asserts that no value chosen by Paxos was computed from w, a Quorum write that is about
 // to be retried with a new timestamp. Otherwise the retry would apply w twice.
-func (c *Coordinator) checkNothingBuiltOnWrite(w *Write, newer vclock.Dot) {
+func (c *Coordinator) checkNoChosenValueDerivesFrom(w *Write, newer vclock.Dot) {
 	ghost := invariants.CurrentGhostState()
-	atMajority := w.Level == Quorum && !w.failure().sloppy
+	atMajority := w.Level == Quorum && !w.newFailure().sloppy
 	if ghost != nil && atMajority && newer.Strong() {
-		used := ghost.Has(ghostParentWrite{c.clusterKey(w.Key), w.sent.Dot})
+		used := ghost.Has(writeReadByPaxosKey{c.scopeKeyToCluster(w.Key), w.sent.Dot})
 		invariants.Check(!used, "plain-once", "the write %v of %q is made again, although a chosen value was built on it",
 			w.sent.Dot, w.Key)
 	}

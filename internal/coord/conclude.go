@@ -57,7 +57,7 @@ func (p *ballotPhase) sendRecord(b *batch, record vclock.Set, f *Failure) error 
 		// Retry with a longer lease, because a competing ballot may have got in when this lease expired.
 		p.notePreempted(b)
 		p.queue.lengthenLease(b)
-		p.queue.noteLostAccept(run.Since(sent))
+		p.queue.notePreemptedAccept(run.Since(sent))
 	}
 	return err
 }
@@ -100,7 +100,7 @@ func (p *ballotPhase) chooseBatchStep(b *batch) (record vclock.Set, step paxos.B
 func (b *batch) summarizeLocked(q *keyQueue) paxos.BatchFacts {
 	facts := paxos.BatchFacts{
 		HasWrites:         b.pending.HasWrite(),
-		IsLowBallot:       b.isLowBallot,
+		IsLowBallot:       b.usesLowestBallot,
 		LeaseExpired:      run.Since(b.began) > b.Lease,
 		CanSkipAccept:     !b.expire && b.replace == nil,
 		HasStampsForNoOp:  b.found.HasStampsForNoOp(),
@@ -143,7 +143,7 @@ func (b *batch) markWritesSentLocked(q *keyQueue) {
 		case call.decidedIn != b:
 			call.proposal.NoteInterrupted()
 		case call.out.wrote != nil:
-			call.noteSent(b.Ballot)
+			call.noteWriteSent(b.Ballot)
 		}
 	}
 }
@@ -200,7 +200,7 @@ func (b *batch) noteFailedAcceptLocked(q *keyQueue, mayBeStored bool) {
 }
 
 // endCallsLocked completes the calls of a chosen batch. Each leaves the queue when it wakes up, and the next batch
-// waits for that. See keyQueue.nextTurnHolderLocked.
+// waits for that. See keyQueue.nextActiveCallLocked.
 func (b *batch) endCallsLocked(q *keyQueue, record vclock.Set) {
 	active := q.active
 	for _, call := range b.calls {

@@ -143,7 +143,7 @@ func TestNextBatchAwaitsEndedCalls(t *testing.T) {
 			c.decidedIn = b
 		}
 		b.endCallsLocked(q, vclock.Set{})
-		(&ballotPhase{coord: coordinator, queue: q}).returnTurnToQueue(b, nil)
+		(&ballotPhase{coord: coordinator, queue: q}).wakeNextCall(b, nil)
 		for _, i := range order {
 			require.True(t, q.active.ended)
 			b.calls[i].leaveQueue()

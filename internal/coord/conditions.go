@@ -24,7 +24,7 @@ var deletion = paxos.Value{Sibling: vclock.Sibling{Tombstone: true}}
 func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, error) {
 	deadline, err := c.life.Deadline(ctx)
 	if err != nil {
-		return vclock.Version{}, w.failure().Because(err)
+		return vclock.Version{}, w.newFailure().Because(err)
 	}
 	if refusal := c.precheckCondition(ctx, &w); refusal != nil {
 		return vclock.Version{}, refusal
@@ -51,7 +51,7 @@ func (c *Coordinator) putStrong(ctx context.Context, w Write) (vclock.Version, e
 // noteReadInSession records that the session in ctx has seen the given values of key, and returns them as a record.
 // Calls that write nothing use it, because even a failed condition reveals the key's state.
 func noteReadInSession(ctx context.Context, key string, held vclock.Set) replica.Record {
-	record := foundFromSet(held, 0).Record
+	record := readResultFromSiblings(held, 0).Record
 	session.NoteRecord(ctx, key, record)
 	return record
 }
@@ -111,7 +111,7 @@ func (c *Coordinator) replicateSessionWrites(ctx context.Context, w *Write) erro
 	}
 	_, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil && w.IsConditional() {
-		return w.failure().Because(failureKind(err))
+		return w.newFailure().Because(failureKind(err))
 	}
 	return nil
 }

@@ -75,7 +75,7 @@ func (c *Coordinator) ConfirmExpiries(ctx context.Context, keys []string, got []
 				k.noteAnswer(j, replica.NotReady)
 				continue
 			}
-			all.findOrAdd(t.Node, 0).add(keyTargetIndex{len(confirmations), j}, keys[i], record)
+			all.findOrAdd(t.Node, 0).add(keyAndOwnerIndex{len(confirmations), j}, keys[i], record)
 		}
 		confirmations = append(confirmations, k)
 	}

@@ -56,11 +56,11 @@ type Coordinator struct {
 	hints   *hints.Hints
 	cfg     Config
 
-	writes     *run.Pool[writeCall]
-	reads      *run.Pool[readCall]
-	watchdog   watchdog
-	backlog    replicationBacklog
-	noOpBudget noOpBudget
+	writes           *run.Pool[writeCall]
+	reads            *run.Pool[readCall]
+	watchdog         watchdog
+	backlog          replicationBacklog
+	reproposalBudget reproposalBudget
 	// forwarded runs the calls that other nodes have forwarded. They wait for the network, so they must not occupy
 	// the workers that reads need.
 	forwarded *run.Workers
@@ -80,7 +80,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	c.reads = run.NewPool(MaxInFlight, c.newReadCall)
 	c.watchdog.alarm = run.NewSignal()
 	st.Throttle.SetReadCounter(c.ReadCount)
-	cl.Handle(replica.OpForward, c.serveForward)
+	cl.Handle(replica.OpForward, c.serveForwardedCall)
 	return c
 }
 
@@ -114,8 +114,8 @@ func (c *Coordinator) viewAtEpoch(ctx context.Context, epoch uint64, deadline ti
 	return c.cluster.ViewForRunningCall()
 }
 
-// hasTime reports whether a call may go on: its context has not ended, and its deadline has not come.
-func hasTime(ctx context.Context, deadline time.Time) bool {
+// hasTimeLeft reports whether a call may go on: its context has not ended, and its deadline has not come.
+func hasTimeLeft(ctx context.Context, deadline time.Time) bool {
 	return ctx.Err() == nil && run.Now().Before(deadline)
 }
 

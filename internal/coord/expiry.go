@@ -39,7 +39,7 @@ func (c *Coordinator) HasJustExpired(key string, level Level, rec replica.Record
 		return false
 	}
 	set, _ := rec.Set() // The read has already validated the encoding.
-	return len(siblings.Alive(set, c.oldestCallStart())) > 0
+	return len(siblings.Alive(set, c.earliestStartOfRunningCalls())) > 0
 }
 
 // HasSiblingJustExpired reports whether one of rec's siblings may have expired during a read at the given level. If
@@ -58,7 +58,7 @@ func (c *Coordinator) HasSiblingJustExpired(key string, level Level, rec *replic
 		return false
 	}
 	set, _ := rec.Set()
-	return siblings.LosesSiblingBetween(set, c.oldestCallStart(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
+	return siblings.LosesSiblingBetween(set, c.earliestStartOfRunningCalls(), c.cluster.Time()) && c.levelNeedsMajority(key, level)
 }
 
 // FollowUpDeadline returns the deadline for extra work after a single-key read, such as confirming an expiry.
@@ -78,8 +78,8 @@ func (c *Coordinator) ReadAgain(ctx context.Context, key string, level Level) (F
 	return got, err
 }
 
-// oldestCallStart returns the earliest time, by any clock, at which a call that is still under way can have begun.
-func (c *Coordinator) oldestCallStart() time.Time {
+// earliestStartOfRunningCalls returns the earliest time, by any clock, at which a call that is still under way can have begun.
+func (c *Coordinator) earliestStartOfRunningCalls() time.Time {
 	return c.cluster.Time().Add(-c.life.MaxRequest - c.life.MaxClockOffset)
 }
 
@@ -96,7 +96,7 @@ func (c *Coordinator) DeleteExpired(ctx context.Context, key string, read Found)
 		f := Failure{Op: OpGet, Key: key, Level: Quorum}
 		return Found{}, f.Because(err)
 	}
-	got, err := readByBallot(func() *strongCall {
+	got, err := runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, Quorum, deadline)
 		call.above = read.Dot.Stamp
 		// Treat the delete of a last-writer-wins value as read-only, so that it uses a Paxos ballot just above that

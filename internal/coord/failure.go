@@ -196,17 +196,17 @@ func (e *Conflict) Error() string { return errs.Conflict.Error() }
 // Unwrap returns errs.Conflict.
 func (e *Conflict) Unwrap() error { return errs.Conflict }
 
-// A refusal is an error from a coordinator that did nothing. Another coordinator may still succeed.
-type refusal struct{ error }
+// A refusalError is an error from a coordinator that did nothing. Another coordinator may still succeed.
+type refusalError struct{ error }
 
-func (r refusal) Unwrap() error { return r.error }
+func (r refusalError) Unwrap() error { return r.error }
 
 // asRefusal wraps err in a refusal, unless it is a timeout or cancellation.
 func asRefusal(err error) error {
 	if errs.Is(err, errs.Timeout, context.Canceled) {
 		return err
 	}
-	return refusal{err}
+	return refusalError{err}
 }
 
 // failureKind returns the Kind of err if it is a Failure, and otherwise err.

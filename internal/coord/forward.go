@@ -37,11 +37,11 @@ func (c *Coordinator) mustForwardWrites() bool {
 
 // forwardOnClockSkew asks another member to coordinate a last-writer-wins write or, with OpGet, a read. It prefers
 // members in this data centre, and among them the key's owners. At a local level it never asks another data centre.
-func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResult, error) {
-	f := w.failure()
+func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (versionedResult, error) {
+	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if err != nil {
-		return callResult{}, f.Because(err)
+		return versionedResult{}, f.Because(err)
 	}
 	order := slices.Clone(v.Ring.Owners(v.Partition(bytesOf(w.Key))))
 	for i := range int32(len(v.Nodes)) {
@@ -71,7 +71,7 @@ func (c *Coordinator) forwardOnClockSkew(ctx context.Context, w Write) (callResu
 // that seem to hang are therefore tried last (rule: one-coordinator).
 func (c *Coordinator) tryCoordinators(
 	ctx context.Context, v *cluster.View, candidates []cluster.Target, w *Write, f *Failure, deadline time.Time,
-) (out callResult, epoch uint64, err error) {
+) (out versionedResult, epoch uint64, err error) {
 	f.Replicas = nil
 	for i, n := 0, len(candidates); i < len(candidates); i++ {
 		t := candidates[i]
@@ -85,26 +85,26 @@ func (c *Coordinator) tryCoordinators(
 		skip := i >= n && !w.Causal && c.cluster.IgnoresProbe(ctx, t.Node)
 		switch {
 		case t.Down:
-			err = refusal{errs.Down}
+			err = refusalError{errs.Down}
 		case skip:
-			err = refusal{errs.NoAnswer}
+			err = refusalError{errs.NoAnswer}
 		case t.Local():
-			out, err = c.coordinateCausal(ctx, v, w, deadline)
+			out, err = c.coordinateCausalWrite(ctx, v, w, deadline)
 		default:
 			out, err = c.forward(ctx, v, t.Node, w, &epoch, deadline)
 		}
-		no, isRefusal := err.(refusal)
+		no, isRefusal := err.(refusalError)
 		staysAnyway := w.Causal && !t.Down && !defences.NextOwner
 		if !isRefusal || staysAnyway {
 			return out, epoch, err
 		}
 		f.Replicas = append(f.Replicas, ReplicaError{Node: t.ID, Err: no.error, Took: run.Since(began)})
 	}
-	return callResult{}, epoch, errAllRefused
+	return versionedResult{}, epoch, errAllRefused
 }
 
-// forwardRequest converts w to a message. writeFromRequest is the inverse.
-func (w *Write) forwardRequest() *replica.ForwardRequest {
+// toForwardRequest converts w to a message. parseForwardedWrite is the inverse.
+func (w *Write) toForwardRequest() *replica.ForwardRequest {
 	q := &replica.ForwardRequest{
 		Level:     uint8(w.Level),
 		Get:       w.Op == OpGet,
@@ -130,9 +130,9 @@ func (w *Write) forwardRequest() *replica.ForwardRequest {
 // forward asks another member to coordinate w, and raises *epoch to the epoch in the reply.
 func (c *Coordinator) forward(
 	ctx context.Context, v *cluster.View, to *cluster.Node, w *Write, epoch *uint64, deadline time.Time,
-) (callResult, error) {
-	f := w.failure()
-	q := w.forwardRequest()
+) (versionedResult, error) {
+	f := w.newFailure()
+	q := w.toForwardRequest()
 	q.To = to.UID
 	q.Epoch = v.Number
 	q.Stamp = c.store.Clock.StampForMessage()
@@ -142,7 +142,7 @@ func (c *Coordinator) forward(
 	}
 	head, err := q.AppendHead(nil)
 	if err != nil {
-		return callResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
+		return versionedResult{}, errs.Invalidf("a version of more than %d bytes", replica.MaxVersionBytes)
 	}
 	c.Counts.Forwards.Add(1)
 	answer := c.cluster.Ask(to, replica.OpForward, head, q.Body(), deadline)
@@ -160,28 +160,28 @@ func (c *Coordinator) forward(
 	case err != nil, mustEnd:
 		f.Unknown = !f.isRead()
 		f.Replicas = []ReplicaError{{Node: to.ID, Err: cmp.Or(a.Err, errs.NoAnswer)}}
-		return callResult{}, f.Because(cmp.Or(err, a.Err))
+		return versionedResult{}, f.Because(cmp.Or(err, a.Err))
 	case a.Err == errs.Timeout:
 		// The deadline passed before the call was sent.
-		return callResult{}, f.Because(a.Err)
+		return versionedResult{}, f.Because(a.Err)
 	case a.Err != nil:
-		return callResult{}, refusal{a.Err}
+		return versionedResult{}, refusalError{a.Err}
 	}
 	p, err := replica.DecodeForwardReply(a.Body)
 	f.Unknown = !f.isRead() && (err != nil || p.Unknown)
 	if err != nil {
-		return callResult{}, f.Because(err)
+		return versionedResult{}, f.Because(err)
 	}
 	// Advance the local clock past the record. If its timestamp is too far ahead, ignore the error: the record is
 	// only returned to the caller, not stored here.
 	_ = c.store.Clock.ObserveRecord(&p.Held)
 	if p.Fault != replica.NoFault {
-		return callResult{}, errorFromForwardReply(&p, &f, to.ID)
+		return versionedResult{}, errorFromForwardReply(&p, &f, to.ID)
 	}
 	if !f.isRead() {
 		to.Health.NoteWrite()
 	}
-	return callResult{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
+	return versionedResult{p.Version, Found{Record: p.Held, horizon: p.Dot.Stamp}}, nil
 }
 
 // awaitForwardedWrite waits for the answer to a forwarded write. If the member hangs, it calls onHang, if not nil,
@@ -233,14 +233,14 @@ func errorFromForwardReply(p *replica.ForwardReply, f *Failure, node string) err
 	case f.Unknown, errs.Is(kind, errs.TooManySiblings, errs.Invalid, errs.WrongType, errs.Overflow, errs.ValueTooLarge):
 		return f.Because(told)
 	}
-	return refusal{told}
+	return refusalError{told}
 }
 
 // MaxForwarded limits the calls that this node coordinates for others at a time.
 const MaxForwarded = 256
 
-// writeFromRequest converts a forwarded request to a Write that aliases its memory.
-func writeFromRequest(q *replica.ForwardRequest) (w Write, err error) {
+// parseForwardedWrite converts a forwarded request to a Write that aliases its memory.
+func parseForwardedWrite(q *replica.ForwardRequest) (w Write, err error) {
 	w = Write{Op: OpPut, Key: string(q.Key), Value: q.Value,
 		Options: Options{Level: Level(q.Level), TTL: q.TTL, Sloppy: q.Sloppy, Seen: q.Seen},
 		Causal:  !q.Get && !q.Plain, above: q.Seen.Max(), failOnUnseen: q.Sole, priorRead: q.Base}
@@ -259,10 +259,10 @@ func writeFromRequest(q *replica.ForwardRequest) (w Write, err error) {
 	return w, err
 }
 
-// serveForward coordinates a call that another node has forwarded. The call is never forwarded a second time.
-func (c *Coordinator) serveForward(r cluster.Request) {
+// serveForwardedCall coordinates a call that another node has forwarded. The call is never forwarded a second time.
+func (c *Coordinator) serveForwardedCall(r cluster.Request) {
 	q, malformed := replica.DecodeForward(bytes.Clone(r.Body))
-	w, err := writeFromRequest(&q)
+	w, err := parseForwardedWrite(&q)
 	err = cmp.Or(malformed, err)
 	w.from = r.From
 	var v *cluster.View
@@ -271,7 +271,7 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	} else {
 		v = r.Admit(err, q.To, q.Epoch, q.Stamp)
 	}
-	r.Deadline = c.sendersDeadline(q.Stamp, r.Deadline)
+	r.Deadline = c.subtractTransitTime(q.Stamp, r.Deadline)
 	switch {
 	case v == nil: // The request was refused and has already been answered.
 	case !c.cluster.Ready():
@@ -288,14 +288,14 @@ func (c *Coordinator) serveForward(r cluster.Request) {
 	}
 }
 
-// sendersDeadline shortens deadline by the minimum time that the request spent in transit. Deadlines count from
+// subtractTransitTime shortens deadline by the minimum time that the request spent in transit. Deadlines count from
 // arrival, so a node that was frozen would otherwise run a request much too late (rule: not-late).
-func (c *Coordinator) sendersDeadline(sent uint64, deadline time.Time) time.Time {
-	if sent == 0 {
+func (c *Coordinator) subtractTransitTime(sentTimestamp uint64, deadline time.Time) time.Time {
+	if sentTimestamp == 0 {
 		// Older versions send no timestamp.
 		return deadline
 	}
-	return deadline.Add(-c.store.Clock.Age(sent))
+	return deadline.Add(-c.store.Clock.Age(sentTimestamp))
 }
 
 func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w *Write) {
@@ -305,10 +305,10 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 	}
 	defer c.life.Calls.Leave()
 	c.Counts.ServedForwards.Add(1)
-	var out callResult
+	var out versionedResult
 	var err error
 	if w.Causal {
-		out, err = c.coordinateCausal(c.life.Context(), v, w, r.Deadline)
+		out, err = c.coordinateCausalWrite(c.life.Context(), v, w, r.Deadline)
 	} else {
 		ctx, cancel := context.WithDeadline(c.life.Context(), r.Deadline)
 		defer cancel()
@@ -318,10 +318,10 @@ func (c *Coordinator) coordinateForwarded(r cluster.Request, v *cluster.View, w 
 			out.version, err = c.putPlain(ctx, w)
 		}
 	}
-	c.answerForward(r, out, err)
+	c.replyToForwardedCall(r, out, err)
 }
 
-func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error) {
+func (c *Coordinator) replyToForwardedCall(r cluster.Request, out versionedResult, err error) {
 	p := replica.ForwardReply{Reply: c.store.ReplyHeader(replica.OK), Version: out.version, Held: out.Record}
 	if !out.Found.Found() {
 		// Send the tombstone GC horizon only for an absent key. Nodes of older releases treat any reply with this
@@ -333,7 +333,7 @@ func (c *Coordinator) answerForward(r cluster.Request, out callResult, err error
 		p.Text = err.Error()
 	}
 	switch e := err.(type) {
-	case nil, refusal:
+	case nil, refusalError:
 	case *Conflict:
 		p.Fault = replica.FaultConflict
 		p.Text = ""

@@ -18,19 +18,19 @@ import (
 // Failing that, it re-proposes the record through Paxos, which full owners accept. That is the last resort, because
 // it uses the space reserved for deletes (rule: refused-write-back).
 
-// unrepairableCopies tracks the holders of a record whose read repair the other owners refused.
-type unrepairableCopies struct {
-	holders ownerUIDs // excluded from the next attempt
-	needed  bool      // an attempt without the holders has failed
+// refusedRepairState tracks the holders of a record whose read repair the other owners refused.
+type refusedRepairState struct {
+	holders         ownerUIDs // excluded from the next attempt
+	exclusionFailed bool      // an attempt without the holders has failed
 }
 
 // tryExcludeHolders records the owners that hold a record whose read repair was refused. It reports whether the
 // read can be retried without these owners.
-func (l *unrepairableCopies) tryExcludeHolders(targets []cluster.Target, need replica.Need, holders uint64) bool {
+func (l *refusedRepairState) tryExcludeHolders(targets []cluster.Target, need replica.Need, holders uint64) bool {
 	known := maskOfUIDs(targets, l.holders)
 	l.holders = uidsOf(targets, known|holders)
 	someAreNew := holders&^known != 0
-	if someAreNew && !l.needed && l.holders.excludeIfPossible(targets, need) != nil {
+	if someAreNew && !l.exclusionFailed && l.holders.excludableUIDs(targets, need) != nil {
 		return true
 	}
 	l.holders = nil
@@ -56,8 +56,8 @@ func (d *fullDiskBypass) tryExcludeFullOwners(targets []cluster.Target, need rep
 	return true
 }
 
-// finishAttempt must be called after each attempt. It reports whether that attempt bypassed the full owners.
-func (d *fullDiskBypass) finishAttempt() bool {
+// endBypass must be called after each attempt. It reports whether that attempt bypassed the full owners.
+func (d *fullDiskBypass) endBypass() bool {
 	was := d.full != nil
 	d.full = nil
 	return was
@@ -69,15 +69,15 @@ func isReadRepairRefused(err error, f *Failure) bool {
 	return err == errs.Partial && slices.ContainsFunc(f.Replicas, refuses)
 }
 
-// fallBackToPaxosIfDiskFull returns stepBallot if a read repair failed on full disks and noOpBudget still allows
+// fallBackToPaxosIfDiskFull returns stepBallot if a read repair failed on full disks and reproposalBudget still allows
 // re-proposing the record through Paxos. Otherwise it returns stepFail and the given error.
 func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, refusal error) (readStep, error) {
 	isFull := func(r ReplicaError) bool { return errors.Is(r.Err, errs.NoSpace) }
 	if !slices.ContainsFunc(f.Replicas, isFull) || !c.store.Place().Strong() {
 		return stepFail, refusal
 	}
-	limit := minNoOpBudget + min(int64(c.store.Engine().Metrics().HotBytes)/noOpBudgetDivisor, maxExtraNoOpBudget)
-	allowed := c.noOpBudget.trySpend(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+noOpOverheadBytes), limit)
+	limit := minReproposalBytes + min(int64(c.store.Engine().Metrics().HotBytes)/reproposalBudgetDivisor, maxExtraReproposalBytes)
+	allowed := c.reproposalBudget.trySpend(c.cluster.View().FullSince, int64(len(f.Key)+len(out.Value)+reproposalOverheadBytes), limit)
 	if !allowed {
 		return stepFail, refusal
 	}
@@ -88,19 +88,19 @@ func (c *Coordinator) fallBackToPaxosIfDiskFull(f *Failure, out *readResult, ref
 }
 
 const (
-	// While volumes are full, a node's reads may write minNoOpBudget bytes of no-ops, plus 1/noOpBudgetDivisor of
-	// its stored bytes, up to maxExtraNoOpBudget. The engine reserves about 5% of its table size for deletes.
-	minNoOpBudget      = 128 << 10
-	noOpBudgetDivisor  = 256
-	maxExtraNoOpBudget = 32 << 20
-	// noOpOverheadBytes estimates the stored size of a Paxos no-op, excluding its key and value.
-	noOpOverheadBytes = 100
+	// While volumes are full, a node's reads may write minReproposalBytes bytes of no-ops, plus 1/reproposalBudgetDivisor of
+	// its stored bytes, up to maxExtraReproposalBytes. The engine reserves about 5% of its table size for deletes.
+	minReproposalBytes      = 128 << 10
+	reproposalBudgetDivisor = 256
+	maxExtraReproposalBytes = 32 << 20
+	// reproposalOverheadBytes estimates the stored size of a Paxos no-op, excluding its key and value.
+	reproposalOverheadBytes = 100
 )
 
-// A noOpBudget limits the bytes that reads write to full disks by re-proposing records through Paxos. With one
+// A reproposalBudget limits the bytes that reads write to full disks by re-proposing records through Paxos. With one
 // owner down, reads would otherwise copy everything that a full owner has missed, and use up the space reserved for
 // deletes.
-type noOpBudget struct {
+type reproposalBudget struct {
 	sync.Mutex
 	fullSince time.Time // see cluster.View
 	bytes     int64
@@ -108,7 +108,7 @@ type noOpBudget struct {
 
 // trySpend charges bytes to the budget, and returns false if it was already exhausted. The budget resets when
 // fullSince changes.
-func (r *noOpBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
+func (r *reproposalBudget) trySpend(fullSince time.Time, bytes, limit int64) bool {
 	r.Lock()
 	defer r.Unlock()
 	if !fullSince.Equal(r.fullSince) {

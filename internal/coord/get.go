@@ -32,8 +32,8 @@ type Found struct {
 	deadline time.Time
 }
 
-// cloneFound copies a record out of memory that will be used again.
-func cloneFound(rec replica.Record, horizon uint64) Found {
+// copyAsReadResult copies a record out of memory that will be used again.
+func copyAsReadResult(rec replica.Record, horizon uint64) Found {
 	if !rec.Found() {
 		return Found{horizon: horizon}
 	}
@@ -41,12 +41,12 @@ func cloneFound(rec replica.Record, horizon uint64) Found {
 	return Found{Record: rec, horizon: horizon}
 }
 
-// foundFromSet returns a copy of set as a read result. horizon is used only if set is empty.
-func foundFromSet(set vclock.Set, horizon uint64) Found {
+// readResultFromSiblings returns a copy of set as a read result. horizon is used only if set is empty.
+func readResultFromSiblings(set vclock.Set, horizon uint64) Found {
 	if len(set.Siblings) == 0 {
 		return Found{horizon: horizon}
 	}
-	return cloneFound(replica.FromSet(set), 0)
+	return copyAsReadResult(replica.FromSet(set), 0)
 }
 
 // MemoryToRead returns the bytes that a reader needs for rec, including space to merge its siblings.
@@ -115,8 +115,8 @@ type readProgress struct {
 	polls           int
 	overwritten     int // number of attempts whose read repair met a newer write
 	lastOverwritten vclock.Dot
-	search          otherOwnersRetryState
-	unrepairable    unrepairableCopies
+	search          quorumSearchState
+	unrepairable    refusedRepairState
 	bypass          fullDiskBypass
 }
 
@@ -185,10 +185,10 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 			}
 			return out.Found, nil
 		case err == nil && step == stepBallot:
-			return c.resolveReadWithBallot(ctx, key, level, &out, r.deadline)
+			return c.finishReadWithPaxos(ctx, key, level, &out, r.deadline)
 		}
 		epoch := max(out.epoch, c.store.Place().Number)
-		if err != nil && epoch > v.Number && hasTime(ctx, r.deadline) {
+		if err != nil && epoch > v.Number && hasTimeLeft(ctx, r.deadline) {
 			err = c.cluster.AwaitEpochUntilClose(ctx, epoch, r.deadline)
 		}
 	}
@@ -200,16 +200,16 @@ func (c *Coordinator) getFromOwners(ctx context.Context, r *readProgress) (Found
 func (r *readProgress) askOwners(
 	ctx context.Context, call *readCall, v *cluster.View, targets []cluster.Target, need replica.Need, start time.Time,
 ) readResult {
-	call.excluded = r.disputedHolders.excludeIfPossible(targets, need)
+	call.excluded = r.disputedHolders.excludableUIDs(targets, need)
 	if r.unrepairable.holders != nil {
-		call.excluded = append(call.excluded, r.unrepairable.holders.excludeIfPossible(targets, need)...)
+		call.excluded = append(call.excluded, r.unrepairable.holders.excludableUIDs(targets, need)...)
 	}
 	until := r.deadline
 	if r.search == askedOthers {
-		call.excluded = append(call.excluded, r.contestedOwners.excludeIfPossible(targets, need)...)
+		call.excluded = append(call.excluded, r.contestedOwners.excludableUIDs(targets, need)...)
 	}
 	if r.bypass.full != nil {
-		call.excluded = append(call.excluded, r.bypass.full.excludeIfPossible(targets, need)...)
+		call.excluded = append(call.excluded, r.bypass.full.excludableUIDs(targets, need)...)
 	}
 	if r.search == askedOthers || r.bypass.full != nil {
 		// The remaining owners may hang, and the read has a fallback, so limit the wait.
@@ -225,13 +225,13 @@ func (c *Coordinator) handleReadResult(
 	ctx context.Context, r *readProgress, v *cluster.View, targets []cluster.Target, need replica.Need, out *readResult,
 ) (readStep, error) {
 	f := &r.failure
-	wasBypass := r.bypass.finishAttempt()
-	if wasBypass && out.Verdict != replica.Done && out.neededMemory == 0 && hasTime(ctx, r.deadline) {
+	wasBypass := r.bypass.endBypass()
+	if wasBypass && out.Verdict != replica.Done && out.neededMemory == 0 && hasTimeLeft(ctx, r.deadline) {
 		return stepRetry, nil
 	}
 	var holders replica.Need
 	if out.Verdict == replica.Done {
-		holders = holdersNeeded(targets, f.Level, need, out.behindHorizon || f.stranded)
+		holders = copiesRequiredForRead(targets, f.Level, need, out.olderThanGCHorizon || f.stranded)
 	}
 	facts, err := c.summarizeReadAttempt(r, targets, need, holders, out)
 	if err != nil {
@@ -266,8 +266,8 @@ func (c *Coordinator) handleReadResult(
 	}
 	switch step {
 	case stepFail:
-		if r.unrepairable.holders != nil && hasTime(ctx, r.deadline) {
-			r.unrepairable = unrepairableCopies{needed: true}
+		if r.unrepairable.holders != nil && hasTimeLeft(ctx, r.deadline) {
+			r.unrepairable = refusedRepairState{exclusionFailed: true}
 			return stepRetry, nil
 		}
 		err = WaitError(ctx, out.Verdict)
@@ -317,7 +317,7 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 	}
 	r.overwritten++
 	r.lastOverwritten = out.Dot
-	if hasTime(ctx, r.deadline) {
+	if hasTimeLeft(ctx, r.deadline) {
 		return nil
 	}
 	r.failure.Cause = errOverwritten
@@ -327,11 +327,11 @@ func (r *readProgress) retryAfterNewerWrite(ctx context.Context, targets []clust
 // pauseBeforePoll waits before rereading a key on which a Paxos ballot is in progress. The first two rereads do not
 // wait, because an accept finishes quickly. If sawNoOtherRecord is set, the read stops trying a different set of
 // owners.
-func (r *readProgress) pauseBeforePoll(ctx context.Context, sawNoOtherRecord bool) error {
+func (r *readProgress) pauseBeforePoll(ctx context.Context, stopTryingOtherOwners bool) error {
 	r.polls++
 	r.search = notSearched
 	r.contestedOwners = nil
-	if sawNoOtherRecord {
+	if stopTryingOtherOwners {
 		r.search = othersNoHelp
 	}
 	if r.polls <= 2 {
@@ -343,8 +343,8 @@ func (r *readProgress) pauseBeforePoll(ctx context.Context, sawNoOtherRecord boo
 // summarizeReadAttempt summarizes an attempt, and records the holders of a possibly purged value.
 func (c *Coordinator) summarizeReadAttempt(
 	r *readProgress, targets []cluster.Target, need, holders replica.Need, out *readResult,
-) (facts readFacts, err error) {
-	facts = readFacts{
+) (facts readSummary, err error) {
+	facts = readSummary{
 		strong:           r.failure.Level == Strong,
 		lacksMemory:      out.neededMemory > 0,
 		levelMet:         out.Verdict == replica.Done,
@@ -365,7 +365,7 @@ func (c *Coordinator) summarizeReadAttempt(
 	newHorizon := out.horizon > r.knownHorizon
 	facts.gcAdvancedDuringRead = out.gcAdvancedDuringRead && newHorizon && atMajority && c.store.Place().Strong()
 	if out.possiblyPurged && !facts.gcAdvancedDuringRead {
-		facts.possiblyPurged, err = r.disputedHolders.addHoldersOfPossiblyPurged(targets, out.holders, holders, &r.failure)
+		facts.possiblyPurged, err = r.disputedHolders.addHoldersAndCheckQuorum(targets, out.holders, holders, &r.failure)
 		r.noDigests = true
 	}
 	mayLoseToBallot := atMajority && (out.contested != 0 || paxos.HasProposedValue(&out.Record))
@@ -436,7 +436,7 @@ func (c *Coordinator) getLocal(ctx context.Context, key string, diskDeadline *ti
 	take := func(own store.LocalRecord) {
 		ok = !own.MayBeContested() && room.Take(ctx, MemoryToRead(&own.Record))
 		if ok {
-			got = cloneFound(own.Record, own.Horizon.Stamp)
+			got = copyAsReadResult(own.Record, own.Horizon.Stamp)
 		}
 	}
 	inMemory := c.store.VisitInMemory(bytesOf(key), take)

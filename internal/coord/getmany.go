@@ -51,7 +51,7 @@ type readPlan struct {
 	partition     int
 	targets       []cluster.Target
 	first         int          // targets[:first] are asked at the start
-	need, holders replica.Need // see holdersNeeded
+	need, holders replica.Need // see copiesRequiredForRead
 	space         [3]cluster.Target
 }
 
@@ -66,7 +66,7 @@ func planRead(v *cluster.View, p int, level Level, now time.Time) *readPlan {
 	plan.first = planInitialTargets(targets, need, v.Moving(p), now)
 	plan.targets = targets
 	plan.need = need
-	plan.holders = holdersNeeded(targets, level, need, false)
+	plan.holders = copiesRequiredForRead(targets, level, need, false)
 	return plan
 }
 
@@ -146,7 +146,7 @@ func (g *multiKeyRead) addToNextOwnerBatch(n int, all *ownerBatches, capacity in
 	k := &g.reads[n]
 	if s, key := all.findOrAdd(k.targets[k.asked].Node, 0), g.keys[k.index]; s.keyBytes+len(key) <= replica.ManyBytes {
 		s.reserveKeys(capacity)
-		s.add(keyTargetIndex{n, k.asked}, key, replica.Record{})
+		s.add(keyAndOwnerIndex{n, k.asked}, key, replica.Record{})
 	}
 	k.asked++
 }
@@ -250,7 +250,7 @@ func (g *multiKeyRead) collectAnswers(ctx context.Context, first ownerBatches, d
 // countBatchReply counts one owner's answers. If they exceed the caller's memory budget, it counts nothing and
 // returns their size.
 func (g *multiKeyRead) countBatchReply(ctx context.Context, s *ownerBatch) (neededMemory int) {
-	size := s.replyMemory()
+	size := s.replyValueBytes()
 	fits := room.Take(ctx, size)
 	if !fits || (slices.ContainsFunc(s.reply.Answers, isValueOmitted) && room.Of(ctx).Hurried()) {
 		return max(size, 1)

@@ -125,7 +125,7 @@ func TestJointHolders(t *testing.T) {
 			targets, need, err := chooseJointTargets(&Failure{Op: OpGet, Level: level}, m.targets(m.old|m.next))
 			require.NoError(t, err)
 			for _, settled := range []bool{false, true} {
-				holders := holdersNeeded(targets, level, need, settled)
+				holders := copiesRequiredForRead(targets, level, need, settled)
 				for have := range (m.old | m.next) + 1 {
 					if meets(holders, targets, have) != (m.enough(Quorum, m.old, have) && (settled || m.enough(Quorum, m.next, have))) {
 						t.Fatalf("%b at %v, settled %v: %b is judged wrongly", m, level, settled, have)

@@ -122,10 +122,10 @@ func (c Level) NeedsMajority(owners int) bool {
 // isLocal reports whether the level counts only the owners in this node's data centre.
 func (c Level) isLocal() bool { return c == LocalOne || c == LocalQuorum }
 
-// ignoresRangePromises reports whether a read at this level disregards Paxos promises that an owner may have
+// ignoresForgottenPromises reports whether a read at this level disregards Paxos promises that an owner may have
 // forgotten in a crash. LocalOne and LocalQuorum do. Otherwise they would have to run Paxos after a crash, which
 // needs the other data centres.
-func (c Level) ignoresRangePromises() bool { return c.isLocal() }
+func (c Level) ignoresForgottenPromises() bool { return c.isLocal() }
 
 // countsPerDataCentre reports whether owners are counted within data centres.
 func (c Level) countsPerDataCentre() bool { return c.isLocal() || c == EachQuorum }

@@ -29,7 +29,7 @@ func (c *Coordinator) Mutate(ctx context.Context, w Write) (result replica.Recor
 	if err == nil {
 		result, err = c.mutate(ctx, &w, deadline)
 	} else {
-		err = w.failure().Because(err)
+		err = w.newFailure().Because(err)
 	}
 	// Do not count a wrong type, an overflow or an oversized value as a failed write. Like "not found", they are
 	// normal results.
@@ -70,13 +70,15 @@ func (c *Coordinator) mutateStrong(ctx context.Context, w *Write, deadline time.
 	call := c.newStrongCall(ctx, OpUpdate, w.Key, w.Level, deadline)
 	call.blind = !w.ReturnsValue
 	change := strongMutation{Mutation: w.Mutation}
-	call.confirm = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) { return change.confirm(call, f, now) }
+	call.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+		return change.renewDotOrFail(call, f, now)
+	}
 	defer change.value.release()
 	// Copy the field, so that the closure does not capture w and force it onto the heap.
 	strictType := w.StrictType
 	call.decide = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 		own := Write{Key: call.failure.Key, Mutation: change.Mutation, StrictType: strictType}
-		memory := change.value.memoryFor(totalValueBytes(f.Siblings))
+		memory := change.value.bufferForSize(totalValueBytes(f.Siblings))
 		next, err := c.mutatedValue((*memory)[:0], &own, f.Set, now, func(above uint64) (vclock.Dot, func(vclock.Dot) bool, error) {
 			if above > lastUsableStamp {
 				return vclock.Dot{}, nil, errs.FromCRDT(own.Key, crdt.ErrMalformed)
@@ -121,19 +123,19 @@ func (c *Coordinator) MutateCausal(ctx context.Context, w Write, priorRead repli
 	w.Op = OpUpdate
 	w.Causal = true
 	w.priorRead = priorRead
-	if set, err := priorRead.Set(); err == nil && w.StrictType && isEmptyPut(set, c.cluster.AgreedTime()) {
+	if set, err := priorRead.Set(); err == nil && w.StrictType && holdsEmptyPlainValue(set, c.cluster.AgreedTime()) {
 		// This is checked here because a forwarded request cannot carry StrictType.
 		return replica.Record{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
-	out, err := c.routeCausal(ctx, &w)
+	out, err := c.routeCausalWrite(ctx, &w)
 	if err == nil {
 		session.FromContext(ctx).NoteVersion(w.Key, out.version)
 	}
 	return out.Record, err
 }
 
-// isEmptyPut reports whether a key holds an empty value that is not causal.
-func isEmptyPut(set vclock.Set, now time.Time) bool {
+// holdsEmptyPlainValue reports whether a key holds an empty value that is not causal.
+func holdsEmptyPlainValue(set vclock.Set, now time.Time) bool {
 	alive := siblings.Alive(set, now)
 	return set.IsPlain() && len(alive) == 1 && len(alive[0].Value) == 0
 }
@@ -187,18 +189,18 @@ func (c *Coordinator) buildMutationRecord(
 // last-writer-wins write has superseded. That happens if a later mutation started from d's result, because a
 // mutation writes the whole value. It returns errOutcomeUnknown if a value's causal context no longer tracks writes
 // as old as d individually.
-func isIncludedInLaterChange(alive []vclock.Sibling, d vclock.Dot) (carried bool, err error) {
+func isIncludedInLaterChange(alive []vclock.Sibling, attempt vclock.Dot) (included bool, err error) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
 		switch seen := state.Context(); {
-		case !seen.Contains(d):
-		case seen.Floor.Less(d):
-			carried = true
+		case !seen.Contains(attempt):
+		case seen.Floor.Less(attempt):
+			included = true
 		default:
 			return false, errOutcomeUnknown
 		}
 	}
-	return carried, nil
+	return included, nil
 }
 
 // A dotIssuer returns a new dot (write ID) for a mutation, with a timestamp greater than above. It may also return
@@ -239,7 +241,7 @@ func renewMutationDot(w *Write, set vclock.Set, now time.Time, issue dotIssuer) 
 // mutatedValue applies w's mutation to set and returns the new sibling, with its value appended to dst. A removal
 // from an absent key yields a tombstone. A removal of the last item yields a delete that retains the empty state.
 func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now time.Time, issue dotIssuer) (vclock.Sibling, error) {
-	if w.StrictType && isEmptyPut(set, now) {
+	if w.StrictType && holdsEmptyPlainValue(set, now) {
 		return vclock.Sibling{}, errs.FromCRDT(w.Key, crdt.ErrMalformed)
 	}
 	m := w.Mutation
@@ -265,7 +267,7 @@ func (c *Coordinator) mutatedValue(dst []byte, w *Write, set vclock.Set, now tim
 	}
 	// A value that exceeds the limit through merging may still be changed if it does not grow.
 	n := len(next.Value)
-	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedBytes(alive)
+	growsBeyondLimit := n > c.cfg.MaxValueBytes && n > mergedValueSize(alive)
 	if growsBeyondLimit || n > store.MaxValueBytes {
 		return vclock.Sibling{}, wording.Errorf("%w: a %v of %d bytes; {Options.MaxValueBytes|--max-value-bytes} is %d",
 			errs.ValueTooLarge, m.Kind, n, c.cfg.MaxValueBytes)
@@ -335,8 +337,8 @@ func applyToEncodedCounter(dst []byte, w *Write, before crdt.EncodedCounter, see
 	return vclock.Sibling{Dot: dot, Value: value}, nil
 }
 
-// mergedBytes returns the size of the merge of values, which must be of one kind.
-func mergedBytes(values []vclock.Sibling) int {
+// mergedValueSize returns the size of the merge of values, which must be of one kind.
+func mergedValueSize(values []vclock.Sibling) int {
 	state, _ := siblings.MergeStates(values)
 	return len(state.Append(nil))
 }

@@ -17,12 +17,12 @@ const MaxParallelKeys = 32
 
 // An ownerBatch is the part of a multi-key call that is sent to one owner.
 type ownerBatch struct {
-	to       *cluster.Node
-	owners   uint64 // see remoteOwnerSetID
-	request  replica.ManyRequest
-	slots    []keyTargetIndex // one for each record of the request
-	keyBytes int
-	sent     time.Time
+	to         *cluster.Node
+	ownerSetID uint64 // see remoteOwnerSetID
+	request    replica.ManyRequest
+	slots      []keyAndOwnerIndex // one for each record of the request
+	keyBytes   int
+	sent       time.Time
 	// memory backs the request's records and the reply. It must not be freed before the batch is answered.
 	memory *owner.Arena
 
@@ -31,20 +31,20 @@ type ownerBatch struct {
 	failed writeReply
 }
 
-// A keyTargetIndex holds the index of a key in a multi-key call, and the index of one of that key's owners.
-type keyTargetIndex struct{ key, target int }
+// A keyAndOwnerIndex holds the index of a key in a multi-key call, and the index of one of that key's owners.
+type keyAndOwnerIndex struct{ key, target int }
 
-var slotSlices run.SlicePool[keyTargetIndex]
+var slotSlices run.SlicePool[keyAndOwnerIndex]
 
 // ownerBatches lists the batches of one call, in order of creation.
 type ownerBatches []*ownerBatch
 
 // findOrAdd returns the batch for node n and the given remoteOwnerSetID, creating it if necessary.
-func (ss *ownerBatches) findOrAdd(n *cluster.Node, owners uint64) *ownerBatch {
-	if i := slices.IndexFunc(*ss, func(s *ownerBatch) bool { return s.to == n && s.owners == owners }); i >= 0 {
+func (ss *ownerBatches) findOrAdd(n *cluster.Node, ownerSetID uint64) *ownerBatch {
+	if i := slices.IndexFunc(*ss, func(s *ownerBatch) bool { return s.to == n && s.ownerSetID == ownerSetID }); i >= 0 {
 		return (*ss)[i]
 	}
-	*ss = append(*ss, &ownerBatch{to: n, owners: owners, memory: owner.NewSmallArena()})
+	*ss = append(*ss, &ownerBatch{to: n, ownerSetID: ownerSetID, memory: owner.NewSmallArena()})
 	return (*ss)[len(*ss)-1]
 }
 
@@ -72,7 +72,7 @@ func (ss ownerBatches) hedgeDelay() time.Duration {
 
 // reserveKeys preallocates an empty batch for n keys.
 func (s *ownerBatch) reserveKeys(n int) {
-	if s.slots == nil && s.owners == 0 {
+	if s.slots == nil && s.ownerSetID == 0 {
 		s.slots = slotSlices.Get(n)[:0]
 		s.memory.Records = slices.Grow(s.memory.Records, n)
 	}
@@ -84,14 +84,14 @@ func (s *ownerBatch) free() {
 	s.memory.Free()
 }
 
-func (s *ownerBatch) add(at keyTargetIndex, key string, rec replica.Record) {
+func (s *ownerBatch) add(at keyAndOwnerIndex, key string, rec replica.Record) {
 	s.memory.Records = append(s.memory.Records, replica.KeyRecord{Key: bytesOf(key), Record: rec})
 	s.slots = append(s.slots, at)
 	s.keyBytes += len(key)
 }
 
-// replyMemory returns the memory that the values of the reply take.
-func (s *ownerBatch) replyMemory() (n int) {
+// replyValueBytes returns the memory that the values of the reply take.
+func (s *ownerBatch) replyValueBytes() (n int) {
 	for i := range s.reply.Answers {
 		n += MemoryToRead(&s.reply.Answers[i].Record)
 	}
@@ -123,7 +123,7 @@ func (c *Coordinator) sendOwnerBatches(v *cluster.View, op replica.Op, all owner
 				s.deliver(op, answered)
 			})
 		case writes && !s.to.Near:
-			left = c.multicastToCentre(s, left, answered, deadline)
+			left = c.multicastToDataCentre(s, left, answered, deadline)
 		case !s.to.Local():
 			err = c.sendOwnerBatch(s, op, deadline, remote)
 		default:
@@ -169,16 +169,16 @@ func (s *ownerBatch) deliver(op replica.Op, answered chan<- *ownerBatch) {
 	answered <- s
 }
 
-// multicastToCentre sends one batch to an owner in a remote data centre. Other batches with the same keys and the
+// multicastToDataCentre sends one batch to an owner in a remote data centre. Other batches with the same keys and the
 // same route to that data centre share the message. It returns the batches that it did not send.
-func (c *Coordinator) multicastToCentre(
+func (c *Coordinator) multicastToDataCentre(
 	first *ownerBatch, others ownerBatches, answered chan<- *ownerBatch, deadline time.Time,
 ) (rest ownerBatches) {
 	same := ownerBatches{first}
 	to := []*cluster.Node{first.to}
 	for _, s := range others {
-		sameKey := func(a, b keyTargetIndex) bool { return a.key == b.key }
-		if s.owners == first.owners && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, sameKey) {
+		sameKey := func(a, b keyAndOwnerIndex) bool { return a.key == b.key }
+		if s.ownerSetID == first.ownerSetID && s.to.SharesLink(first.to) && slices.EqualFunc(s.slots, first.slots, sameKey) {
 			same = append(same, s)
 			to = append(to, s.to)
 		} else {

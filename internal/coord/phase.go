@@ -25,9 +25,9 @@ type ballotPhase struct {
 	failure  *Failure
 }
 
-// runPhase runs the prepare or accept of a batch. A call that is alone in its queue runs it inline. Otherwise a
+// runPrepareOrAccept runs the prepare or accept of a batch. A call that is alone in its queue runs it inline. Otherwise a
 // separate goroutine runs it for as long as any queued call waits.
-func (c *strongCall) runPhase(b *batch) error {
+func (c *strongCall) runPrepareOrAccept(b *batch) error {
 	q := c.queue
 	c.coord.queues.Lock()
 	if len(q.calls) == 1 || !defences.SharedPhases {
@@ -49,7 +49,7 @@ func (c *strongCall) runPhase(b *batch) error {
 
 	c.coord.life.Go(func() {
 		defer cancel()
-		p.returnTurnToQueue(b, p.run(b))
+		p.wakeNextCall(b, p.run(b))
 	})
 	return nil
 }
@@ -62,21 +62,21 @@ func (p *ballotPhase) run(b *batch) error {
 	return p.beginBatch(b)
 }
 
-// returnTurnToQueue wakes the next queued call after a prepare or accept has finished on a background goroutine. If
+// wakeNextCall wakes the next queued call after a prepare or accept has finished on a background goroutine. If
 // the phase failed, that call gets the error and the others retry. Timeouts are not passed on, because each call
 // has its own deadline.
-func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
+func (p *ballotPhase) wakeNextCall(b *batch, err error) {
 	q := p.queue
 	p.coord.queues.Lock()
 	q.cancel = nil
 	abandoned := q.batch
 	if len(q.calls) > 0 {
 		abandoned = nil
-		first := q.nextTurnHolderLocked()
+		first := q.nextActiveCallLocked()
 		if slices.Contains(b.calls, first) && !errs.Is(err, errs.Timeout) {
 			first.phaseErr = err
 		}
-		q.giveTurnLocked(first)
+		q.setActiveCallLocked(first)
 	}
 	p.coord.queues.Unlock()
 	if abandoned != nil {
@@ -84,9 +84,9 @@ func (p *ballotPhase) returnTurnToQueue(b *batch, err error) {
 	}
 }
 
-// relabelSharedError converts the error of a prepare or accept that several calls shared into an error with this
+// errorFromBatchFailure converts the error of a prepare or accept that several calls shared into an error with this
 // call's operation, level and outcome.
-func (c *strongCall) relabelSharedError(err error) error {
+func (c *strongCall) errorFromBatchFailure(err error) error {
 	if err == errPossiblyPurged {
 		return err
 	}

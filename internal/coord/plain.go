@@ -26,9 +26,9 @@ type plainWrite struct {
 	// The following fields are reset for each new dot.
 	// sent is the record that is sent to the owners. It is zero until the write has a timestamp.
 	sent              replica.Record
-	metBallot         bool               // a ballot has conflicted with the write
-	visibilityReports *visibilityReports // nil until an attempt has failed
-	// held is the key's record as readWriteOutcome last read it.
+	metBallot         bool                    // a ballot has conflicted with the write
+	visibilityReports *writeVisibilityReports // nil until an attempt has failed
+	// held is the key's record as checkOutcomeByReading last read it.
 	held vclock.Set
 
 	// responders lists the UIDs of the owners that answered an earlier attempt in respondersEpoch. If one of them
@@ -41,7 +41,7 @@ type plainWrite struct {
 // putPlain performs a last-writer-wins write. It retries until enough owners have acknowledged the write with the
 // same timestamp.
 func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Version, err error) {
-	f := w.failure()
+	f := w.newFailure()
 	v, deadline, err := c.beginCall(ctx)
 	if w.mayBeStored && errs.Is(err, errs.NotReady) {
 		// The write was already sent as part of a batch, so it may finish.
@@ -52,7 +52,7 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			return none, f.Because(err)
 		}
 		if w.state == paxos.Inquiring {
-			step, failed := c.readWriteOutcome(ctx, w, &f)
+			step, failed := c.checkOutcomeByReading(ctx, w, &f)
 			if failed != nil {
 				return none, failed
 			}
@@ -62,11 +62,11 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 			c.applyWriteStep(w, step)
 		}
 
-		out, failed := c.sendPlain(ctx, v, w, &f, deadline)
+		out, failed := c.sendPlainWrite(ctx, v, w, &f, deadline)
 		if failed != nil {
 			return none, failed
 		}
-		step := c.stepAfterSend(w, &out, v.Number, out.epoch > v.Number || out.ownerReconnected)
+		step := c.chooseNextWriteStep(w, &out, v.Number, out.epoch > v.Number || out.ownerReconnected)
 		switch {
 		case step == paxos.WriteFail:
 			return none, f.Because(WaitError(ctx, out.Verdict))
@@ -81,8 +81,8 @@ func (c *Coordinator) putPlain(ctx context.Context, w *Write) (none vclock.Versi
 	return none, f.Because(fmt.Errorf("%w: its owners changed %d times in a row", errs.Timeout, MaxAttempts))
 }
 
-// sendPlain sends the write to the owners once. It returns an error only if nothing could be sent.
-func (c *Coordinator) sendPlain(
+// sendPlainWrite sends the write to the owners once. It returns an error only if nothing could be sent.
+func (c *Coordinator) sendPlainWrite(
 	ctx context.Context, v *cluster.View, w *Write, f *Failure, deadline time.Time,
 ) (out writeResult, err error) {
 	var targetBuf targetBuffer
@@ -97,7 +97,7 @@ func (c *Coordinator) sendPlain(
 	if w.respondersEpoch == v.Number {
 		heard = maskOfUIDs(targets, w.responders)
 	}
-	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(isOrderedWithPaxos(f, targets), need.Met(heard)), deadline); err != nil {
+	if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(mustOrderWithPaxosWrites(f, targets), need.Met(heard)), deadline); err != nil {
 		return out, f.Because(err)
 	}
 	call := c.writes.Get()
@@ -115,26 +115,26 @@ func (c *Coordinator) sendPlain(
 	call.earlierResponders = heard
 	call.earlierReports = w.visibilityReports
 	out = call.send(ctx, v, &replica.Request{Key: bytesOf(w.Key), Record: w.sent}, targets, need, f, deadline)
-	out.ballotAbove = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, f, targets)
+	out.higherBallotPromised = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, f, targets)
 	return out, nil
 }
 
 // hasPromisedHigherBallot reports whether w needs a majority and this node has promised a Paxos ballot above w's
 // timestamp. That ballot may have read w, even if this node's earlier answer to w showed no conflict.
 func (c *Coordinator) hasPromisedHigherBallot(w *Write, f *Failure, targets []cluster.Target) bool {
-	return isOrderedWithPaxos(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
+	return mustOrderWithPaxosWrites(f, targets) && c.store.Ballots.HasPromiseAbove(ring.Token(w.Key), w.sent.Dot)
 }
 
-// stepAfterSend chooses the next step of a last-writer-wins write from the owners' answers, and updates w for that
+// chooseNextWriteStep chooses the next step of a last-writer-wins write from the owners' answers, and updates w for that
 // step. Single and batched writes both use it.
-func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ownersChanged bool) paxos.WriteStep {
+func (c *Coordinator) chooseNextWriteStep(w *Write, out *writeResult, epoch uint64, ownersChanged bool) paxos.WriteStep {
 	w.visibilityReports = out.visibilityReports
 	facts := w.summarizeAttempts()
 	facts.Verdict = out.Verdict
 	facts.OwnersChanged = ownersChanged
 	facts.Preempted = out.preempted
-	facts.BallotAbove = out.ballotAbove
-	facts.OrderedByMajority = out.inOrder
+	facts.BallotAbove = out.higherBallotPromised
+	facts.OrderedByMajority = out.canKeepTimestamp
 	facts.MayHaveBeenRead = out.mayHaveBeenRead
 
 	step := facts.NextStep()
@@ -144,15 +144,15 @@ func (c *Coordinator) stepAfterSend(w *Write, out *writeResult, epoch uint64, ow
 	case paxos.WriteResend:
 		w.noteResponders(out.responders, epoch)
 	case paxos.WriteInquire:
-		w.metBallot = w.metBallot || out.preempted || out.ballotAbove
+		w.metBallot = w.metBallot || out.preempted || out.higherBallotPromised
 	}
 	c.applyWriteStep(w, step)
 	return step
 }
 
-// readWriteOutcome reads the key to learn whether a preempted or partly answered write took effect. A blind retry
+// checkOutcomeByReading reads the key to learn whether a preempted or partly answered write took effect. A blind retry
 // is unsafe: a repeated delete of a lock could remove the next holder's lock.
-func (c *Coordinator) readWriteOutcome(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
+func (c *Coordinator) checkOutcomeByReading(ctx context.Context, w *Write, f *Failure) (paxos.WriteStep, error) {
 	f.Unknown = true
 	got, err := c.Read(ctx, w.Key, Quorum)
 	if err != nil {
@@ -230,11 +230,11 @@ func PlainVersion(d vclock.Dot) vclock.Version { return vclock.Version{Past: vcl
 
 // chooseRetryClass returns the paxos.RetryClass to encode in a write's new dot. heardEnough means that enough
 // owners for the consistency level have reported their newest timestamps in earlier attempts.
-func chooseRetryClass(atMajority, heardEnough bool) paxos.RetryClass {
+func chooseRetryClass(needsMajority, quorumHasAnswered bool) paxos.RetryClass {
 	switch {
-	case !atMajority:
+	case !needsMajority:
 		return paxos.LowLevel
-	case heardEnough:
+	case quorumHasAnswered:
 		return paxos.Final
 	}
 	return paxos.Tentative
@@ -248,7 +248,7 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 	stamp, err := c.newTimestamp(ctx, w.above.Stamp, deadline)
 	if err == nil {
 		dot := vclock.Dot{Stamp: stamp, Actor: c.store.Self.LastWriterWinsActor(class)}
-		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryDeadline(&w.Options), Value: w.Value}
+		w.sent = replica.Record{Dot: dot, Tombstone: w.Op == OpDelete, Deadline: c.expiryUnixMillis(&w.Options), Value: w.Value}
 	}
 	return err
 }
@@ -257,7 +257,7 @@ func (c *Coordinator) assignTimestampOnce(ctx context.Context, w *Write, class p
 // reported. Each owner can force this only once per epoch, so the write cannot starve (rule: superseded).
 func (c *Coordinator) resetForNewTimestamp(w *Write, newer vclock.Dot, responders []uint64, epoch uint64) {
 	if invariants.Enabled {
-		c.checkNothingBuiltOnWrite(w, newer)
+		c.checkNoChosenValueDerivesFrom(w, newer)
 	}
 	c.Counts.Restamps.Add(1)
 	w.noteResponders(responders, epoch)

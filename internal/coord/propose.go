@@ -47,7 +47,7 @@ type strongCall struct {
 	// errPossiblyPurged, which restarts the call.
 	decide func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// confirm, if not nil, is called instead of decide when an earlier write of the call took effect.
-	confirm func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
+	onAlreadyApplied func(f *paxos.PrepareResult, now time.Time) (callDecision, error)
 	// runsFunction means that decide runs user code. Otherwise decide and confirm must not block, and may run on
 	// the goroutine of another call.
 	runsFunction bool
@@ -129,7 +129,7 @@ func (c *Coordinator) newStrongCall(ctx context.Context, op, key string, level L
 // run joins batches until one is chosen, and then replicates the result further if the level needs more than a
 // majority.
 func (c *strongCall) run() (callOutcome, error) {
-	if err := c.checkLevel(); err != nil {
+	if err := c.checkEnoughOwnersUp(); err != nil {
 		return callOutcome{}, err
 	}
 	if err := c.runInQueue(); err != nil {
@@ -142,8 +142,8 @@ func (c *strongCall) run() (callOutcome, error) {
 	return c.out, c.coord.replicateBeyondMajority(c.ctx, &c.failure, c.out.chosen, c.deadline)
 }
 
-// checkLevel fails if too few owners are up for a level above a majority, before anything is written.
-func (c *strongCall) checkLevel() error {
+// checkEnoughOwnersUp fails if too few owners are up for a level above a majority, before anything is written.
+func (c *strongCall) checkEnoughOwnersUp() error {
 	f := &c.failure
 	v := c.coord.cluster.View()
 	if f.Level == Quorum || f.Level == Strong || v == nil {
@@ -171,9 +171,9 @@ func (c *strongCall) runInQueue() error {
 	}
 }
 
-// decideUnlessApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
+// decideUnlessAlreadyApplied returns what the call wants to write in batch b. If the value's header shows that an earlier
 // attempt of the call took effect, it records that write in c.out instead of repeating it (rule: receipts).
-func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
+func (c *strongCall) decideUnlessAlreadyApplied(b *batch) (callDecision, error) {
 	c.out = callOutcome{}
 	// Postpone a causal write that would change the record, unless it is first in the batch. Earlier calls have
 	// already based their results on the unchanged record.
@@ -192,9 +192,9 @@ func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 		}
 		c.writeMayResurface = c.proposal.HasSentWrite() && !c.proposal.IsResolvedBy(&b.found)
 		return c.decide(seen, b.now)
-	case writeOutcome == paxos.Applied && c.confirm != nil && defences.Renewal:
+	case writeOutcome == paxos.Applied && c.onAlreadyApplied != nil && defences.Renewal:
 		c.out.wrote = c.writeSentUnderBallot(ballot)
-		return c.confirm(seen, b.now)
+		return c.onAlreadyApplied(seen, b.now)
 	case writeOutcome == paxos.Applied, writeOutcome == paxos.Overwritten && c.blind:
 		c.out.wrote = c.writeSentUnderBallot(ballot)
 		return callDecision{}, nil
@@ -204,8 +204,8 @@ func (c *strongCall) decideUnlessApplied(b *batch) (callDecision, error) {
 	return callDecision{}, c.failure.Because(errOutcomeUnknown)
 }
 
-// noteSent records that the call's write is being sent under the Paxos ballot.
-func (c *strongCall) noteSent(ballot uint64) {
+// noteWriteSent records that the call's write is being sent under the Paxos ballot.
+func (c *strongCall) noteWriteSent(ballot uint64) {
 	if c.written == nil {
 		c.written = c.oneWrite[:0]
 	}

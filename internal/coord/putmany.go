@@ -122,7 +122,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		n := len(b.keys)
 		k := &b.keys[:n+1][n]
 		k.index = i
-		k.failure = w.failure()
+		k.failure = w.newFailure()
 		k.answers = b.answers[n*owners:][:0:owners]
 		var need replica.Need
 		k.targets, need, err = chooseTargets(v, v.Partition(bytesOf(w.Key)), &k.failure, b.targets[n*owners:][:0:owners])
@@ -133,7 +133,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 			fail(i, err)
 			continue
 		}
-		atMajority := isOrderedWithPaxos(&k.failure, k.targets)
+		atMajority := mustOrderWithPaxosWrites(&k.failure, k.targets)
 		if err := c.assignTimestampOnce(ctx, w, chooseRetryClass(atMajority, false), deadline); err != nil {
 			fail(i, k.failure.Because(err))
 			continue
@@ -141,7 +141,7 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		for j := range k.targets {
 			s := all.findOrAdd(k.targets[j].Node, remoteOwnerSetID(k.targets[j].Node, k.targets))
 			s.reserveKeys(expected)
-			s.add(keyTargetIndex{n, j}, w.Key, w.sent)
+			s.add(keyAndOwnerIndex{n, j}, w.Key, w.sent)
 		}
 		k.reset(need, len(k.targets), b.start)
 		k.orderedWithPaxos = atMajority
@@ -162,9 +162,9 @@ func (c *Coordinator) putBatched(ctx context.Context, writes []Write, todo []int
 		k.markSilentOwnersSlow(k.targets)
 		w.mayBeStored = k.failure.Unknown
 		out := k.result(k.targets)
-		out.ballotAbove = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, &k.failure, k.targets)
+		out.higherBallotPromised = out.Verdict == replica.Restamp && c.hasPromisedHigherBallot(w, &k.failure, k.targets)
 		newerEpoch := k.isDecided(k.targets) && max(k.epoch, c.store.Place().Number) > v.Number
-		switch c.stepAfterSend(w, &out, v.Number, newerEpoch) {
+		switch c.chooseNextWriteStep(w, &out, v.Number, newerEpoch) {
 		case paxos.WriteFail:
 			fail(k.index, k.failure.Because(WaitError(ctx, out.Verdict)))
 			continue

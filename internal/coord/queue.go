@@ -102,17 +102,17 @@ func (c *strongCall) awaitTurn() (ended bool, err error) {
 	return false, c.failure.Because(err)
 }
 
-// nextTurnHolderLocked returns the call that gets the turn next: a finished call that has yet to leave, or else the
+// nextActiveCallLocked returns the call that gets the turn next: a finished call that has yet to leave, or else the
 // oldest. The queue must not be empty.
 //
 // The next batch thus waits for finished calls, whose callers often come back at once. Otherwise they would just
 // miss its prepare, and the callers would split into two alternating halves (TestNextBatchAwaitsEndedCalls).
-func (q *keyQueue) nextTurnHolderLocked() *strongCall {
+func (q *keyQueue) nextActiveCallLocked() *strongCall {
 	ended := slices.IndexFunc(q.calls, func(c *strongCall) bool { return c.ended })
 	return q.calls[max(ended, 0)]
 }
 
-func (q *keyQueue) giveTurnLocked(to *strongCall) {
+func (q *keyQueue) setActiveCallLocked(to *strongCall) {
 	q.active = to
 	to.turn.Set()
 }
@@ -161,7 +161,7 @@ func (c *strongCall) leaveQueueLocked() (abandoned *batch) {
 	c.proposal.NoteInterrupted()
 	if len(q.calls) > 0 {
 		if q.active == c {
-			q.giveTurnLocked(q.nextTurnHolderLocked())
+			q.setActiveCallLocked(q.nextActiveCallLocked())
 		}
 		return nil
 	}

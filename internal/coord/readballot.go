@@ -15,9 +15,9 @@ import (
 // owner promises nothing for about two seconds, or longer with a slow disk.
 const ballotRetryTimeout = 3 * time.Second
 
-// resolveReadWithBallot completes a read whose record is not known to be chosen, by running a Paxos ballot above
+// finishReadWithPaxos completes a read whose record is not known to be chosen, by running a Paxos ballot above
 // that record.
-func (c *Coordinator) resolveReadWithBallot(
+func (c *Coordinator) finishReadWithPaxos(
 	ctx context.Context, key string, level Level, read *readResult, deadline time.Time,
 ) (Found, error) {
 	if level != Strong {
@@ -27,7 +27,7 @@ func (c *Coordinator) resolveReadWithBallot(
 	record := read.Record
 	above := read.Dot.Stamp
 	waitsForAll := read.repairRefused
-	return readByBallot(func() *strongCall {
+	return runPaxosRead(func() *strongCall {
 		call := c.newStrongCall(ctx, OpGet, key, level, deadline)
 		call.readOnly = true
 		call.above = above
@@ -47,15 +47,15 @@ func (c *Coordinator) resolveReadWithBallot(
 	})
 }
 
-// readByBallot runs the call that newCall creates and returns the chosen record. It retries transient errors, so
+// runPaxosRead runs the call that newCall creates and returns the chosen record. It retries transient errors, so
 // that a read which has reached a majority does not fail needlessly.
-func readByBallot(newCall func() *strongCall) (Found, error) {
+func runPaxosRead(newCall func() *strongCall) (Found, error) {
 	for began := run.Now(); ; {
 		call := newCall()
 		out, err := call.run()
 		waits := isTransientBallotError(call, err) && run.Since(began) < ballotRetryTimeout
-		if !waits || !hasTime(call.ctx, call.deadline) {
-			return foundFromSet(out.chosen, out.horizon), err
+		if !waits || !hasTimeLeft(call.ctx, call.deadline) {
+			return readResultFromSiblings(out.chosen, out.horizon), err
 		}
 		_ = run.Pause(call.ctx, maxBackoff) // The next call checks the context.
 	}

@@ -75,10 +75,10 @@ type readResult struct {
 	gcAdvancedDuringRead bool   // see replica.Read.SpansRound
 	digestMismatch       bool   // digests differed, so the record is not known
 	allDamaged           bool
-	// behindHorizon is set if the record is no newer than an existing owner's tombstone GC horizon.
-	behindHorizon    bool
-	ownerReconnected bool
-	epoch            uint64
+	// olderThanGCHorizon is set if the record is no newer than an existing owner's tombstone GC horizon.
+	olderThanGCHorizon bool
+	ownerReconnected   bool
+	epoch              uint64
 	// needsBallot means that the record is not chosen, so that the read will end with a Paxos ballot.
 	needsBallot bool
 	// repairRefused means that read repair was refused, so the Paxos ballot must ask all live owners to find the
@@ -117,7 +117,7 @@ func (c *readCall) read(
 	c.moving = v.Move != nil && v.Moving(v.Partition(c.key))
 	c.sentEpoch = v.Number
 	c.until = deadline
-	c.requestFlags = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.ignoresRangePromises()}
+	c.requestFlags = replica.Request{Firm: f.Level == Strong || c.prepare != nil, Repair: f.Level.ignoresForgottenPromises()}
 
 	first := len(targets)
 	if !c.asksAll {
@@ -158,7 +158,7 @@ func (c *readCall) read(
 	// If the prepare succeeded only after asking extra owners, record the owners that have not answered as slow.
 	// The success shows that no competing ballot was holding them up.
 	if c.prepare != nil && c.asked > first && s.Verdict() == replica.Done {
-		c.recordUnansweredLatenciesLocked(run.Now())
+		c.markSilentOwnersSlowLocked(run.Now())
 	}
 	isClear := s.Settle()
 	out := readResult{
@@ -172,7 +172,7 @@ func (c *readCall) read(
 		gcAdvancedDuringRead: s.SpansRound() && defences.SpannedRound,
 		digestMismatch:       !isClear,
 		allDamaged:           s.AllDamaged(),
-		behindHorizon:        s.Joined().Dot.Stamp <= c.horizon,
+		olderThanGCHorizon:   s.Joined().Dot.Stamp <= c.horizon,
 		ownerReconnected:     c.ownerReconnected,
 		epoch:                c.epoch,
 	}
@@ -186,7 +186,7 @@ func (c *readCall) read(
 	joined := s.Joined()
 	horizon := s.Horizon()
 	if !out.agreed && isClear && paxos.HasNoOp(&joined) {
-		joined = c.dropReplacedReproposalsLocked(joined, &out)
+		joined = c.dropResurrectedValuesLocked(joined, &out)
 	}
 	if joined.Found() {
 		horizon = max(horizon, c.horizon)
@@ -196,15 +196,15 @@ func (c *readCall) read(
 		// dropLargeValues removes this buffer from the pooled call, so the caller can keep it without a copy.
 		out.Found = Found{Record: joined, horizon: horizon}
 	} else {
-		out.Found = cloneFound(joined, horizon)
+		out.Found = copyAsReadResult(joined, horizon)
 	}
 	return out
 }
 
-// dropReplacedReproposalsLocked removes from the merged record any value that Paxos re-proposed but a concurrent
+// dropResurrectedValuesLocked removes from the merged record any value that Paxos re-proposed but a concurrent
 // causal write has replaced (rule: missed-seal). If it removes a value, it clears out.holders, because no owner
 // holds the result.
-func (c *readCall) dropReplacedReproposalsLocked(joined replica.Record, out *readResult) replica.Record {
+func (c *readCall) dropResurrectedValuesLocked(joined replica.Record, out *readResult) replica.Record {
 	for _, own := range c.records {
 		left, dropped := paxos.WithoutReplacedNoOps(joined, own)
 		if dropped {
@@ -430,7 +430,7 @@ func (c *readCall) checkTimeouts(now time.Time) {
 		// competing ballot.
 		c.hedgeAt = now.Add(hedgeDelay(c.targets[:c.asked+1]))
 		c.coord.Counts.SpareReads.Add(1)
-		c.recordUnansweredLatenciesLocked(now)
+		c.markSilentOwnersSlowLocked(now)
 	}
 	var awaited []*cluster.Node
 	if !c.state.Possible() || (c.optional && now.After(c.hedgeAt)) {
@@ -467,8 +467,8 @@ func (c *readCall) unansweredOwnersLocked() (owners []*cluster.Node) {
 	return owners
 }
 
-// recordUnansweredLatenciesLocked records the elapsed time as a latency sample for each initial target that has not answered.
-func (c *readCall) recordUnansweredLatenciesLocked(now time.Time) {
+// markSilentOwnersSlowLocked records the elapsed time as a latency sample for each initial target that has not answered.
+func (c *readCall) markSilentOwnersSlowLocked(now time.Time) {
 	for i := range min(c.first, c.asked) {
 		if !c.answers[i].Done {
 			c.targets[i].NoteRead(now, now.Sub(c.start))

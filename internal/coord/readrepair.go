@@ -38,7 +38,7 @@ func (c *Coordinator) readRepair(
 	asked := uint64(0)
 	for i, t := range targets {
 		holds := read.holders>>i&1 == 1
-		willStreamIt := t.Incoming && read.behindHorizon
+		willStreamIt := t.Incoming && read.olderThanGCHorizon
 		if !holds && !willStreamIt && !t.Down {
 			behind = append(behind, t)
 			asked |= 1 << i
@@ -93,12 +93,12 @@ var errPossiblyPurged = errors.New("holds a value that another owner has deleted
 // ownerUIDs is a set of owners that a read may exclude from its next attempt.
 type ownerUIDs []uint64
 
-// addHoldersOfPossiblyPurged adds the holders of a value that another owner may have deleted and purged. Repairing that
+// addHoldersAndCheckQuorum adds the holders of a value that another owner may have deleted and purged. Repairing that
 // value could resurrect a deleted key, so the read returns it only if a majority holds it (rule: disputed).
 //
 // mustReread means that the holders are too few so far, and the read must be repeated without them. An error means
 // that no more holders can be found.
-func (d *ownerUIDs) addHoldersOfPossiblyPurged(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
+func (d *ownerUIDs) addHoldersAndCheckQuorum(targets []cluster.Target, holders uint64, enough replica.Need, f *Failure) (mustReread bool, err error) {
 	before := len(*d)
 	for i, t := range targets {
 		if holders>>i&1 == 1 && !slices.Contains(*d, t.UID) {
@@ -120,9 +120,9 @@ func (d *ownerUIDs) addHoldersOfPossiblyPurged(targets []cluster.Target, holders
 	return false, errs.Unavailable
 }
 
-// excludeIfPossible returns d if the consistency level can be met without the owners in d. Otherwise it returns
+// excludableUIDs returns d if the consistency level can be met without the owners in d. Otherwise it returns
 // nil, and the read asks them again. That can still help, because a stale owner may have caught up by now.
-func (d ownerUIDs) excludeIfPossible(targets []cluster.Target, need replica.Need) []uint64 {
+func (d ownerUIDs) excludableUIDs(targets []cluster.Target, need replica.Need) []uint64 {
 	if len(d) == 0 {
 		return nil
 	}

@@ -5,8 +5,8 @@ package coord
 // the next read take a ballot too.
 const maxReadPolls = 5
 
-// readFacts summarizes the attempts of a read so far.
-type readFacts struct {
+// readSummary summarizes the attempts of a read so far.
+type readSummary struct {
 	strong bool // the level is Strong
 
 	lacksMemory          bool // the caller has no memory for a value
@@ -23,15 +23,15 @@ type readFacts struct {
 	canAskOthers bool // the level can be met without the owners that reported a ballot
 
 	polls  int
-	search otherOwnersRetryState
+	search quorumSearchState
 }
 
-// An otherOwnersRetryState tracks a read's attempt to form a quorum without the owners that reported an unfinished
+// An quorumSearchState tracks a read's attempt to form a quorum without the owners that reported an unfinished
 // Paxos ballot.
-type otherOwnersRetryState uint8
+type quorumSearchState uint8
 
 const (
-	notSearched otherOwnersRetryState = iota
+	notSearched quorumSearchState = iota
 	// askedOthers means that the attempt excluded the owners that reported an unfinished Paxos ballot.
 	askedOthers
 	// othersNoHelp means that every available majority includes an owner that reports an unfinished Paxos ballot.
@@ -53,12 +53,12 @@ const (
 )
 
 // nextStep returns the step that the read must take (rule: firm).
-func (f readFacts) nextStep() readStep {
+func (f readSummary) nextStep() readStep {
 	switch {
 	case f.lacksMemory:
 		return stepAwaitMemory
 	case !f.levelMet && f.search == askedOthers:
-		return f.choosePollOrBallot()
+		return f.chooseRereadOrPaxos()
 	case !f.levelMet && f.ownerReconnected:
 		return stepRetry
 	case !f.levelMet:
@@ -81,13 +81,13 @@ func (f readFacts) nextStep() readStep {
 		// its promises in a crash.
 		return stepAskOthers
 	}
-	return f.choosePollOrBallot()
+	return f.chooseRereadOrPaxos()
 }
 
-// choosePollOrBallot decides whether to reread or to run Paxos when the record is not known to be chosen. If the
+// chooseRereadOrPaxos decides whether to reread or to run Paxos when the record is not known to be chosen. If the
 // owners agree, a Strong read runs Paxos at once: the conflicting ballots' leases have expired, so waiting is
 // unlikely to help.
-func (f readFacts) choosePollOrBallot() readStep {
+func (f readSummary) chooseRereadOrPaxos() readStep {
 	differ := f.levelMet && !f.agreed
 	if f.polls < maxReadPolls && (differ || !f.strong) {
 		return stepPoll

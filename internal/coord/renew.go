@@ -39,19 +39,19 @@ func (c *strongMutation) issueDot(f *paxos.PrepareResult, above uint64) vclock.D
 	return d
 }
 
-// retagRedisScriptItems gives the items that a Redis script added to a CRDT the dot (write ID) of the current Paxos
+// assignDotToScriptItems gives the items that a Redis script added to a CRDT the dot (write ID) of the current Paxos
 // ballot. It remembers them as the mutation, and returns the value to write.
 //
 // The script does not know the ballot, so it uses provisional dots just above the key's version. A concurrent
 // change may appear to have seen those dots, because it has seen a no-op or a failed ballot. Merging with that
 // change would remove the items.
-func (c *strongMutation) retagRedisScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
+func (c *strongMutation) assignDotToScriptItems(f *paxos.PrepareResult, alive []vclock.Sibling, value []byte) []byte {
 	state, err := crdt.Decode(value)
 	newest := state.Context().Max()
 	if err != nil || !newest.Strong() {
 		return value
 	}
-	known := mergedContext(alive)
+	known := mergedCausalContext(alive)
 	if known.Contains(newest) {
 		return value
 	}
@@ -66,9 +66,9 @@ func (c *strongMutation) retagRedisScriptItems(f *paxos.PrepareResult, alive []v
 	return state.Append(nil)
 }
 
-// mergedContext merges the causal contexts of all values that are counters, sets or maps, even if their kinds
+// mergedCausalContext merges the causal contexts of all values that are counters, sets or maps, even if their kinds
 // differ.
-func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
+func mergedCausalContext(alive []vclock.Sibling) (seen vclock.History) {
 	for _, s := range alive {
 		state, _ := crdt.Decode(s.Value) // A value that is no CRDT has an empty context.
 		seen = seen.Join(state.Context())
@@ -76,9 +76,9 @@ func mergedContext(alive []vclock.Sibling) (seen vclock.History) {
 	return seen
 }
 
-// confirm gives the mutation a new dot once an earlier attempt is known to have taken effect. It implements
+// renewDotOrFail gives the mutation a new dot once an earlier attempt is known to have taken effect. It implements
 // strongCall.confirm.
-func (c *strongMutation) confirm(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+func (c *strongMutation) renewDotOrFail(call *strongCall, f *paxos.PrepareResult, now time.Time) (callDecision, error) {
 	d, err := c.renewDot(f, now, call.out.wrote.Max())
 	if err != nil {
 		call.failure.Unknown = true
@@ -90,7 +90,7 @@ func (c *strongMutation) confirm(call *strongCall, f *paxos.PrepareResult, now t
 // renewDot gives a new dot (write ID) to a mutation that has already taken effect in f. applied identifies the
 // record in which it took effect. It returns errOutcomeUnknown if a merge may have removed the mutation since.
 func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied vclock.Dot) (callDecision, error) {
-	if !c.addsTaggedItem() {
+	if !c.addsItem() {
 		return callDecision{}, nil
 	}
 	alive := siblings.Alive(f.Set, now)
@@ -116,8 +116,8 @@ func (c *strongMutation) renewDot(f *paxos.PrepareResult, now time.Time, applied
 	return callDecision{renew: &paxos.Value{Sibling: renewed, Causal: true}}, nil
 }
 
-// addsTaggedItem reports whether the mutation adds a count, element or value that is tagged with its dot.
-func (c *strongMutation) addsTaggedItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
+// addsItem reports whether the mutation adds a count, element or value that is tagged with its dot.
+func (c *strongMutation) addsItem() bool { return c.Mutation != nil && addsItem(c.Mutation) }
 
 // addsItem reports whether a mutation adds a count, an element or a value. A removal does not.
 func addsItem(m *crdt.Mutation) bool {

@@ -48,8 +48,8 @@ type retryState struct {
 	// (TestSimDistantProposerGetsItsTurn).
 	oneWayLatency time.Duration
 
-	slowLosses int           // number of preempted accepts that took longer than slowAccept
-	yield      time.Duration // delay before the next ballot; see noteLostAccept
+	slowLosses    int           // number of preempted accepts that took longer than slowAccept
+	pauseForRival time.Duration // delay before the next ballot; see notePreemptedAccept
 
 	hadCancelledBatch bool // a call left or timed out before its batch was sent
 
@@ -57,22 +57,22 @@ type retryState struct {
 	lowBallots int    // number of ballots tried just above the record
 	lowAbove   uint64 // the next low ballot must be above this timestamp
 	released   uint64 // the ballot that was released in favour of a lower ballot
-	// returnedToHigh is set once the proposer has given up on ballots just above the record, and gone back to
+	// returnedToCurrentTime is set once the proposer has given up on ballots just above the record, and gone back to
 	// ballots at the current time.
-	returnedToHigh bool
+	returnedToCurrentTime bool
 }
 
 // backOff pauses a queue whose ballots keep failing. It returns an error if no time is left for another ballot.
 func (p *ballotPhase) backOff() error {
-	if yield := p.queue.yield; yield > 0 {
-		p.queue.yield = 0
+	if yield := p.queue.pauseForRival; yield > 0 {
+		p.queue.pauseForRival = 0
 		_ = run.Pause(p.ctx, min(yield, p.deadline.Sub(run.Now()))) // the context is checked below
 	}
 	if failed := p.queue.failed; failed >= 3 {
 		longest := min(time.Millisecond<<min(failed-3, 16), maxBackoff)
 		_ = run.Pause(p.ctx, time.Duration(p.coord.randomUint64()%uint64(longest))) // the context is checked below
 	}
-	if hasTime(p.ctx, p.deadline) {
+	if hasTimeLeft(p.ctx, p.deadline) {
 		return nil
 	}
 	if p.queue.failed > 0 {
@@ -109,12 +109,12 @@ func (p *ballotPhase) chooseBallot(b *batch) {
 	b.asksAll = q.hasPrepared || p.coord.store.Ballots.IsLeased(b.Token, key)
 	b.readOnly = reads
 	writesNothing := (reads || q.onlyNoOp) && !outcomeUnknown
-	b.isLowBallot = writesNothing && q.lowBallots < maxLowBallots && defences.LowSeals
+	b.usesLowestBallot = writesNothing && q.lowBallots < maxLowBallots && defences.LowSeals
 
 	// Add a random offset to retried ballots. Otherwise two proposers that were refused by the same promise would
 	// pick the same ballot next.
 	switch known := max(p.coord.store.Clock.StampForMessage(), q.above, above); {
-	case b.isLowBallot:
+	case b.usesLowestBallot:
 		q.lowBallots++
 		b.Ballot = paxos.BallotAbove(max(q.lowAbove, above), 1+p.coord.randomUint64()%8)
 	case q.failed == 0:
@@ -144,7 +144,7 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 		q.fastestPrepare = took
 	}
 
-	writesAtPresentTime := !b.readOnly && !b.isLowBallot && !b.aheadOfClock
+	writesAtPresentTime := !b.readOnly && !b.usesLowestBallot && !b.aheadOfClock
 	furthest := cluster.LongestRoundTrip(b.targets)
 	switch {
 	case err == nil && writesAtPresentTime && b.foundRecentPlainWrite(q.fastestPrepare):
@@ -158,7 +158,7 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 	}
 	q.hasPrepared = true
 	q.above = max(q.above, b.Ballot)
-	q.noteRefusal(b.refusedBy)
+	q.noteRefusedPrepare(b.refusedBy)
 	return err
 }
 
@@ -169,14 +169,14 @@ func (p *ballotPhase) getPromises(b *batch) (err error) {
 //  1. Owners A and B promise ballot 10. A put with the timestamp 15 is on its way.
 //  2. A gets the ballot's record before the put, and B after it. C is silent.
 //  3. The put has erased the record, and no majority can say which came first. The calls' outcome is unknown.
-func (b *batch) foundRecentPlainWrite(trip time.Duration) bool {
+func (b *batch) foundRecentPlainWrite(roundTrip time.Duration) bool {
 	last := b.found.Max()
-	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*trip
+	return b.found.IsPlain() && !last.Strong() && vclock.StampTime(b.Ballot).Sub(vclock.StampTime(last.Stamp)) < 2*roundTrip
 }
 
-// noteRefusal records the timestamp of the promise or record that refused a prepare. refusedBy is 0 if there was no
+// noteRefusedPrepare records the timestamp of the promise or record that refused a prepare. refusedBy is 0 if there was no
 // refusal.
-func (r *retryState) noteRefusal(refusedBy uint64) {
+func (r *retryState) noteRefusedPrepare(refusedBy uint64) {
 	r.above = max(r.above, refusedBy)
 	// Ignore a refusal caused by this queue's own ballot, whose release is still in flight.
 	if refusedBy != r.released {
@@ -185,9 +185,9 @@ func (r *retryState) noteRefusal(refusedBy uint64) {
 	// Go back to a Paxos ballot at the current time, because the key has changed since the calls chose to write
 	// nothing, and new calls may have joined. A distant proposer that kept using the lowest possible ballot would
 	// always lose to nearby proposers.
-	if r.onlyNoOp && refusedBy > r.released && !r.returnedToHigh {
+	if r.onlyNoOp && refusedBy > r.released && !r.returnedToCurrentTime {
 		r.onlyNoOp = false
-		r.returnedToHigh = true
+		r.returnedToCurrentTime = true
 	}
 }
 
@@ -211,20 +211,20 @@ func (r *retryState) adjustAfterBatch(b *batch, step paxos.BatchStep) {
 // lengthenLease makes the next Paxos ballot request twice the lease of b.
 func (r *retryState) lengthenLease(b *batch) { r.lease = min(2*b.Lease, paxos.MaxLease) }
 
-// noteLostAccept records the duration of a preempted accept. If syncs outlast leases, two proposers can preempt
+// notePreemptedAccept records the duration of a preempted accept. If syncs outlast leases, two proposers can preempt
 // each other forever. So from its second slow loss on, a queue pauses long enough for its rival's accept. See
 // TestSimReadBesideASlowTouch:
 //
 //  1. The owners sync the record of ballot 10. Meanwhile its lease ends, and they promise ballot 20.
 //  2. The proposer of ballot 10 learns that it has lost, and prepares ballot 30 at once.
 //  3. The owners are still syncing the record of ballot 20, whose lease ends likewise.
-func (r *retryState) noteLostAccept(took time.Duration) {
+func (r *retryState) notePreemptedAccept(took time.Duration) {
 	if took <= slowAccept {
 		return
 	}
 	r.slowLosses++
 	if r.slowLosses > 1 {
-		r.yield = took
+		r.pauseForRival = took
 	}
 }
 
@@ -232,7 +232,7 @@ func (r *retryState) noteLostAccept(took time.Duration) {
 // so it does not increase the backoff.
 func (p *ballotPhase) notePreempted(b *batch) {
 	p.coord.Counts.Outbid.Add(1)
-	if !b.isLowBallot {
+	if !b.usesLowestBallot {
 		p.queue.failed++
 	}
 }

@@ -50,8 +50,8 @@ type Scan struct {
 	span    int    // maximum number of partitions in the next page
 	wait    time.Duration
 	short   bool // the next page is a short first page; see Query.ShortFirstPage
-	// strikes counts, by UID, how often an owner has failed or kept the scan waiting.
-	strikes map[uint64]int
+	// failureCounts counts, by UID, how often an owner has failed or kept the scan waiting.
+	failureCounts map[uint64]int
 	// olderVersion holds the UIDs of the owners whose version does not support owner.OpScanKeys.
 	olderVersion map[uint64]bool
 }
@@ -79,7 +79,7 @@ func (c *Coordinator) NewScan(level Level, q Query) *Scan {
 	s := &Scan{coord: c, level: level, detail: q.Detail, packing: q.Packing, after: q.After, span: maxPagePartitions, wait: firstPageWait}
 	s.prefix = q.Prefix + q.NamePrefix
 	s.name = q.NamePrefix
-	s.strikes = map[uint64]int{}
+	s.failureCounts = map[uint64]int{}
 	s.olderVersion = map[uint64]bool{}
 	s.lo, s.end = group.TokenRange(q.Prefix)
 	s.end = min(s.end, store.LastToken)
@@ -161,7 +161,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 			tr.shrinkPages(answers)
 			f.Received = len(pages)
 			f.Replicas = ReplicaErrors(chosen, answers, start)
-			if !hasTime(ctx, deadline) {
+			if !hasTimeLeft(ctx, deadline) {
 				return nil, false, f.Because(WaitError(ctx, replica.Pending))
 			}
 			if slices.ContainsFunc(answers, func(a Answer) bool { return a.Err == errs.Stale }) {
@@ -177,7 +177,7 @@ func (s *Scan) readPage(ctx context.Context, f Failure, deadline time.Time) (rec
 		if tooFew != nil {
 			return nil, false, tooFew
 		}
-		filled := s.pageFraction(pages)
+		filled := s.fractionOfPageFilled(pages)
 		records, last, err := s.mergeAndRepair(ctx, tr, pages)
 		if errors.Is(err, errs.DataLoss) {
 			// Retry, because the owners have only now discovered the corruption. Their next pages end just before
@@ -222,7 +222,7 @@ func (s *Scan) noteFailedOwners(chosen []cluster.Target, answers []Answer, faile
 		} else {
 			continue
 		}
-		s.strikes[chosen[i].UID]++
+		s.failureCounts[chosen[i].UID]++
 	}
 	if waited {
 		s.wait *= pageWaitFactor
@@ -264,7 +264,7 @@ func (s *Scan) chooseOwners(v *cluster.View, p int, failed map[uint64]error, f *
 	slices.SortFunc(order, func(i, j int) int {
 		a := &targets[i]
 		b := &targets[j]
-		return cmp.Or(cmp.Compare(s.strikes[a.UID], s.strikes[b.UID]), cmp.Compare(JointQuorumRank(a), JointQuorumRank(b)),
+		return cmp.Or(cmp.Compare(s.failureCounts[a.UID], s.failureCounts[b.UID]), cmp.Compare(JointQuorumRank(a), JointQuorumRank(b)),
 			cmp.Compare(scanRank(a), scanRank(b)), a.CompareStalls(b), strings.Compare(a.ID, b.ID))
 	})
 	for _, i := range slices.Backward(order) {
@@ -358,7 +358,7 @@ func (s *Scan) readAhead(ctx context.Context, records []ScannedRecord, first uin
 			if len(pages) < len(tr.owners) || filled >= 1 || !run.Now().Before(end) {
 				return records
 			}
-			filled += s.pageFraction(pages)
+			filled += s.fractionOfPageFilled(pages)
 			got, last, err := s.mergeAndRepair(ctx, tr, pages)
 			if err != nil {
 				return records
@@ -392,8 +392,8 @@ func (s *Scan) planReadAhead(v *cluster.View, endPartition int, maxTokens float6
 	return ranges
 }
 
-// pageFraction returns the fraction of a page that the owners' replies for one range fill.
-func (s *Scan) pageFraction(pages []page) (share float64) {
+// fractionOfPageFilled returns the fraction of a page that the owners' replies for one range fill.
+func (s *Scan) fractionOfPageFilled(pages []scanPage) (share float64) {
 	for _, p := range pages {
 		share = max(share, float64(p.bytes)/float64(p.maxBytes), float64(len(p.Records))/owner.PageRecords)
 		if s.prefix != "" && len(p.Last) > 0 {

@@ -22,7 +22,7 @@ func FreePage(records []ScannedRecord) { scannedSlices.Put(records) }
 
 // mergePages merges the owners' records key by key, up to the key last, or to the end if last is nil. mismatches
 // lists the indexes of the records on which the owners disagree.
-func (s *Scan) mergePages(pages []page, last []byte) (records []ScannedRecord, mismatches []int) {
+func (s *Scan) mergePages(pages []scanPage, last []byte) (records []ScannedRecord, mismatches []int) {
 	// During a partition move, new owners may lack records older than the old owners' tombstone GC horizon.
 	// Streaming will bring those records, so their absence is no mismatch.
 	var horizon uint64
@@ -68,7 +68,7 @@ func (s *Scan) mergePages(pages []page, last []byte) (records []ScannedRecord, m
 
 // popCommonRecord is the fast path of mergePages. If all pages begin with the same non-causal record, it removes
 // and returns that record. Otherwise it returns nil.
-func popCommonRecord(pages []page) *replica.KeyRecord {
+func popCommonRecord(pages []scanPage) *replica.KeyRecord {
 	if len(pages[0].Records) == 0 || pages[0].Records[0].Causal {
 		return nil
 	}
@@ -91,7 +91,7 @@ func popCommonRecord(pages []page) *replica.KeyRecord {
 // popAndMergeKey removes key from the front of the pages and merges its records in r. It reports whether the owners
 // agree. An owner that is still receiving the partition is allowed to lack records older than the tombstone GC
 // horizon.
-func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon uint64) (agreed bool) {
+func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []scanPage, horizon uint64) (agreed bool) {
 	r.Reset(replica.Need{Count: len(pages)}, len(pages))
 	for i := range pages {
 		if p := &pages[i]; len(p.Records) > 0 && bytes.Equal(p.Records[0].Key, key) {
@@ -112,7 +112,7 @@ func (s *Scan) popAndMergeKey(r *replica.Read, key []byte, pages []page, horizon
 }
 
 // firstKey returns the key that comes first in any of the pages, or nil if they are all used up.
-func firstKey(pages []page) (first []byte) {
+func firstKey(pages []scanPage) (first []byte) {
 	for i := range pages {
 		if len(pages[i].Records) == 0 {
 			continue

@@ -20,8 +20,8 @@ import (
 // smallPageBytes is the largest page that should arrive as fast as a point read, and so serves as a latency sample.
 const smallPageBytes = 64 << 10
 
-// A page is one owner's answer to a scan.
-type page struct {
+// A scanPage is one owner's answer to a scan.
+type scanPage struct {
 	replica.ScanReply
 	memory   *owner.Arena // backs the records; mergeAndRepair frees it
 	incoming bool         // see cluster.Target
@@ -31,7 +31,7 @@ type page struct {
 }
 
 // computeSizes sets the page's sizes.
-func (p *page) computeSizes() {
+func (p *scanPage) computeSizes() {
 	for i := range p.Records {
 		p.keyBytes += len(p.Records[i].Key)
 		p.bytes += len(p.Records[i].Key) + len(p.Records[i].Value)
@@ -49,7 +49,7 @@ type tokenRange struct {
 
 type pageReply struct {
 	from int // index in tokenRange.owners
-	page page
+	page scanPage
 	err  error
 }
 
@@ -61,7 +61,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 	for _, tr := range ranges {
 		tr.asked = run.Now()
 		tr.replies = make(chan pageReply, len(tr.owners))
-		tr.step = s.pageShrinkLevel(tr.owners)
+		tr.step = s.pageSizeHalvings(tr.owners)
 		// Pages are merged only up to the end of the shortest page. So request short pages only if all owners
 		// support them.
 		s.short = s.short && s.allSupportShortPages(tr.owners)
@@ -76,9 +76,9 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 				After:  []byte(s.after),
 				Prefix: []byte(s.prefix),
 			}
-			memory := pageMemory(len(ranges))
+			memory := newPageArena(len(ranges))
 			done := func(got replica.ScanReply, err error) {
-				p := page{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
+				p := scanPage{ScanReply: got, memory: memory, incoming: t.Incoming, maxBytes: form.MaxBytes()}
 				p.computeSizes()
 				if err == nil && p.bytes <= smallPageBytes {
 					t.NoteListing(run.Now(), run.Since(tr.asked))
@@ -87,7 +87,7 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 					err = replica.ErrMalformed // the same page would be asked for without end
 				}
 				if budget != nil && budget.Add(-int64(p.bytes)) < 0 {
-					p = page{}
+					p = scanPage{}
 					err = errs.Overloaded
 				}
 				tr.replies <- pageReply{i, p, err}
@@ -122,19 +122,19 @@ func (s *Scan) requestPages(v *cluster.View, ranges []*tokenRange, budget *atomi
 	}
 }
 
-// pageMemory returns the buffer for one page of a request for the given number of ranges. Only a single range uses
+// newPageArena returns the buffer for one page of a request for the given number of ranges. Only a single range uses
 // the pool, or hundreds of short pages would each pin a large pooled buffer.
-func pageMemory(ranges int) *owner.Arena {
-	if ranges > 1 {
+func newPageArena(rangeCount int) *owner.Arena {
+	if rangeCount > 1 {
 		return new(owner.Arena)
 	}
 	return owner.NewArena()
 }
 
-// pageShrinkLevel returns how many times the page size must be halved to suit the slowest owner. It returns 0 if any
+// pageSizeHalvings returns how many times the page size must be halved to suit the slowest owner. It returns 0 if any
 // owner can only send full pages. Otherwise most of that owner's page would be wasted, because pages are merged only
 // up to the end of the shortest.
-func (s *Scan) pageShrinkLevel(owners []cluster.Target) (step pace.Step) {
+func (s *Scan) pageSizeHalvings(owners []cluster.Target) (step pace.Step) {
 	for _, t := range owners {
 		if s.olderVersion[t.UID] || s.coord.ServesStrandedRead(s.level) {
 			return 0
@@ -193,7 +193,7 @@ func (s *Scan) encodeRequest(to *cluster.Node, q *replica.ScanRequest, form owne
 }
 
 // awaitPages waits for the owners until the given time. It returns the pages that arrived, and each owner's status.
-func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []page, answers []Answer) {
+func (tr *tokenRange) awaitPages(ctx context.Context, until time.Time) (pages []scanPage, answers []Answer) {
 	answers = make([]Answer, len(tr.owners))
 	for range tr.owners {
 		r, err := run.Wait(ctx, until, tr.replies)
@@ -222,9 +222,9 @@ func (tr *tokenRange) shrinkPages(answers []Answer) {
 	}
 }
 
-// noteFullPage records the latency of a full page. The page size grows again if a page twice as large would arrive
+// recordFullPageLatency records the latency of a full page. The page size grows again if a page twice as large would arrive
 // well within firstPageWait.
-func (tr *tokenRange) noteFullPage() {
+func (tr *tokenRange) recordFullPageLatency() {
 	// The Answered method doubles its time limit for each halving of the page size. Shift right to cancel that,
 	// because a scan's wait does not depend on the page size.
 	usual := 2 * firstPageWait >> tr.step
@@ -242,7 +242,7 @@ func pageMakesProgress(q *replica.ScanRequest, last []byte) bool {
 // mergeAndRepair merges the owners' pages up to last, the key at which the shortest page ends. last is nil if all
 // pages cover the whole range. Pages may hold truncated values, so a key on which the owners differ is repaired by
 // a normal read. If that read times out, the result ends before the key.
-func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page) (records []ScannedRecord, last []byte, err error) {
+func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []scanPage) (records []ScannedRecord, last []byte, err error) {
 	for _, p := range pages {
 		if p.More && (last == nil || store.CompareKeys(p.Last, last) < 0) {
 			last = bytes.Clone(p.Last)
@@ -261,7 +261,7 @@ func (s *Scan) mergeAndRepair(ctx context.Context, tr *tokenRange, pages []page)
 			return records[:good], []byte(records[good-1].Key), nil
 		}
 	case err == nil && last != nil && !s.short:
-		tr.noteFullPage()
+		tr.recordFullPageLatency()
 	}
 	if err != nil {
 		return nil, nil, err
@@ -283,7 +283,7 @@ func (s *Scan) rereadRecords(ctx context.Context, records []ScannedRecord, index
 		}
 		got, err := s.coord.get(ctx, records[i].Key, s.level)
 		if s.detail != owner.Values {
-			got = cloneFound(s.detail.TruncateValues(got.Record), 0) // a copy, which does not keep the whole value in memory
+			got = copyAsReadResult(s.detail.TruncateValues(got.Record), 0) // a copy, which does not keep the whole value in memory
 		}
 		records[i].Record = got.Record
 		replaced[i] = err == nil

@@ -24,8 +24,8 @@ func (r *runTimeEstimate) load() time.Duration { return time.Duration(r.nanos.Lo
 // observe records the run time of a function that has returned.
 func (r *runTimeEstimate) observe(took time.Duration) { r.nanos.Store(int64(max(took, r.load()/2))) }
 
-// lease returns how long the next function is worth waiting for, before it is assumed to hang.
-func (r *runTimeEstimate) lease() time.Duration {
+// hangTimeout returns how long the next function is worth waiting for, before it is assumed to hang.
+func (r *runTimeEstimate) hangTimeout() time.Duration {
 	return min(max(2*r.load(), initialLease), maxSharedLease)
 }
 
@@ -69,7 +69,7 @@ func (c *strongCall) maxTurnDuration(q *keyQueue) time.Duration {
 	if !c.runsFunction {
 		return c.lease
 	}
-	return max(c.lease, q.runTime.lease())
+	return max(c.lease, q.runTime.hangTimeout())
 }
 
 func anyHasSentWrite(calls []*strongCall) bool {

@@ -18,8 +18,8 @@ type Stopwatch struct {
 func StartStopwatch() Stopwatch { return Stopwatch{began: run.Now()} }
 
 // NoteRun records a run of the function that began at since and has just ended.
-func (s *Stopwatch) NoteRun(since time.Time) {
-	s.ran += run.Since(since)
+func (s *Stopwatch) NoteRun(start time.Time) {
+	s.ran += run.Since(start)
 	s.runs++
 }
 

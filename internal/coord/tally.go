@@ -80,15 +80,15 @@ type tally struct {
 
 	// orderedWithPaxos means that the write must be ordered with Paxos writes. After a conflict with a ballot it
 	// must not simply be retried, because that ballot may already have read it (rule: plain-once).
-	orderedWithPaxos     bool
-	underBallot          bool // the write is a Paxos accept, which never gets a new timestamp
-	isReadRepair         bool
-	ignoresRangePromises bool // see Level.ignoresRangePromises
+	orderedWithPaxos         bool
+	isAccept                 bool // the write is a Paxos accept, which never gets a new timestamp
+	isReadRepair             bool
+	ignoresForgottenPromises bool // see Level.ignoresForgottenPromises
 	// earlierResponders marks the owners whose answer counts as an acknowledgement even if they hold a newer write.
 	// Usually they are the owners that answered an earlier attempt: see plainWrite.responders.
 	earlierResponders uint64
 	// earlierReports holds what the owners reported in earlier attempts under the same dot, or is nil.
-	earlierReports *visibilityReports
+	earlierReports *writeVisibilityReports
 
 	// The remaining fields summarize the answers.
 
@@ -97,19 +97,19 @@ type tally struct {
 	stored  uint64 // the owners that have voted or rejected the write
 	// These bit masks group the owners by their report of whether the write was ever visible (see
 	// paxos.ParentStatus). An acknowledgement counts as used.
-	used, unused, supersededUnseen uint64
+	wasVisible, neverVisible, supersededUnseen uint64
 
-	preempted     bool   // a Paxos ballot conflicted with the write, or an accept was rejected
-	overwritten   bool   // a newer write has reached an owner before this read repair
-	belowLowWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
-	unsure        bool   // an owner that has not voted may have the write
-	stale         bool   // an owner refused the write's epoch as outdated
-	epoch         uint64 // the newest epoch reported in a refusal
+	preempted                 bool   // a Paxos ballot conflicted with the write, or an accept was rejected
+	overwritten               bool   // a newer write has reached an owner before this read repair
+	supersededByMinorityWrite bool   // an owner holds a newer write that may have been acknowledged without a majority
+	unsure                    bool   // an owner that has not voted may have the write
+	stale                     bool   // an owner refused the write's epoch as outdated
+	epoch                     uint64 // the newest epoch reported in a refusal
 }
 
-// isOrderedWithPaxos reports whether the write that f describes needs a majority, and is therefore ordered with strong
+// mustOrderWithPaxosWrites reports whether the write that f describes needs a majority, and is therefore ordered with strong
 // calls.
-func isOrderedWithPaxos(f *Failure, targets []cluster.Target) bool {
+func mustOrderWithPaxosWrites(f *Failure, targets []cluster.Target) bool {
 	before, _ := oldAndNewOwners(targets)
 	return !f.sloppy && f.Level.NeedsMajority(bits.OnesCount64(before)) && defences.PlainOnce
 }
@@ -133,7 +133,7 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 	t.noteWriteVisibility(i, a)
 
 	rejects := a.err == errs.Superseded
-	byBallot := t.underBallot || (t.orderedWithPaxos && a.newer.Strong())
+	byBallot := t.isAccept || (t.orderedWithPaxos && a.newer.Strong())
 	heardBefore := t.earlierResponders>>i&1 == 1
 	switch {
 	case a.err == nil:
@@ -148,7 +148,7 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 		t.Ack(i)
 	case rejects:
 		t.Superseded(i, a.newer)
-		t.belowLowWrite = t.belowLowWrite || paxos.RetryClassOf(a.newer) == paxos.LowLevel
+		t.supersededByMinorityWrite = t.supersededByMinorityWrite || paxos.RetryClassOf(a.newer) == paxos.LowLevel
 	default:
 		t.Fail(i)
 		t.unsure = t.unsure || a.unsure
@@ -163,7 +163,7 @@ func (t *tally) noteTimedAnswer(took time.Duration, i int, a writeReply) {
 // does not know.
 func (t *tally) reinterpretReply(a writeReply) writeReply {
 	rejectedByRangePromise := t.isReadRepair && a.err == errs.Superseded && !a.newer.IsZero()
-	if rejectedByRangePromise && t.ignoresRangePromises {
+	if rejectedByRangePromise && t.ignoresForgottenPromises {
 		return writeReply{}
 	}
 	if a.contested && t.orderedWithPaxos && defences.CausalVotes {
@@ -193,9 +193,9 @@ func (t *tally) noteWriteVisibility(i int, a writeReply) {
 	case a.parentStatus == paxos.SupersededUnseen:
 		t.supersededUnseen |= 1 << i
 	case a.parentStatus == paxos.Used, votes:
-		t.used |= 1 << i
+		t.wasVisible |= 1 << i
 	case a.parentStatus == paxos.Unused && rejects:
-		t.unused |= 1 << i
+		t.neverVisible |= 1 << i
 	}
 }
 
@@ -209,7 +209,7 @@ func (t *tally) result(targets []cluster.Target) writeResult {
 	out.visibilityReports = t.collectVisibilityReports(targets)
 	out.supersededUnseen = t.need.Met(t.supersededUnseen)
 	out.preempted = t.preempted
-	out.inOrder = t.isOrderedByMajority(targets)
+	out.canKeepTimestamp = t.canKeepTimestamp(targets)
 	out.mayHaveBeenRead = out.Verdict == replica.Restamp && t.mayHaveBeenRead(targets)
 	out.overwritten = t.overwritten
 	return out
@@ -227,7 +227,7 @@ func (t *tally) mayYetSucceed(targets []cluster.Target) bool {
 	if t.Verdict() == replica.Done || !t.wasRejected() || t.stale {
 		return false
 	}
-	votes := t.votes()
+	votes := t.ackMask()
 	hopeful := votes
 	for i, a := range t.answers {
 		if !a.Done && targets[i].AnswersSoon() {
@@ -250,8 +250,8 @@ func (t *tally) shouldAwaitMoreAnswers(targets []cluster.Target) bool {
 	return t.mayYetSucceed(targets) || t.shouldAwaitVisibilityReports(targets)
 }
 
-// votes returns a mask with a bit for each target that has acknowledged the write.
-func (t *tally) votes() (set uint64) {
+// ackMask returns a mask with a bit for each target that has acknowledged the write.
+func (t *tally) ackMask() (set uint64) {
 	for i, a := range t.answers {
 		if a.Done && a.Err == nil {
 			set |= 1 << i
@@ -260,18 +260,18 @@ func (t *tally) votes() (set uint64) {
 	return set
 }
 
-// isOrderedByMajority reports whether a write can keep its timestamp although some owner holds a newer write. If a
+// canKeepTimestamp reports whether a write can keep its timestamp although some owner holds a newer write. If a
 // majority voted for it, reads may have returned it, and the newer write cannot have been acknowledged before it
 // began. This does not hold if the newer write needed no majority (rule: superseded).
-func (t *tally) isOrderedByMajority(targets []cluster.Target) bool {
-	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.belowLowWrite && isMajority(targets, t.votes())
+func (t *tally) canKeepTimestamp(targets []cluster.Target) bool {
+	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, t.ackMask())
 }
 
 // mayHaveBeenRead reports whether a quorum read may have returned the write before it was superseded. That is
 // possible unless enough owners report that the write was never visible (rule: plain-once).
 func (t *tally) mayHaveBeenRead(targets []cluster.Target) bool {
 	_, unused := t.visibilityMasks(targets)
-	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.belowLowWrite && isMajority(targets, ^unused)
+	return t.Verdict() == replica.Restamp && t.orderedWithPaxos && !t.supersededByMinorityWrite && isMajority(targets, ^unused)
 }
 
 // verdict returns the result of the attempt. It differs from Verdict in one case: a superseded write may already
@@ -283,7 +283,7 @@ func (t *tally) verdict(targets []cluster.Target) replica.Verdict {
 		return t.Verdict()
 	}
 	lacksAnswers := !t.need.Met(t.stored)
-	outcomeUnknown := !t.isOrderedByMajority(targets) && t.mayHaveBeenRead(targets)
+	outcomeUnknown := !t.canKeepTimestamp(targets) && t.mayHaveBeenRead(targets)
 	if !lacksAnswers || !outcomeUnknown {
 		return replica.Restamp
 	}
@@ -364,32 +364,32 @@ func (t *tally) ownersNeedingHint(targets []cluster.Target) (uids []uint64) {
 	return uids
 }
 
-// visibilityReports collects the owners' reports of whether a last-writer-wins write was ever visible, over all
+// writeVisibilityReports collects the owners' reports of whether a last-writer-wins write was ever visible, over all
 // attempts under one dot. It decides whether an overwritten write is repeated (rule: plain-once).
 //
 // If the write was the newest at a majority, its successor cannot have been acknowledged before the call began, so
 // the write counts as applied. If a majority never had it as the newest, nobody can have read it. A single report
 // proves neither.
-type visibilityReports struct {
-	// used lists the UIDs of the owners at which the write was visible at some time. unused lists the owners that
+type writeVisibilityReports struct {
+	// wasVisible lists the UIDs of the owners at which the write was visible at some time. unused lists the owners that
 	// refused the write, or reported it as never visible, in every attempt. An owner whose answer was missed even
 	// once is not in unused, because it may have accepted the write and forgotten that.
-	used, unused []uint64
-	verdict      paxos.ParentStatus
+	wasVisible, neverVisible []uint64
+	verdict                  paxos.ParentStatus
 }
 
 // visibilityMasks returns bit masks of the owners at which the write was visible, and was never visible, over all
 // attempts so far.
-func (t *tally) visibilityMasks(targets []cluster.Target) (used, unused uint64) {
+func (t *tally) visibilityMasks(targets []cluster.Target) (wasVisible, neverVisible uint64) {
 	if t.earlierReports == nil {
-		return t.used, t.unused
+		return t.wasVisible, t.neverVisible
 	}
-	return t.used | maskOfUIDs(targets, t.earlierReports.used), t.unused & maskOfUIDs(targets, t.earlierReports.unused)
+	return t.wasVisible | maskOfUIDs(targets, t.earlierReports.wasVisible), t.neverVisible & maskOfUIDs(targets, t.earlierReports.neverVisible)
 }
 
-// majorityVisibility returns whether a majority reports the write as once visible (Used) or as never visible
+// visibilityReportedByMajority returns whether a majority reports the write as once visible (Used) or as never visible
 // (Unused). Without such a majority it returns Untraced.
-func (t *tally) majorityVisibility(targets []cluster.Target) paxos.ParentStatus {
+func (t *tally) visibilityReportedByMajority(targets []cluster.Target) paxos.ParentStatus {
 	switch used, unused := t.visibilityMasks(targets); {
 	case isMajority(targets, used):
 		return paxos.Used
@@ -401,16 +401,16 @@ func (t *tally) majorityVisibility(targets []cluster.Target) paxos.ParentStatus 
 
 // collectVisibilityReports returns what the owners have reported about whether the write was ever visible, for use
 // by the next attempt.
-func (t *tally) collectVisibilityReports(targets []cluster.Target) *visibilityReports {
-	u := &visibilityReports{verdict: t.majorityVisibility(targets)}
+func (t *tally) collectVisibilityReports(targets []cluster.Target) *writeVisibilityReports {
+	u := &writeVisibilityReports{verdict: t.visibilityReportedByMajority(targets)}
 	used, unused := t.visibilityMasks(targets)
 	for i := range targets {
 		if used>>i&1 == 1 {
-			u.used = append(u.used, targets[i].UID)
+			u.wasVisible = append(u.wasVisible, targets[i].UID)
 		}
-		refused := t.answers[i].Err == errs.Stale && (t.earlierReports == nil || slices.Contains(t.earlierReports.unused, targets[i].UID))
+		refused := t.answers[i].Err == errs.Stale && (t.earlierReports == nil || slices.Contains(t.earlierReports.neverVisible, targets[i].UID))
 		if unused>>i&1 == 1 || refused {
-			u.unused = append(u.unused, targets[i].UID)
+			u.neverVisible = append(u.neverVisible, targets[i].UID)
 		}
 	}
 	return u
@@ -421,7 +421,7 @@ func (t *tally) collectVisibilityReports(targets []cluster.Target) *visibilityRe
 // visible. An owner whose answer is missed cannot later help to prove that a retry is safe.
 func (t *tally) shouldAwaitVisibilityReports(targets []cluster.Target) bool {
 	metBallot := t.preempted || (t.earlierReports != nil && t.wasRejected())
-	if !metBallot || t.underBallot || t.stale || t.majorityVisibility(targets) == paxos.Used {
+	if !metBallot || t.isAccept || t.stale || t.visibilityReportedByMajority(targets) == paxos.Used {
 		return false
 	}
 	for i, a := range t.answers {

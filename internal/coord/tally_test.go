@@ -100,7 +100,7 @@ func TestNoGuessAtAll(t *testing.T) {
 		targets, restamps := make([]cluster.Target, owners), 0
 		var search func(now tally, objections int)
 		search = func(now tally, objections int) {
-			if now.verdict(targets) == replica.Restamp && !now.isOrderedByMajority(targets) {
+			if now.verdict(targets) == replica.Restamp && !now.canKeepTimestamp(targets) {
 				restamps++
 				require.Less(t, owners-objections, replica.Majority(owners), "%v", now.answers)
 			}
@@ -149,7 +149,7 @@ func TestUsageNeedsAMajority(t *testing.T) {
 		"an earlier vote counts":         {[][3]writeReply{{vote, unused, unused}, {unused, used, unused}}, paxos.Used},
 		"a missed answer may have voted": {[][3]writeReply{{vote, unused, silent}, {unused, unused, unused}}, paxos.Untraced},
 	} {
-		var told *visibilityReports
+		var told *writeVisibilityReports
 		for _, answers := range c.attempts {
 			var attempt tally
 			attempt.reset(replica.Need{Count: 2}, len(targets), time.Now())

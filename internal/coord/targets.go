@@ -32,7 +32,7 @@ func chooseTargets(v *cluster.View, p int, f *Failure, dst []cluster.Target) ([]
 	case f.sloppy:
 		assignHintHolders(v, p, f.Level, targets)
 	case err == nil && !moving && f.Level.isLocal() && f.isRead():
-		targets = slices.DeleteFunc(targets, isInOtherCentre)
+		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 		need = replica.Need{Count: need.Total()}
 	}
 	var down uint64
@@ -74,9 +74,9 @@ func sameOwners(v *cluster.View, p, q int) bool {
 
 // planInitialTargets returns how many targets a read asks at first. If a slow owner is due for a probe, it is moved
 // forward and asked in addition. The read does not wait for it.
-func planInitialTargets(targets []cluster.Target, need replica.Need, moving bool, now time.Time) int {
+func planInitialTargets(targets []cluster.Target, need replica.Need, partitionMoving bool, now time.Time) int {
 	switch {
-	case moving:
+	case partitionMoving:
 		return need.Prefix(len(targets))
 	case len(need.Groups) > 0:
 		return len(targets)
@@ -96,7 +96,7 @@ func hedgeDelay(targets []cluster.Target) time.Duration {
 	return cluster.HedgeAfter + cluster.LongestRoundTrip(targets)
 }
 
-func isInOtherCentre(t cluster.Target) bool { return !t.Near }
+func isInOtherDataCentre(t cluster.Target) bool { return !t.Near }
 
 // assignHintHolders assigns each owner that is down a live member that keeps a sloppy-quorum hint for it. It tries the
 // partition's fallback nodes, and then this node. If the level counts per data centre, the member must be in the
@@ -201,7 +201,7 @@ func oldAndNewOwners(targets []cluster.Target) (before, after uint64) {
 	return before, after
 }
 
-func isIncoming(t cluster.Target) bool { return t.Incoming }
+func isNewOwner(t cluster.Target) bool { return t.Incoming }
 
 // jointQuorum returns the answers that the call f requires from both the old and the new owners of a moving
 // partition.
@@ -222,7 +222,7 @@ func jointQuorum(f *Failure, targets []cluster.Target) (replica.Need, error) {
 // that order. It prefers owners that stay, because they count towards both the old and the new quorum.
 func chooseJointTargets(f *Failure, targets []cluster.Target) ([]cluster.Target, replica.Need, error) {
 	if f.Level.isLocal() && f.isRead() {
-		targets = slices.DeleteFunc(targets, isInOtherCentre)
+		targets = slices.DeleteFunc(targets, isInOtherDataCentre)
 	}
 	slices.SortStableFunc(targets, func(a, b cluster.Target) int { return cmp.Compare(JointQuorumRank(&a), JointQuorumRank(&b)) })
 	need, err := jointQuorum(f, targets)
@@ -256,12 +256,12 @@ func JointQuorumRank(t *cluster.Target) int {
 	return 0
 }
 
-// holdersNeeded returns which targets must hold a record before a read returns it: a majority if the level needs a
+// copiesRequiredForRead returns which targets must hold a record before a read returns it: a majority if the level needs a
 // majority, and otherwise none (rule: write-back).
 //
 // During a partition move this applies to both the old and the new owners. New owners are exempt if the record is
 // older than the tombstone GC horizon, because all old owners have it and will stream it to them.
-func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, behindHorizon bool) (holders replica.Need) {
+func copiesRequiredForRead(targets []cluster.Target, level Level, need replica.Need, olderThanGCHorizon bool) (holders replica.Need) {
 	if len(need.Groups) == 0 {
 		if majority := replica.Majority(len(targets)); need.Count >= majority {
 			holders.Count = majority
@@ -269,7 +269,7 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, beh
 		return holders
 	}
 	before, after := oldAndNewOwners(targets)
-	if behindHorizon || !defences.JointWriteBack {
+	if olderThanGCHorizon || !defences.JointWriteBack {
 		after = before
 	}
 	for _, side := range []uint64{before, after} {
@@ -284,7 +284,7 @@ func holdersNeeded(targets []cluster.Target, level Level, need replica.Need, beh
 // ReadQuorum returns the owners that a read of partition p may ask, including owners that are down, and the answers
 // that the level requires.
 func ReadQuorum(v *cluster.View, p int, level Level) ([]cluster.Target, replica.Need, error) {
-	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherCentre(t) })
+	targets := slices.DeleteFunc(v.Targets(nil, p), func(t cluster.Target) bool { return level.isLocal() && isInOtherDataCentre(t) })
 	need, err := jointQuorum(&Failure{Op: OpGet, Level: level}, targets)
 	return targets, need, err
 }

@@ -93,8 +93,8 @@ func (c *Coordinator) updateStrong(ctx context.Context, w *Write, change UpdateF
 	u.strongCall.decide = u.decide
 	u.runsFunction = true
 	if w.Step != nil {
-		u.confirm = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
-			return u.added.confirm(u.strongCall, f, now)
+		u.onAlreadyApplied = func(f *paxos.PrepareResult, now time.Time) (callDecision, error) {
+			return u.added.renewDotOrFail(u.strongCall, f, now)
 		}
 	}
 	defer func() {
@@ -184,9 +184,9 @@ func (u *strongUpdate) decide(f *paxos.PrepareResult, now time.Time) (callDecisi
 	case deletes:
 		return callDecision{write: &deletion}, nil
 	}
-	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryDeadline(&u.write.Options)}
+	value := vclock.Sibling{Value: u.write.Value, Deadline: u.coord.expiryUnixMillis(&u.write.Options)}
 	if u.write.Step != nil {
-		value.Value = u.added.retagRedisScriptItems(f, alive, value.Value)
+		value.Value = u.added.assignDotToScriptItems(f, alive, value.Value)
 	}
 	causal := needsCausalMerge(f.Set, alive, value.Value)
 	return callDecision{write: &paxos.Value{Sibling: value, Causal: causal}}, nil

@@ -155,8 +155,8 @@ func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Option
 	if c.cluster.IsStrandedWithoutMajority() {
 		return replica.Record{}, c.cluster.NotReadyError()
 	}
-	wanted := strongAsQuorum(c.cfg.Read)
-	fallback := strongAsQuorum(o.Level)
+	wanted := downgradeStrongToQuorum(c.cfg.Read)
+	fallback := downgradeStrongToQuorum(o.Level)
 	// A sloppy write falls back to reading one owner. It can reach its level through hints, which a read cannot
 	// use.
 	switch {
@@ -166,7 +166,7 @@ func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Option
 		fallback = One
 	}
 	if wanted != fallback {
-		brief, cancel := context.WithTimeout(ctx, c.readBeforeWriteTimeout(ctx, key))
+		brief, cancel := context.WithTimeout(ctx, c.preliminaryReadTimeout(ctx, key))
 		defer cancel()
 		if got, err := c.getInSession(brief, key, wanted); err == nil {
 			return got.Record, nil
@@ -176,17 +176,17 @@ func (c *Coordinator) ReadBeforeWrite(ctx context.Context, key string, o *Option
 	return got.Record, err
 }
 
-func strongAsQuorum(level Level) Level {
+func downgradeStrongToQuorum(level Level) Level {
 	if level == Strong {
 		return Quorum
 	}
 	return level
 }
 
-// readBeforeWriteTimeout returns how long ReadBeforeWrite waits for owners that the write does not need, since a
+// preliminaryReadTimeout returns how long ReadBeforeWrite waits for owners that the write does not need, since a
 // network split takes seconds to detect. It allows for hedging and read repair, and leaves the write at least half
 // of its time.
-func (c *Coordinator) readBeforeWriteTimeout(ctx context.Context, key string) time.Duration {
+func (c *Coordinator) preliminaryReadTimeout(ctx context.Context, key string) time.Duration {
 	var targetBuf targetBuffer
 	targets := targetBuf[:0]
 	if v := c.cluster.View(); v != nil {
@@ -223,7 +223,7 @@ func (u *causalUpdate) write(ctx context.Context, shown vclock.Set, w *Write) (*
 	w.failOnUnseen = true
 	w.Seen = vclock.Version{Past: shown.History}
 	w.Level = u.coord.levelForSession(session.FromContext(ctx), u.key, w.Level)
-	out, err := u.coord.routeCausal(ctx, w)
+	out, err := u.coord.routeCausalWrite(ctx, w)
 	if conflict, ok := err.(*Conflict); ok && !conflict.Unknown {
 		u.held, err = replica.Join(u.held, conflict.Held) // The conflict carries the owner's record, which saves a read.
 		return nil, err

@@ -44,7 +44,7 @@ type Write struct {
 	onOwnerHang func()
 }
 
-func (w *Write) failure() Failure {
+func (w *Write) newFailure() Failure {
 	return Failure{Op: w.Op, Key: w.Key, Level: w.Level, Unknown: w.mayBeStored, sloppy: w.Sloppy}
 }
 
@@ -74,7 +74,7 @@ func (c *Coordinator) put(ctx context.Context, w *Write) (version vclock.Version
 	case path == causalPath:
 		version, err = c.putCausal(ctx, *w)
 	case !w.mayBeStored && c.mustForwardWrites():
-		var out callResult
+		var out versionedResult
 		out, err = c.forwardOnClockSkew(ctx, *w)
 		version = out.version
 	default:
@@ -112,9 +112,9 @@ func (c *Coordinator) newTimestamp(ctx context.Context, above uint64, deadline t
 	return stamp, err
 }
 
-// expiryDeadline returns the expiry time of a value written now, in Unix milliseconds, or 0 for none. It reads the
+// expiryUnixMillis returns the expiry time of a value written now, in Unix milliseconds, or 0 for none. It reads the
 // clock only if o has a TTL.
-func (c *Coordinator) expiryDeadline(o *Options) int64 {
+func (c *Coordinator) expiryUnixMillis(o *Options) int64 {
 	if o.TTL == 0 {
 		return o.Expires
 	}

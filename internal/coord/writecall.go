@@ -21,15 +21,15 @@ import (
 // A writeCall sends one record to a set of owners and collects their answers. Each retry uses a new writeCall.
 type writeCall struct {
 	call
-	local             store.Write        // the write to this node's store
-	self              int                // this node's index among the targets, or -1
-	earlierResponders uint64             // copied to the tally by the next send
-	earlierReports    *visibilityReports // copied to the tally by the next send
+	local             store.Write             // the write to this node's store
+	self              int                     // this node's index among the targets, or -1
+	earlierResponders uint64                  // copied to the tally by the next send
+	earlierReports    *writeVisibilityReports // copied to the tally by the next send
 	// localContested is set if this node stored the causal write while a Paxos ballot was in progress.
 	localContested bool
 	// hint is a copy of the record, if it was acknowledged before every owner had it.
 	hint replica.KeyRecord
-	// value backs the hint's value, or a value that recordOf has encoded.
+	// value backs the hint's value, or a value that encodeRecord has encoded.
 	value valueBuffer
 
 	// Guarded by mu.
@@ -41,34 +41,34 @@ type writeCall struct {
 // A writeResult is the state of a writeCall when the coordinator stopped waiting.
 type writeResult struct {
 	replica.Verdict
-	newer             vclock.Dot         // a retry must use a timestamp above this dot
-	responders        []uint64           // UIDs of the owners that hold nothing above newer
-	visibilityReports *visibilityReports // matters only for a last-writer-wins write
+	newer             vclock.Dot              // a retry must use a timestamp above this dot
+	responders        []uint64                // UIDs of the owners that hold nothing above newer
+	visibilityReports *writeVisibilityReports // matters only for a last-writer-wins write
 	// supersededUnseen is set if a quorum reported that a newer write arrived first, so that this Paxos proposal
 	// was never visible.
-	supersededUnseen bool
-	preempted        bool // see tally.preempted
-	ballotAbove      bool // see Coordinator.hasPromisedHigherBallot; set only for last-writer-wins writes
-	inOrder          bool // see tally.isOrderedByMajority
-	mayHaveBeenRead  bool // see tally.mayHaveBeenRead
-	overwritten      bool // see tally.overwritten
-	ownerReconnected bool
-	epoch            uint64         // the newest epoch reported in a refusal
-	ownersHold       replica.Record // the merge of the owners' records that differ from a causal write
+	supersededUnseen     bool
+	preempted            bool // see tally.preempted
+	higherBallotPromised bool // see Coordinator.hasPromisedHigherBallot; set only for last-writer-wins writes
+	canKeepTimestamp     bool // see tally.canKeepTimestamp
+	mayHaveBeenRead      bool // see tally.mayHaveBeenRead
+	overwritten          bool // see tally.overwritten
+	ownerReconnected     bool
+	epoch                uint64         // the newest epoch reported in a refusal
+	ownersHold           replica.Record // the merge of the owners' records that differ from a causal write
 }
 
 func (c *Coordinator) newWriteCall() *writeCall {
 	w := &writeCall{call: call{coord: c, decided: make(chan struct{}, 1)}}
-	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.localDone}
+	w.local = store.Write{Records: make([]replica.KeyRecord, 1), Origin: store.Local, Done: w.onLocalWriteDone}
 	return w
 }
 
-// recordOf is like replica.FromSet, but encodes into the call's buffer. The result is valid until send returns.
-func (c *writeCall) recordOf(set vclock.Set) replica.Record {
+// encodeRecord is like replica.FromSet, but encodes into the call's buffer. The result is valid until send returns.
+func (c *writeCall) encodeRecord(set vclock.Set) replica.Record {
 	if set.IsPlain() {
 		return replica.FromSet(set)
 	}
-	memory := c.value.memoryFor(totalValueBytes(set.Siblings))
+	memory := c.value.bufferForSize(totalValueBytes(set.Siblings))
 	*memory = vclock.AppendSet((*memory)[:0], set)
 	return replica.Record{Dot: set.Max(), Causal: true, Value: *memory}
 }
@@ -85,10 +85,10 @@ func (c *writeCall) send(
 	c.self = -1
 	c.mu.Lock()
 	c.tally.reset(need, len(targets), run.Now())
-	c.tally.orderedWithPaxos = isOrderedWithPaxos(f, targets)
-	c.tally.underBallot = q.Record.Dot.Strong()
+	c.tally.orderedWithPaxos = mustOrderWithPaxosWrites(f, targets)
+	c.tally.isAccept = q.Record.Dot.Strong()
 	c.tally.isReadRepair = q.Repair
-	c.tally.ignoresRangePromises = f.Level.ignoresRangePromises()
+	c.tally.ignoresForgottenPromises = f.Level.ignoresForgottenPromises()
 	c.tally.earlierResponders = c.earlierResponders
 	c.earlierResponders = 0
 	c.tally.earlierReports = c.earlierReports
@@ -155,7 +155,7 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 		case t.Local():
 			c.self = i
 		case !t.Near:
-			relayed |= c.multicastToCentre(i, relayed, op, q.Record.Value, deadline)
+			relayed |= c.multicastToDataCentre(i, relayed, op, q.Record.Value, deadline)
 		default:
 			replica.Redirect(c.head, t.UID)
 			if err := t.Peer.Call(op, deadline, c.head, q.Record.Value, c, uint64(i)); err != nil {
@@ -183,9 +183,9 @@ func (c *writeCall) fanOut(v *cluster.View, q *replica.Request, need replica.Nee
 	}
 }
 
-// multicastToCentre sends the write in one message to target i and to all later targets with the same route to a
+// multicastToDataCentre sends the write in one message to target i and to all later targets with the same route to a
 // remote data centre, except those in skip. It returns a bit mask of the targets that it asked.
-func (c *writeCall) multicastToCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
+func (c *writeCall) multicastToDataCentre(i int, skip uint64, op replica.Op, value []byte, deadline time.Time) (asked uint64) {
 	var to []*cluster.Node
 	var tags []uint64
 	for j, t := range c.targets {
@@ -257,8 +257,8 @@ func (c *writeCall) mergeOwnerRecord(rec replica.Record) error {
 	return err
 }
 
-// localDone handles this node's answer.
-func (c *writeCall) localDone(logErr error) {
+// onLocalWriteDone handles this node's answer.
+func (c *writeCall) onLocalWriteDone(logErr error) {
 	c.local.Records[0] = replica.KeyRecord{}
 	a := c.coord.newWriteReply(c.local.Answers[0].Status, c.local.Answers[0].Dot, c.coord.store.Place().Number)
 	if logErr != nil {
@@ -274,15 +274,15 @@ func (c *writeCall) noteAnswer(i int, a writeReply) {
 	if c.inBacklog {
 		c.updateBacklogLocked(a)
 	} else if c.waiting {
-		c.shortenWaitLocked()
+		c.wakeOrShortenDeadlineLocked()
 	}
 	c.mu.Unlock()
 	c.release()
 }
 
-// shortenWaitLocked wakes the coordinator if it has all the answers that it needs. If further answers are useful
+// wakeOrShortenDeadlineLocked wakes the coordinator if it has all the answers that it needs. If further answers are useful
 // but not required, it shortens the deadline, since their owners may hang.
-func (c *writeCall) shortenWaitLocked() {
+func (c *writeCall) wakeOrShortenDeadlineLocked() {
 	t := &c.tally
 	decided := t.isDecided(c.targets)
 	if !decided && !t.preempted {
