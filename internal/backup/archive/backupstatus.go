@@ -21,8 +21,8 @@ type BackupStatus struct {
 	// Uploaded is set if an owner has uploaded the base backup. It is false if the base is only the cluster's
 	// initial state.
 	Uploaded bool
-	// OwnersSinceEpoch is the epoch in which the partition got its current owners. Only their uploads from this
-	// epoch on can make new times restorable.
+	// OwnersSinceEpoch is the epoch in which the partition got its current owners. An owner that is still in an
+	// earlier epoch cannot make newer times restorable by uploading.
 	OwnersSinceEpoch uint64
 	// Recovering is set while the cluster recovers from the forced removal of an owner. A base backup taken before
 	// the recovery ends would be unusable.
@@ -99,8 +99,9 @@ func (c *partitionClass) backupStatus(horizon uint64, keepFrom int64, currentKey
 			spared += s.Bytes + requestBytes
 		}
 	}
-	// Log segments cannot be pruned until a base backup contains all their writes. Until then they retain deleted
-	// values and may need an old encryption key, which are reasons to take a new base backup.
+	// Check whether the archive holds log segments that only a newer base backup would allow it to prune. Such
+	// segments may contain values that were since deleted, or need an old encryption key. Both are reasons to take
+	// a new base backup.
 	pins := slices.ContainsFunc(c.history.Tails, func(u *Upload) bool {
 		return u.Through >= StampMillis(b.horizon) && (u.Bytes > 0 || u.key.id != currentKey.id)
 	})

@@ -41,8 +41,8 @@ const (
 	// someTries is the number of attempts for a request within a longer job. They span about 5 s, so that the job
 	// survives a bucket that throttles.
 	someTries = 8
-	// manyTries is the number of attempts for a reader that would have to start over after an error. They span
-	// about a minute, and are allowed only after the bucket has answered once.
+	// manyTries is the number of attempts for a read whose failure would restart a long job, such as a restore. The
+	// attempts span about a minute, and are allowed only after the bucket has answered once.
 	manyTries = 36
 	// triesPerTimeout is the number of tries that a request uses up when it times out.
 	triesPerTimeout = 4
@@ -56,8 +56,8 @@ type Remote struct {
 	requests run.Semaphore
 	// gets limits concurrent reads. A read waits here before its timeout starts.
 	gets run.Semaphore
-	// readSlots has maxGets slots, and a large read on a slow link takes several of them. readSlotsLock is held
-	// while a read acquires its slots.
+	// readSlots reduces the number of concurrent large reads on a slow network link: the slower the link, the more
+	// of the maxGets slots each read takes. readSlotsLock is held while a read acquires its slots.
 	readSlots, readSlotsLock run.Semaphore
 	// RetryReadsLonger makes failed reads retry for about a minute. It must be set before the first request.
 	RetryReadsLonger bool
@@ -98,8 +98,9 @@ var (
 	errSlowLink = errors.New("the bucket answers, but a large request has run out of time")
 )
 
-// requestWithRetries repeats call until it succeeds or t.tries are used up. A timeout caused by a slow link does
-// not use up a try, unless t.borrowsBuffer is set.
+// requestWithRetries repeats call until it succeeds or t.tries are used up. A timeout caused by a slow network link
+// does not count as a try. The exception is a call that may still be reading the caller's buffer, which must not be
+// retried.
 func requestWithRetries[T any](ctx context.Context, r *Remote, t bucketRequest, call func(context.Context) (T, error)) (T, error) {
 	var lastErr error
 	for pause, tries := minRetryDelay, t.tries; ; pause = min(2*pause, maxRetryDelay) {

@@ -29,10 +29,11 @@ type Catalog struct {
 	heads      map[Name]*Upload
 	// uploads lists the intact uploads, from which Histories is built.
 	uploads []*Upload
-	// unreadable holds the defects that were found while reading pages. The key is the upload's partName(0).
+	// unreadable records the uploads in which a page turned out to be missing or corrupt. Each upload is keyed by
+	// the name of its first part object.
 	unreadable map[Name]*Defect
-	// lost holds the unreadable token ranges that a partial restore has found in each upload. The key is the
-	// upload's partName(0).
+	// lost holds the unreadable token ranges that a partial restore has found in each upload. Each upload is keyed
+	// by the name of its first part object.
 	lost map[Name]lostTokenRanges
 	// compactedSegments lists the log segments that are redundant because they were compacted into another, intact
 	// segment.
@@ -120,8 +121,8 @@ func (c *Catalog) load(ctx context.Context) (*Catalog, error) {
 // List returns a catalog that contains only object names. It reads no headers.
 func (r *Remote) List(ctx context.Context) (*Catalog, error) { return r.listUpToName(ctx, "") }
 
-// ListUpTo is like List, but saves a request by stopping after the page that contains newest. In rare cases it
-// misses names.
+// ListUpTo is like List, but saves a request by stopping after the page of the listing that contains newest. It may
+// miss objects whose names sort after newest.
 func (r *Remote) ListUpTo(ctx context.Context, newest Name) (*Catalog, error) {
 	return r.listUpToName(ctx, newest.String())
 }
@@ -178,7 +179,8 @@ func (c *Catalog) headObjectNames() []Name {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(c.listed)), func(n Name) bool { return n.Kind == part })
 	slices.SortFunc(names, func(a, b Name) int {
 		if a.Kind == Placement && b.Kind == Placement {
-			// Sort the newest copy of an ownership assignment first, because it uses the newest encryption key.
+			// Several uploads may store the same partition placement. Sort the newest first, because it uses the
+			// newest encryption key.
 			a.From = 0
 			b.From = 0
 		}
@@ -282,8 +284,8 @@ func (c *Catalog) buildHistories(uploads []*Upload) {
 	})
 }
 
-// recordMissingUploads records defects for uploads that should exist. If such an upload exists but is unusable, the
-// defect reports that cause instead.
+// recordMissingUploads adds to c.Defects the uploads that other uploads refer to, but that are absent. If such an
+// upload is in the bucket but is unusable, for example corrupt, its defect gives that reason instead of "missing".
 func (c *Catalog) recordMissingUploads(absent []*Defect) {
 	known := c.Defects
 	for _, a := range absent {
@@ -298,9 +300,9 @@ func (c *Catalog) recordMissingUploads(absent []*Defect) {
 	}
 }
 
-// IsHarmless reports whether a defect needs no action, because the object is gone and every time that it would help
-// to restore is restorable without it. For a log segment these are the times that it spans. For a base or
-// incremental backup they are all later times.
+// IsHarmless reports whether a defect needs no action, because it is a missing object that no restore needs. A
+// missing log segment is harmless if the times that it spans are still restorable. A missing backup is harmless if
+// all later times are.
 func (c *Catalog) IsHarmless(f *Defect) bool {
 	h := c.History(f.name.Cluster)
 	if !f.missing || h == nil || h.Covered == nil || f.name.Kind == Placement {

@@ -26,16 +26,15 @@ func (c *logSegmentChain) timeNodeEnteredEpoch(epoch uint64) int64 {
 	return never
 }
 
-// spansBackup reports whether these log segments span the whole time in which the node took the given
-// backup. If so, they contain the writes that came too late for it. The backup must also lie within the ownership
-// interval t.
+// spansBackup reports whether the node took the given backup entirely during this chain of log segments, and within
+// the ownership interval t. If so, the chain contains the writes that arrived too late to be in the backup.
 func (c *logSegmentChain) spansBackup(upload *Upload, t *ownershipInterval) bool {
 	duringChain := upload.Stream == c.first.Stream && c.first.From <= upload.From && upload.Through <= c.last.Through
 	return duringChain && t.first <= upload.Epoch && upload.Epoch < t.next
 }
 
-// reachesStartOfIncrementalBackup reports whether these log segments extend to the time at which the given
-// incremental backup takes over.
+// reachesStartOfIncrementalBackup reports whether the given incremental backup starts at a time within this chain
+// of log segments, so that no write falls between the two.
 func (c *logSegmentChain) reachesStartOfIncrementalBackup(incremental *Upload) bool {
 	return c.first.Stream == incremental.GapStream && c.first.From <= incremental.GapFrom && incremental.GapFrom <= c.last.Through
 }
@@ -83,8 +82,9 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 	for _, ch := range c.history.chains[uid] {
 		from := coverageStartTimes{held: c.storedDataArchivedSince(ch, t, b), logged: never}
 
-		// If the node's archived log is unbroken since before this ownership interval, it contains every write that
-		// the node logged in the interval. The exception is a node that enters the interval a second time:
+		// If the node's archived log is unbroken since before the partition got this set of owners (the interval
+		// t), it contains every write that the node logged in the interval. The exception is a node A that enters
+		// the interval twice:
 		//
 		//  1. A's directory is copied. A then enters the interval, and acknowledges a write that it does not upload.
 		//  2. A is started on the copy, and begins a new chain in the epoch before the interval.
@@ -101,8 +101,8 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 
 		through := c.history.logCompleteUntil(ch, assumed)
 		if ch.timeNodeEnteredEpoch(t.next) < never {
-			// The owner has moved on to a later ownership interval, so its log for this interval stays complete
-			// forever.
+			// The archived log reaches past the next change of owners. The node can accept no more writes under the
+			// old set of owners, so the archive has all of those writes, whatever time is restored.
 			through = never
 		}
 		held = union(held, spanBetween(from.held, through))
@@ -116,8 +116,9 @@ func (c *partitionClass) fullyArchivedTimesOfOwner(
 // returns the constant never.
 func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownershipInterval, b *baseBackup) int64 {
 	since := int64(never)
-	// The base backup has every write up to b.horizon. If the archived log of this ownership interval starts before
-	// that time, it has all newer records, because no record is logged before its timestamp.
+	// The base backup has every write with a timestamp up to b.horizon. No record is logged before its own
+	// timestamp. So if the node was already archiving its log as one of these owners at b.horizon, the log has
+	// all of its records that the base backup lacks.
 	if ch.timeNodeEnteredEpoch(t.first) < StampMillis(b.horizon) {
 		since = ch.first.From
 	}
@@ -140,9 +141,9 @@ func (c *partitionClass) storedDataArchivedSince(ch *logSegmentChain, t *ownersh
 	return since
 }
 
-// fillLogGapsFromBackups treats the log segments in ch as the continuation of the node's earlier log, if an
-// incremental backup fills the gap between them. The parameter earlier holds the results for the node's previous
-// runs of segments. Times within the gap still cannot be restored from ch:
+// fillLogGapsFromBackups returns from, moved to earlier times if an incremental backup fills the gap between ch and
+// one of the node's previous chains of log segments. earlier holds the results for those chains. Times within the
+// gap still cannot be restored from this node's uploads:
 //
 //  1. A's archived log reaches time 20. A logs a write at 25, overwrites it at 28, and crashes.
 //  2. At 40 A uploads an incremental backup that includes its changes since 20 (rule: archive-hold).
@@ -159,8 +160,9 @@ func (c *partitionClass) fillLogGapsFromBackups(
 		}
 		for i, before := range earlier {
 			if chains[i].reachesStartOfIncrementalBackup(incremental) {
-				// The node is fully archived once the log before the gap is complete and the incremental backup has
-				// finished. Keep the earliest such time.
+				// The archive has all of the node's writes once two things hold: the log before the gap is
+				// complete, and the incremental backup that fills the gap has finished. Keep the earliest such
+				// time.
 				from.held = min(from.held, max(before.held, incremental.Through))
 				from.logged = min(from.logged, max(before.logged, incremental.Through))
 			}

@@ -64,7 +64,8 @@ func (c *Catalog) checkRestorable(cluster string) error {
 	}
 	defects := c.Defects
 	for _, n := range c.headObjectNames() {
-		// The catalog skips redundant uploads, so their defects have to be added here.
+		// c.Defects omits uploads that another upload supersedes, such as the inputs of a compaction. A full check
+		// reports their defects too.
 		if f := c.unreadable[n.partName(0)]; f != nil {
 			defects = append(defects, f.attributedTo(n))
 		}

@@ -23,9 +23,10 @@ import (
 //	a read quorum has archived what it held at T, or
 //	a read quorum has archived what it had logged by T, and no write of the earlier intervals is missing.
 //
-// A base is complete at T if that is true of the interval in force at T. The base covers T if it had also been read
-// by then. A time is covered for the cluster if each partition has a base that covers it. An owner is caught up,
-// and counts for a base, if its next tails will help to extend the base's complete times.
+// A base backup is complete at T if that is true of the interval in force at T. It covers T if it had also been
+// taken by then. A time is covered for the cluster if each partition has a base backup that covers it. An owner is
+// caught up, and counts for a base backup, if its next log segments will help to extend that backup's complete
+// times.
 //
 // One function decides what an owner has archived, and everything else follows from its result:
 //
@@ -39,10 +40,10 @@ import (
 // reproduces it, and TestSimArchive compares restores with the writes.
 //
 // Invariants:
-//   - Coverage is conservative. Any write that may be hidden by a gap in the tails, an interval without tails or a
-//     silent owner is treated as missing.
-//   - Each base is evaluated separately. An owner may count for one base and not for another, so owners that count
-//     for different bases do not form a quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package
+//   - Coverage is conservative. Any write that may be hidden by a gap in a log, an interval without log segments or
+//     a silent owner is treated as missing.
+//   - Each base backup is evaluated separately. An owner may count for one and not for another, so owners that count
+//     for different base backups do not form a quorum (TestOwnersThatCountForDifferentBasesDoNotAddUp in package
 //     archiver).
 //   - All partitions of a class have the same coverage. So History.partitionSignature must hash every fact about a
 //     partition that this file, interval.go or chain.go uses.
@@ -58,12 +59,12 @@ type partitionClass struct {
 	history *History
 	// partition is the first partition of the class. It represents all the others.
 	partition int
-	// intervals, bases and patches are ordered from oldest to newest.
+	// intervals, bases and incrementals are ordered from oldest to newest.
 	intervals    []ownershipInterval
 	bases        []baseBackup
 	incrementals []*Upload
-	// covered holds the times that can be restored from some base backup. coveredIfIdle adds the times that can be
-	// restored if idle nodes have stayed idle.
+	// covered holds the times to which these partitions can be restored. coveredIfIdle also includes later times,
+	// assuming that a node whose last upload declared it idle has had no writes since.
 	covered, coveredIfIdle Spans
 }
 
@@ -85,8 +86,8 @@ type baseBackup struct {
 	caughtUpOwners []uint64
 }
 
-// newPartitionClass computes the times to which partition p can be restored. The parameter placements lists, in
-// ascending order, the numbers of the archived ownership assignments.
+// newPartitionClass computes the times to which partition p can be restored. placements lists, in ascending order,
+// the archived epochs in which the owners of any partition changed.
 func (h *History) newPartitionClass(p int, placements []uint64) *partitionClass {
 	c := &partitionClass{history: h, partition: p}
 	for _, number := range placements {
@@ -141,10 +142,12 @@ func (b *baseBackup) dropTimesBeforeSnapshot(times Spans) Spans {
 // acknowledged write. It also returns the owners whose next log segments will extend these times.
 func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivityAssumption) (complete Spans, caughtUp []uint64) {
 	if b.upload == nil {
-		// Nothing was written before the cluster was bootstrapped, so that instant needs no quorum.
+		// The initial state is always restorable at the instant of the cluster's creation. Nothing had been written
+		// yet, so no owner's log is needed.
 		complete = spanBetween(max(c.history.bootstrappedAt, 1), c.history.bootstrappedAt)
 	}
-	// noneMissing holds the times at which the archive has every write of the ownership intervals visited so far.
+	// The loop visits the partition's successive sets of owners. noneMissing holds the times at which the archive
+	// has every write that the sets visited so far acknowledged.
 	noneMissing := spanBetween(0, never)
 	for i := range c.intervals {
 		t := &c.intervals[i]
@@ -163,8 +166,8 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 			noneMissing = nil
 		}
 
-		// The owners' logs for this ownership interval suffice only if the earlier intervals are fully archived
-		// too:
+		// After a change of owners, which begins a new interval, the owners' logs suffice only if all writes from
+		// before the change are archived too:
 		//
 		//   1. A and B acknowledge a write, and crash before they upload it.
 		//   2. A new interval begins. The owners have the write on their disks, and do not log it again.
@@ -172,15 +175,16 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 		//
 		// TestANewTermDoesNotMakeUpForAGapInTheOneBefore reproduces this.
 		held, logged := c.fullyArchivedTimesPerOwner(t, b, assumed)
-		// Check whether a read quorum has archived all earlier ownership intervals to their end. In that case
-		// noneMissing extends to infinity. Only the last iteration's caught-up owners are returned.
+		// If noneMissing extends to infinity, the archive has every write that the partition's earlier owners
+		// acknowledged. An owner then needs only an unbroken log to be caught up. The result for the last set of
+		// owners is returned.
 		hasEarlierIntervals := noneMissing.contains(never)
 		caughtUp = c.caughtUpOwners(t, held, logged, hasEarlierIntervals)
 		noneMissing = union(c.timesWithReadQuorum(t.epoch.Ring, held),
 			intersection(c.timesWithReadQuorum(t.epoch.Ring, logged), noneMissing))
 		if t.forced {
-			// Treat writes as missing, because the forced removal of an owner may discard acknowledged writes. See
-			// ownershipInterval.invalidatesBaseBackup.
+			// An owner was removed by force, so the cluster may have lost acknowledged writes that the archive
+			// still has. Treat these times as not restorable, or a restore would bring those writes back.
 			noneMissing = nil
 		}
 		complete = union(complete, intersection(noneMissing, c.timesIntervalWasCurrent(i, assumed)))
@@ -188,8 +192,9 @@ func (c *partitionClass) timesWithNoWriteMissing(b *baseBackup, assumed inactivi
 	return complete, caughtUp
 }
 
-// fullyArchivedTimesPerOwner returns, by member index, the times at which each owner's data is fully archived. See
-// fullyArchivedTimesOfOwner for the two results.
+// fullyArchivedTimesPerOwner returns two sets of times for each owner, by member index. At the times in held, the
+// archive has all data that the owner stored. At the times in logged, it has at least the writes that the owner
+// received during the interval t.
 func (c *partitionClass) fullyArchivedTimesPerOwner(
 	t *ownershipInterval, b *baseBackup, assumed inactivityAssumption,
 ) (held, logged map[int32]Spans) {

@@ -10,13 +10,12 @@
 //	View, Reader    reading the keys as of one time      view.go, plan.go, reader.go, pages.go, merge.go
 //	                reading a damaged archive            salvage.go, lost.go
 //	BackupStatus    whether a new base backup is due     backupstatus.go
-//	CompactTails    combining several tails into one     compact.go
+//	                combining log segments into one      compact.go
 //	Pruner          deleting expired uploads             prune.go, retention.go, orphans.go
 //	                assertions on coverage and pruning   invariants.go
 //
-// An archive consists of uploads: base backups (bases), log segments (tails), incremental backups (patches) and
-// records of partition ownership (placements). Each upload is stored as zero or more part objects followed by one
-// head object.
+// An archive consists of uploads: base backups, log segments, incremental backups and placements, which record the
+// owners of all partitions. Each upload is stored as zero or more part objects followed by one head object.
 //
 // Rules:
 //   - Objects never change. An upload exists as soon as its head object exists.

@@ -22,19 +22,22 @@ type History struct {
 	Origin  Origin
 	// Epoch is the newest cluster topology in the archive.
 	Epoch *topology.Epoch
-	// Tails lists the cluster's log segments. Like all lists of uploads, it is sorted by end time (Through).
+	// LogSegments lists the cluster's log segments. Like all lists of uploads, it is sorted by end time (Through).
 	Tails []*Upload
 	// Covered holds the times that can be restored.
 	Covered Spans
 
-	// coveredIfIdle is like Covered, but assumes that idle nodes have stayed idle.
+	// coveredIfIdle holds the times that can be restored, assuming that a node whose last upload declared it idle
+	// has had no writes since.
 	coveredIfIdle Spans
 	// parent is the cluster that this cluster was restored from, or nil if the archive no longer contains the
 	// restored state.
-	parent     *History
+	parent *History
+	// backups lists the base and incremental backups.
 	backups    []*Upload
 	placements map[uint64]*topology.Epoch
-	// placementByEpoch maps each epoch that a log segment mentions to the number of its ownership assignment.
+	// placementByEpoch maps each epoch that a log segment mentions to the latest epoch, up to that one, in which
+	// any partition changed owners. That number is the key in placements.
 	placementByEpoch map[uint64]uint64
 	// chains holds each node's gapless runs of log segments, oldest first, by node UID.
 	chains            map[uint64][]*logSegmentChain
@@ -45,7 +48,8 @@ type History struct {
 	highestStamp uint64
 	// bootstrappedAt is the time at which the cluster was created, or 0 if no log segment shows it.
 	bootstrappedAt int64
-	// legacyLogEnd is the end time of the last log segment written by version 0.4.0 (see MayHaveHoles), or 0.
+	// legacyLogEnd is the end time of the last log segment written by version 0.4.0, or 0. That version could leave
+	// writes out of the archive.
 	legacyLogEnd int64
 }
 
@@ -59,9 +63,10 @@ func appendEpochMarkers(marks, next []EpochMarker) []EpochMarker {
 	return marks
 }
 
-// A missingPlacement records that a log segment refers to an ownership assignment that is not in the bucket. The
-// field until is the last time for which the assignment is needed. This is harmless if that time has been pruned: a
-// slow upload or compaction may deliver a segment after its assignment was deleted.
+// A missingPlacement records that a log segment refers to a placement (an assignment of partitions to owners) that
+// is not in the bucket. The placement is needed only to restore times up to until. Its absence is harmless if those
+// times have been pruned: a slow upload or compaction may deliver a segment after pruning has deleted its
+// placement.
 type missingPlacement struct {
 	*Defect
 	until, keep int64
@@ -97,9 +102,9 @@ func newHistory(uploads []*Upload) *History {
 	return h
 }
 
-// usableEpochMarkers returns the epoch markers of a log segment for which the partition owners are known. If an
-// epoch's ownership assignment is not in the bucket, its marker and all earlier ones are dropped, and the loss is
-// recorded in h.missingPlacements.
+// usableEpochMarkers returns the epoch markers of a log segment for which the partition owners are known. If the
+// upload that lists an epoch's owners is missing, the markers up to and including that epoch are dropped, and the
+// loss is recorded in h.missingPlacements.
 func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	for i, m := range slices.Backward(u.Marks) {
 		if m.Epoch == 0 || h.placements[m.Placement] != nil {
@@ -118,8 +123,8 @@ func (h *History) usableEpochMarkers(u *Upload) []EpochMarker {
 	return u.Marks
 }
 
-// addLogSegment appends a log segment to the gapless chain that it continues, or starts a new chain. It uses only the
-// epochs that usableEpochMarkers accepts.
+// addLogSegment appends a log segment to the gapless chain that it continues, or starts a new chain. If the archive
+// does not know the partition owners in one of the segment's epochs, only the later epochs are used.
 func (h *History) addLogSegment(u *Upload) {
 	marks := h.usableEpochMarkers(u)
 	if len(marks) == 0 || h.Epoch == nil {
@@ -147,7 +152,8 @@ func (h *History) addLogSegment(u *Upload) {
 	}
 }
 
-// computeRestorableTimes groups the partitions into classes and computes the times that can be restored.
+// computeRestorableTimes computes the times to which every partition can be restored. Partitions with the same
+// history of owners and backups share one computation.
 func (h *History) computeRestorableTimes() {
 	placements := slices.Compact(slices.Sorted(maps.Values(h.placementByEpoch)))
 	bySignature := map[uint64]*partitionClass{}
@@ -239,8 +245,8 @@ func (h *History) findMissingUploads(now int64) (defects []*Defect) {
 	return defects
 }
 
-// IsConsistentWithEpoch reports whether e can follow all archived ownership assignments. It is false if the cluster
-// was rolled back to before a change of owners.
+// IsConsistentWithEpoch reports whether e can be a successor of every topology in the archive. It is false if the
+// cluster was rolled back to before a change of owners.
 func (h *History) IsConsistentWithEpoch(e *topology.Epoch) bool {
 	owners := func(e *topology.Epoch, p int) (sum uint64) {
 		for _, i := range e.Ring.Owners(p) {
@@ -272,9 +278,9 @@ func (h *History) nodeID(uid uint64) string {
 // endTime returns the latest time that any node has archived.
 func (h *History) endTime() int64 { return h.Tails[len(h.Tails)-1].Through }
 
-// LastChange returns the time of the latest event other than a routine log upload: a node began a new chain of log
-// segments, entered an epoch, or finished a backup. Any later time is restorable once a read quorum of
-// CaughtUpOwners has uploaded its log that far.
+// LastChange returns the latest time at which a node restarted its archived log after a gap, entered an epoch, or
+// finished a backup. Whether a later time is restorable depends only on how far the owners have uploaded their
+// logs: a read quorum of CaughtUpOwners must have reached that time.
 func (h *History) LastChange() (last int64) {
 	for _, chains := range h.chains {
 		for _, c := range chains {

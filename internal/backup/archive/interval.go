@@ -11,7 +11,7 @@ import (
 // partition is being rebalanced form a separate interval, which belongs to the old owners. coverage.go describes
 // the model.
 type ownershipInterval struct {
-	// The interval consists of the epochs in [first, next). next starts the next known interval, or is never.
+	// The interval consists of the epochs in [first, next). In the last known interval, next is the constant never.
 	first, next uint64
 	// epoch is the topology of one of the interval's epochs.
 	epoch *topology.Epoch
@@ -34,8 +34,8 @@ func (c *partitionClass) addOwnershipInterval(e *topology.Epoch) {
 		if t.first <= last.first {
 			return
 		}
-		// If a log segment mentions the epoch just before this interval, its owners are known, so no unknown
-		// interval can lie in between.
+		// The archive may have missed a change of owners. That is ruled out if a log segment mentions the epoch
+		// just before this interval, because the owners in that epoch are then known.
 		_, t.followsPrevious = c.history.placementByEpoch[t.first-1]
 		last.next = t.first
 	}
@@ -87,8 +87,9 @@ func (c *partitionClass) timesIntervalWasCurrent(i int, assumed inactivityAssump
 	return times
 }
 
-// timesBeforeNewOwnersTookOver returns the times at which the partition's next owners cannot have acknowledged a
-// write on their own. That is certain while a read quorum of them has not left the ownership interval t.
+// timesBeforeNewOwnersTookOver returns the times at which the owners that the partition is moving to cannot yet
+// have acknowledged a write without the old owners. That is certain while the logs of a read quorum of the new
+// owners show no epoch after the interval t.
 func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assumed inactivityAssumption) Spans {
 	in := map[int32]Spans{}
 	for _, owner := range t.epoch.Target().Owners(c.partition) {
@@ -104,8 +105,8 @@ func (c *partitionClass) timesBeforeNewOwnersTookOver(t *ownershipInterval, assu
 }
 
 // wasMoveAborted reports whether the partition move in interval t is known to have ended without changing the
-// owners. It skips later intervals in which the same move is still running, because the new owners may have
-// completed the move without the old owners knowing.
+// owners. A later interval in which the same move is still running proves nothing, because the new owners may have
+// completed the move before the old owners learned of it.
 func (c *partitionClass) wasMoveAborted(t *ownershipInterval, later []ownershipInterval) bool {
 	from := c.ownerUIDs(t.epoch, t.epoch.Ring)
 	to := c.ownerUIDs(t.epoch, t.epoch.Target())

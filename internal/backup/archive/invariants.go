@@ -54,8 +54,8 @@ func (c *partitionClass) checkReadQuorum(at int64) {
 		c.partition, at)
 }
 
-// checkCaughtUpOwners asserts that a time is really restorable if a read quorum of History.CaughtUpOwners has
-// reached it. The archiver's status relies on this.
+// checkCaughtUpOwners asserts that the shortcut used for status reports agrees with the full computation: a time is
+// restorable if a read quorum of the fully archived owners has uploaded its log that far.
 func (c *partitionClass) checkCaughtUpOwners() {
 	if len(c.intervals) == 0 {
 		return
@@ -115,7 +115,8 @@ func (p *Pruner) checkDeletes(c *Catalog, objects []string, keepFrom int64) {
 	for _, f := range left.Defects {
 		invariants.Check(len(c.Defects) > 0 || left.IsHarmless(f), "archive-keeps", "after pruning, %s", f.text)
 	}
-	// An unverified base backup may be corrupt, so the retained times must be restorable without it.
+	// A base backup that the pruner has not read in full may be corrupt, so the retained times must be restorable
+	// without such backups.
 	proven := c.withoutUploads(func(u *Upload) bool { return isDeleted(u) || (u.Kind == Base && p.verified[u.Name] == 0) })
 	for i, h := range c.Histories {
 		from := keepFrom
@@ -150,8 +151,9 @@ func (h *History) checkRestorableAfterPruning(left *History, from int64, isDelet
 	if left == nil {
 		return
 	}
-	// Pruning uses the times in object names, but a reader uses record timestamps and takes records from every
-	// owner. Check that no upload that a reader would use is deleted.
+	// Check that no upload that a restore would read is deleted. The two could disagree, because pruning selects
+	// uploads by the times in their names, while a restore selects them by their records' timestamps, from every
+	// owner.
 	for _, c := range left.classes {
 		// byNewer holds the times that can be restored from newer base backups, which a restore prefers.
 		var byNewer Spans

@@ -23,13 +23,13 @@ func (r *Remote) newPagePrefetcher(ctx context.Context) *pagePrefetcher {
 	return f
 }
 
-// openCursor starts to fetch an upload, and returns a cursor positioned before its first record. The cursor buffers two
-// windows of about windowBytes each.
+// openCursor starts to fetch an upload, and returns a cursor positioned before its first record. Each request
+// fetches about windowBytes, and the cursor buffers the results of two requests.
 func (f *pagePrefetcher) openCursor(u *Upload, wanted TokenFilter, windowBytes int) *cursor {
 	return f.openCursorAtPart(u, 0, wanted, windowBytes)
 }
 
-// openCursorAtPart is like open, but skips the parts before firstPart.
+// openCursorAtPart is like openCursor, but skips the upload's part objects before firstPart.
 func (f *pagePrefetcher) openCursorAtPart(u *Upload, firstPart int, wanted TokenFilter, windowBytes int) *cursor {
 	ctx, cancel := context.WithCancel(f.ctx)
 	c := &cursor{pageReader: pageReader{ctx: ctx, upload: u, windows: make(chan fetchWindow)}, close: cancel}

@@ -14,12 +14,12 @@ import (
 type Kind string
 
 const (
-	// A Tail is a log segment. It contains all the records that one node logged in a span of time.
+	// A LogSegment contains all the records that one node logged in a span of time.
 	Tail Kind = "tail"
-	// A Base is a base backup. It contains all of one owner's data for some partitions.
+	// A BaseBackup contains all of one owner's data for some partitions.
 	Base Kind = "base"
-	// A Patch is an incremental backup that makes up for a gap in an owner's log segments. For some partitions, it
-	// contains all of the owner's records that are newer than a given timestamp.
+	// An IncrementalBackup makes up for a gap in an owner's log segments. For some partitions, it contains all of
+	// the owner's records that are newer than a given timestamp.
 	Patch Kind = "patch"
 	// A Placement stores the topology of an epoch in which the owners of some partition changed.
 	Placement Kind = "placement"
@@ -39,8 +39,8 @@ type Name struct {
 	Kind          Kind
 	From, Through int64
 	UID           uint64
-	// Stream identifies a sequence of log segments without a gap. If Kind is Placement, it holds the number of the
-	// ownership assignment instead.
+	// Stream identifies a sequence of one node's log segments without a gap. If Kind is Placement, it holds the
+	// number of the epoch in which the partition owners changed instead.
 	Stream uint64
 	// Random is a random ID that an upload's head object and parts share.
 	Random uint64
@@ -79,8 +79,8 @@ func ParseName(s string) (n Name, ok bool) {
 	return n, n.From >= 0 && n.String() == s
 }
 
-// partName returns the name of the upload's i-th part. The name omits everything that is known only when the upload
-// ends.
+// partName returns the name of the upload's i-th part object. The name omits the upload's end time and header size,
+// which are not known yet when a part is written.
 func (n Name) partName(i int) Name {
 	n.Kind = part
 	n.Through = n.From

@@ -26,8 +26,9 @@ func (c *Catalog) findOrphans() map[string]Name {
 	return orphans
 }
 
-// expiredOrphans records when this pruner first saw each orphan, and returns the orphans that have timed out. The
-// time in an object's name does not show whether its upload has failed:
+// expiredOrphans returns the part objects that this pruner has seen without a head object for so long that their
+// upload must have failed. It measures from the first sighting, because the time in an object's name does not show
+// its age:
 //
 //  1. A compacts log segments that are days old. It stores the first part, whose name has the time of the oldest
 //     segment.

@@ -81,8 +81,8 @@ func countPagesInWindow(entries []indexEntry, size int) (n, end int) {
 	return n, end
 }
 
-// readIndex returns the page index of an upload's i-th part, and the offset of the first page in that object. The
-// head counts as the last part.
+// readIndex returns the page index of an upload's i-th object, and the offset of the first page in that object. The
+// part objects come first, and i == len(u.Parts) selects the head object.
 func (r *Remote) readIndex(ctx context.Context, u *Upload, i int) (name Name, start int, entries []indexEntry, err error) {
 	name = u.Name
 	start = preambleBytes + u.N

@@ -34,12 +34,12 @@ func (v *View) planRead(token uint64) readPlan {
 	return c.planReadFromBaseBackup(c.chooseBaseBackup(v.Reached, basedBy), token, v.At)
 }
 
-// chooseBaseBackup chooses the base backup for a restore. The parameters are View.Reached, which must be a
-// restorable time, and View.At.
+// chooseBaseBackup chooses the base backup for a restore. The restore must contain every acknowledged write up to
+// reached, which must be a restorable time, and no write after at.
 //
-// It returns the newest backup that can restore a time between the two, or was taken between them. The second kind
-// may hold writes that are in no log segment, for example if its node's upload buffer overflowed just before
-// shutdown.
+// It returns the newest backup that either can restore a time in that range or was taken in it. A backup taken in
+// the range may hold writes that are in no log segment, for example if its node's upload buffer overflowed just
+// before shutdown.
 func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
 	incomplete := c.incompleteBaseBackups(reached, at)
 	i := len(c.bases) - 1
@@ -51,9 +51,9 @@ func (c *partitionClass) chooseBaseBackup(reached, at int64) *baseBackup {
 	return &c.bases[i]
 }
 
-// incompleteBaseBackups returns the newer base backups that a restore must not use, because they may lack writes made
-// before the time reached. Such a write may exist only in another owner's older base
-// (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
+// incompleteBaseBackups returns the base backups that a restore to the time reached must skip in favor of an older
+// one. The owner that took such a backup may have missed a write that is archived only in another owner's older
+// backup (TestANewerBaseThatCoversNothingHidesNoWriteOfAnOlderOne).
 func (c *partitionClass) incompleteBaseBackups(reached, at int64) (found []*Upload) {
 	for _, b := range slices.Backward(c.bases) {
 		switch {
@@ -88,7 +88,8 @@ func (c *partitionClass) uploadsToReplay(b *baseBackup, at int64) (found []recor
 			holders[t.epoch.Members[i].UID] = true
 		}
 		if t.forced && t.next <= b.epoch {
-			// Ignore the earlier owners, whose log segments may contain writes that the forced recovery discarded.
+			// An owner was removed by force before the base backup was taken. Ignore the owners up to then, because
+			// their log segments may contain writes that the cluster lost in that removal.
 			clear(holders)
 		}
 	}

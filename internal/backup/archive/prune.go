@@ -17,7 +17,7 @@ import (
 // A pruner works from one catalog, while nodes continue to upload and compact. It deletes three kinds of objects:
 //
 //	obsolete uploads  not needed for any time since RetentionStart (retention.go); retained bases and placements replace them
-//	compacted tails   the output of their compaction is in the bucket, and replaces them
+//	old log segments  the output of their compaction is in the bucket, and replaces them
 //	orphans           parts of uploads that never got their head object (orphans.go)
 //
 // The pruner chooses the objects, verifies their replacements, and only then deletes. It takes no lock and does not
@@ -26,16 +26,16 @@ import (
 // Invariants:
 //   - A covered time since RetentionStart stays covered, and so does the latest covered time, however old it is. This
 //     also holds with concurrent pruners, within the limit stated on Pruner.
-//   - No tail or patch is deleted that may contain a record above the base that a reader uses for such a time.
+//   - No log segment or incremental backup is deleted that a restore to such a time would replay.
 //   - Nothing is deleted unless its replacement was read within the last GracePeriod. The time spent reading
 //     replacements is not counted, whether in one call or in several interrupted calls.
 //   - Pruning leaves nothing that a check would mistake for a lost object.
 //
 // invariants.go checks all four before the first delete.
 
-// A Pruner deletes the objects that are not needed to restore any time within Keep. Several pruners may run at
-// once, for example during a network partition, if their retention windows start at most one GracePeriod apart. See
-// baseBackupsToKeep.
+// A Pruner deletes the objects that are not needed to restore any time within the retention period, Keep. Several
+// pruners may run at once, for example during a network partition. That is safe if the oldest times that they
+// retain are at most one GracePeriod apart.
 type Pruner struct {
 	Keep time.Duration
 	// Pause is called between pages and between deletes. If it returns an error, pruning stops.
@@ -53,8 +53,8 @@ type Pruner struct {
 	verifyDuration time.Duration
 	// orphans records when each orphaned object was first seen.
 	orphans map[string]int64
-	// placementCopies caches the encryption key of each spare copy of an ownership assignment, so that the copy is
-	// read only once.
+	// placementCopies caches the encryption key of each duplicate Placement upload that is kept as a spare, so that
+	// its header is read only once.
 	placementCopies map[Name]encryptionKey
 	// deleted holds the uploads that the last call of Prune deleted.
 	deleted map[Name]bool
@@ -80,7 +80,7 @@ func (p *Pruner) Prune(ctx context.Context, c *Catalog, cluster string, now int6
 		return err
 	}
 	if len(obsolete) == 0 {
-		// Base backups are large, so verify them only if there is something to delete.
+		// Base backups are large, so check their integrity only if older uploads are about to be deleted.
 		replacements = nil
 	}
 
@@ -158,8 +158,8 @@ func (p *Pruner) RetentionStart(c *Catalog, now int64) int64 {
 	return from
 }
 
-// excludeSparePlacements removes spare copies of retained ownership assignments from the obsolete list. Recent
-// spares are kept in case the copy in use gets corrupted. A spare is still deleted if it is defective, or if it
+// excludeSparePlacements returns obsolete without the recent duplicates of retained Placement uploads. These are
+// kept as spares, in case the copy in use gets corrupted. A duplicate is still deleted if it is defective, or if it
 // uses an old encryption key, which could otherwise never be retired (TestNoCopyOfAPlacementKeepsAnOldKeyInUse in
 // package archiver).
 func (p *Pruner) excludeSparePlacements(ctx context.Context, c *Catalog, obsolete []Name, replacements []*Upload) (rest []Name, err error) {
@@ -186,8 +186,8 @@ func (p *Pruner) excludeSparePlacements(ctx context.Context, c *Catalog, obsolet
 	return rest, nil
 }
 
-// readEncryptionKeyOf returns the encryption key of one copy of an ownership assignment. isIntact is false
-// if the copy is defective.
+// readEncryptionKeyOf returns the key with which the Placement upload n is encrypted. isIntact is false if the
+// upload is missing or unreadable.
 func (p *Pruner) readEncryptionKeyOf(ctx context.Context, c *Catalog, n Name) (k encryptionKey, isIntact bool, err error) {
 	if known, ok := p.placementCopies[n]; ok {
 		return known, true, nil
@@ -227,9 +227,12 @@ func (p *Pruner) verifyReplacements(ctx context.Context, c *Catalog, uploads []*
 	return nil
 }
 
-// verifyRemainingParts reads an upload's header, and the parts that earlier calls have not read. The time spent on
-// finished parts postpones the expiry of earlier verifications. Failed attempts do not, or repeated failures would
-// keep old verifications valid forever.
+// verifyRemainingParts checks the integrity of an upload's header, and of the parts that earlier calls have not
+// read.
+//
+// The result of a check expires after a while. The time spent on parts that were read successfully does not count
+// towards that expiry, so that a long series of checks can finish. Time spent on failed reads does count, or
+// repeated failures would keep old results valid forever.
 func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload, now int64) error {
 	v, isBegun := p.partlyVerified[u.Name]
 	if !isBegun {
@@ -261,7 +264,8 @@ func (p *Pruner) verifyRemainingParts(ctx context.Context, c *Catalog, u *Upload
 	return nil
 }
 
-// compactionOutputs returns the log segments that replace c.compactedSegments.
+// compactionOutputs returns the log segments that were produced by a compaction whose inputs are still in the
+// bucket.
 func (c *Catalog) compactionOutputs() (found []*Upload) {
 	for _, h := range c.Histories {
 		for _, u := range h.Tails {

@@ -44,8 +44,8 @@ type Reader struct {
 	keys []keyVersions
 }
 
-// keyVersions accumulates the merged records of one key. Records from the base backup are kept separately until
-// flush combines the two fields.
+// keyVersions accumulates the records of one key. Those from the base backup are merged into base, and those
+// replayed on top of it into all. Reader.flush then merges base into all.
 type keyVersions struct {
 	all  replica.KeyRecord
 	base replica.Record
@@ -178,7 +178,7 @@ func (r *Reader) mergeRecord(c *cursor) error {
 		r.token = c.token
 	}
 	if c.Causal {
-		// Validate the record now, because flush could not say which object is corrupt.
+		// Validate the record now, while its source object is known and can be named in the error.
 		if _, err := store.LowestStamp(&c.KeyRecord); err != nil {
 			return c.corruptionError()
 		}

@@ -11,13 +11,15 @@ import (
 //	         horizon     ended   keepFrom                    latest
 //	   ---------|----------|--------|---------------------------|-->  time
 //	base        '----------'        the newest one that covers keepFrom stays, and some later ones
-//	tails  go   | stay
+//	log deleted | kept
 
 // findObsolete returns, in deletion order, the uploads that are not needed to restore any time since keepFrom. It
-// also returns the retained uploads that replace them. See baseBackupsToKeep for spacing.
+// also returns the retained uploads that replace them. Of the base backups that only speed up a restore, one is
+// retained per spacing milliseconds.
 func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replacements []*Upload) {
 	heads := c.headObjectNames()
-	// inherited maps a cluster to the earliest of its times that a restored cluster still depends on.
+	// A restored cluster replays its log on top of the cluster that it was restored from. inherited maps such a
+	// source cluster to the earliest time that must stay restorable for this purpose.
 	inherited := map[*History]int64{}
 	for i, h := range slices.Backward(c.Histories) {
 		// Iterating backwards visits a restored cluster before its parent.
@@ -57,9 +59,8 @@ func (c *Catalog) findObsolete(keepFrom, spacing int64) (names []Name, replaceme
 }
 
 // sortForDeleting orders uploads so that pruning can safely stop after any delete
-// (TestAPrunerMayStopAfterAnyDelete). Base backups come first, then log segments and incremental backups,
-// then the ownership assignments that the segments refer to. Each kind is deleted oldest first, which leaves no gap
-// in a log.
+// (TestAPrunerMayStopAfterAnyDelete). Base backups come first, then log segments and incremental backups, then the
+// partition placements that the segments refer to. Each kind is deleted oldest first, which leaves no gap in a log.
 func sortForDeleting(names []Name) {
 	rank := map[Kind]int{Base: 0, Tail: 1, Patch: 1, Placement: 2}
 	slices.SortStableFunc(names, func(a, b Name) int {
@@ -103,8 +104,8 @@ func (h *History) planRetention(from, spacing int64) *retentionPlan {
 	return r
 }
 
-// needsUpload reports whether u is a retained base backup, or an ownership assignment that a retained log segment may
-// need.
+// needsUpload reports whether u is a retained base backup, or a partition placement that a retained log segment may
+// refer to.
 func (r *retentionPlan) needsUpload(u *Upload) bool {
 	if u.Kind != Placement {
 		return r.bases[u]
@@ -115,9 +116,9 @@ func (r *retentionPlan) needsUpload(u *Upload) bool {
 	})
 }
 
-// isObsolete reports whether the upload named n can be deleted, given that needsUpload is false for it. u is nil if
-// the header is unread or defective. A defective base backup is deleted only when it is old, because its contents
-// are unknown.
+// isObsolete reports whether the upload named n can be deleted. The caller has already excluded the retained base
+// backups and placements. u is nil if the header is unread or defective. The contents of a defective base backup
+// are unknown, so it is deleted only once it is older than the retained log.
 func (r *retentionPlan) isObsolete(n Name, u *Upload) bool {
 	isOld := n.Through < r.keepLogFrom
 	if n.Kind != Base {
@@ -141,11 +142,11 @@ func (r *retentionPlan) wouldBeReportedMissing(base Name) bool {
 	return isNamed && base.Through > r.history.Covered.Last()
 }
 
-// baseBackupsToKeep chooses the base backups needed to keep all restorable times from the given time on. Other bases only
-// speed up a restore. Of these it keeps the newest, and one per spacing milliseconds.
+// baseBackupsToKeep returns the base backups needed to restore every restorable time from since on. Further base
+// backups only speed up a restore, so it adds just the newest of them, and one per spacing milliseconds.
 //
-// Two concurrent pruners are safe if their start times differ by at most spacing. For every time that both retain,
-// they then keep a common base backup.
+// Two pruners may run concurrently if their values of since differ by at most spacing. For every time that both
+// retain, they then keep a common base backup.
 func (c *partitionClass) baseBackupsToKeep(since, spacing int64) (kept []baseBackup) {
 	if len(c.bases) == 0 || c.history.endTime() < since {
 		return nil

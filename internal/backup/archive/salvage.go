@@ -28,7 +28,8 @@ type salvageableCluster struct {
 	hasPlacement        bool
 	partitions, members int
 	bases, replayable   []*Upload // sorted by end time
-	// expelled maps the UID of an expelled node to the first ownership assignment that shows it as expelled.
+	// expelled maps the UID of each node that was removed by force to the number of the first archived placement
+	// that shows the removal.
 	expelled map[uint64]uint64
 }
 

@@ -52,12 +52,12 @@ func (r trio) beginAt(uid uint64, kind Kind, from, through int64) *Writer {
 	return r.NewWriter(r.t.Context(), name)
 }
 
-// logSegment uploads a tail that starts an owner's stream, or continues it where the previous tail ended.
+// logSegment uploads a segment that starts an owner's stream, or continues it where the previous one ended.
 func (r trio) logSegment(uid uint64, from, through int64, records ...lsm.Record) *Upload {
 	return r.logSegmentOf(uid, uid, []EpochMarker{r.mark(from)}, through, records...)
 }
 
-// logSegmentOf uploads a tail of the given stream. The tail starts at the time of the first epoch marker.
+// logSegmentOf uploads a segment of the given stream. It starts at the time of the first epoch marker.
 func (r trio) logSegmentOf(uid, stream uint64, marks []EpochMarker, through int64, records ...lsm.Record) *Upload {
 	w := r.beginAt(uid, Tail, marks[0].Time, through)
 	w.Stream, w.Began, w.Marks, w.Start = stream, marks[0].Time, marks, 1

@@ -22,8 +22,8 @@ const (
 	indexEntryBytes = 20
 )
 
-// An Upload describes one log segment (Tail), base backup (Base), incremental backup (Patch) or ownership assignment
-// (Placement). It is stored as a head object and zero or more parts.
+// An Upload describes one log segment, base backup, incremental backup or placement (an assignment of partitions to
+// owners). It is stored as a head object, which holds the header, and zero or more part objects.
 type Upload struct {
 	Name
 	Header
@@ -35,9 +35,9 @@ type Upload struct {
 
 // A Header describes an upload. FORMAT.md says which kinds have which fields.
 type Header struct {
-	// Began is the time at which the gapless stream that this log segment belongs to started.
+	// StreamBegan is the time since which the node has uploaded log segments without a gap.
 	Began int64 `json:"began,omitempty"`
-	// Marks lists the epochs that the node was in during the log segment.
+	// EpochMarkers lists the epochs that the node was in during the log segment.
 	Marks []EpochMarker `json:"marks,omitempty"`
 	// Idle is set if the node uploads its next log segment only after a write or after Heartbeat.
 	Idle bool `json:"idle,omitempty"`
@@ -47,13 +47,13 @@ type Header struct {
 	Every int64 `json:"every,omitempty"`
 	// Keep is the node's retention period in milliseconds. A pruner with a shorter setting still respects it.
 	Keep int64 `json:"keep,omitempty"`
-	// Scanned is the end time of the node's latest base or incremental backup, so that the loss of that upload can
-	// be detected.
+	// LastBackupEnd is the end time of the node's latest base or incremental backup. It lets a reader notice if
+	// that backup is missing from the bucket.
 	Scanned int64 `json:"scanned,omitempty"`
-	// Start is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
+	// RunID is a random number that changes whenever the node starts. It is 0 in the log segments of version 0.4.0.
 	Start uint64 `json:"start,omitempty"`
-	// Reached is a clock timestamp that the node had made durable. If the node later starts with a lower stored
-	// clock, its data directory is a stale copy.
+	// DurableStamp is a clock timestamp that the node had saved to disk. If the node later starts with a lower
+	// saved clock, its data directory was replaced by an older copy.
 	Reached uint64 `json:"reached,omitempty"`
 	// Level counts how often the log segment's records have been compacted.
 	Level int `json:"level,omitempty"`
@@ -61,8 +61,9 @@ type Header struct {
 	// Epoch is the epoch in which a base or incremental backup was read. Extents lists its partitions.
 	Epoch   uint64   `json:"epoch,omitempty"`
 	Extents []Extent `json:"extents,omitempty"`
-	// GapStream and GapFrom identify where an incremental backup takes over from the log: the ID of the interrupted
-	// stream of log segments, and a time up to which that stream was uploaded.
+	// GapStream and GapFrom are set in an incremental backup that fills a gap in the node's archived log. GapStream
+	// identifies the sequence of log segments before the gap. GapFrom is a time in that sequence, and the backup
+	// has the node's changes since then.
 	GapStream uint64 `json:"gap_stream,omitempty"`
 	GapFrom   int64  `json:"gap_from,omitempty"`
 
@@ -96,7 +97,7 @@ type Extent struct {
 	// Horizon is a timestamp. In a base backup it is the partitions' tombstone GC horizon when they were read. In
 	// an incremental backup it is the timestamp above which all of the node's records are included.
 	Horizon uint64 `json:"floor"`
-	// Bridges is set if this incremental backup fills the gap in its node's archived log that began at
+	// FillsLogGap is set if this incremental backup fills the gap in its node's archived log that began at
 	// Header.GapFrom.
 	Bridges bool `json:"bridges,omitempty"`
 }
@@ -117,8 +118,8 @@ func (h *Header) MayHaveHoles() bool { return h.Start == 0 }
 // ClusterIDOf returns the ID of the epoch's cluster, formatted as in object names.
 func ClusterIDOf(e *topology.Epoch) string { return fmt.Sprintf("%x", e.Cluster) }
 
-// PlacementNumberOf returns the number of e's ownership assignment, which is the last epoch up to e in which the
-// owners of any partition changed.
+// PlacementNumberOf returns the number that identifies e's placement of partitions on nodes. It is the last epoch,
+// up to e, in which the owners of any partition changed.
 func PlacementNumberOf(e *topology.Epoch) (number uint64) {
 	for p := range e.Ring.Partitions() {
 		number = max(number, e.Ring.Changed(p))

@@ -22,14 +22,15 @@ type View struct {
 
 	catalog *Catalog
 	history *History // may be nil if salvage is set
-	// salvage, if not nil, is read instead of history. It is set in partial views.
+	// salvage, if not nil, lists whatever uploads are readable in a damaged archive. It is then used instead of
+	// history.
 	salvage *salvageableCluster
 	// exact is set if the caller asked for the time At, and exactly that time can be restored.
 	exact bool
-	// partial is set if defects after the time Reached are tolerated.
+	// partial is set if the view tolerates missing or corrupt objects that end after v.Reached.
 	partial bool
-	// usesEarliestBase makes the view start from the base backup for the time Reached, even if there are newer
-	// bases. The view then includes tombstones that the newer bases have purged. See ViewsSince.
+	// usesEarliestBase makes the view start from the base backup that a restore to v.Reached would use, even if
+	// there are newer ones. The view then includes tombstones that the newer backups have purged.
 	usesEarliestBase bool
 }
 
@@ -56,7 +57,8 @@ func (c *Catalog) View(cluster string, at, now int64) (*View, error) {
 	return v, v.checkUploadLag()
 }
 
-// restorableView is like View, but does not check whether writes after View.Reached are missing.
+// restorableView returns the state at the given time, or the latest state if at is 0. Unlike Catalog.View, it
+// succeeds even if the archive is known to have lost writes after the last restorable time.
 func (c *Catalog) restorableView(cluster string, at, now int64) (*View, error) {
 	histories, err := c.matchingHistories(cluster)
 	if err != nil {
@@ -80,7 +82,8 @@ func (c *Catalog) restorableView(cluster string, at, now int64) (*View, error) {
 // restorable time. Beyond that, restoring the latest state fails.
 const maxCoverageLag = 10 * time.Second
 
-// missingWritesError returns the error for a state that may lack writes after the time nearest.
+// missingWritesError returns an error which says that the archive may lack writes, and suggests nearest as the time
+// to restore instead.
 func missingWritesError(kind error, cause string, nearest int64) error {
 	return classifiedErrorf(kind, "in the archive, %s; the nearest time that works is %s, which gives up all later writes; "+
 		"to keep what is left of them, restore {with AllowPartial|with --allow-partial}", cause, FormatTime(nearest))
@@ -228,7 +231,8 @@ func (v *View) Origin(writesToSameArchive bool) Origin {
 	return o
 }
 
-// ViewOfOrigin returns the view that o describes. It fails if the archive has lost objects that the view needs.
+// ViewAtRestorePoint returns the archived state from which a cluster with the origin o is restored. It fails if the
+// archive has lost objects that the view needs.
 func (c *Catalog) ViewOfOrigin(o Origin) (*View, error) {
 	if !o.Partial {
 		return c.restorableViewAt(o)
@@ -317,7 +321,8 @@ func (v *View) ScanTokens(ctx context.Context, tokens []uint64, visit func(*repl
 	}
 	return v.scan(ctx, tokens[0], tokens[len(tokens)-1], wanted, func(r *replica.KeyRecord) error {
 		if token := lsm.Token(r.Key); !wanted(token, token) {
-			// Other keys may be incomplete, because some of their pages were skipped.
+			// Skip keys that were not requested but share a page with one that was. Their newest records may be in
+			// pages that were not read.
 			return nil
 		}
 		return visit(r)

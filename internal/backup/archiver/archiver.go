@@ -51,16 +51,18 @@ type Archiver struct {
 		last *archive.Upload
 		// newSegments lists the uploaded log segments that the maintenance loop has not seen yet.
 		newSegments []*archive.Upload
-		// lastAuditResult is the result of the last audit of the bucket.
+		// lastAuditResult is what the node found when it last checked which of its data the bucket contains.
 		lastAuditResult auditResult
 		stageErrors     [numStages]error
-		// reportedUntil is the highest restorable time that Status has derived from the members' reports. An audit
-		// that finds lost objects may reset it.
+		// reportedUntil is the latest restorable time that Status has computed from the members' progress reports.
+		// It may be reset when objects turn out to be missing from the bucket.
 		reportedUntil int64
-		// uploadedUntil is like reportedUntil, but excludes the time for which nodes were idle after their last log
-		// segment.
+		// uploadedUntil is the latest restorable time according to uploaded log segments alone. Unlike
+		// reportedUntil, it does not rely on idle nodes saying that they have had no writes since their last
+		// upload.
 		uploadedUntil int64
-		// streams identifies the archived log stream of each member that answered the last Status call.
+		// streams identifies the gapless sequence of log segments that each member was uploading at the last Status
+		// call. An ID that disappears shows that the member may have crashed.
 		streams []uint64
 	}
 }

@@ -28,7 +28,8 @@ const (
 	maxHorizonWait  = time.Minute
 )
 
-// An auditSnapshot is the state of the archive and of the members that one audit of the bucket found.
+// An auditSnapshot holds the state of the archive and of the members during an audit, the periodic check in which a
+// node lists the bucket to decide which backups it must upload.
 type auditSnapshot struct {
 	*cluster.View
 	self    uint64
@@ -44,13 +45,15 @@ type auditSnapshot struct {
 	hasLegacyWriter bool
 }
 
-// An auditResult holds the findings of a bucket audit that Status needs.
+// An auditResult records what a check of the bucket has found: which times are restorable, and which members' data
+// is fully archived. Status uses it instead of reading the bucket.
 type auditResult struct {
 	streamAndPlacement
 	// caughtUpStreams identifies the members whose data is fully archived, by the IDs of their log streams. It is
 	// nil unless this node is one of them.
 	caughtUpStreams []uint64
-	// since is the time from which caughtUpStreams is valid, or 0 if this node's data is not fully archived.
+	// since is the earliest restore time to which caughtUpStreams applies. It is 0 if the archive lacks some of
+	// this node's data.
 	since int64
 
 	at      int64
@@ -95,7 +98,8 @@ func (m *maintenanceWorker) auditBucket(ctx context.Context, v *cluster.View, re
 	m.catalog = catalog
 	s := &auditSnapshot{View: v, self: m.archiver.store.Self.UID, history: catalog.History(last.Cluster), bucketIsShared: true}
 	if s.history == nil || !s.isLogArchivedThrough(last.Stream, last.Through) {
-		// Force a reconnect, which uploads the ownership assignment again.
+		// The segment just uploaded is missing or unusable, so the bucket may have been emptied. Make the uploader
+		// check the bucket again and upload the cluster's topology anew.
 		m.archiver.logUploader.connected.Store(false)
 		m.publishAuditResult(nil, false)
 		return nil, errVanished
@@ -134,9 +138,9 @@ func (s *auditSnapshot) findHealthyUploaders(reports []memberReport) (err error)
 	return err
 }
 
-// mayHaveLegacyUploader reports whether a member may still upload log segments with version 0.4.0, which could omit
-// writes. The base backups that repair such omissions are postponed meanwhile, because they would have to be
-// repeated after each such upload.
+// mayHaveLegacyUploader reports whether a member may still be archiving with version 0.4.0, which could leave
+// writes out of the archive. New base backups repair that, but they are postponed until no such member is left,
+// because each of its uploads would call for another repair.
 func (s *auditSnapshot) mayHaveLegacyUploader(reports []memberReport, now int64) bool {
 	// A node that is not idle uploads at least once a minute.
 	const lately = 2 * time.Minute
@@ -230,13 +234,15 @@ func (s *auditSnapshot) shouldUploadBaseBackup(p int, excludedUIDs []uint64) boo
 type uploadTask struct {
 	kind archive.Kind
 	job  pace.Job
-	// gap is the point in the log from which an incremental backup must start. pin is the point since which the
-	// store retains tombstones, which is at or before gap.
+	// gap is the point at which the archived log broke off, from which an incremental backup must start. pin is the
+	// point since which the store has kept its tombstones for such backups, and is at or before gap. Both are nil
+	// unless the task fills a gap.
 	gap, pin   *store.PinPoint
 	partitions ring.Set
 }
 
-// uploadNextBackup makes one upload for the most urgent task, if there is any.
+// uploadNextBackup uploads the most urgent base or incremental backup that the archive needs from this node, if
+// any.
 func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *auditSnapshot) error {
 	tasks, isCaughtUp := m.planUploads(s)
 	m.publishAuditResult(s, isCaughtUp && s.bucketIsShared)
@@ -256,12 +262,13 @@ func (m *maintenanceWorker) uploadNextBackup(ctx context.Context, s *auditSnapsh
 	return nil
 }
 
-// A backfillAction is what this node does about one partition after a bucket audit.
+// A backfillAction says which backup of a partition, if any, this node uploads to complete or refresh the archive.
 type backfillAction uint8
 
 const (
 	leaveAlone backfillAction = iota
-	// raiseHorizon makes the tombstone GC horizon advance, because an upload would be useless until then.
+	// raiseHorizon uploads nothing yet, and prompts the tombstone GC horizon to advance. A base backup is known to
+	// be complete only up to that horizon, so one taken now would not help.
 	raiseHorizon
 	fillLogGap
 	makeIncremental
@@ -269,7 +276,7 @@ const (
 	renewBase
 )
 
-// backfillConditions holds the inputs to the choice of a backfillAction that are the same for all partitions.
+// backfillConditions holds the node-wide facts that determine which backups the node uploads.
 type backfillConditions struct {
 	closing bool
 	// closingAfterOverflow is set if the node is closing after its upload buffer overflowed. The other owners may not have
@@ -282,7 +289,8 @@ type backfillConditions struct {
 	awaitsGCHorizon bool
 	// logStreamBegan is the start of this node's current stream of log segments, in Unix milliseconds.
 	logStreamBegan int64
-	// rolledBackAt is nonzero if the node runs on a stale data directory. See savedState.PutBack.
+	// rolledBackAt is the time at which the node found that its data directory had been replaced by an older copy,
+	// or 0.
 	rolledBackAt int64
 }
 
@@ -314,8 +322,8 @@ type partitionState struct {
 	ownHorizon uint64
 	// caughtUpOwners lists the UIDs of the owners whose data is fully archived.
 	caughtUpOwners []uint64
-	// missedOwnerChange is set if the archive shows a change of owners that this node has not learned of. Until it
-	// does, its uploads make no new time restorable.
+	// missedOwnerChange is set if the archive shows a change of owners that this node has not learned of. Until the
+	// node learns of it, its uploads do not help to restore later times.
 	missedOwnerChange bool
 }
 
@@ -334,8 +342,8 @@ func (c *backfillConditions) chooseBackupRenewalAction(s *auditSnapshot, state *
 	return leaveAlone
 }
 
-// chooseCatchUpAction chooses the action for a partition that this node has not fully archived. patched is true if
-// the node has already uploaded an incremental backup for it.
+// chooseCatchUpAction chooses the action for a partition that this node has not fully archived. hasIncremental is
+// true if the node has already uploaded an incremental backup for it.
 func (c *backfillConditions) chooseCatchUpAction(s *auditSnapshot, state *partitionState, hasIncremental bool) backfillAction {
 	p := state.partition
 	// If the data directory was rolled back, the archive may contain writes that the cluster no longer has. A
@@ -377,7 +385,7 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 	incomplete := m.archiver.store.Damage.IncompletePartitions()
 	c := m.backfillConditions(s)
 	isCaughtUp = true
-	// hasMadeUp stays true if the writes that this node dropped from its buffer are now archived.
+	// droppedWritesSaved stays true if any writes that overflowed this node's upload buffer are now archived.
 	droppedWritesSaved := true
 	needsHigherHorizon := false
 	for p := range s.Owned.All() {
@@ -398,7 +406,8 @@ func (m *maintenanceWorker) planUploads(s *auditSnapshot) (_ []uploadTask, isCau
 			droppedWritesSaved = droppedWritesSaved && state.missedOwnerChange && m.withIncremental.Has(p)
 		}
 		if status.Suspect {
-			// Treat the node as busy, so that the next bucket audit comes soon.
+			// The partition needs a new base backup. Pretend that a write has just happened, because a node with
+			// recent writes checks the bucket much more often.
 			m.wroteAt = run.Now()
 		}
 		if incomplete.Has(p) || status.Recovering {
@@ -450,7 +459,8 @@ func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool
 	next := auditResult{streamAndPlacement: m.audited, at: m.archiver.collector.now()}
 	if s != nil {
 		last := s.history.Covered.Last()
-		// Leave out earlier times, which may be pruned before the next bucket audit.
+		// Do not report times before the retention period as restorable, because they may be pruned before this
+		// node next reads the bucket.
 		kept := min(m.pruner.RetentionStart(m.catalog, next.at), last)
 		next.covered = m.catalog.RestorableTimes("").Since(kept).UpTo(last)
 	}
@@ -473,7 +483,8 @@ func (m *maintenanceWorker) publishAuditResult(s *auditSnapshot, isCaughtUp bool
 // uploadBackupsAtClose uploads missing data during shutdown, without help from other members. It fills a gap in the
 // archived log, or uploads base backups if the node is alone or its upload buffer overflowed.
 func (m *maintenanceWorker) uploadBackupsAtClose(ctx context.Context) error {
-	// IsCaughtUp reflects a buffer overflow only after the next log segment is uploaded, so ask the collector too.
+	// IsCaughtUp does not notice that the upload buffer has overflowed until the next log segment is uploaded, so
+	// check for pending changes too.
 	if (m.archiver.IsCaughtUp() && !m.archiver.collector.hasUnarchivedChanges()) || !m.archiver.cluster.ServesReadsInOwnCentre() {
 		return nil
 	}

@@ -90,8 +90,8 @@ func (c *recordCollector) addRecord(r lsm.Record) {
 }
 
 // nowLocked returns the current time, which is never before an earlier result or a logged record's timestamp. It
-// also assigns this time to recorded epoch changes that have none yet. They get no time until the node knows the
-// cluster's time, because its own clock may be wrong.
+// also fills in this time in the batch's epoch markers that have none. A marker lacks a time if it was added before
+// the node was ready, when its clock may still have been wrong.
 func (c *recordCollector) nowLocked() int64 {
 	clock := &c.a.store.Clock
 	stamp, _ := clock.StampAndSyncState(c.a.cluster.Ready())

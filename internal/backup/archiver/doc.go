@@ -1,14 +1,14 @@
 // Package archiver uploads a node's data to an archive, and loads the data of a restored cluster.
 //
-//	Archiver    uploading the node's writes as tails            archiver.go, collector.go, tails.go
-//	            audits, compaction of tails, and pruning        maintenance.go
-//	            choosing and uploading bases and patches        backfill.go, bridges.go, scan.go
+//	Archiver    uploading the node's writes as log segments     archiver.go, collector.go, loguploader.go
+//	            audits, log compaction and pruning              maintenance.go
+//	            choosing and uploading backups                  backfill.go, loggaps.go, scan.go
 //	LocalState  detecting a stale directory or a lost archive   localstate.go
 //	Status      how far the members have archived               status.go
 //	Restorer    choosing and loading a new cluster's data       restorer.go, load.go
 //
 // An audit lists the bucket to find out whether the node is caught up, that is, whether all its data is archived up
-// to its newest tail. Only the tails of caught-up owners count towards the read quorum that makes a time
+// to its newest log segment. Only the logs of caught-up owners count towards the read quorum that makes a time
 // restorable.
 //
 // Rules:

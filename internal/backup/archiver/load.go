@@ -165,7 +165,8 @@ type loader struct {
 	bytes    atomic.Int64
 }
 
-// A readRangeFunc adds the records with tokens from lo to hi to in, and returns their total size.
+// A readRangeFunc reads the records in the token range [lo, hi], adds them to the given Intake, and returns their
+// total size.
 type readRangeFunc func(in *lsm.Intake, lo, hi uint64) (bytes int, err error)
 
 // splitAndLoad divides the pending partitions into ranges, and loads the ranges concurrently.
@@ -177,8 +178,9 @@ func (l *loader) splitAndLoad(ctx context.Context, load func(context.Context, ri
 	})
 }
 
-// loadConcurrently calls load concurrently for each set of partitions. The first error cancels the other calls. A
-// failed bucket request does not, because on a slow network that could waste minutes of work.
+// loadConcurrently calls load concurrently for each group of partitions. The first error cancels the other calls,
+// unless it is a failed bucket request. On a slow network, canceling for such a transient error could waste minutes
+// of work.
 func loadConcurrently(ctx context.Context, partitionGroups [][]uint32, load func(context.Context, []uint32) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

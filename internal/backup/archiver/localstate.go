@@ -35,7 +35,8 @@ type savedState struct {
 	Start uint64
 	// Since is when that process began to archive. The log segments of all earlier processes end before this time.
 	Since int64
-	// Ceiling is the clock's stored upper bound when the last archiving process exited, or 0 while it is running.
+	// Ceiling is an upper bound on the timestamps that the last archiving process issued, or 0 while that process
+	// is running.
 	Ceiling uint64
 	// Closing is set once the last archiving process has begun its final upload at shutdown.
 	Closing bool
@@ -43,7 +44,8 @@ type savedState struct {
 	// directory.
 	Stored    bool
 	Directory string
-	// Missed is set once the node has reported that it was started without its archive. The next upload clears it.
+	// Missed is set once the node has warned that it was started without the archive that it used before. The next
+	// upload clears it.
 	Missed bool `json:",omitempty"`
 	// IsBackup is set if the data directory came from a backup and has not yet been compared with the archive.
 	IsBackup bool
@@ -52,8 +54,9 @@ type savedState struct {
 	PutBack int64
 }
 
-// OpenLocalState loads the state and records the facts that are known only at this startup. Nodes without an
-// archive call it too, because they may get their archive back later.
+// OpenLocalState loads the archiver's persistent state. It also saves two facts that a later startup could not
+// recover: whether the data directory came from a backup, and how far the previous run's clock may have got. Nodes
+// without an archive call it too, because they may be given their archive again later.
 func OpenLocalState(st *store.Store) *LocalState {
 	l := &LocalState{store: st}
 	// The key is absent if the node has never archived, which leaves the zero state.
@@ -137,8 +140,8 @@ func (up *logUploader) detectStaleDirectory(ctx context.Context, last archive.Na
 		}
 	}
 	if isOlder {
-		// Forget the log position from which the next incremental backup would continue, and release its
-		// tombstones. That log contains writes that were rolled back.
+		// The archived log contains writes that this older directory lacks, so no incremental backup may continue
+		// it. Forget where that log ended, and stop keeping tombstones for such a backup.
 		if err := up.archiver.store.Hold.Release(); err != nil {
 			return err
 		}
@@ -174,9 +177,9 @@ func (up *logUploader) checkMembershipNotRolledBack(ctx context.Context) error {
 	return nil
 }
 
-// warnIfArchiveVanished warns if this node has archived before but the bucket has no objects of the cluster. A
-// different bucket is assumed to be intended, and is only logged. The same directory is reported as an error,
-// because its volume is probably not mounted.
+// warnIfArchiveVanished warns if this node has archived before but the bucket has no objects of the cluster. If the
+// bucket is the same directory as before, its volume is probably not mounted, so the status shows an error.
+// Otherwise the operator has probably chosen a new bucket, and the warning is only logged.
 func (up *logUploader) warnIfArchiveVanished(listing *archive.Catalog, cluster string) {
 	known := up.archiver.LocalState.get()
 	dir := up.archiver.Remote.Directory()

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// The time between two bucket audits is one of these intervals multiplied by the number of owners, because an
-	// audit reads the new headers of all owners.
+	// A node periodically audits the bucket, to check that its data is archived. It waits for one of these
+	// intervals multiplied by the number of owners, because each audit reads the new headers of all owners.
 	busyAuditInterval = 15 * time.Second
 	idleAuditInterval = 8 * time.Hour
 	// minRecheckDelay and maxRecheckDelay limit the backoff of a node that is not fully archived, or that waits for
@@ -30,11 +30,12 @@ const (
 	busyFor = 2 * time.Minute
 )
 
-// errInterrupted ends routine work when a bucket audit is more urgent.
+// errInterrupted aborts a backup, compaction or pruning whose plan is out of date, for example after a change of
+// owners. The node then reads the bucket and plans again.
 var errInterrupted = errors.New("kvstore: interrupted")
 
-// An streamAndPlacement identifies this node's current log stream and the current ownership assignment. When either
-// changes, the bucket must be audited again.
+// A streamAndPlacement identifies this node's current gapless sequence of log segments, and the current assignment
+// of partitions to owners. When either changes, the node must check again what the archive lacks.
 type streamAndPlacement struct{ stream, placement uint64 }
 
 // maintenanceWorker audits the bucket, uploads base and incremental backups, compacts log segments and prunes. Its fields
@@ -54,12 +55,13 @@ type maintenanceWorker struct {
 	// behindSince is the time since which some of this node's partitions are not fully archived, or zero.
 	behindSince time.Time
 	wroteAt     time.Time
-	// unfinished is set if the last bucket audit left work to do.
+	// unfinished is set if more backups may have to be uploaded, so that the bucket is checked again at once.
 	unfinished bool
 	// withIncremental holds the partitions for which this node has uploaded an incremental backup since its log last broke
 	// off or the owners changed.
 	withIncremental ring.Set
-	// ownSegments lists this node's uploaded log segments, from the log stream that the last bucket audit examined.
+	// ownSegments lists this node's uploaded log segments since the last gap in its log. They are the candidates
+	// for compaction.
 	ownSegments []*archive.Upload
 
 	gapBackups gapFillTracker
@@ -72,7 +74,7 @@ type maintenanceWorker struct {
 	// toNotify lists the members to tell about this node's new base backup, because they must upload their own
 	// changes on top of it.
 	toNotify []uint64
-	// remindAt is when requestUploadsFromMembers runs next, or zero.
+	// remindAt is when to ask lagging members again to upload their logs, or zero if none is lagging.
 	remindAt time.Time
 
 	polledAt         time.Time
@@ -183,10 +185,10 @@ func (m *maintenanceWorker) auditAndRepair(ctx context.Context) {
 	}
 }
 
-// requestUploadsFromMembers asks the members to upload their logs up to History.LastChange, so that later times can
-// become restorable. It also asks those in toNotify to check the bucket for missing data. Idle members would do
-// neither for a long time. A member that stays behind is asked again later; waited is how long this node has been
-// asking.
+// requestUploadsFromMembers asks all members to upload their logs past the latest backup or epoch change, so that
+// later times can become restorable. It also asks the members in m.toNotify to check the bucket for missing data.
+// Idle members would otherwise do neither for a long time. If a member still lags, the request is repeated after a
+// delay that grows with waited, the time spent asking so far.
 func (m *maintenanceWorker) requestUploadsFromMembers(ctx context.Context, v *cluster.View, waited time.Duration) {
 	since := m.archiver.lastAuditResult().since
 	isOwed := false
@@ -246,7 +248,8 @@ func (m *maintenanceWorker) pruneAndCompact(ctx context.Context, v *cluster.View
 	return nil
 }
 
-// takeNewLogSegments adds the recently uploaded log segments to ownSegments.
+// takeNewLogSegments takes over the log segments that were uploaded since the last call, as candidates for
+// compaction.
 func (m *maintenanceWorker) takeNewLogSegments() {
 	m.archiver.mu.Lock()
 	defer m.archiver.mu.Unlock()
@@ -284,8 +287,9 @@ func (m *maintenanceWorker) compactLogSegments(ctx context.Context, segments []*
 	}
 }
 
-// newInterruptiblePacer is like newPacer, but its function returns errInterrupted when the last bucket audit is out
-// of date. It also speeds the job up while log segments are waiting to be compacted.
+// newInterruptiblePacer returns a function that a background job calls between its steps to throttle itself. The
+// function returns errInterrupted if the archived log has broken off or the owners have changed since the job was
+// planned. It throttles less while many log segments are waiting to be compacted.
 func (m *maintenanceWorker) newInterruptiblePacer(ctx context.Context, job pace.Job) func() error {
 	pause := m.archiver.newPacer(ctx)
 	return func() error {

@@ -104,8 +104,8 @@ func (r *Restorer) Choose(mayWait bool) (origin string, source uint64, err error
 	return c.origin.String(), ring.Token(fmt.Sprint(c.origin.Cluster, " ", c.origin.Asked, c.origin.Generation)) | 1, nil
 }
 
-// chooseOriginLoop repeats chooseRestorePoint until the cluster has formed, because the other initial members may start
-// much later. Backups do not change, so for them one success is enough.
+// chooseOriginLoop keeps choosing the state to restore until the cluster has formed, because the archive may change
+// before the other initial members start. Backup directories do not change, so for them one success is enough.
 func (r *Restorer) chooseOriginLoop() {
 	for r.Store.Place() == nil && !r.Life.Stopped() {
 		r.chooseRestorePoint()

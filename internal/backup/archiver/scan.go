@@ -172,7 +172,8 @@ func (s *partitionScanner) addRecords(scan iter.Seq2[lsm.Record, error], horizon
 	recordsLeft := maxRecordsScannedPerPage
 	last := uint64(0)
 	if len(s.blocks) > 0 {
-		// Raise the limits, because ending the page before its table blocks end would waste the rest of the blocks.
+		// The page already holds table blocks for a token range. Allow it more records, because if it ended before
+		// that range does, the remaining blocks would be stored again in the next page.
 		limit = 8 * basePageBytes
 		recordsLeft = math.MaxInt
 	}

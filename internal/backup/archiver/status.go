@@ -38,16 +38,17 @@ type memberReport struct {
 	// Stream identifies the gapless sequence of log segments that the member is uploading. Version 0.4.0 sends
 	// neither Stream nor Counting.
 	Stream uint64
-	// Since is the time from which the list in Counting is valid. It is 0 if the member is not fully archived, or
-	// if its last check of the bucket is out of date.
+	// Since is the earliest restore time to which the list in Counting applies. It is 0 if the archive lacks some
+	// of the member's data, or if the member's last check of the bucket is out of date.
 	Since int64
 	// Counting identifies the members whose data was found fully archived, by the IDs of their log streams.
 	Counting []uint64 `json:"Witnesses"`
-	// Placement is the number of the ownership assignment that was audited.
+	// Placement is the last epoch in which partition owners had changed when the member last checked the bucket.
 	Placement uint64
 	// Able is set if the member could upload a base backup.
 	Able bool
-	// Covered holds the restorable times that the member's bucket audit found at the time Audited.
+	// Covered holds the times that were restorable when the member last checked the bucket. Audited is the time of
+	// that check.
 	Covered archive.Spans
 	Audited int64 `json:"Surveyed"`
 	Fault   string
@@ -97,8 +98,8 @@ func (a *Archiver) handleReportRequest(_ *cluster.View, key []byte) []byte {
 	return append(head.AppendHead(nil), text...)
 }
 
-// requestLogUploadThrough makes this node upload a log segment that reaches the given time. The time is capped to
-// what another member's clock could show.
+// requestLogUploadThrough makes this node upload a log segment that reaches the given time. The time comes from
+// another member, so it is capped at this node's time plus the largest allowed clock skew.
 func (a *Archiver) requestLogUploadThrough(through int64) {
 	if last := a.lastLogSegment().Through; last != 0 && through > max(last, a.logUploader.requestedThrough.Load()) {
 		a.logUploader.requestedThrough.Store(min(through, a.collector.now()+2*a.life.MaxClockOffset.Milliseconds()))
@@ -160,7 +161,8 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	uploaded := restorableUntil(v, reports, func(r *memberReport) int64 { return r.Through })
 	a.mu.Lock()
 	if covered == nil && a.store.Clock.Time().Sub(archive.TimeFromMillis(a.mu.reportedUntil)) > a.Keep {
-		// Forget a time older than Keep, because members that have since left may have pruned it.
+		// Forget the cached restorable time once it is older than the retention period. No current member confirms
+		// it, and a member that has since left may have pruned its uploads.
 		a.mu.reportedUntil = 0
 		a.mu.uploadedUntil = 0
 	}
@@ -191,9 +193,9 @@ func (a *Archiver) Status(ctx context.Context, v *cluster.View) (s Status) {
 	return s
 }
 
-// restorableUntil returns the latest time up to which a read quorum of caught-up owners has archived its writes.
-// Each member's bucket audit says which owners are caught up. The audits are evaluated separately, because they may
-// rely on different base backups.
+// restorableUntil returns the latest time up to which a read quorum of owners has archived all its data. Each
+// member's report lists the owners that it found fully archived on top of a base backup. The lists are evaluated
+// separately, because they may refer to different base backups.
 func restorableUntil(v *cluster.View, reports []memberReport, archivedUntil func(*memberReport) int64) (until int64) {
 	// Trust a member of version 0.4.0 when it says that it is fully archived. It reports no log stream ID, which is
 	// needed to compare that with the other members' findings.

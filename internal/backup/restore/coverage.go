@@ -63,7 +63,8 @@ func CheckCoverage(backups []*store.DirSummary) (Coverage, error) {
 	return v, nil
 }
 
-// countIncompletePartitions sets v.Missing, v.Short and v.AsOf.
+// countIncompletePartitions counts the partitions that are in no backup (v.Missing) or in the backups of too few
+// owners (v.Short). If there are none, it sets v.AsOf.
 func (v *Coverage) countIncompletePartitions(backups []*store.DirSummary, byMember [][]*store.DirSummary) {
 	r := v.newest.Place.Ring
 	missing := r.Select(func(int) bool { return true })
@@ -209,8 +210,8 @@ func (v *Coverage) Err() error {
 	return incompleteBackupsError(strings.Join(v.Gaps, "; "))
 }
 
-// A incompleteBackupsError wraps errs.DataLoss but has its own message, because the backups may be incomplete without being
-// corrupt.
+// An incompleteBackupsError wraps errs.DataLoss but has its own message, because the backups may be incomplete
+// without being corrupt.
 type incompleteBackupsError string
 
 func (e incompleteBackupsError) Error() string { return "kvstore: " + string(e) }

@@ -32,7 +32,8 @@ type source struct {
 	// borrowed is set if the caller closes the store.
 	borrowed bool
 	contents *store.DirSummary
-	// horizonValid holds the partitions for which this backup's tombstone GC horizon can be used to infer deletes.
+	// horizonValid holds the partitions for which this backup has every write up to its tombstone GC horizon. If it
+	// lacks an older value of such a partition, that value was deleted.
 	horizonValid ring.Set
 	// handedOver holds the partitions that had moved to other nodes, but whose data this node had not yet deleted.
 	handedOver ring.Set

@@ -43,16 +43,17 @@ type logUploader struct {
 	requestedThrough atomic.Int64
 	// lastBackupEnd is the end time of this node's latest base or incremental backup.
 	lastBackupEnd atomic.Int64
-	// gapsFilledBeforeStream is the ID of the latest log stream whose preceding gaps have all been filled by incremental
-	// backups.
+	// gapsFilledBeforeStream is the ID of a stream, a gapless sequence of this node's log segments. Incremental
+	// backups have filled all gaps in the archived log before that stream.
 	gapsFilledBeforeStream atomic.Uint64
 	// overflowStream is the ID of the log stream that began after the upload buffer overflowed. It is reset to 0
 	// once the dropped records are archived.
 	overflowStream atomic.Uint64
-	// progress records how far the current log stream has been uploaded while an earlier gap remains unfilled.
+	// progress records how far the log has been uploaded since its latest gap, while that gap is still unfilled. If
+	// the log breaks off again, the next incremental backup can start from there.
 	progress atomic.Pointer[logUploadProgress]
 	// connected is set once this node has checked that it may write to the bucket. Clearing it makes the node
-	// upload its ownership assignment again.
+	// repeat the check and upload the cluster's topology again.
 	connected atomic.Bool
 
 	// busy is held during an upload, and guards the fields below.
@@ -124,8 +125,8 @@ func (up *logUploader) flush(ctx context.Context, when flushMode) error {
 	}
 	up.sending = up.archiver.collector.swapBatch(up.free)
 	if !up.sending.full {
-		// Advance the retention pin, which lets the store purge tombstones, only if the buffer did not overflow.
-		// After an overflow, an incremental backup must start from the old pin to include the dropped records.
+		// Once the batch is uploaded, the store may purge the tombstones up to pinPoint. This does not apply if the
+		// buffer overflowed, because an incremental backup must then still find the deletes that were dropped.
 		up.sending.pinPoint = pinPoint
 	}
 	up.wake.Clear()
@@ -246,8 +247,8 @@ func (up *logUploader) uploadBatch(ctx context.Context, closed bool) error {
 	return nil
 }
 
-// uploadNewPlacements uploads the new ownership assignments that the batch refers to. Reading them back verifies,
-// at each startup, that the bucket stores data correctly.
+// uploadNewPlacements uploads the topology for each change of partition owners in the batch, and once at each
+// startup. Reading these uploads back verifies that the bucket stores data correctly.
 func (up *logUploader) uploadNewPlacements(ctx context.Context, b *logBatch) error {
 	for i, m := range b.markers {
 		if m.Placement <= up.lastPlacement {

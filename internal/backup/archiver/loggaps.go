@@ -30,15 +30,16 @@ type gapFillingBackup struct {
 	through int64 // when the backup finished
 }
 
-// gapFillTracker tracks the incremental backups with which this process has filled gaps in the archived log. The
-// entries are valid only while the tombstone retention pin stays at the same point.
+// A gapFillTracker records, per partition, the last incremental backup with which this process has filled a gap in
+// the archived log. The entries are valid only while pin, the point since which the store keeps tombstones for such
+// backups, stays the same.
 type gapFillTracker struct {
 	pin         *store.PinPoint
 	byPartition map[int]gapFillingBackup
 }
 
-// recordBackup records an incremental backup of the given partitions. It discards the earlier entries if the
-// retention pin has moved.
+// recordBackup records an incremental backup of the given partitions. pin is the point since which the store keeps
+// tombstones for the archive. If it has moved, the earlier entries are discarded.
 func (bs *gapFillTracker) recordBackup(pin *store.PinPoint, partitions ring.Set, b gapFillingBackup) {
 	if bs.pin != pin {
 		bs.pin = pin
@@ -60,8 +61,8 @@ func (bs *gapFillTracker) nextBackupStart(s *auditSnapshot, p int) *store.PinPoi
 		return b.from
 	}
 	if !s.isLogArchivedThrough(end.Stream, max(end.Through, b.through)) {
-		// The previous incremental backup is unusable, because the archived log does not reach the time at which it
-		// ended. Repeat it.
+		// The log broke off again before the previous incremental backup had finished, so writes made during that
+		// backup may be missing. Repeat it from the same starting point.
 		return b.from
 	}
 	return end
