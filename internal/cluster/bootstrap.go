@@ -30,7 +30,7 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 		return nil, errs.Invalidf("{Options.Listen|--listen} is empty, but the node has yet to join its cluster again; " +
 			"set the address that the members reach it at")
 	case former != nil:
-		m.seeds.homeEpoch.Store(former)
+		m.seeds.formerEpoch.Store(former)
 		return nil, nil
 	case len(m.cluster.cfg.Seeds) > 0 && !m.cluster.cfg.Bootstrap:
 		return nil, nil
@@ -65,7 +65,7 @@ func (m *membership) prepareBootstrap(self topology.Member) ([]*topology.Epoch, 
 // bootstrapCluster creates the cluster that Options.Bootstrap asks for, unless a seed already belongs to a cluster.
 // In that case this node joins instead, because it may be the original first node restarted with an empty disk.
 func (m *membership) bootstrapCluster(t time.Time) error {
-	if m.firstEpoch == nil || m.inquiries.anyOpen() {
+	if m.firstEpoch == nil || m.inquiries.anyPending() {
 		return nil
 	}
 	if m.bootstrapAt.IsZero() {
@@ -81,7 +81,7 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 			// Give up bootstrapping permanently, even if this seed later becomes unreachable.
 			m.firstEpoch = nil
 			return nil
-		case handshakeFailed(err):
+		case isHandshakeMismatch(err):
 			// Do not bootstrap yet. The seed that rejected the handshake may already belong to a cluster.
 			return nil
 		case id.Node != "" && id.Addr == "":
@@ -104,26 +104,26 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 	first := m.firstEpoch
 	m.firstEpoch = nil
 	first.Origin = origin
-	return m.applyEffects(m.agent.Found(m.topologyAgentTime(t), first))
+	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(t), first))
 }
 
 // A node that believes it is the only voter waits at startup to hear from members that it does not know. It
-// normally waits for growthCheckTimeout. On its first start from a backup it waits for redialWait, which gives
+// normally waits for unknownMembersWait. On its first start from a backup it waits for redialWait, which gives
 // running members time to redial it.
 const (
-	growthCheckTimeout = bootstrapWait * 3 / 4
+	unknownMembersWait = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
 )
 
 // startCheckForUnknownMembers sets how long this node looks for other members before serving, if its stored epoch e
-// lists it as the only voter. The directory may be a backup from before they joined (see clusterMayHaveGrown).
+// lists it as the only voter. The directory may be a backup from before they joined (see mayHaveUnknownMembers).
 func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
 	case m.cluster.store.Self.FromCopy:
-		m.growthCheckUntil = run.Now().Add(redialWait)
+		m.findUnknownMembersUntil = run.Now().Add(redialWait)
 	case m.seeds.mayHaveOtherNodes() || len(e.Members) > 1:
-		m.growthCheckUntil = run.Now().Add(growthCheckTimeout)
+		m.findUnknownMembersUntil = run.Now().Add(unknownMembersWait)
 	}
 }
 
@@ -149,10 +149,10 @@ func (c *Cluster) AwaitBootstrap() error {
 	return nil
 }
 
-// clusterMayHaveGrown reports whether this node must still wait before acting as the only voter. Its directory may be a
+// mayHaveUnknownMembers reports whether this node must still wait before acting as the only voter. Its directory may be a
 // backup from before other nodes joined (rule: current-epoch).
-func (m *membership) clusterMayHaveGrown(v *View) (may bool) {
-	if v.Voters() > 1 || !run.Now().Before(m.growthCheckUntil) {
+func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
+	if v.Voters() > 1 || !run.Now().Before(m.findUnknownMembersUntil) {
 		return false
 	}
 	may = m.seeds.hasUnresolvedName() || m.cluster.store.Self.FromCopy
@@ -167,18 +167,18 @@ func (m *membership) clusterMayHaveGrown(v *View) (may bool) {
 			may = true
 		} else if id.Cluster == v.Cluster && id.Boot != m.cluster.store.Self.Actor {
 			may = true
-			if !m.growthCheckSent {
+			if !m.askedForUnknownMembers {
 				m.notePeerEpoch(addr, v.Number+1)
-				m.growthCheckSent = true
+				m.askedForUnknownMembers = true
 			}
 		}
 	}
 	return may
 }
 
-// handshakeFailed reports whether err shows a running node with a mismatched cluster key, certificate or version. A
+// isHandshakeMismatch reports whether err shows a running node with a mismatched cluster key, certificate or version. A
 // connection that is simply closed does not count, because proxies do that when their backend is down.
-func handshakeFailed(err error) bool {
+func isHandshakeMismatch(err error) bool {
 	var op *net.OpError
 	ended := errors.Is(err, io.EOF) || (errors.As(err, &op) && op.Op != "remote error")
 	return errs.Is(err, transport.ErrBadKey, transport.ErrTLS, transport.ErrVersion) && !ended
@@ -205,7 +205,7 @@ func (m *membership) describeSeeds() topology.Survey {
 	if m.seeds.hasUnresolvedName() { // check before listing the addresses: DNS lookups run concurrently
 		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
 	}
-	if m.inquiries.anyOpen() {
+	if m.inquiries.anyPending() {
 		s.Wait = errors.New("a member of a cluster has called, and is asked whether it knows this node")
 	}
 	s.Addrs = m.seeds.configuredAddrs()
@@ -215,7 +215,7 @@ func (m *membership) describeSeeds() topology.Survey {
 		case id.Cluster != [16]byte{}:
 			s.Member = true
 			m.discovery.metMember = true
-		case handshakeFailed(p.Err()):
+		case isHandshakeMismatch(p.Err()):
 			s.Wait = fmt.Errorf("the seed %s runs and may be a member of a cluster", addr)
 		case id.Node == "":
 			// Dial without backoff. A seed that is reached too late is left out of the new cluster's initial
@@ -271,12 +271,12 @@ func (f restoreFailure) Unwrap() error { return f.error }
 // FailRestore records that restoring this node's data has failed permanently.
 func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailure{err}) }
 
-// isLoadingRestore reports whether this node still has restored data to load (rule: load-first).
-func (c *Cluster) isLoadingRestore() bool { return c.store.Loading.PendingPartitions() != nil }
+// isLoadingRestoredData reports whether this node still has restored data to load (rule: load-first).
+func (c *Cluster) isLoadingRestoredData() bool { return c.store.Loading.PendingPartitions() != nil }
 
 // publishNewEpoch notifies Config.Origin of the epoch that was just installed, and publishes a view of the epoch.
 func (m *membership) publishNewEpoch() {
-	m.hasLoaded = m.hasLoaded || m.cluster.isLoadingRestore()
+	m.beganRestore = m.beganRestore || m.cluster.isLoadingRestoredData()
 	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)
 	m.publishView()
 }

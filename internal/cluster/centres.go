@@ -47,7 +47,7 @@ func (v *View) SpansCentres() bool {
 	return slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Near })
 }
 
-func (v *View) votersInCentre() (n int) {
+func (v *View) countVotersInOwnCentre() (n int) {
 	for i := range v.Nodes {
 		if v.Nodes[i].Near && v.Standing(i).Votes() {
 			n++
@@ -61,20 +61,20 @@ func (v *View) votersInCentre() (n int) {
 // started from a backup never enters the mode, because its whole centre may have been restored to an old state.
 func (m *membership) updateDataCentreConfinement() {
 	v := m.cluster.View()
-	if v == nil || (!m.cluster.IsConfinedToCentre() && m.admitted) {
+	if v == nil || (!m.cluster.IsConfinedToCentre() && m.reachedMajority) {
 		return
 	}
-	confined := !m.admitted && m.isCurrentMember() &&
-		!m.cluster.isLoadingRestore() && m.fatal.Load() == nil && !m.cluster.isDeparting()
+	confined := !m.reachedMajority && m.isCurrentMember() &&
+		!m.cluster.isLoadingRestoredData() && m.fatal.Load() == nil && !m.cluster.isDeparting()
 	if !m.cluster.IsConfinedToCentre() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
-			m.cluster.clocks.hasCentreQuorum(v) &&
-			m.cluster.clocks.readingsWithUncheckedHorizons() == nil // check last: new clock readings arrive concurrently
+			m.cluster.clocks.hasDataCentreQuorum(v) &&
+			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // check last: new clock readings arrive concurrently
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToCentre():
-		m.cluster.ready.Store(m.cluster.Ready() && m.admitted)
+		m.cluster.ready.Store(m.cluster.Ready() && m.reachedMajority)
 		m.cluster.confined.Store(confined)
 		m.confinedAt = run.Now()
 		m.publishView()
@@ -94,10 +94,10 @@ func (m *membership) updateDataCentreConfinement() {
 	}
 }
 
-// hasCentreQuorum reports whether a majority of the voters in this data centre, including at least one other node,
+// hasDataCentreQuorum reports whether a majority of the voters in this data centre, including at least one other node,
 // have recently reported their time. The time must also be trustworthy: either one of them is still synchronized
 // with the cluster, or all their wall clocks agree with this node's.
-func (c *clockMonitor) hasCentreQuorum(v *View) bool {
+func (c *clockMonitor) hasDataCentreQuorum(v *View) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireReadingsLocked()
@@ -107,22 +107,22 @@ func (c *clockMonitor) hasCentreQuorum(v *View) bool {
 	for i := range v.Nodes {
 		if r, read := c.mu.readings[v.Nodes[i].ID]; read && v.Nodes[i].Near {
 			others++
-			kept = kept || r.shared
+			kept = kept || r.synchronized
 			agree = agree && r.minSkew <= c.cluster.life.MaxClockOffset
 		}
 	}
-	return (kept || agree) && isCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.votersInCentre())
+	return (kept || agree) && isDataCentreQuorum(others, int(boolToUint64(v.isVoter(c.cluster.store.Self.ID))), v.countVotersInOwnCentre())
 }
 
-// isCentreQuorum reports whether the votes of other nodes, plus this node's own vote (0 or 1), are a majority of a
+// isDataCentreQuorum reports whether the votes of other nodes, plus this node's own vote (0 or 1), are a majority of a
 // data centre's voters. At least one other node is required.
-func isCentreQuorum(others, own, voters int) bool {
-	return others > 0 && others+own >= replica.Majority(voters)
+func isDataCentreQuorum(otherVotes, ownVote, voters int) bool {
+	return otherVotes > 0 && otherVotes+ownVote >= replica.Majority(voters)
 }
 
-// centreAwaitsData reports whether this node defaults to local consistency levels while its data centre is still
+// isDataCentreAwaitingData reports whether this node defaults to local consistency levels while its data centre is still
 // receiving its first copy of the data.
-func (c *Cluster) centreAwaitsData(v *View) bool {
+func (c *Cluster) isDataCentreAwaitingData(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
 	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)
 }

@@ -51,7 +51,7 @@ func (m centresSearch) admit(s twoCentres, node, heard ownerSet) twoCentres {
 		s.incomplete |= node
 	case m.majority(heard | node):
 		s.confined &^= node
-	case isCentreQuorum((heard&centre).len(), 1, centre.len()) || m.servesAlone:
+	case isDataCentreQuorum((heard&centre).len(), 1, centre.len()) || m.servesAlone:
 		s.confined |= node
 	default:
 		return s

@@ -20,7 +20,7 @@ import (
 //	request: UID | ID of the sender's run | its Clock.DurableStamp [| reply form]
 //	reply:   wall time | highest DurableStamp of the sender's other runs [| timestamp | is synchronized | epoch]
 //
-// With formWithHorizons, the reply continues with the fields that appendHorizons adds, unless it comes from version
+// With formWithHorizons, the reply continues with the fields that appendGCHorizons adds, unless it comes from version
 // 0.2.0. A node that is still starting appends one more byte to a long reply. Versions up to 0.3.0 neither send nor
 // read that byte.
 
@@ -38,13 +38,13 @@ type memberIncarnation struct{ actor, reached uint64 }
 const maxRunsPerMember = 8
 
 // requestTime asks a member for its time, using the long or the short form of the OpClock request.
-func (c *clockMonitor) requestTime(n *Node, long bool) {
+func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 	sent := run.Now()
 	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.DurableStamp())
 	switch {
-	case long && c.needsGCHorizonsFrom(n.ID):
+	case longForm && c.needsGCHorizonsFrom(n.ID):
 		request = append(request, encodeUint64s(formWithHorizons)...)
-	case long:
+	case longForm:
 		request = append(request, encodeUint64s(formLong)...)
 	}
 	_ = n.Peer.Call(replica.OpClock, sent.Add(c.cluster.life.MaxRequest), request, nil, completionFunc(func(body []byte, err error) {
@@ -52,7 +52,7 @@ func (c *clockMonitor) requestTime(n *Node, long bool) {
 		case refusal != nil && replica.Status(refusal.Code) == replica.Duplicate:
 			c.cluster.members.noteRejectedAsDuplicate(n, refusal.Text)
 		case err != nil:
-		case long && len(body) < 32:
+		case longForm && len(body) < 32:
 			// The member runs a version that knows only the short form.
 			c.requestTime(n, false)
 		case len(body) >= 16:
@@ -83,14 +83,14 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 	// process pause in either direction, and an overestimate would push timestamps ahead of every member's clock.
 	wayBack := min(took, c.cluster.life.MaxClockOffset) / 2
 	if len(body) >= 32 {
-		r.stamps = sharedTimeFromStamp(uint64At(body, 2), wayBack)
-		r.shared = uint64At(body, 3) != 0
+		r.hlcTime = extrapolateTimestamp(uint64At(body, 2), wayBack)
+		r.synchronized = uint64At(body, 3) != 0
 	} else {
 		// The member runs an older version, whose timestamps follow its wall clock.
-		r.stamps = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
-		r.shared = true
+		r.hlcTime = clock.SharedTime{Time: theirs.Add(wayBack), At: r.at}
+		r.synchronized = true
 	}
-	r.horizons, r.fromCopy = decodeHorizons(body[min(len(body), 40):])
+	r.horizons, r.fromBackup = decodeGCHorizons(body[min(len(body), 40):])
 	if !defences.OldCopy || !c.cluster.store.Clock.IsDirectoryRolledBack(uint64At(body, 1)) {
 		c.recordReading(id, r)
 		return
@@ -119,7 +119,7 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 	stamp, shared := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready())
 	reply := encodeUint64s(wall, reached, stamp, boolToUint64(shared), c.cluster.store.ReplyHeader(replica.OK).Epoch)
 	if uint64At(request, 3) == formWithHorizons {
-		reply = c.appendHorizons(reply, uint64At(request, 0))
+		reply = c.appendGCHorizons(reply, uint64At(request, 0))
 	}
 	if !c.cluster.IsDirectoryTrusted() || c.cluster.store.Clock.StartupDelay() > 0 {
 		reply = append(reply, 1)
@@ -130,19 +130,19 @@ func (c *clockMonitor) buildTimeReply(request []byte) []byte {
 // recordMemberIncarnation remembers the timestamp that a member's current process has reported. It returns the
 // highest timestamp that the member's other processes reported, from which the member can tell whether its
 // directory was rolled back.
-func (c *clockMonitor) recordMemberIncarnation(uid uint64, present memberIncarnation) (before uint64) {
+func (c *clockMonitor) recordMemberIncarnation(uid uint64, current memberIncarnation) (highestEarlierTimestamp uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	starts := c.mu.runs[uid]
-	i := slices.IndexFunc(starts, func(l memberIncarnation) bool { return l.actor == present.actor })
+	i := slices.IndexFunc(starts, func(l memberIncarnation) bool { return l.actor == current.actor })
 	if i < 0 {
 		i = len(starts)
-		starts = append(starts, present)
+		starts = append(starts, current)
 	}
-	starts[i].reached = max(starts[i].reached, present.reached)
+	starts[i].reached = max(starts[i].reached, current.reached)
 	for _, l := range starts {
-		if l.actor != present.actor {
-			before = max(before, l.reached)
+		if l.actor != current.actor {
+			highestEarlierTimestamp = max(highestEarlierTimestamp, l.reached)
 		}
 	}
 	if len(starts) > maxRunsPerMember {
@@ -150,7 +150,7 @@ func (c *clockMonitor) recordMemberIncarnation(uid uint64, present memberIncarna
 		starts = starts[:maxRunsPerMember]
 	}
 	c.mu.runs[uid] = starts
-	return before
+	return highestEarlierTimestamp
 }
 
 // encodeUint64s encodes each number as 8 little-endian bytes.
@@ -191,29 +191,29 @@ type clockPollRotation struct {
 	next  int
 	// lastSampledAt is the last time that only a subset of the voters was polled.
 	lastSampledAt time.Time
-	// turns records when each voter, dead or alive, was last picked for polling. refusals records when each voter
+	// polledAt records when each voter, dead or alive, was last picked for polling. refusals records when each voter
 	// last rejected this node because another process uses its ID. Both are keyed by node ID and expire like clock
 	// readings.
-	turns, refusals map[string]time.Time
+	polledAt, rejectedAt map[string]time.Time
 }
 
 // pickVotersToPollLocked returns the indexes of the voters to poll now. A nil result means all voters.
-func (c *clockMonitor) pickVotersToPollLocked(v *View, confirmed bool) map[int]bool {
+func (c *clockMonitor) pickVotersToPollLocked(v *View, clockConfirmed bool) map[int]bool {
 	s := &c.mu.sample
 	if v.Voters() <= sampleAbove {
 		*s = clockPollRotation{}
 		return nil
 	}
-	if s.turns == nil {
-		s.turns = map[string]time.Time{}
-		s.refusals = map[string]time.Time{}
+	if s.polledAt == nil {
+		s.polledAt = map[string]time.Time{}
+		s.rejectedAt = map[string]time.Time{}
 	}
 	if len(s.order) != len(v.Nodes) {
 		s.order = c.cluster.store.Self.Rand(c.cluster.store.Self.UID).Perm(len(v.Nodes))
 	}
 	size := len(v.Nodes)
 	due := map[int]bool{}
-	if confirmed && c.cluster.Ready() && !c.cluster.IsConfinedToCentre() && c.cluster.members.recentDuplicateNodeError() == nil {
+	if clockConfirmed && c.cluster.Ready() && !c.cluster.IsConfinedToCentre() && c.cluster.members.recentDuplicateNodeError() == nil {
 		size = sampleSize
 		s.lastSampledAt = run.Now()
 	}
@@ -221,7 +221,7 @@ func (c *clockMonitor) pickVotersToPollLocked(v *View, confirmed bool) map[int]b
 		s.next = (s.next + 1) % len(s.order)
 		if i := s.order[s.next]; !v.Nodes[i].Local() && v.Standing(i).Votes() {
 			due[i] = true
-			s.turns[v.Nodes[i].ID] = run.Now()
+			s.polledAt[v.Nodes[i].ID] = run.Now()
 		}
 	}
 	return due
@@ -236,10 +236,10 @@ func (c *clockMonitor) isPollingSubsetLocked() bool {
 // quorumSizeLocked returns the number of clock readings that counts as a majority of the voters.
 func (c *clockMonitor) quorumSizeLocked() int {
 	if c.cluster.IsConfinedToCentre() {
-		return replica.Majority(c.cluster.View().votersInCentre())
+		return replica.Majority(c.cluster.View().countVotersInOwnCentre())
 	}
 	if c.isPollingSubsetLocked() {
-		return replica.Majority(max(len(c.mu.sample.turns), sampleAbove) + 1)
+		return replica.Majority(max(len(c.mu.sample.polledAt), sampleAbove) + 1)
 	}
 	return replica.Majority(c.cluster.View().Voters())
 }

@@ -35,8 +35,8 @@ type clockMonitor struct {
 	// agreed time is used instead or, if there is none, the slowest clock. Being slow is the safe error: no value
 	// expires early, and timestamps can jump forward at once but need hours to fall back.
 	offset atomic.Int64
-	// split is set while no majority of the clocks agrees on the time.
-	split atomic.Bool
+	// noMajority is set while no majority of the clocks agrees on the time.
+	noMajority atomic.Bool
 	// agreed is the time that most wall clocks showed when a quorum of them last agreed, or nil.
 	agreed atomic.Pointer[clock.SharedTime]
 	mu     struct {
@@ -58,11 +58,11 @@ type clockReading struct {
 	uncertainty time.Duration
 	// minSkew is a lower bound on the difference between the member's wall clock and the local wall clock.
 	minSkew time.Duration
-	// stamps is the time of the member's hybrid logical clock, which may differ from its wall clock. It is zero if
+	// hlcTime is the time of the member's hybrid logical clock, which may differ from its wall clock. It is zero if
 	// the member has no timestamp yet.
-	stamps clock.SharedTime
-	// shared is set if the member has synchronized its timestamps with other members.
-	shared bool
+	hlcTime clock.SharedTime
+	// synchronized is set if the member has synchronized its timestamps with other members.
+	synchronized bool
 	// epoch is the newest epoch that the member knew. Older versions report 0.
 	epoch uint64
 	// starting is set if the member does not serve reads or Paxos requests yet. It is still verifying its data
@@ -72,8 +72,8 @@ type clockReading struct {
 	// horizons holds the member's tombstone GC horizons. It is nil unless they were requested and the member sent
 	// them.
 	horizons []replica.FloorRun
-	// fromCopy is set if the member was started from a backup. It is sent only together with horizons.
-	fromCopy bool
+	// fromBackup is set if the member was started from a backup. It is sent only together with horizons.
+	fromBackup bool
 }
 
 // An offsetEstimate is how far another clock is ahead of the local clock, plus or minus an uncertainty.
@@ -83,9 +83,9 @@ func (e offsetEstimate) compare(other offsetEstimate) int {
 	return cmp.Or(cmp.Compare(e.offset, other.offset), cmp.Compare(e.uncertainty, other.uncertainty))
 }
 
-// refinedBy returns the most precise estimate whose error interval overlaps e's, which may be e itself. The
+// mostPreciseOverlapping returns the most precise estimate whose error interval overlaps e's, which may be e itself. The
 // estimate from a distant member is only accurate to half a round trip.
-func (e offsetEstimate) refinedBy(others []offsetEstimate) offsetEstimate {
+func (e offsetEstimate) mostPreciseOverlapping(others []offsetEstimate) offsetEstimate {
 	best := e
 	for _, other := range others {
 		overlaps := (other.offset - e.offset).Abs() <= other.uncertainty+e.uncertainty
@@ -149,7 +149,7 @@ func (c *Cluster) agreedWallTime() time.Time {
 
 // CheckTime returns an error if even the corrected Time is unreliable, because no majority of the clocks agrees.
 func (c *Cluster) CheckTime() error {
-	if !c.clocks.split.Load() {
+	if !c.clocks.noMajority.Load() {
 		return nil
 	}
 	return c.CheckWallClock()
@@ -182,7 +182,7 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 //
 // Polling also helps to detect two processes with the same node ID. A connected voter is polled even if it seems
 // dead, because it may be rejecting this node's gossip for that reason. A live but unconnected voter is always
-// polled, which opens the connection that addrOfOtherProcessWithSameID needs.
+// polled, which opens the connection that findDuplicateOfSender needs.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -241,7 +241,7 @@ func (c *clockMonitor) dropReading(id string) {
 	defer c.mu.Unlock()
 	delete(c.mu.readings, id)
 	if c.isPollingSubsetLocked() {
-		c.mu.sample.refusals[id] = run.Now()
+		c.mu.sample.rejectedAt[id] = run.Now()
 	}
 }
 
@@ -264,8 +264,8 @@ func (c *clockMonitor) expireReadingsLocked() {
 	oldest := run.Now().Add(-readingLifetimeIntervals * c.cluster.cfg.GossipInterval)
 	isStale := func(id string, at time.Time) bool { return at.Before(oldest) || !v.isVoter(id) }
 	maps.DeleteFunc(c.mu.readings, func(id string, r clockReading) bool { return isStale(id, r.at) })
-	maps.DeleteFunc(c.mu.sample.turns, isStale)
-	maps.DeleteFunc(c.mu.sample.refusals, isStale)
+	maps.DeleteFunc(c.mu.sample.polledAt, isStale)
+	maps.DeleteFunc(c.mu.sample.rejectedAt, isStale)
 }
 
 // evaluateClockLocked recomputes the clock offset and the agreed time from the readings. It reports whether a
@@ -293,7 +293,7 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	median := offsets[len(offsets)/2]
 	majority := replica.Majority(len(offsets))
 	agree := slices.DeleteFunc(offsets, func(e offsetEstimate) bool { return (e.offset - median.offset).Abs() > bound })
-	best := median.refinedBy(agree)
+	best := median.mostPreciseOverlapping(agree)
 	offset := best.offset
 	if agreed := c.agreed.Load(); agreed != nil {
 		offset = agreed.Time.Add(now.Sub(agreed.At)).Sub(wall)
@@ -305,7 +305,7 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	}
 	// Store c.split before c.offset. Client writes load them in the opposite order, so a write that sees an
 	// unreliable offset also sees the flag.
-	c.split.Store(len(agree) < majority)
+	c.noMajority.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
 	if c.cluster.IsConfinedToCentre() {
@@ -338,9 +338,9 @@ func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 			byShared[shared] = append(byShared[shared], stamps.Now(wall))
 		}
 	}
-	add(sharedTimeFromStamp(stamp, 0), shared)
+	add(extrapolateTimestamp(stamp, 0), shared)
 	for _, r := range c.mu.readings {
-		add(r.stamps, r.shared)
+		add(r.hlcTime, r.synchronized)
 	}
 	times := byShared[true]
 	if times == nil {
@@ -371,26 +371,26 @@ func (c *clockMonitor) initSharedTime() {
 	c.cluster.store.Clock.SetSharedTime(c.cluster.life.Clock().Add(time.Duration(c.offset.Load())))
 }
 
-// sharedTimeFromStamp extrapolates a timestamp that was current the given duration ago to the present. It returns
+// extrapolateTimestamp extrapolates a timestamp that was current the given duration ago to the present. It returns
 // the zero value if stamp is 0.
-func sharedTimeFromStamp(stamp uint64, ago time.Duration) clock.SharedTime {
+func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	if stamp == 0 {
 		return clock.SharedTime{}
 	}
 	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// knownClockCount returns the number of voters' clocks that were read recently, including the local clock.
+// countRespondingVoters returns the number of voters' clocks that were read recently, including the local clock.
 //
 // A new node gets 0 until all live voters have replied. The last to reply might be the only one that has issued
 // timestamps, which this node must then follow. In a large cluster that polls only a sample, every voter counts
 // unless it has rejected this node.
-func (c *clockMonitor) knownClockCount() int {
+func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireReadingsLocked()
 	if c.isPollingSubsetLocked() {
-		return c.cluster.View().Voters() - len(c.mu.sample.refusals)
+		return c.cluster.View().Voters() - len(c.mu.sample.rejectedAt)
 	}
 	unheard := func(n Node) bool {
 		isLiveVoter := !n.Local() && !n.Dead && c.cluster.View().isVoter(n.ID)

@@ -95,9 +95,9 @@ type Cluster struct {
 	// requests.
 	retired atomic.Bool
 
-	// presenceCtx is canceled by AnnounceClose, which calls endPresence.
-	presenceCtx context.Context
-	endPresence context.CancelFunc
+	// closeAnnouncedCtx is canceled by AnnounceClose, which calls markCloseAnnounced.
+	closeAnnouncedCtx  context.Context
+	markCloseAnnounced context.CancelFunc
 
 	// The following fields are set by Start.
 	startedAt       time.Time
@@ -107,9 +107,9 @@ type Cluster struct {
 // New returns a Cluster that is inactive until Listen and Start are called.
 func New(life *run.Lifecycle, st *store.Store, cfg Config) *Cluster {
 	c := &Cluster{life: life, store: st, cfg: cfg}
-	c.members = &membership{cluster: c, inbox: make(chan loopEvent, inboxLen), lastUse: map[string]time.Time{},
+	c.members = &membership{cluster: c, inbox: make(chan membershipEvent, inboxLen), lastUse: map[string]time.Time{},
 		startupDone: make(chan struct{}), epochLearnedAt: run.Now(), rejected: rejectionLog{log: life.Logger}}
-	c.presenceCtx, c.endPresence = context.WithCancel(context.Background())
+	c.closeAnnouncedCtx, c.markCloseAnnounced = context.WithCancel(context.Background())
 	c.clocks.cluster = c
 	c.clocks.mu.readings = map[string]clockReading{}
 	c.clocks.mu.runs = map[uint64][]memberIncarnation{}
@@ -163,7 +163,7 @@ func (c *Cluster) openMux() (err error) {
 		Preview:      c.prefetchKeys,
 		Refused:      m.rejected.record,
 		Seed:         c.randomSeed(),
-		Clients:      c.cfg.clientAdmission(c.clients.Authenticator()),
+		Clients:      c.cfg.clientAdmissionRules(c.clients.Authenticator()),
 		GetClientCAs: c.cfg.GetClientCAs,
 		Departed:     c.clients.Departed,
 		Arrived:      m.queueInboundConn,
@@ -190,7 +190,7 @@ func (c *Cluster) randomSeed() uint64 { return c.store.Self.Rand(c.store.Self.St
 
 // identity returns the identity that this node presents in a handshake.
 func (c *Cluster) identity() transport.Identity {
-	id := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Boot: c.store.Self.Actor, Features: c.cfg.features()}
+	id := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Boot: c.store.Self.Actor, Features: c.cfg.handshakeFeatureBits()}
 	if c.started.Load() {
 		id.Addr = c.mux.Addr()
 		if v := c.View(); v != nil {
@@ -204,8 +204,8 @@ func (c *Cluster) identity() transport.Identity {
 func (c *Cluster) Start() {
 	c.startedAt = run.Now()
 	c.awaitsBootstrap = c.members.firstEpoch != nil ||
-		c.isLoadingRestore() ||
-		!c.members.growthCheckUntil.IsZero() ||
+		c.isLoadingRestoredData() ||
+		!c.members.findUnknownMembersUntil.IsZero() ||
 		(c.cfg.Rejoin && c.View() != nil)
 	c.started.Store(true)
 	c.life.Go(c.members.loop)
@@ -218,7 +218,7 @@ func (c *Cluster) AnnounceClose() {
 	if c.mux != nil {
 		c.mux.Leave(leaveTimeout)
 	}
-	c.endPresence()
+	c.markCloseAnnounced()
 }
 
 // Close closes the listener and all connections.
@@ -255,9 +255,9 @@ type ClientServer interface {
 func (c *Cluster) ServeClients(s ClientServer) { c.clients = s }
 
 // HangUp closes the inbound connections from all peers that match the predicate.
-func (c *Cluster) HangUp(unwanted func(transport.Identity) bool) {
+func (c *Cluster) HangUp(shouldDisconnect func(transport.Identity) bool) {
 	if c.mux != nil {
-		c.mux.HangUp(unwanted)
+		c.mux.HangUp(shouldDisconnect)
 	}
 }
 
@@ -274,30 +274,30 @@ func (c *Cluster) Addr() string {
 var ViewOf func(db any) *View
 
 // Replaced returns a channel that is closed when a newer view is published. v may be nil.
-func (v *View) Replaced() <-chan struct{} {
+func (v *View) Replaced() (newerViewPublished <-chan struct{}) {
 	if v == nil {
 		return nil
 	}
 	return v.replaced
 }
 
-// clientAdmission returns the rules for accepting clients. If nodes must authenticate, clients must too, even on a
+// clientAdmissionRules returns the rules for accepting clients. If nodes must authenticate, clients must too, even on a
 // loopback address, because a tunnel may end there.
-func (c *Config) clientAdmission(keeper transport.Keeper) transport.Clients {
+func (c *Config) clientAdmissionRules(authenticator transport.Keeper) transport.Clients {
 	protected := len(c.ClusterKey) > 0 || c.TLS != nil
 	local := isLoopbackAddr(c.Listen) && (!protected || isLoopbackAddr(cmp.Or(c.Advertise, c.Listen)))
 	if host, _, _ := net.SplitHostPort(c.Listen); c.Transport != nil && !protected && !isIP(host) && !isWildcardAddr(c.Listen) {
 		// The address belongs to an in-memory transport or a Unix socket.
 		local = true
 	}
-	return transport.Clients{Token: c.ClientToken, AdminToken: c.AdminToken, CAs: c.ClientCAs, Keeper: keeper,
+	return transport.Clients{Token: c.ClientToken, AdminToken: c.AdminToken, CAs: c.ClientCAs, Keeper: authenticator,
 		SecondToken: c.SecondClientToken, SecondAdminToken: c.SecondAdminToken,
 		Open: local && !protected && c.ClientToken == "", AllAdmins: local && c.AdminToken == "",
 		Most: vfs.MaxFiles() / 8} // leave most file descriptors to the storage engine and other members
 }
 
-// validateClients rejects client credentials that would grant more privileges than intended.
-func (c *Config) validateClients() error {
+// validateClientCredentials rejects client credentials that would grant more privileges than intended.
+func (c *Config) validateClientCredentials() error {
 	switch key := string(c.ClusterKey); {
 	case c.SecondClientToken != "" && c.ClientToken == "":
 		return errs.Invalidf("{Options.SecondClientToken|--second-token} needs {ClientToken|--token}; " +

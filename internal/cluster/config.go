@@ -18,7 +18,7 @@ import (
 
 // Validate returns an error if the addresses or security options are invalid.
 func (c *Config) Validate() error {
-	return cmp.Or(c.validateAddresses(), c.validateSecurity(), c.validateAdvertised(), c.validateExpectedNodeCount(), c.validateClients())
+	return cmp.Or(c.validateAddresses(), c.validateSecurity(), c.validateAdvertisedAddr(), c.validateExpectedNodeCount(), c.validateClientCredentials())
 }
 
 // AdvertisedAddr resolves the Advertise option, which may be "auto", to an address.
@@ -115,8 +115,8 @@ func (c *Config) validateSecurity() error {
 	return nil
 }
 
-// validateAdvertised returns an error if the node would advertise a wildcard address, which peers cannot dial.
-func (c *Config) validateAdvertised() error {
+// validateAdvertisedAddr returns an error if the node would advertise a wildcard address, which peers cannot dial.
+func (c *Config) validateAdvertisedAddr() error {
 	if c.Transport == nil && c.Advertise != "" && isWildcardAddr(c.Advertise) {
 		return errs.Invalidf("{Options.Advertise|--advertise} is %q, which names no host: "+
 			"peers would look for this node on their own machine; set it to this machine's name or address", c.Advertise)
@@ -189,9 +189,9 @@ const (
 	// featureShortPages means that the node understands scan requests that ask for a smaller page of results than
 	// usual.
 	featureShortPages = 1 << 5
-	// featureSkeletons means that the node accepts read digests that hash only a record's version metadata and not
+	// featureMetadataDigests means that the node accepts read digests that hash only a record's version metadata and not
 	// its values (see replica.Record.AsSkeletonDigest).
-	featureSkeletons = 1 << 6
+	featureMetadataDigests = 1 << 6
 	// featureRelaying means that the node can reduce traffic between data centres. It accepts compressed messages,
 	// and forwards writes and streamed partitions to other nodes.
 	featureRelaying = 1 << 7
@@ -199,20 +199,20 @@ const (
 	siteBits = 0xffff_ff00
 )
 
-func (c *Config) features() uint64 {
-	const supported = featureWatermarks | featureShortPages | featureSkeletons | featureRelaying
+func (c *Config) handshakeFeatureBits() uint64 {
+	const supported = featureWatermarks | featureShortPages | featureMetadataDigests | featureRelaying
 	return supported | ring.Token(c.DataCenter+"\x00"+c.Zone)&siteBits
 }
 
 // shouldCompress reports whether to compress the connection to another node. Traffic between zones is compressed
 // because it costs money. Both ends reach the same decision.
 func (c *Config) shouldCompress(other transport.Identity) bool {
-	return other.Role == transport.RoleNode && other.Features&featureRelaying != 0 && (other.Features^c.features())&siteBits != 0
+	return other.Role == transport.RoleNode && other.Features&featureRelaying != 0 && (other.Features^c.handshakeFeatureBits())&siteBits != 0
 }
 
 // SendsShortPages reports whether a member understands scan requests that ask for a smaller page of results than
 // usual.
-func (n *Node) SendsShortPages() bool {
+func (n *Node) SendsShortPages() (supportsSmallScanPages bool) {
 	return n.Local() || n.Peer.Remote().Features&featureShortPages != 0
 }
 

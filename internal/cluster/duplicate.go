@@ -15,8 +15,8 @@ import (
 // not intersect. A member therefore rejects the second process as long as it is connected to the first, or gossip
 // shows that the first is alive (rule: one-holder).
 
-// addrOfOtherProcessWithSameID returns the address of another live process that has the sender's node ID, or "" if there is none.
-func (c *Cluster) addrOfOtherProcessWithSameID(r *transport.Request) string {
+// findDuplicateOfSender returns the address of another live process that has the sender's node ID, or "" if there is none.
+func (c *Cluster) findDuplicateOfSender(r *transport.Request) string {
 	v := c.View()
 	if v == nil || r.From.Cluster == [16]byte{} {
 		// Joining nodes are checked by the topology agent instead.
@@ -34,7 +34,7 @@ func (c *Cluster) addrOfOtherProcessWithSameID(r *transport.Request) string {
 	// out.
 	case n.Local() && c.Ready():
 		holder = c.identity()
-	case !n.Local() && c.isAliveOnlyByGossip(n):
+	case !n.Local() && c.isAliveButDisconnected(n):
 		return n.Addr
 	case !n.Local() && n.Up():
 		holder = n.Peer.Remote()
@@ -49,9 +49,9 @@ func (c *Cluster) addrOfOtherProcessWithSameID(r *transport.Request) string {
 // has exited.
 const gossipLagIntervals = 3
 
-// isAliveOnlyByGossip reports whether gossip shows that a member is still alive although this node has lost its
+// isAliveButDisconnected reports whether gossip shows that a member is still alive although this node has lost its
 // connection to it.
-func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
+func (c *Cluster) isAliveButDisconnected(n *Node) bool {
 	if n.Dead || n.Peer.Remote().Node != "" || isConnRefused(n.Peer.Err()) {
 		return false
 	}
@@ -60,9 +60,9 @@ func (c *Cluster) isAliveOnlyByGossip(n *Node) bool {
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }
 
-// noteConnections records which members are currently connected. It also lifts the penalty on members whose last
+// refreshMemberHealth records which members are currently connected. It also lifts the penalty on members whose last
 // slow read was long ago.
-func (m *membership) noteConnections(now time.Time) {
+func (m *membership) refreshMemberHealth(now time.Time) {
 	for _, n := range m.cluster.View().Nodes {
 		n.clearOldReadStall(now)
 		if !n.Local() && n.Peer.Remote().Node != "" {
@@ -88,7 +88,7 @@ func (m *membership) noteRejectedAsDuplicate(from *Node, addr string) {
 	}
 	m.duplicate.Store(r)
 	m.cluster.clocks.dropReading(from.ID)
-	if m.cluster.clocks.knownClockCount() < replica.Majority(m.cluster.View().Voters()) {
+	if m.cluster.clocks.countRespondingVoters() < replica.Majority(m.cluster.View().Voters()) {
 		m.cluster.ready.Store(false)
 		m.cluster.trusted.Store(false)
 	}
@@ -111,10 +111,10 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// retireIfDuplicate permanently takes this unready node out of service if members keep reporting another process
+// stopServingIfDuplicate permanently takes this unready node out of service if members keep reporting another process
 // with its ID. Otherwise it would take over whenever the original restarts. It first waits long enough to rule out
 // a dead process that only appears alive.
-func (m *membership) retireIfDuplicate() error {
+func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {
 		return nil

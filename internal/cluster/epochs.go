@@ -23,7 +23,7 @@ func (m *membership) openTopologyAgent(self topology.Member, chain []*topology.E
 	config := topology.Config{
 		Self: self, Name: m.cluster.cfg.Cluster, State: state, Chain: chain, Seed: m.cluster.randomSeed(),
 		Seeds: m.joinableSeeds, Outside: m.isNonMember, TakenFor: 2 * m.cluster.cfg.deadAfter(),
-		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.unfence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
+		Fence: m.cluster.store.JoinFence.Raise, Unfence: func() { m.shouldLowerJoinFence = true }, Awaited: m.cluster.store.JoinFence.HasWaiters,
 		Address: m.gossipAddr, Gone: m.isMemberGone, Whole: m.isKnownNotRebuilding,
 		Terms: m.bootstrapSettings(), Survey: m.describeSeeds,
 	}
@@ -58,9 +58,9 @@ func (m *membership) topologyAgentTime(now time.Time) time.Time {
 	return m.agentClock.Advance(now, &m.cluster.store.Keys.SyncTime)
 }
 
-// applyEffects performs the disk writes and sends that the topology agent has requested, in order. If the disk is
+// applyTopologyEffects performs the disk writes and sends that the topology agent has requested, in order. If the disk is
 // unwritable, the failed step and all later steps stay pending.
-func (m *membership) applyEffects(effects ...topology.Effects) error {
+func (m *membership) applyTopologyEffects(effects ...topology.Effects) error {
 	m.pending = append(m.pending, effects...)
 	for ; len(m.pending) > 0; m.pending = m.pending[1:] {
 		err := m.persistAndSend(m.pending[0])
@@ -97,9 +97,9 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 	if err != nil {
 		return err
 	}
-	if m.unfence {
+	if m.shouldLowerJoinFence {
 		// Unblock writes only now that the epoch with the joining node is installed.
-		m.unfence = false
+		m.shouldLowerJoinFence = false
 		m.cluster.store.JoinFence.Lower()
 	}
 	for _, msg := range e.Send {
@@ -127,17 +127,17 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	if !joined {
 		m.forgetRemovedMembers(old)
 	} else if m.cluster.mux != nil {
-		m.seeds.homeEpoch.Store(nil)
+		m.seeds.formerEpoch.Store(nil)
 		m.seeds.changed.Store(true)
 		m.inquiries.reset()
 		m.disconnectOtherClusters()
 	}
-	m.checkMembership()
+	m.stopServingIfRemoved()
 	if err := m.cluster.cfg.CheckOptions(m.cluster.View()); joined && err != nil {
 		m.cluster.life.Logger.Error("kvstore: this node has joined, but its options do not fit the cluster", "err", err)
 		m.optionsErr.Store(&err)
 	}
-	m.saveIdentity(chain)
+	m.saveEpochsToIdentityFile(chain)
 	for _, e := range epochs {
 		m.cluster.life.Logger.Info("kvstore: new epoch", "epoch", e.Number, "members", len(e.Members))
 		m.cluster.cfg.EpochLearned(e.Number, len(e.Members))
@@ -145,15 +145,15 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	return nil
 }
 
-// saveIdentity writes a backup copy of the epochs to the identity file, which takes two syncs. On a slow disk it
+// saveEpochsToIdentityFile writes a backup copy of the epochs to the identity file, which takes two syncs. On a slow disk it
 // does so in the background. Blocking the membership loop would make other members declare this node dead at every
 // epoch, and cancel the transfer of data to it (TestSimSlowJoinerOfOneNode).
-func (m *membership) saveIdentity(epochs []*topology.Epoch) {
-	m.newestChain.Store(&epochs)
+func (m *membership) saveEpochsToIdentityFile(epochs []*topology.Epoch) {
+	m.epochsToSave.Store(&epochs)
 	save := func() {
 		m.savingIdentity.Lock()
 		defer m.savingIdentity.Unlock()
-		m.cluster.store.SaveIdentity(*m.newestChain.Load())
+		m.cluster.store.SaveIdentity(*m.epochsToSave.Load())
 	}
 	if m.cluster.store.Keys.SyncTime.IsSlow() {
 		m.cluster.life.Go(save)
@@ -162,8 +162,8 @@ func (m *membership) saveIdentity(epochs []*topology.Epoch) {
 	}
 }
 
-// checkMembership takes this node out of service if it has been removed from the cluster or is about to be.
-func (m *membership) checkMembership() {
+// stopServingIfRemoved takes this node out of service if it has been removed from the cluster or is about to be.
+func (m *membership) stopServingIfRemoved() {
 	v := m.cluster.View()
 	switch uid := m.cluster.store.Self.UID; {
 	case v.Self >= 0 && !v.Departing(int(v.Self)):
@@ -196,7 +196,7 @@ func (m *membership) shouldRejoin() bool {
 func (m *membership) askSeedForEpoch() {
 	v := m.cluster.View()
 	seeds := m.seeds.addrs()
-	if v.Policy.Owners == 0 || len(seeds) == 0 || m.cluster.clocks.knownClockCount() >= replica.Majority(v.Voters()) {
+	if v.Policy.Owners == 0 || len(seeds) == 0 || m.cluster.clocks.countRespondingVoters() >= replica.Majority(v.Voters()) {
 		return
 	}
 	m.nextSeed++
@@ -236,8 +236,10 @@ const proposeTimeout = 2 * time.Second
 // ProposeEpoch asks the members to agree on next, which must be derived from v's epoch (see topology.Agent). It returns
 // nil as soon as any newer epoch is installed, even a different one. It returns Timeout after proposeTimeout, but
 // next may still be chosen later.
-func (c *Cluster) ProposeEpoch(ctx context.Context, v *View, next *topology.Epoch, despite ...string) error {
-	return c.callTopologyAgent(ctx, v, func(now time.Time) (topology.Effects, error) { return c.members.agent.Propose(now, next, despite...) })
+func (c *Cluster) ProposeEpoch(ctx context.Context, v *View, next *topology.Epoch, ignoredIDs ...string) error {
+	return c.callTopologyAgent(ctx, v, func(now time.Time) (topology.Effects, error) {
+		return c.members.agent.Propose(now, next, ignoredIDs...)
+	})
 }
 
 // ForceEpoch is like ProposeEpoch but does not need the other members' agreement.
@@ -248,7 +250,7 @@ func (c *Cluster) ForceEpoch(ctx context.Context, v *View, next *topology.Epoch)
 func (c *Cluster) callTopologyAgent(ctx context.Context, v *View, call func(time.Time) (topology.Effects, error)) error {
 	refused := make(chan error, 1)
 	deadline := run.Now().Add(proposeTimeout)
-	c.members.enqueue(loopEvent{call: func(now time.Time) topology.Effects {
+	c.members.enqueue(membershipEvent{call: func(now time.Time) topology.Effects {
 		effects, err := call(now)
 		refused <- err
 		return effects
@@ -296,14 +298,14 @@ func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 	return (len(g.Meta) >= metaLen && !gossipMeta(g.Meta).hasFlag(flagReplacing)) || !defences.OneReplacement
 }
 
-// stripAfter is how long an expired value's contents are kept after even the slowest acceptable clock has passed
+// expiredValueRetention is how long an expired value's contents are kept after even the slowest acceptable clock has passed
 // the expiry time. Any call that saw the value unexpired has finished by then.
-const stripAfter = 10 * time.Second
+const expiredValueRetention = 10 * time.Second
 
-// stalledHorizonAge is how far tombstone GC must lag before compactions free space by truncating expired values to
+// maxTombstoneGCLag is how far tombstone GC must lag before compactions free space by truncating expired values to
 // stubs. Normal GC is preferable, because every owner's clock confirms the expiry, and older releases never purge
 // such stubs.
-const stalledHorizonAge = time.Minute
+const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic
 // clock. It also catches up with the tombstone GC horizon, a time that every owner's clock has passed.
@@ -343,11 +345,11 @@ func (m *membership) expiredValueCutoff() int64 {
 	}
 	elapsed := m.elapsed.now(agreed, vclock.StampTime(m.cluster.store.Horizons.LowestHorizon()), m.cluster.store.Self.Starts <= 1)
 	older := func(g gossip.Member) bool {
-		return len(g.Meta) > 0 && !gossipMeta(g.Meta).hasFlag(flagStrips) && v.Ring.Index(g.ID) >= 0
+		return len(g.Meta) > 0 && !gossipMeta(g.Meta).hasFlag(flagPurgesEmptiedValues) && v.Ring.Index(g.ID) >= 0
 	}
-	if m.cluster.store.Horizons.OldestHorizonAge() < stalledHorizonAge || slices.ContainsFunc(m.gossip.Members(), older) {
+	if m.cluster.store.Horizons.OldestHorizonAge() < maxTombstoneGCLag || slices.ContainsFunc(m.gossip.Members(), older) {
 		return 0
 	}
 	now := min(m.cluster.life.Clock().UnixMilli(), agreed.Time.Add(run.Since(agreed.At)).UnixMilli(), elapsed.UnixMilli())
-	return now - (stripAfter + 2*m.cluster.life.MaxClockOffset).Milliseconds()
+	return now - (expiredValueRetention + 2*m.cluster.life.MaxClockOffset).Milliseconds()
 }

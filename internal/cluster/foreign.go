@@ -65,9 +65,9 @@ func (m *membership) discoverSeedClusters(now time.Time) {
 	d.heardAll = d.heardAll || !silent || !now.Before(d.deadline)
 }
 
-// soleCluster returns the ID of the seeds' cluster, or zero if no seed is a member. ok is false if the seeds belong
+// commonClusterID returns the ID of the seeds' cluster, or zero if no seed is a member. ok is false if the seeds belong
 // to several clusters.
-func (d *seedDiscovery) soleCluster() (cluster [16]byte, ok bool) {
+func (d *seedDiscovery) commonClusterID() (cluster [16]byte, ok bool) {
 	for _, c := range d.clusters {
 		if cluster != [16]byte{} && c != cluster {
 			return [16]byte{}, false
@@ -79,7 +79,7 @@ func (d *seedDiscovery) soleCluster() (cluster [16]byte, ok bool) {
 
 // joinableSeeds returns the addresses of the connected seeds through which this node may join now.
 func (m *membership) joinableSeeds() (all []string) {
-	sole, _ := m.discovery.soleCluster()
+	sole, _ := m.discovery.commonClusterID()
 	for _, addr := range m.seeds.addrs() {
 		id := m.cluster.mux.Peer(addr).Remote()
 		wanted := id.Cluster == [16]byte{} || (id.Cluster == sole && m.discovery.heardAll)
@@ -113,7 +113,7 @@ func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 			d.memberBoots[m.cluster.mux.Peer(addr).Remote().Boot] = true
 		}
 	}
-	if sole, ok := d.soleCluster(); ok {
+	if sole, ok := d.commonClusterID(); ok {
 		d.chosen = sole
 	}
 	return len(d.clusters) == 0 || cluster == d.chosen
@@ -121,7 +121,7 @@ func (m *membership) acceptsTopologyMessage(msg []byte) bool {
 
 // conflictError returns an error that lists the seeds by cluster, or nil unless they belong to several clusters.
 func (d *seedDiscovery) conflictError() error {
-	if _, ok := d.soleCluster(); ok {
+	if _, ok := d.commonClusterID(); ok {
 		return nil
 	}
 	byCluster := map[[16]byte][]string{}
@@ -147,7 +147,7 @@ func (m *membership) recordWhyNotMember() {
 	if err := m.discovery.conflictError(); err != nil {
 		denied = nil
 		waiting = err
-	} else if m.seeds.homeEpoch.Load() != nil && len(m.discovery.clusters) == 0 {
+	} else if m.seeds.formerEpoch.Load() != nil && len(m.discovery.clusters) == 0 {
 		waiting = errAlreadyInCluster
 	}
 	m.denied.Store(errorPtrOrNil(denied))
@@ -181,13 +181,13 @@ const (
 
 // An epochInquiry tracks a request for the current epoch of a node in another cluster.
 type epochInquiry struct {
-	open bool
+	pending bool
 	// until is when the inquiry times out or, if it is closed, when its cooldown ends.
 	until time.Time
-	// next is when to resend the request.
-	next time.Time
-	// since is the number of the newest epoch received so far.
-	since uint64
+	// resendAt is when to resend the request.
+	resendAt time.Time
+	// newestEpoch is the number of the newest epoch received so far.
+	newestEpoch uint64
 }
 
 // epochInquiries tracks the requests for other clusters' epochs, by peer address. Only the membership loop modifies
@@ -199,11 +199,11 @@ type epochInquiries struct {
 
 // state reports whether a request for the epoch of the node at addr is pending, and whether a new request may be
 // sent.
-func (q *epochInquiries) state(addr string) (open, free bool) {
+func (q *epochInquiries) state(addr string) (pending, mayAsk bool) {
 	q.Lock()
 	defer q.Unlock()
 	in, known := q.byAddr[addr]
-	return in.open, !known && len(q.byAddr) < maxInquiries
+	return in.pending, !known && len(q.byAddr) < maxInquiries
 }
 
 func (q *epochInquiries) set(addr string, in epochInquiry) {
@@ -224,16 +224,16 @@ func (q *epochInquiries) reset() {
 	q.byAddr = map[string]epochInquiry{}
 }
 
-// anyOpen reports whether any request for another cluster's epoch is pending. It takes no lock, so only the
+// anyPending reports whether any request for another cluster's epoch is pending. It takes no lock, so only the
 // membership loop may call it.
-func (q *epochInquiries) anyOpen() bool {
-	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.open })
+func (q *epochInquiries) anyPending() bool {
+	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.pending })
 }
 
-// bootstrappedAlone reports whether this node created a single-node cluster, possibly by mistake, and is still in
+// isNewSingleNodeCluster reports whether this node created a single-node cluster, possibly by mistake, and is still in
 // the first epoch. It ignores an epoch without a listen address, such as Restore writes, because that cluster is
 // separate on purpose.
-func (v *View) bootstrappedAlone() bool {
+func (v *View) isNewSingleNodeCluster() bool {
 	return v != nil && v.Number == 1 && v.Alone() && v.Members[0].Addr != ""
 }
 
@@ -246,17 +246,17 @@ func (v *View) isOtherCluster(id *transport.Identity) bool {
 // for its epoch. It implements transport.MuxConfig.Incognito.
 func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	v := m.cluster.View()
-	if !v.bootstrappedAlone() || m.fatal.Load() != nil {
+	if !v.isNewSingleNodeCluster() || m.fatal.Load() != nil {
 		return false
 	}
 	open, free := m.inquiries.state(other.Addr)
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// isConnForEpochInquiryOnly reports whether this node hid its cluster ID from addr in order to ask for that peer's
+// isHidingClusterIDFrom reports whether this node hid its cluster ID from addr in order to ask for that peer's
 // epoch. Nothing else may be sent there, because the peer would mistake this node's gossip for its own cluster's.
-func (m *membership) isConnForEpochInquiryOnly(addr string) bool {
-	return m.inquiries.byAddr[addr].open && m.cluster.View() != nil
+func (m *membership) isHidingClusterIDFrom(addr string) bool {
+	return m.inquiries.byAddr[addr].pending && m.cluster.View() != nil
 }
 
 // queueInboundConn notifies the membership loop that a member of some cluster has dialed this node. Members of the
@@ -266,7 +266,7 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 	v := m.cluster.View()
 	isMember := id.Role == transport.RoleNode && id.Cluster != [16]byte{} && id.Addr != ""
 	if isMember && (v == nil || v.Voters() == 1 || v.isOtherCluster(&id)) {
-		m.enqueue(loopEvent{dialedBy: &id})
+		m.enqueue(membershipEvent{dialedBy: &id})
 	}
 }
 
@@ -275,11 +275,11 @@ func (m *membership) queueInboundConn(c transport.Conn) {
 func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 	m.discoverSeedClusters(now)
 	switch v := m.cluster.View(); {
-	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.homeEpoch.Load() == nil, v.bootstrappedAlone() && v.isOtherCluster(id):
+	case v == nil && len(m.discovery.clusters) == 0 && m.seeds.formerEpoch.Load() == nil, v.isNewSingleNodeCluster() && v.isOtherCluster(id):
 		m.startEpochInquiry(now, id.Addr)
 		m.tickEpochInquiries(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
-		// An unknown member of this cluster suggests that the local epoch is out of date (see clusterMayHaveGrown).
+		// An unknown member of this cluster suggests that the local epoch is out of date (see mayHaveUnknownMembers).
 		m.notePeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
@@ -293,11 +293,11 @@ func (m *membership) startEpochInquiry(now time.Time, addr string) {
 		// Reset the peer to skip the backoff from its rejected handshake.
 		m.cluster.mux.Peer(addr).Close()
 	}
-	m.inquiries.set(addr, epochInquiry{open: true, until: now.Add(inquiryTimeout)})
+	m.inquiries.set(addr, epochInquiry{pending: true, until: now.Add(inquiryTimeout)})
 }
 
 func (m *membership) endEpochInquiry(now time.Time, addr string) {
-	wasIncognito := m.isConnForEpochInquiryOnly(addr)
+	wasIncognito := m.isHidingClusterIDFrom(addr)
 	m.inquiries.set(addr, epochInquiry{until: now.Add(inquiryCooldown)})
 	if wasIncognito {
 		m.cluster.mux.Peer(addr).Close()
@@ -310,7 +310,7 @@ func (m *membership) endEpochInquiry(now time.Time, addr string) {
 func (m *membership) disconnectOtherClusters() {
 	v := m.cluster.View()
 	m.cluster.mux.HangUp(func(id transport.Identity) bool {
-		return id.Role == transport.RoleNode && v.isOtherCluster(&id) && !m.inquiries.byAddr[id.Addr].open
+		return id.Role == transport.RoleNode && v.isOtherCluster(&id) && !m.inquiries.byAddr[id.Addr].pending
 	})
 }
 
@@ -318,7 +318,7 @@ func (m *membership) disconnectOtherClusters() {
 // belongs to another cluster, without waiting for the seed to dial, because the seed may not know this node's
 // current address.
 func (m *membership) tickEpochInquiries(now time.Time) {
-	if m.cluster.View().bootstrappedAlone() {
+	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
 			if errors.Is(m.cluster.mux.Peer(addr).Err(), transport.ErrWrongCluster) {
 				m.startEpochInquiry(now, addr)
@@ -327,36 +327,36 @@ func (m *membership) tickEpochInquiries(now time.Time) {
 	}
 	for _, addr := range slices.Sorted(maps.Keys(m.inquiries.byAddr)) {
 		switch in := m.inquiries.byAddr[addr]; {
-		case now.After(in.until) && in.open:
+		case now.After(in.until) && in.pending:
 			m.endEpochInquiry(now, addr)
 		case now.After(in.until):
 			m.inquiries.forget(addr)
-		case in.open && !now.Before(in.next):
-			in.next = now.Add(inquireEvery)
+		case in.pending && !now.Before(in.resendAt):
+			in.resendAt = now.Add(inquireEvery)
 			m.inquiries.set(addr, in)
 			self := topology.Member{Addr: m.cluster.mux.Addr(), UID: m.cluster.store.Self.UID}
 			self.ID = m.cluster.store.Self.ID
 			m.lastUse[addr] = now
-			_ = m.cluster.mux.Peer(addr).Send(replica.OpTopology, nil, topology.Inquiry(self, in.since))
+			_ = m.cluster.mux.Peer(addr).Send(replica.OpTopology, nil, topology.Inquiry(self, in.newestEpoch))
 		}
 	}
 }
 
 // handleEpochInquiryReply processes msg if it answers this node's request for another cluster's epoch. If taken is
 // true, the message must not be passed to the topology agent. An error takes the node out of service.
-func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (taken bool, err error) {
-	if !m.inquiries.anyOpen() {
+func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consumed bool, err error) {
+	if !m.inquiries.anyPending() {
 		return false, nil
 	}
 	from, _ := topology.Sender(msg)
 	in := m.inquiries.byAddr[from]
 	e, newest := topology.Answer(msg)
 	switch {
-	case !in.open || e == nil:
+	case !in.pending || e == nil:
 		return false, nil
-	case !newest && e.Number > in.since && e.Number > 1:
-		in.since = e.Number
-		in.next = now
+	case !newest && e.Number > in.newestEpoch && e.Number > 1:
+		in.newestEpoch = e.Number
+		in.resendAt = now
 		m.inquiries.set(from, in)
 		m.tickEpochInquiries(now)
 		return true, nil
@@ -369,11 +369,11 @@ func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (taken b
 	case v == nil && m.isListedByNameAndAddr(e):
 		m.firstEpoch = nil
 		m.discovery.metMember = true
-		m.seeds.homeEpoch.Store(e)
+		m.seeds.formerEpoch.Store(e)
 		return false, nil
 	case v == nil:
 		return len(m.discovery.clusters) == 0, nil
-	case !v.bootstrappedAlone() || e.Cluster == v.Cluster:
+	case !v.isNewSingleNodeCluster() || e.Cluster == v.Cluster:
 		return false, nil
 	}
 	if id, ok := m.findOwnMemberID(e, from); ok {
@@ -424,7 +424,7 @@ func (m *membership) retireAsMemberOfOtherCluster(c store.MembershipClaim) error
 	} else if c.ID == m.cluster.store.Self.ID && m.cluster.store.HasNoUserData() {
 		return wording.Errorf("%w: this node was started empty and has formed a cluster, "+
 			"but the members at %s know it as one of theirs; %w",
-			errs.JoinRefused, strings.Join(m.someMemberAddrs(c.Epoch), ","), ErrReopen)
+			errs.JoinRefused, strings.Join(m.firstFewMemberAddrs(c.Epoch), ","), ErrReopen)
 	}
 	return m.memberOfOtherClusterError(c)
 }
@@ -440,18 +440,18 @@ func (m *membership) memberOfOtherClusterError(c store.MembershipClaim) error {
 	return wording.Errorf("%w: this node was started empty and has formed a second cluster, where another one expects its member %q. "+
 		"To join that one, start it with an empty directory, {Options.NodeID|--node-id} %s and {Options.Seeds|--seeds} %s.%s "+
 		"To keep it apart instead, stop that cluster or remove the member there, delete %s, and start it again",
-		errs.JoinRefused, c.ID, c.ID, strings.Join(m.someMemberAddrs(c.Epoch), ","), writes, m.cluster.store.MembershipClaimPath())
+		errs.JoinRefused, c.ID, c.ID, strings.Join(m.firstFewMemberAddrs(c.Epoch), ","), writes, m.cluster.store.MembershipClaimPath())
 }
 
-// someMemberAddrs returns the addresses of up to three other members of e.
-func (m *membership) someMemberAddrs(e *topology.Epoch) []string {
+// firstFewMemberAddrs returns the addresses of up to three other members of e.
+func (m *membership) firstFewMemberAddrs(e *topology.Epoch) []string {
 	addrs := m.seeds.memberAddrs(e)
 	return addrs[:min(len(addrs), 3)]
 }
 
 // checkNotMemberOfOtherCluster returns an error if an earlier run found that another cluster lists this node as a member.
 func (m *membership) checkNotMemberOfOtherCluster() error {
-	if c, ok := m.cluster.store.LoadMembershipClaim(); ok && m.cluster.mux != nil && m.cluster.View().bootstrappedAlone() {
+	if c, ok := m.cluster.store.LoadMembershipClaim(); ok && m.cluster.mux != nil && m.cluster.View().isNewSingleNodeCluster() {
 		return m.memberOfOtherClusterError(c)
 	}
 	return nil

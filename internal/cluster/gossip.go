@@ -32,9 +32,9 @@ const (
 	flagFormat2
 	// flagFormat3 means that the node supports epoch format 3 and Paxos ballots.
 	flagFormat3
-	// flagStrips means that the node can compare and purge expired values whose contents were discarded (see
+	// flagPurgesEmptiedValues means that the node can compare and purge expired values whose contents were discarded (see
 	// expiredValueCutoff).
-	flagStrips
+	flagPurgesEmptiedValues
 	// flagFormat4 means that the node supports epoch format 4 and standbys.
 	flagFormat4
 	// flagFull means that the node's volume is too full to accept values.
@@ -44,14 +44,14 @@ const (
 	flagSlowSyncs
 )
 
-// moreFlagWatermarks is a bit in the second flag byte. It means that the node shares passed TTL deadlines with its
+// flagExpiryWatermarks is a bit in the second flag byte. It means that the node shares passed TTL deadlines with its
 // peers (see watermark.go), and supports deleting sets and maps that have become empty.
-const moreFlagWatermarks = 1
+const flagExpiryWatermarks = 1
 
 // lacksWatermarkSupport reports whether b comes from a release that does not share passed TTL deadlines with its
 // peers (see watermark.go).
 func (b gossipMeta) lacksWatermarkSupport() bool {
-	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&moreFlagWatermarks == 0)
+	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&flagExpiryWatermarks == 0)
 }
 
 func (b gossipMeta) hasFlag(flag byte) bool { return len(b) >= metaLen && b[metaLen-1]&flag != 0 }
@@ -70,11 +70,11 @@ func (m *membership) localGossipMeta() gossipMeta {
 		flags |= flagFormat2
 	}
 	if m.cluster.SupportsEpochFormat(3) {
-		flags |= flagFormat3 | flagStrips
+		flags |= flagFormat3 | flagPurgesEmptiedValues
 	}
 	if m.cluster.SupportsEpochFormat(4) {
 		flags |= flagFormat4
-		moreFlags |= moreFlagWatermarks
+		moreFlags |= flagExpiryWatermarks
 	}
 	if m.cluster.store.Damage.IsReplacingLostNode() {
 		flags |= flagReplacing
@@ -82,12 +82,12 @@ func (m *membership) localGossipMeta() gossipMeta {
 	if m.slowWAL.degraded {
 		flags |= flagDegraded
 	}
-	flags |= m.volumeFlags
+	flags |= m.diskFlags
 	return append(encodeUint64s(epoch, m.cluster.store.Self.UID), flags, moreFlags)
 }
 
-// advertiseMeta publishes this node's metadata through gossip if it has changed.
-func (m *membership) advertiseMeta() {
+// publishGossipMeta publishes this node's metadata through gossip if it has changed.
+func (m *membership) publishGossipMeta() {
 	if b := m.localGossipMeta(); !bytes.Equal(b, m.sentMeta) {
 		m.sentMeta = b
 		_ = m.gossip.SetMeta(b) // cannot fail: metaLen is below gossip's size limit
@@ -102,13 +102,13 @@ func (m *membership) isGossiping() bool {
 }
 
 func (m *membership) tickGossip(now time.Time) {
-	before := m.volumeFlags
-	m.volumeFlags = m.currentVolumeFlags()
+	before := m.diskFlags
+	m.diskFlags = m.currentDiskFlags()
 	speedChanged := m.slowWAL.addSample(m.cluster.store.Throttle.WriteDelay())
-	if speedChanged || m.volumeFlags != before {
+	if speedChanged || m.diskFlags != before {
 		m.publishView()
 	}
-	m.advertiseMeta()
+	m.publishGossipMeta()
 	if m.seeds.changed.Swap(false) {
 		m.gossip.SetSeeds(m.contactAddrs())
 	}
@@ -116,8 +116,8 @@ func (m *membership) tickGossip(now time.Time) {
 	m.snapshotGossip()
 }
 
-// currentVolumeFlags returns whichever of flagFull and flagSlowSyncs currently apply.
-func (m *membership) currentVolumeFlags() (flags byte) {
+// currentDiskFlags returns whichever of flagFull and flagSlowSyncs currently apply.
+func (m *membership) currentDiskFlags() (flags byte) {
 	if m.cluster.store.Engine().Full() != nil {
 		flags |= flagFull
 	}
@@ -205,8 +205,8 @@ const (
 // same owner to coordinate a key's causal writes.
 type slowWALDetector struct {
 	degraded bool
-	// contrary counts the consecutive samples that contradict the degraded field.
-	contrary int
+	// contrarySamples counts the consecutive samples that contradict the degraded field.
+	contrarySamples int
 }
 
 // addSample records the current WAL latency and reports whether s.degraded changed.
@@ -216,15 +216,15 @@ func (s *slowWALDetector) addSample(delay time.Duration) (changed bool) {
 		limit /= 2
 	}
 	if slow := delay > limit; slow == s.degraded {
-		s.contrary = 0
+		s.contrarySamples = 0
 		return false
 	}
-	s.contrary++
-	if s.contrary < slowSamples {
+	s.contrarySamples++
+	if s.contrarySamples < slowSamples {
 		return false
 	}
 	s.degraded = !s.degraded
-	s.contrary = 0
+	s.contrarySamples = 0
 	return true
 }
 

@@ -55,7 +55,7 @@ type Health struct {
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64
-	far       crossCentreWrites
+	far       remoteWriteTracker
 
 	mu struct {
 		sync.Mutex
@@ -96,8 +96,8 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 
 // NoteListing is like NoteRead, for requests whose latency depends on the number of keys scanned. It records only
 // stalls and does not update the average latency.
-func (n *Node) NoteListing(now time.Time, took time.Duration) {
-	if took-n.RoundTrip() >= HedgeAfter {
+func (n *Node) NoteListing(now time.Time, scanLatency time.Duration) {
+	if scanLatency-n.RoundTrip() >= HedgeAfter {
 		n.Health.noteStall(now)
 	}
 }
@@ -117,19 +117,21 @@ func (n *Node) clearOldReadStall(now time.Time) {
 }
 
 // Stalls reports whether the member has ignored a probe, or its average read latency exceeds half of HedgeAfter.
-func (h *Health) Stalls() bool { return h.silent.Load() || h.latency.Load() > int64(HedgeAfter/2) }
+func (h *Health) Stalls() (isSlowOrUnresponsive bool) {
+	return h.silent.Load() || h.latency.Load() > int64(HedgeAfter/2)
+}
 
 // Silent reports whether the member has ignored a probe, and has answered no read quickly since.
-func (h *Health) Silent() bool { return h.silent.Load() }
+func (h *Health) Silent() (missedProbe bool) { return h.silent.Load() }
 
 // WasSlow reports whether the member is stalling, recently stalled a read, or reports a slow disk.
 func (n *Node) WasSlow() bool {
 	return n.Health.Stalls() || n.Health.stalledAt.Load() != 0 || n.Degraded
 }
 
-// diskIsSlow reports whether the member has a slow WAL and has also stalled a read. The average latency hides a
+// hasSlowDisk reports whether the member has a slow WAL and has also stalled a read. The average latency hides a
 // slow disk as long as most reads hit the cache.
-func (n *Node) diskIsSlow() bool {
+func (n *Node) hasSlowDisk() bool {
 	stalled := n.Health.stalled.Load()
 	if stalled && !n.Degraded {
 		n.Health.stalled.Store(false)
@@ -147,7 +149,7 @@ func (h *Health) NoteWrite() {
 
 // RetryDue returns true at most once per latencyWindow. The caller then includes the slow member in a read, to
 // detect when it has recovered.
-func (h *Health) RetryDue(now time.Time) bool {
+func (h *Health) RetryDue(now time.Time) (shouldRetrySlowMember bool) {
 	last := h.retriedAt.Load()
 	return now.UnixNano()-last > int64(latencyWindow) && h.retriedAt.CompareAndSwap(last, now.UnixNano())
 }

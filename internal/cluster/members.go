@@ -31,13 +31,13 @@ const (
 type membership struct {
 	cluster    *Cluster
 	confinedAt time.Time // owned by the membership loop
-	// hasLoaded is set if this process has begun to load data from the archive, even if it has finished since.
-	hasLoaded bool
-	// admitted is set once this node has become ready with a majority of all voters.
-	admitted bool
+	// beganRestore is set if this process has begun to load data from the archive, even if it has finished since.
+	beganRestore bool
+	// reachedMajority is set once this node has become ready with a majority of all voters.
+	reachedMajority bool
 	// inbox has capacity inboxLen and is never closed. All events share one channel because select picks randomly
 	// among ready channels, which would make simulations nondeterministic.
-	inbox chan loopEvent
+	inbox chan membershipEvent
 	seeds *seedList
 
 	// The following fields are owned by the membership loop.
@@ -46,19 +46,19 @@ type membership struct {
 	agentClock pace.DiskClock
 	// pending holds the writes and sends requested by the topology agent that wait for the disk to become writable.
 	pending []topology.Effects
-	// unfence is set when the topology agent has asked to unblock reads and writes after a join (see
+	// shouldLowerJoinFence is set when the topology agent has asked to unblock reads and writes after a join (see
 	// store.JoinFence).
-	unfence bool
+	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
 	// firstEpoch is the epoch with which this node may bootstrap a cluster, or nil.
 	firstEpoch *topology.Epoch
 	// bootstrapAt is when bootstrapCluster stops waiting for unresponsive seeds.
 	bootstrapAt time.Time
-	// growthCheckUntil is when a sole voter stops checking for members that it does not know. It is zero if there
+	// findUnknownMembersUntil is when a sole voter stops checking for members that it does not know. It is zero if there
 	// is no node to ask.
-	growthCheckUntil time.Time
-	growthCheckSent  bool
+	findUnknownMembersUntil time.Time
+	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
 	wasLeaving bool
 	trustedAt  time.Time
@@ -75,16 +75,16 @@ type membership struct {
 	restartAnnouncedTo []string // member addresses
 	sentMeta           gossipMeta
 	slowWAL            slowWALDetector
-	volumeFlags        byte
+	diskFlags          byte
 	reported           reportedProblems
 	elapsed            monotonicTime
 
-	// newestChain holds the epochs that saveIdentity writes next, and savingIdentity serializes those writes.
-	newestChain    atomic.Pointer[[]*topology.Epoch]
+	// epochsToSave holds the epochs that saveEpochsToIdentityFile writes next, and savingIdentity serializes those writes.
+	epochsToSave   atomic.Pointer[[]*topology.Epoch]
 	savingIdentity run.Semaphore
 
 	// The following fields may be read by any goroutine.
-	reach          reachability
+	reach          reachabilityReports
 	rejected       rejectionLog
 	inquiries      epochInquiries
 	gossipSnapshot atomic.Pointer[[]gossip.Member]
@@ -99,10 +99,10 @@ type membership struct {
 	readyAt        time.Time // set before startupDone is closed, if the node became ready
 }
 
-// A loopEvent is an input to the membership loop. If op is set, it is an OpGossip or OpTopology message. Otherwise
+// A membershipEvent is an input to the membership loop. If op is set, it is an OpGossip or OpTopology message. Otherwise
 // it is a call into the topology agent, an inbound connection, or a notice that the node at addr knows a newer
 // epoch.
-type loopEvent struct {
+type membershipEvent struct {
 	op       replica.Op
 	body     []byte
 	call     func(now time.Time) topology.Effects
@@ -114,7 +114,7 @@ type loopEvent struct {
 // open initializes gossip and the topology agent from the stored epochs and agent state.
 func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (err error) {
 	me := &m.cluster.store.Self
-	m.seeds = newSeeds(m.cluster.cfg.Seeds, addr, m.cluster.ready.Load)
+	m.seeds = newSeedList(m.cluster.cfg.Seeds, addr, m.cluster.ready.Load)
 	m.discovery.clusters = map[string][16]byte{}
 	m.discovery.memberBoots = map[uint64]bool{}
 	m.inquiries.reset()
@@ -155,8 +155,8 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 		m.setFatalError(m.otherClusterErr)
 		return nil
 	}
-	m.checkMembership()
-	m.checkReady()
+	m.stopServingIfRemoved()
+	m.updateReadiness()
 	return nil
 }
 
@@ -164,14 +164,16 @@ func (m *membership) open(addr string, chain []*topology.Epoch, state []byte) (e
 // cannot crowd out other events.
 func (m *membership) receive(op replica.Op, body []byte) {
 	if op != replica.OpGossip || len(m.inbox) < inboxLen/2 {
-		m.enqueue(loopEvent{op: op, body: append([]byte(nil), body...)})
+		m.enqueue(membershipEvent{op: op, body: append([]byte(nil), body...)})
 	}
 }
 
 // notePeerEpoch tells the membership loop that the node at addr knows epoch n.
-func (m *membership) notePeerEpoch(addr string, n uint64) { m.enqueue(loopEvent{addr: addr, epoch: n}) }
+func (m *membership) notePeerEpoch(addr string, n uint64) {
+	m.enqueue(membershipEvent{addr: addr, epoch: n})
+}
 
-func (m *membership) enqueue(in loopEvent) {
+func (m *membership) enqueue(in membershipEvent) {
 	select {
 	case m.inbox <- in:
 	default:
@@ -207,13 +209,13 @@ func (m *membership) loop() {
 			return
 		}
 		m.applyGossipChanges()
-		m.checkReady()
+		m.updateReadiness()
 		m.updateDataCentreConfinement()
 	}
 }
 
 // handleEvent dispatches one event to gossip or the topology agent.
-func (m *membership) handleEvent(in loopEvent) error {
+func (m *membership) handleEvent(in membershipEvent) error {
 	now := run.Now()
 	switch {
 	case in.op == replica.OpGossip:
@@ -225,15 +227,15 @@ func (m *membership) handleEvent(in loopEvent) error {
 	case len(m.pending) > 0:
 		// Drop the event, because the topology agent's earlier state is not on disk yet. The protocol retransmits.
 	case in.call != nil:
-		return m.applyEffects(in.call(m.topologyAgentTime(now)))
+		return m.applyTopologyEffects(in.call(m.topologyAgentTime(now)))
 	case in.op == replica.OpTopology:
 		if taken, err := m.handleEpochInquiryReply(now, in.body); taken || !m.acceptsTopologyMessage(in.body) {
 			return err
 		}
-		return m.applyEffects(m.agent.Step(m.topologyAgentTime(now), in.body))
+		return m.applyTopologyEffects(m.agent.Step(m.topologyAgentTime(now), in.body))
 	default:
 		m.lastUse[in.addr] = now
-		return m.applyEffects(m.agent.Heard(m.topologyAgentTime(now), in.addr, in.epoch))
+		return m.applyTopologyEffects(m.agent.Heard(m.topologyAgentTime(now), in.addr, in.epoch))
 	}
 	return nil
 }
@@ -250,25 +252,25 @@ func (m *membership) tick() error {
 		m.cluster.clocks.pollClocks()
 		m.askSeedForEpoch()
 		m.cluster.store.SetExpiredValueCutoff(m.expiredValueCutoff())
-		m.noteConnections(now)
+		m.refreshMemberHealth(now)
 		m.closeIdleConns(now)
 	}
-	if m.awaitsStartingVoters() {
+	if m.shouldWaitForStartingVoters() {
 		m.cluster.clocks.pollStartingVoters()
 	}
-	if err := m.retireIfDuplicate(); err != nil {
+	if err := m.stopServingIfDuplicate(); err != nil {
 		return err
 	}
 	if err := m.failIfAllOwnersGone(now); err != nil {
 		return err
 	}
 	if len(m.pending) > 0 {
-		return m.applyEffects()
+		return m.applyTopologyEffects()
 	}
 	if err := m.bootstrapCluster(now); err != nil {
 		return err
 	}
-	if err := m.applyEffects(m.agent.Tick(m.topologyAgentTime(now))); err != nil {
+	if err := m.applyTopologyEffects(m.agent.Tick(m.topologyAgentTime(now))); err != nil {
 		return err
 	}
 	m.recordWhyNotMember()
@@ -291,7 +293,7 @@ func (m *membership) tick() error {
 func (m *membership) nextTick() time.Time {
 	t := run.Now()
 	next := t.Add(m.cluster.cfg.GossipInterval)
-	if !m.cluster.ready.Load() || m.agent.Busy() || m.inquiries.anyOpen() || len(m.pending) > 0 {
+	if !m.cluster.ready.Load() || m.agent.Busy() || m.inquiries.anyPending() || len(m.pending) > 0 {
 		next = t.Add(busyTickInterval)
 	}
 	if m.isGossiping() && m.gossip.Next().Before(next) {
@@ -302,7 +304,7 @@ func (m *membership) nextTick() time.Time {
 
 // send sends a one-way message and ignores failures, because gossip and the topology agent both retransmit.
 func (m *membership) send(addr string, op replica.Op, body []byte) {
-	if m.cluster.mux == nil || m.isConnForEpochInquiryOnly(addr) {
+	if m.cluster.mux == nil || m.isHidingClusterIDFrom(addr) {
 		return
 	}
 	m.lastUse[addr] = run.Now()

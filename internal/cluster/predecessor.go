@@ -106,7 +106,7 @@ func (c *Cluster) redialWithOppositeTLS(ctx context.Context, hungUp []LiveMember
 
 // openDialer returns a dial-only endpoint without a cluster key.
 func (c *Cluster) openDialer(security *tls.Config) (*transport.Mux, error) {
-	identity := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Features: c.cfg.features()}
+	identity := transport.Identity{Name: c.cfg.Cluster, Node: c.store.Self.ID, Features: c.cfg.handshakeFeatureBits()}
 	return transport.NewMux(cmp.Or(c.cfg.Transport, transport.TCP()), transport.MuxConfig{
 		TLS: security, Identity: func() transport.Identity { return identity },
 	})
@@ -139,7 +139,7 @@ func (g *pingCall) wait(ctx context.Context) error {
 
 // isHandshakeRejection reports whether err is a handshake failure that proves that a node is running at the other end.
 func isHandshakeRejection(err error) bool {
-	return handshakeFailed(err) || errors.Is(err, transport.ErrWrongCluster)
+	return isHandshakeMismatch(err) || errors.Is(err, transport.ErrWrongCluster)
 }
 
 // isHangUp reports whether err means that the peer accepted the connection and then closed it.

@@ -34,7 +34,7 @@ func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 // detection timeout has passed. It then serves reads at level One, which may be stale anyway, so that the surviving
 // data can be exported (rule: stranded).
 func (c *Cluster) IsStrandedWithoutMajority() bool {
-	return !c.Ready() && !c.isLoadingRestore() &&
+	return !c.Ready() && !c.isLoadingRestoredData() &&
 		run.Since(c.startedAt) > c.cfg.deadAfter() &&
 		c.members.fatal.Load() == nil && c.members.isCurrentMember() && !c.isDeparting()
 }
@@ -72,18 +72,18 @@ func (c *Cluster) ViewForRunningCall() (*View, error) {
 // joinWait is how long AwaitReady waits for a joining node, which already serves calls, to receive its data.
 const joinWait = 5 * time.Second
 
-// awaitJoined waits briefly for this node's join to finish, so that a cluster with little data is fully rebalanced
+// awaitJoinBriefly waits briefly for this node's join to finish, so that a cluster with little data is fully rebalanced
 // once all its nodes are ready.
-func (c *Cluster) awaitJoined(ctx context.Context) {
-	for v := c.View(); c.Ready() && v.Self >= 0 && c.awaitsData(v) && !v.OnHold(c.store.Self.ID); v = c.View() {
+func (c *Cluster) awaitJoinBriefly(ctx context.Context) {
+	for v := c.View(); c.Ready() && v.Self >= 0 && c.isWaitingToBecomeOwner(v) && !v.OnHold(c.store.Self.ID); v = c.View() {
 		if c.AwaitEpoch(ctx, v.Number+1, c.members.readyAt.Add(joinWait)) != nil {
 			return
 		}
 	}
 }
 
-// awaitsData reports whether this member is joining, or is a standby in a data centre that needs more owners.
-func (c *Cluster) awaitsData(v *View) bool {
+// isWaitingToBecomeOwner reports whether this member is joining, or is a standby in a data centre that needs more owners.
+func (c *Cluster) isWaitingToBecomeOwner(v *View) bool {
 	s := v.Standing(int(v.Self))
 	return s.Joining || (s.Standby && c.cfg.Weight > 0 && fleet.NeedsOwners(v.Epoch, c.cfg.DataCenter))
 }
@@ -93,9 +93,9 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	err := c.life.RunUntilStop(ctx, func(ctx context.Context) error {
 		_, err := run.Wait(ctx, run.Forever, c.members.startupDone)
 		if err == nil {
-			c.awaitJoined(ctx)
+			c.awaitJoinBriefly(ctx)
 		}
-		for v := c.View(); err == nil && c.Ready() && c.centreAwaitsData(v); v = c.View() {
+		for v := c.View(); err == nil && c.Ready() && c.isDataCentreAwaitingData(v); v = c.View() {
 			err = c.AwaitEpoch(ctx, v.Number+1, run.Forever)
 		}
 		return err
@@ -103,7 +103,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	switch fatal := c.members.fatal.Load(); {
 	case err == errs.Closed:
 		return err
-	case c.Ready() && c.centreAwaitsData(c.View()) && err != nil:
+	case c.Ready() && c.isDataCentreAwaitingData(c.View()) && err != nil:
 		return fmt.Errorf("%w: this node's data centre has not got the data yet: %w", errs.NotReady, ctx.Err())
 	case c.CanServeDefaultLevels():
 		return nil
@@ -115,22 +115,22 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return c.NotReadyError()
 }
 
-// checkReady marks the node as ready once all of the following hold:
+// updateReadiness marks the node as ready once all of the following hold:
 //   - It is a member.
 //   - A majority of the voters has confirmed its clock, its epoch and that its data directory is not stale.
 //   - Its clock has passed the timestamps of its previous run.
 //
 // Voters that are still starting do not count, because they would reject the first calls.
-func (m *membership) checkReady() {
+func (m *membership) updateReadiness() {
 	// Keep checking for a stale data directory even after the node is ready, because some members reply late.
-	m.cluster.clocks.detectStaleDirFromHorizons()
+	m.cluster.clocks.detectStaleDirectory()
 	v := m.cluster.View()
 	fullyReady := m.cluster.Ready() && !m.cluster.IsConfinedToCentre()
-	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestore() || m.clusterMayHaveGrown(v) {
+	if fullyReady || v == nil || v.Self < 0 || m.cluster.isLoadingRestoredData() || m.mayHaveUnknownMembers(v) {
 		return
 	}
 	majority := replica.Majority(v.Voters())
-	if m.cluster.clocks.knownClockCount() < majority || m.cluster.clocks.readingsWithUncheckedHorizons() != nil || !m.isCurrentMember() {
+	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.readingsAwaitingStaleDirCheck() != nil || !m.isCurrentMember() {
 		// Count the peers' replies before checking their contents. In the other order, a reply that arrives in
 		// between would count towards the majority unchecked.
 		return
@@ -148,10 +148,10 @@ func (m *membership) checkReady() {
 	serving, starting := m.cluster.clocks.respondingVoters()
 	// Wait briefly for the voters that are still starting. There are more voters than replicas per key, so some
 	// keys may lack a quorum even though a majority of the voters is up.
-	if len(starting) > 0 && m.awaitsStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
+	if len(starting) > 0 && m.shouldWaitForStartingVoters() && m.cluster.store.Self.Starts > 1 && v.Voters() > v.Ring.N() {
 		return
 	}
-	if len(starting) > 0 && m.hasLoaded {
+	if len(starting) > 0 && m.beganRestore {
 		// The other initial members are still loading restored data.
 		return
 	}
@@ -172,7 +172,7 @@ func (m *membership) checkReady() {
 		}
 	}
 	if alive >= majority && !m.cluster.isDeparting() {
-		m.admitted = true
+		m.reachedMajority = true
 		m.cluster.ready.Store(true)
 		m.startupOnce.Do(func() {
 			m.readyAt = run.Now()
@@ -181,9 +181,9 @@ func (m *membership) checkReady() {
 	}
 }
 
-// awaitsStartingVoters reports whether this node is still in the short period in which it waits for voters that
+// shouldWaitForStartingVoters reports whether this node is still in the short period in which it waits for voters that
 // started at the same time.
-func (m *membership) awaitsStartingVoters() bool {
+func (m *membership) shouldWaitForStartingVoters() bool {
 	return !m.cluster.Ready() && m.cluster.IsDirectoryTrusted() && run.Since(m.trustedAt) < m.cluster.cfg.SuspectAfter
 }
 
@@ -216,7 +216,7 @@ func (c *Cluster) NotReadyError() error {
 	if v == nil {
 		return fmt.Errorf("%w: not a member yet: %w", errs.NotReady, m.notMemberError())
 	}
-	if c.isLoadingRestore() {
+	if c.isLoadingRestoredData() {
 		return fmt.Errorf("%w: %w", errs.NotReady, c.cfg.Origin.Progress())
 	}
 	if _, starting := c.clocks.respondingVoters(); v.Origin != "" && c.IsDirectoryTrusted() && len(starting) > 0 {
@@ -438,8 +438,8 @@ type reportedProblems struct {
 	next, notReady time.Time
 	conflicts      atomic.Pointer[map[string]observedConflict] // keyed by address; read by any goroutine
 	clockWrong     bool
-	// seedExisted is the last time that a fixed seed address led to a member.
-	seedExisted time.Time
+	// seedValidAt is the last time that a fixed seed address led to a member.
+	seedValidAt time.Time
 	seedsGone   atomic.Bool // read by any goroutine
 }
 
@@ -471,7 +471,7 @@ func (m *membership) logProblems(t time.Time) {
 		return
 	}
 	m.findPeerConflicts(v, t)
-	m.checkFixedSeeds(v, t)
+	m.detectOutdatedSeeds(v, t)
 	for _, addr := range m.seeds.addrs() {
 		p := m.cluster.mux.Peer(addr)
 		justBootstrapped := v.Alone() && t.Sub(m.epochLearnedAt) < bootstrapSeedTimeout

@@ -78,7 +78,7 @@ func (m *membership) areAllOwnersGone() bool {
 		return false
 	case v == nil:
 		isMember := func(id transport.Identity) bool { return id.Cluster != [16]byte{} || m.discovery.memberBoots[id.Boot] }
-		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.noSeedMatches(isMember)
+		return m.discovery.metMember && m.epochBeforeRejoin() == nil && m.isSureNoSeedMatches(isMember)
 	case !m.cluster.isStandbyOfStoppingCluster(v) || !m.isCurrentMember():
 		return false
 	}
@@ -95,13 +95,13 @@ func (m *membership) areAllOwnersGone() bool {
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)
 	}
-	return m.noSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
+	return m.isSureNoSeedMatches(mayOwn) && !slices.ContainsFunc(v.Nodes, func(n Node) bool { return !n.Local() && mayOwn(n.Peer.Remote()) })
 }
 
-// noSeedMatches reports whether it is certain that no running seed satisfies the predicate. A seed that refuses
+// isSureNoSeedMatches reports whether it is certain that no running seed satisfies the predicate. A seed that refuses
 // connections is not running. An unresponsive seed makes the result false, because it may only be cut off by a
 // network partition.
-func (m *membership) noSeedMatches(matches func(transport.Identity) bool) bool {
+func (m *membership) isSureNoSeedMatches(matches func(transport.Identity) bool) bool {
 	none := !m.seeds.hasUnresolvedName()
 	for _, addr := range m.seeds.configuredAddrs() {
 		if addr == m.seeds.ownAddr {

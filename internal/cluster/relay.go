@@ -14,24 +14,24 @@ import (
 )
 
 // These operations send a write to each remote data centre only once (rule: claimed-relay). One owner there, the
-// relay, receives the write (opRelay) and forwards it to the other owners (opPassOn). The coordinator sends each of
-// those a small request for the result (opClaim). An owner executes the write once it has both messages, and
+// relay, receives the write (opRelay) and forwards it to the other owners (opForward). The coordinator sends each of
+// those a small request for the result (opAskResult). An owner executes the write once it has both messages, and
 // replies directly to the coordinator. If the forwarded write does not arrive, the owner replies with an error, and
 // the coordinator sends it the write itself. Field sizes are in bytes:
 //
 //	opRelay   call     id 8 | op 1 | owners 1 | UID 8 of each | request
-//	opPassOn  one-way  id 8 | op 1 | request
-//	opClaim   call     id 8
+//	opForward  one-way  id 8 | op 1 | request
+//	opAskResult   call     id 8
 const (
-	opRelay  replica.Op = 32
-	opPassOn replica.Op = 33
-	opClaim  replica.Op = 34
+	opRelay     replica.Op = 32
+	opForward   replica.Op = 33
+	opAskResult replica.Op = 34
 )
 
 const (
-	// codeNotPassedOn is the error code with which an owner tells the coordinator that a write has not arrived from
+	// codeNotForwarded is the error code with which an owner tells the coordinator that a write has not arrived from
 	// the relay.
-	codeNotPassedOn = 200
+	codeNotForwarded = 200
 	// resultRequestTimeout is how long a coordinator's request for a write's result waits for the write to arrive
 	// from the relay. The extra nanoseconds avoid ties with other timers in simulations.
 	resultRequestTimeout = 250*time.Millisecond + 43*time.Nanosecond
@@ -39,9 +39,9 @@ const (
 	// for retries of that request.
 	relayedWriteTimeout = 8 * resultRequestTimeout
 	// maxWaitingBytes limits the memory of the relayed writes and result requests that wait for each other. Each is
-	// charged its length plus partOverheadBytes.
-	maxWaitingBytes   = 32 << 20
-	partOverheadBytes = 512
+	// charged its length plus messageOverheadBytes.
+	maxWaitingBytes      = 32 << 20
+	messageOverheadBytes = 512
 )
 
 // A relayMatcher pairs each write forwarded by a relay with the coordinator's request for its result. They may
@@ -51,14 +51,14 @@ type relayMatcher struct {
 	lastID  atomic.Uint64
 	mu      struct {
 		sync.Mutex
-		waiting map[uint64]*pendingRelayPart // keyed by multicast ID
+		waiting map[uint64]*unmatchedRelayMessage // keyed by multicast ID
 		bytes   int
 	}
 }
 
-// A pendingRelayPart holds whichever arrived first: a write forwarded by a relay, or the coordinator's request for
+// A unmatchedRelayMessage holds whichever arrived first: a write forwarded by a relay, or the coordinator's request for
 // its result. The write is prefixed with its op byte.
-type pendingRelayPart struct {
+type unmatchedRelayMessage struct {
 	resultRequest Request
 	request       []byte
 	expiry        *time.Timer
@@ -66,10 +66,10 @@ type pendingRelayPart struct {
 
 func (rs *relayMatcher) init(c *Cluster) {
 	rs.cluster = c
-	rs.mu.waiting = map[uint64]*pendingRelayPart{}
+	rs.mu.waiting = map[uint64]*unmatchedRelayMessage{}
 	c.Handle(opRelay, rs.serveRelay)
-	c.Handle(opPassOn, rs.serveForwardedWrite)
-	c.Handle(opClaim, rs.serveResultRequest)
+	c.Handle(opForward, rs.serveForwardedWrite)
+	c.Handle(opAskResult, rs.serveResultRequest)
 }
 
 // isRelayable reports whether op is a write operation and request is long enough to contain the target's UID.
@@ -78,7 +78,7 @@ func isRelayable(op replica.Op, request []byte) bool {
 }
 
 // decodeRelay splits an opRelay message into its fields. label holds the ID and the op byte.
-func decodeRelay(b []byte) (label, owners, request []byte, ok bool) {
+func decodeRelay(b []byte) (idAndOp, owners, request []byte, ok bool) {
 	if len(b) < 10 || len(b) < 10+8*int(b[9]) {
 		return nil, nil, nil, false
 	}
@@ -96,7 +96,7 @@ func (rs *relayMatcher) serveRelay(r Request) {
 		if n := rs.cluster.View().Reach(uint64At(uid, 0)); n != nil {
 			// Ignore a failure. The owner will tell the coordinator that the write did not arrive, and the
 			// coordinator then sends it directly.
-			_ = n.Peer.Send(opPassOn, slices.Concat(label, uid), request[8:])
+			_ = n.Peer.Send(opForward, slices.Concat(label, uid), request[8:])
 		}
 	}
 	r.Op = label[8]
@@ -106,28 +106,28 @@ func (rs *relayMatcher) serveRelay(r Request) {
 
 func (rs *relayMatcher) serveForwardedWrite(r Request) {
 	if len(r.Body) > 8 && isRelayable(r.Body[8], r.Body[9:]) {
-		rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{request: bytes.Clone(r.Body[8:])})
+		rs.executeOnceMatched(uint64At(r.Body, 0), &unmatchedRelayMessage{request: bytes.Clone(r.Body[8:])})
 	}
 }
 
 func (rs *relayMatcher) serveResultRequest(r Request) {
-	rs.serveOrWait(uint64At(r.Body, 0), &pendingRelayPart{resultRequest: r})
+	rs.executeOnceMatched(uint64At(r.Body, 0), &unmatchedRelayMessage{resultRequest: r})
 }
 
-// serveOrWait executes a relayed write once both the write and the coordinator's request for its result have
+// executeOnceMatched executes a relayed write once both the write and the coordinator's request for its result have
 // arrived. h is one of the two. If it is the first, it is stored for a limited time.
-func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
-	other, waits := rs.matchOrStore(id, h)
+func (rs *relayMatcher) executeOnceMatched(id uint64, msg *unmatchedRelayMessage) {
+	other, waits := rs.matchOrStore(id, msg)
 	if other == nil {
 		if !waits {
-			h.replyWriteNotRelayed()
+			msg.replyWriteNotRelayed()
 		}
 		return
 	}
-	if h.request != nil {
-		h, other = other, h
+	if msg.request != nil {
+		msg, other = other, msg
 	}
-	r := h.resultRequest
+	r := msg.resultRequest
 	r.Op = other.request[0]
 	r.Body = other.request[1:]
 	r.Arrived = run.Now()
@@ -137,35 +137,35 @@ func (rs *relayMatcher) serveOrWait(id uint64, h *pendingRelayPart) {
 // matchOrStore pairs a relayed write with the request for its result. h is one of the two. If the other is waiting,
 // it is removed and returned. Otherwise h is stored and waits is true, unless h is a duplicate or the memory limit
 // is reached.
-func (rs *relayMatcher) matchOrStore(id uint64, h *pendingRelayPart) (other *pendingRelayPart, waits bool) {
+func (rs *relayMatcher) matchOrStore(id uint64, msg *unmatchedRelayMessage) (other *unmatchedRelayMessage, stored bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	switch other := rs.mu.waiting[id]; {
-	case other != nil && (other.request == nil) != (h.request == nil):
+	case other != nil && (other.request == nil) != (msg.request == nil):
 		rs.removeLocked(id)
 		return other, false
-	case other != nil, rs.mu.bytes+h.size() > maxWaitingBytes:
+	case other != nil, rs.mu.bytes+msg.size() > maxWaitingBytes:
 		return nil, false
 	}
-	rs.mu.waiting[id] = h
-	rs.mu.bytes += h.size()
+	rs.mu.waiting[id] = msg
+	rs.mu.bytes += msg.size()
 	wait := resultRequestTimeout
-	if h.request != nil {
+	if msg.request != nil {
 		wait = relayedWriteTimeout
 	}
-	h.expiry = time.AfterFunc(wait, func() { rs.expire(id, h) })
+	msg.expiry = time.AfterFunc(wait, func() { rs.expire(id, msg) })
 	return nil, true
 }
 
-func (rs *relayMatcher) expire(id uint64, h *pendingRelayPart) {
+func (rs *relayMatcher) expire(id uint64, msg *unmatchedRelayMessage) {
 	rs.mu.Lock()
-	waits := rs.mu.waiting[id] == h
+	waits := rs.mu.waiting[id] == msg
 	if waits {
 		rs.removeLocked(id)
 	}
 	rs.mu.Unlock()
 	if waits {
-		h.replyWriteNotRelayed()
+		msg.replyWriteNotRelayed()
 	}
 }
 
@@ -176,11 +176,11 @@ func (rs *relayMatcher) removeLocked(id uint64) {
 	delete(rs.mu.waiting, id)
 }
 
-func (h *pendingRelayPart) size() int { return partOverheadBytes + len(h.request) }
+func (h *unmatchedRelayMessage) size() int { return messageOverheadBytes + len(h.request) }
 
 // replyWriteNotRelayed tells the coordinator that the relayed write did not arrive. It does nothing if h holds a
 // write, because there is no request to reply to.
-func (h *pendingRelayPart) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotPassedOn, "") }
+func (h *unmatchedRelayMessage) replyWriteNotRelayed() { h.resultRequest.Fail(codeNotForwarded, "") }
 
 // The rest of this file implements the coordinator's side of relaying.
 
@@ -195,8 +195,8 @@ const (
 	maxUnansweredBytes = 32 << 20
 )
 
-// crossCentreWrites tracks the writes to a member in another data centre. Times are in Unix nanoseconds.
-type crossCentreWrites struct {
+// remoteWriteTracker tracks the writes to a member in another data centre. Times are in Unix nanoseconds.
+type remoteWriteTracker struct {
 	unanswered atomic.Int64 // total bytes of the writes that await a reply
 	answeredAt atomic.Int64
 	relaysFrom atomic.Int64 // earliest time at which the member may be used as a relay again
@@ -253,16 +253,16 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 
 // sendToRelay tries to send the write to one target that forwards it to the others. It returns the targets that
 // still have to be called.
-func (m *multicast) sendToRelay(targets []int) (left []int) {
+func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 	at := slices.IndexFunc(targets, func(i int) bool { return m.to[i].mayRelay() })
 	if at < 0 || len(targets) == 1 {
 		return targets
 	}
 	relay := m.to[targets[at]]
 	now := run.Now()
-	left = slices.Concat(targets[:at], targets[at+1:])
-	head := append(encodeUint64s(m.id), m.op, byte(len(left)))
-	for _, i := range left {
+	remaining = slices.Concat(targets[:at], targets[at+1:])
+	head := append(encodeUint64s(m.id), m.op, byte(len(remaining)))
+	for _, i := range remaining {
 		head = append(head, encodeUint64s(m.to[i].UID)...)
 	}
 	queued := time.Duration(relay.Health.far.unanswered.Load()) * time.Second / slowLinkBytesPerSecond
@@ -276,7 +276,7 @@ func (m *multicast) sendToRelay(targets []int) (left []int) {
 	}
 	m.relay = relay
 	m.due = now.Add(min(queued, m.deadline.Sub(now)/3))
-	return left
+	return remaining
 }
 
 // requestRelayedWriteResult asks target i for the result of the relayed write. This small request can overtake a
@@ -286,9 +286,9 @@ func (m *multicast) requestRelayedWriteResult(i int) {
 	sent := run.Now()
 	pending := !m.answered.Load()
 	relay := &m.relay.Health.far
-	m.call(i, opClaim, encodeUint64s(m.id), nil, func(reply []byte, err error) {
+	m.call(i, opAskResult, encodeUint64s(m.id), nil, func(reply []byte, err error) {
 		switch refusal, _ := errors.AsType[*transport.RemoteError](err); {
-		case refusal == nil || refusal.Code != codeNotPassedOn:
+		case refusal == nil || refusal.Code != codeNotForwarded:
 			m.finish(i, reply, err)
 		case pending && m.relay.mayRelay() && (run.Now().Before(m.due) || relay.answeredAt.Load() > sent.UnixNano()):
 			m.requestRelayedWriteResult(i)

@@ -67,7 +67,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 		c.clients.Handle(r)
 		return
 	}
-	switch serve, holder := c.handlers[r.Op], c.addrOfOtherProcessWithSameID(r); {
+	switch serve, holder := c.handlers[r.Op], c.findDuplicateOfSender(r); {
 	case r.Op != replica.OpTopology && c.View().isOtherCluster(&r.From):
 		// Nodes of another cluster may only exchange epochs (see foreign.go).
 		r.Fail(uint8(replica.NotReady), "this node is of another cluster")
@@ -84,7 +84,7 @@ func (c *Cluster) dispatch(r *transport.Request) {
 			sender:    r.From.Node,
 			cluster:   c,
 		}
-		q.TakesSkeletons = r.From.Features&featureSkeletons != 0
+		q.TakesSkeletons = r.From.Features&featureMetadataDigests != 0
 		q.TakesWatermarks = r.From.Features&featureWatermarks != 0
 		if limit := r.Arrived.Add(c.life.MaxRequest); limit.Before(q.Deadline) {
 			q.Deadline = limit
@@ -159,10 +159,10 @@ func (r Request) RetryAfter(wait func(context.Context, time.Time) error) {
 // Admit performs the checks common to all requests, given the decoding error and the request's target UID, epoch
 // and timestamp. It returns the view in which to serve the request. It returns nil if it has rejected the request,
 // or has scheduled a retry for when this node knows the sender's epoch.
-func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
+func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) *View {
 	c := r.cluster
 	switch v := c.View(); {
-	case malformed != nil:
+	case decodeErr != nil:
 		r.ReplyWithStatus(replica.Invalid)
 	case v == nil || c.life.Closing.Load():
 		r.ReplyWithStatus(replica.NotReady)
@@ -170,7 +170,7 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 		r.ReplyWithStatus(replica.Overloaded)
 	case c.store.Clock.Observe(stamp) != nil:
 		r.ReplyWithStatus(replica.ClockSkew)
-	case to != c.store.Self.UID:
+	case targetUID != c.store.Self.UID:
 		// The request is meant for a member that previously had this address.
 		r.ReplyWithStatus(replica.NotOwner)
 	case epoch < v.Number && r.Op != replica.OpReport && v.Ring.Index(r.sender) < 0:
@@ -187,8 +187,8 @@ func (r Request) Admit(malformed error, to, epoch, stamp uint64) *View {
 }
 
 // AdmitKey is like Admit but also checks that this node owns the request's key.
-func (r Request) AdmitKey(malformed error, q *replica.Request) *View {
-	v := r.Admit(malformed, q.To, q.Epoch, q.Stamp)
+func (r Request) AdmitKey(decodeErr error, q *replica.Request) *View {
+	v := r.Admit(decodeErr, q.To, q.Epoch, q.Stamp)
 	if v == nil {
 		return nil
 	}
@@ -200,7 +200,7 @@ func (r Request) AdmitKey(malformed error, q *replica.Request) *View {
 }
 
 // CountIfExpired reports whether the deadline of queued work has passed, and if so increments ExpiredRequests.
-func (c *Cluster) CountIfExpired(deadline time.Time) bool {
+func (c *Cluster) CountIfExpired(deadline time.Time) (expired bool) {
 	if !defences.Expiry || !run.Now().After(deadline) {
 		return false
 	}

@@ -45,12 +45,12 @@ type seedList struct {
 	ready   func() bool // reports whether the node is ready
 	// changed is set when there are new addresses that have not been passed to gossip yet.
 	changed atomic.Bool
-	// homeEpoch is an epoch of the cluster that this node is known to belong to. Its members serve as extra seeds.
+	// formerEpoch is an epoch of the cluster that this node is known to belong to. Its members serve as extra seeds.
 	// It is cleared when the node has joined.
-	homeEpoch atomic.Pointer[topology.Epoch]
+	formerEpoch atomic.Pointer[topology.Epoch]
 }
 
-func newSeeds(list []string, own string, ready func() bool) *seedList {
+func newSeedList(list []string, own string, ready func() bool) *seedList {
 	s := &seedList{ownAddr: own, ready: ready}
 	for _, seed := range list {
 		if strings.Contains(seed, "://") {
@@ -76,7 +76,7 @@ func (s *seedList) addrs() []string {
 	for _, n := range s.names {
 		add(n.cachedAddrs())
 	}
-	if home := s.homeEpoch.Load(); home != nil {
+	if home := s.formerEpoch.Load(); home != nil {
 		add(s.memberAddrs(home))
 	}
 	return out
@@ -106,7 +106,7 @@ func (s *seedList) memberAddrs(e *topology.Epoch) (addrs []string) {
 // any cluster. A remembered member address must lead to this node's former cluster, because another cluster may
 // have reused it.
 func (s *seedList) mayJoinThrough(addr string, cluster [16]byte) bool {
-	home := s.homeEpoch.Load()
+	home := s.formerEpoch.Load()
 	return home == nil || home.Cluster == cluster || slices.Contains(s.fixed, addr) ||
 		slices.ContainsFunc(s.names, func(n *dnsSeed) bool { return slices.Contains(n.cachedAddrs(), addr) })
 }
@@ -144,18 +144,18 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 // hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". The peer's certificate may be
 // issued for either the name or the address. With expectNewInstances, an unknown address gets the first dns://
 // seed's name, because the last lookup may have missed a new instance.
-func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (fallback string) {
+func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (hostname string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
 		switch host, _, err := net.SplitHostPort(name); {
 		case !ok || err != nil:
 		case slices.Contains(n.cachedAddrs(), addr):
 			return host
-		case expectNewInstances && fallback == "":
-			fallback = host
+		case expectNewInstances && hostname == "":
+			hostname = host
 		}
 	}
-	return fallback
+	return hostname
 }
 
 // unresolvedErrors returns an error for each DNS seed that has no address because its lookup failed or is slow.
@@ -187,10 +187,10 @@ func (s *seedList) lookupErrors() (all []error) {
 // restart may be about to fix are not reported for this long.
 const RollingRestartPause = 5 * time.Minute
 
-// checkFixedSeeds detects an outdated seed list, with which a new node could not join. The list is outdated if it
+// detectOutdatedSeeds detects an outdated seed list, with which a new node could not join. The list is outdated if it
 // has no dns:// or srv:// entries and none of its addresses has led to a member for RollingRestartPause. Existing
 // members keep working through remembered addresses. It must run after findPeerConflicts.
-func (m *membership) checkFixedSeeds(v *View, now time.Time) {
+func (m *membership) detectOutdatedSeeds(v *View, now time.Time) {
 	r := &m.reported
 	exists := func(addr string) bool {
 		if addr == m.seeds.ownAddr || slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Addr == addr }) {
@@ -200,10 +200,10 @@ func (m *membership) checkFixedSeeds(v *View, now time.Time) {
 		return hasOtherAdvice || v.Ring.Index(m.cluster.mux.Peer(addr).Remote().Node) >= 0
 	}
 	needsFixed := len(m.seeds.fixed) > 0 && len(m.seeds.names) == 0 && !v.Alone()
-	if r.seedExisted.IsZero() || !needsFixed || slices.ContainsFunc(m.seeds.fixed, exists) {
-		r.seedExisted = now
+	if r.seedValidAt.IsZero() || !needsFixed || slices.ContainsFunc(m.seeds.fixed, exists) {
+		r.seedValidAt = now
 	}
-	silence := now.Sub(r.seedExisted)
+	silence := now.Sub(r.seedValidAt)
 	r.seedsGone.Store(silence > RollingRestartPause)
 	if silence < RollingRestartPause/2 {
 		return
@@ -330,8 +330,8 @@ const (
 	maxReachQueries = 8
 )
 
-// reachability holds other nodes' reports on whether they can connect to this node.
-type reachability struct {
+// reachabilityReports holds other nodes' reports on whether they can connect to this node.
+type reachabilityReports struct {
 	next time.Time // time of the next check; owned by the membership loop
 	mu   struct {
 		sync.Mutex
@@ -404,7 +404,7 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 }
 
 // recordReply stores the OpReach reply from the node at addr. Older versions do not support OpReach.
-func (r *reachability) recordReply(addr string, body []byte, err error) {
+func (r *reachabilityReports) recordReply(addr string, body []byte, err error) {
 	if err != nil || len(body) == 0 || body[0] == replica.Reaching {
 		return
 	}

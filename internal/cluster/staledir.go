@@ -17,10 +17,10 @@ import (
 // treats its data as stale if another owner was not. If all owners were started from backups, the whole cluster has
 // been restored.
 
-// appendHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
+// appendGCHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
 // stale. The first says whether this node was started from a backup. The rest are the tombstone GC horizons of the
 // partitions that both nodes own, run-length encoded as (count, timestamp) pairs.
-func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
+func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	v := c.cluster.View()
 	if v.Node(uid) == nil {
 		return reply
@@ -39,15 +39,15 @@ func (c *clockMonitor) appendHorizons(reply []byte, uid uint64) []byte {
 	return reply
 }
 
-// decodeHorizons decodes the run-length encoded GC horizons that appendHorizons wrote. It returns nil if b is
+// decodeGCHorizons decodes the run-length encoded GC horizons that appendGCHorizons wrote. It returns nil if b is
 // empty.
-func decodeHorizons(b []byte) (runs []replica.FloorRun, fromCopy bool) {
-	fromCopy = uint64At(b, 0) != 0
+func decodeGCHorizons(b []byte) (runs []replica.FloorRun, fromBackup bool) {
+	fromBackup = uint64At(b, 0) != 0
 	for b = b[min(len(b), 8):]; len(b) >= 16 && len(runs) < replica.MaxFloors; b = b[16:] {
 		count := uint32(min(uint64At(b, 0), replica.MaxFloors))
 		runs = append(runs, replica.FloorRun{Count: count, Floor: vclock.Dot{Stamp: uint64At(b, 1)}})
 	}
-	return runs, fromCopy
+	return runs, fromBackup
 }
 
 // needsGCHorizonsFrom reports whether this node has yet to check the member's tombstone GC horizons, which it does
@@ -58,27 +58,27 @@ func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	return !c.mu.horizonsCompared[id]
 }
 
-// readingsWithUncheckedHorizons returns the peers' replies whose GC horizons have not been checked yet for signs of
+// readingsAwaitingStaleDirCheck returns the peers' replies whose GC horizons have not been checked yet for signs of
 // a stale local directory, keyed by node ID.
-func (c *clockMonitor) readingsWithUncheckedHorizons() (waiting map[string]clockReading) {
+func (c *clockMonitor) readingsAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, r := range c.mu.readings {
 		if r.horizons != nil && !c.mu.horizonsCompared[id] {
-			if waiting == nil {
-				waiting = map[string]clockReading{}
+			if byNodeID == nil {
+				byNodeID = map[string]clockReading{}
 			}
-			waiting[id] = r
+			byNodeID[id] = r
 		}
 	}
-	return waiting
+	return byNodeID
 }
 
-// detectStaleDirFromHorizons marks the local data directory as stale if the tombstone GC horizons reported by a
+// detectStaleDirectory marks the local data directory as stale if the tombstone GC horizons reported by a
 // peer prove it to be an old copy. A report from a newer epoch waits until that epoch is installed, because this
 // node may no longer own the partitions.
-func (c *clockMonitor) detectStaleDirFromHorizons() {
-	for id, r := range c.readingsWithUncheckedHorizons() {
+func (c *clockMonitor) detectStaleDirectory() {
+	for id, r := range c.readingsAwaitingStaleDirCheck() {
 		v := c.cluster.View()
 		i := v.Ring.Index(id)
 		if i < 0 || r.epoch > v.Number {
@@ -105,7 +105,7 @@ func (c *clockMonitor) staleDirReason(v *View, uid uint64, r *clockReading) stri
 	switch {
 	case c.cluster.store.Horizons.AnyAboveClosedTimestamp(partitions, replica.Floors(r.horizons, v.Ring.Partitions())):
 		return "another owner's horizon is above what this node has promised"
-	case c.cluster.store.Self.FromCopy && !r.fromCopy && !c.cluster.IsDirectoryTrusted() && partitions.Len() > 0 && v.Ring.Replicated():
+	case c.cluster.store.Self.FromCopy && !r.fromBackup && !c.cluster.IsDirectoryTrusted() && partitions.Len() > 0 && v.Ring.Replicated():
 		return "it is a backup, and another owner has gone on since"
 	}
 	return ""

@@ -52,9 +52,9 @@ type Target struct {
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
-	// turn breaks ties between targets in favour of the member that comes next after this node in the member list.
+	// tieBreaker breaks ties between targets in favour of the member that comes next after this node in the member list.
 	// It is 0 unless this node also stores the partition.
-	turn uint16
+	tieBreaker uint16
 	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node
 }
@@ -80,14 +80,14 @@ func (v *View) Targets(dst []Target, p int) []Target {
 			quickest = min(quickest, mean)
 		}
 		if v.Held.Has(p) {
-			t.turn = uint16(i - v.Self)
+			t.tieBreaker = uint16(i - v.Self)
 		}
 		dst = append(dst, t)
 	}
 	for i := range dst { // a stable insertion sort
 		h := dst[i].Health
 		dst[i].Slow = defences.SlowLast && (h.latency.Load() > slowFactor*quickest+int64(slowSlack+dst[i].RoundTrip()/4) ||
-			h.silent.Load() || dst[i].diskIsSlow())
+			h.silent.Load() || dst[i].hasSlowDisk())
 		if dst[i].Slow {
 			hasStalled := h.silent.Load() || h.stalledAt.Load() != 0 || dst[i].Degraded
 			dst[i].SlightlySlow = !hasStalled && h.latency.Load() < int64(HedgeAfter/5)
@@ -103,7 +103,9 @@ func (v *View) Targets(dst []Target, p int) []Target {
 }
 
 // AnswersSoon reports whether the target's answer is worth a short wait.
-func (t *Target) AnswersSoon() bool { return !t.Down && (!t.Slow || t.SlightlySlow) }
+func (t *Target) AnswersSoon() (isWorthWaitingFor bool) {
+	return !t.Down && (!t.Slow || t.SlightlySlow)
+}
 
 // Rank returns the target's sort key. The order is: this node, members in the same data centre, remote members,
 // slow members, and members that are down.
@@ -133,7 +135,7 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	if t.Rank() != u.Rank() {
 		return t.Rank() < u.Rank()
 	}
-	if nearer := t.nearerThan(u); nearer || u.nearerThan(t) {
+	if nearer := t.isNearerThan(u); nearer || u.isNearerThan(t) {
 		return nearer
 	}
 	if order := t.CompareStalls(u); order != 0 {
@@ -142,13 +144,13 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	if t.SameZone != u.SameZone {
 		return t.SameZone
 	}
-	return t.turn < u.turn
+	return t.tieBreaker < u.tieBreaker
 }
 
-// nearerThan reports whether t is clearly nearer than u: t's typical round trip is well below u's best. Until t has
+// isNearerThan reports whether t is clearly nearer than u: t's typical round trip is well below u's best. Until t has
 // enough samples, its typical round trip is taken as three times its best, because the first samples may have been
 // unusually fast.
-func (t *Target) nearerThan(u *Target) bool {
+func (t *Target) isNearerThan(u *Target) bool {
 	return !t.Local() && IsMuchFarther(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }
 

@@ -80,10 +80,10 @@ func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) 
 func (c *Cluster) AwaitEpochUntilClose(ctx context.Context, n uint64, deadline time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(c.presenceCtx, cancel)
+	stop := context.AfterFunc(c.closeAnnouncedCtx, cancel)
 	defer stop()
 	err := c.AwaitEpoch(ctx, n, deadline)
-	if err != nil && c.presenceCtx.Err() != nil {
+	if err != nil && c.closeAnnouncedCtx.Err() != nil {
 		return errs.Closed
 	}
 	return err
@@ -132,7 +132,7 @@ func (v *View) Owners(p int) (uids []uint64) {
 
 // Quorums returns the groups of owners in which calls may need a majority: all the owners and, if they span several
 // data centres, the owners in each centre.
-func (v *View) Quorums(owners []int32) [][]int32 {
+func (v *View) Quorums(owners []int32) (ownerGroups [][]int32) {
 	all := [][]int32{owners}
 	for _, i := range owners {
 		far := func(j int32) bool { return v.Nodes[j].Centre != v.Nodes[i].Centre }
@@ -202,7 +202,7 @@ func (m *membership) publishView() {
 		v.shared = old.shared
 	}
 	if m.gossip != nil {
-		m.advertiseMeta()
+		m.publishGossipMeta()
 		if newEpoch {
 			m.gossip.SetSeeds(m.contactAddrs())
 		}

@@ -35,8 +35,8 @@ type call struct {
 	size      int64
 	// reserved is the number of bytes that the call holds in conn.readBudget.
 	reserved int64
-	// values charges the values that the call reads to Server.readBudget.
-	values room.Claim
+	// valueMemory charges the values that the call reads to Server.readBudget.
+	valueMemory room.Claim
 	// deadline is the client's timeout, counted from when the node read the request.
 	deadline  time.Time
 	work      func(*call)
@@ -96,8 +96,8 @@ func (c *call) execute() wire.Reply {
 		ctx = timed
 	}
 	if c.q.Op.IsRead() {
-		c.values.Begin(ctx, s.readBudget)
-		ctx = &c.values
+		c.valueMemory.Begin(ctx, s.readBudget)
+		ctx = &c.valueMemory
 	}
 	if c.q.Op == wire.GetMany {
 		return c.runInSession(ctx, c.getMany)
@@ -125,13 +125,13 @@ func (c *call) runInSession(ctx context.Context, work func(context.Context, *wir
 // reply sends p to the client. It waits if the connection's send queue is full.
 func (c *call) reply(p wire.Reply) {
 	if !tryReply(c.responder, &p) {
-		c.replyAfterBlockedReplies(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
+		c.waitForTurnToReply(func(ctx context.Context) { c.sendWithRetry(ctx, appendReply(nil, c.responder, &p)) })
 	}
 }
 
-// replyAfterBlockedReplies calls reply after the connection's other blocked replies have been sent. It gives up when the client
+// waitForTurnToReply calls reply after the connection's other blocked replies have been sent. It gives up when the client
 // disconnects, at the client's deadline, or after MaxRequest.
-func (c *call) replyAfterBlockedReplies(reply func(context.Context)) {
+func (c *call) waitForTurnToReply(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
 	ctx, cancel := context.WithTimeout(c.conn.ctx, min(c.deadline.Sub(run.Now()), c.server.life.MaxRequest))

@@ -27,8 +27,8 @@ var (
 	errCallAbandoned = fmt.Errorf("%w: the node has abandoned the call because it is closing or has waited too long", errs.NotReady)
 )
 
-// A multiStepCall is a multi-step call: an Update or an admin operation. Every reply except the last has More set,
-// and the client responds with Next or Stop. A single worker goroutine owns the call.
+// A multiStepCall is a call that takes several requests: an Update or an admin operation. Every reply except the
+// last has More set, and the client responds with Next or Stop. A single worker goroutine owns the call.
 //
 // A Stop with IfUnchanged means that the Update's function returned an error. The node then still verifies the
 // value that the function saw, and calls the function again if the key turns out to hold a different value.
@@ -155,7 +155,7 @@ func (t *multiStepCall) runSteps(ctx context.Context) wire.Reply {
 				return nil, errClosing
 			}
 			t.setChargedBytes(size + int64(it.Size()))
-			if t.unanswered == t.call && t.size > smallBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
+			if t.unanswered == t.call && t.size > smallMessageBytes && t.server.bytes.Load() > buffers.Bound(maxRequestBytes) {
 				// The value pushes the node over its memory limit. Its size was not known when the Update was
 				// admitted.
 				return nil, errBusy

@@ -34,7 +34,7 @@ const (
 // read is repeated after the connection's other blocked replies have been sent.
 func (c *call) serveRead() {
 	if c.conn.blockedReplies.Load() > 0 || !c.readAndTryReply() {
-		c.replyAfterBlockedReplies(c.readAndReplyWithRetry)
+		c.waitForTurnToReply(c.readAndReplyWithRetry)
 	}
 }
 
@@ -64,7 +64,7 @@ func (c *call) readAndReplyWithRetry(ctx context.Context) {
 	switch n := int64(len(b)); {
 	case c.responder.Offer(b):
 		return
-	case n <= smallBytes:
+	case n <= smallMessageBytes:
 	case c.server.unsentBudget.TryAcquire(n):
 		defer c.server.unsentBudget.Free(n)
 	default:
@@ -83,7 +83,7 @@ func (c *call) reserveReadMemory() bool {
 }
 
 func (c *call) releaseReadMemory() {
-	c.values.Release()
+	c.valueMemory.Release()
 	c.conn.readBudget.Free(c.reserved)
 	c.reserved = 0
 }
@@ -112,18 +112,18 @@ func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.Page
 	// Leave out q.Key, which Request.Keys would return as an additional key.
 	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}}
-	defer c.values.Hurry(false)
+	defer c.valueMemory.Hurry(false)
 	alone := false // whether to read the next key by itself
 	kept := 0      // total size of the results so far
-	for rest := q.Entries; len(rest) > 0; c.values.Keep(kept) {
+	for rest := q.Entries; len(rest) > 0; c.valueMemory.Keep(kept) {
 		n := min(len(rest), int(max(c.reserved/c.conn.sizeEstimate.Load(), 1)))
 		if alone {
 			n = 1
 		}
 		part.Entries = rest[:n]
-		c.values.Hurry(n > 1 || len(page.Results) > 0)
+		c.valueMemory.Hurry(n > 1 || len(page.Results) > 0)
 		results := c.server.node.Answer(ctx, &part).Results
-		alone = c.values.Short()
+		alone = c.valueMemory.Short()
 		if alone && n == 1 {
 			break
 		} else if alone {

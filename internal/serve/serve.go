@@ -30,9 +30,9 @@ const (
 	maxRunningPerConn = 5 * wire.MaxCalls
 	// maxRequestBytes limits the total size of running requests, including the values that Updates hold.
 	maxRequestBytes = 128 << 20
-	// smallBytes is the size of the largest request that is still accepted after maxRequestBytes is reached. This
+	// smallMessageBytes is the size of the largest request that is still accepted after maxRequestBytes is reached. This
 	// exemption does not apply to Updates.
-	smallBytes = 1 << 10
+	smallMessageBytes = 1 << 10
 	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
 	entryBytes = 128
 )
@@ -169,13 +169,13 @@ func (s *Server) Handle(r *transport.Request) {
 	switch {
 	case err != nil:
 		c.refuse(err)
-	case q.Op == wire.AwaitLayout && c.size > smallBytes:
+	case q.Op == wire.AwaitLayout && c.size > smallMessageBytes:
 		c.refuse(wire.ErrMalformed)
 	case q.Op == wire.AwaitLayout:
 		c.start((*call).awaitLayout)
 	case q.Op == wire.Subscribe, q.Op == wire.Listen:
-		c.subscribe()
-	case (c.size > smallBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxRequestBytes):
+		c.routeToSubscription()
+	case (c.size > smallMessageBytes || q.Op == wire.Update) && s.bytes.Load()+c.size > buffers.Bound(maxRequestBytes):
 		c.refuse(errBusy)
 	case q.Op == wire.Next, q.Op == wire.Stop:
 		c.continueMultiStepCall()

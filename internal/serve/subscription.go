@@ -58,15 +58,15 @@ type servedWatch struct {
 	// wantsUpdate is set while the client is waiting for this watch's next update.
 	wantsUpdate bool
 	woken       bool // guarded by the subscription's mu
-	// news is the update that is being sent, possibly over several replies.
-	news watch.Update[watch.ReadResult]
+	// update is the update that is being sent, possibly over several replies.
+	update watch.Update[watch.ReadResult]
 	// changes holds the keys of the current update that have not been sent yet.
 	changes watch.Changes
 }
 
-// subscribe passes a Subscribe or Listen request to the connection's subscription, and starts a new subscription if
+// routeToSubscription passes a Subscribe or Listen request to the connection's subscription, and starts a new subscription if
 // the request asks for that. It runs on the connection's reader goroutine.
-func (c *call) subscribe() {
+func (c *call) routeToSubscription() {
 	first, _, err := wire.DecodeSteps(c.q.Value)
 	s := c.conn.subscription.Load()
 	if c.q.Op == wire.Subscribe && err == nil && first && (s == nil || s.number < c.q.Number) {
@@ -230,7 +230,7 @@ func (s *subscription) wake(w *servedWatch) {
 	s.news.Set()
 }
 
-func (s *subscription) popWokenWatch() (w *servedWatch) {
+func (s *subscription) nextWatchToPoll() (w *servedWatch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.mu.woken) == 0 {
@@ -246,7 +246,7 @@ func (s *subscription) popWokenWatch() (w *servedWatch) {
 // encodePendingUpdates encodes as many of the watch updates that the client is waiting for as fit into one reply.
 func (s *subscription) encodePendingUpdates() (body []byte) {
 	for len(body) < maxUpdateBytes {
-		w := s.popWokenWatch()
+		w := s.nextWatchToPoll()
 		if w == nil {
 			break
 		}
@@ -265,7 +265,7 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpd
 	n.Err = w.refusal
 	ok = w.wantsUpdate
 	if ok && n.Err == nil && len(w.changes) == 0 {
-		w.news, w.changes, ok, n.Err = w.watcher.Poll()
+		w.update, w.changes, ok, n.Err = w.watcher.Poll()
 		n.Err = s.caller.Conceal(n.Err)
 	}
 	if n.Err != nil || !ok {
@@ -279,13 +279,13 @@ func (s *subscription) pollWatch(w *servedWatch, bytesLeft int) (n wire.WatchUpd
 			bytesLeft -= it.Size()
 		}
 	}
-	n.Whole = w.news.Whole
+	n.Whole = w.update.Whole
 	n.More = len(w.changes) > 0
 	if !n.More {
-		n.CaughtUp = w.news.CaughtUp
-		n.Stale = w.news.Stale != nil
-		n.Err = s.caller.Conceal(w.news.Stale)
-		n.AsOf = w.news.AsOf.Sub(s.listenedAt)
+		n.CaughtUp = w.update.CaughtUp
+		n.Stale = w.update.Stale != nil
+		n.Err = s.caller.Conceal(w.update.Stale)
+		n.AsOf = w.update.AsOf.Sub(s.listenedAt)
 		w.changes = nil
 	}
 	return n, true

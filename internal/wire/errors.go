@@ -73,27 +73,27 @@ func ErrorWordingFor(features uint64) wording.Reader {
 
 // appendError appends the encoding of err. It deliberately does not unwrap err to find a structured error, because
 // that would expose a key that access.Conceal has hidden.
-func appendError(b []byte, err error, to wording.Reader) []byte {
+func appendError(b []byte, err error, audience wording.Reader) []byte {
 	switch e := err.(type) {
 	case *coord.Failure:
 		b = append(appendFlags(append(b, formQuorum), e.Unknown), byte(e.Level))
-		b = appendPlainError(appendPlainError(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, to), e.Cause, to)
+		b = appendPlainError(appendPlainError(appendBytes(appendBytes(b, e.Op), e.Key), e.Kind, audience), e.Cause, audience)
 		for _, n := range []int{e.Required, e.Received, e.Alive, len(e.Replicas)} {
-			b = appendNumber(b, n)
+			b = appendUvarint(b, n)
 		}
 		for _, r := range e.Replicas {
-			b = appendNumber(appendPlainError(appendBytes(b, r.Node), r.Err, to), r.Took)
+			b = appendUvarint(appendPlainError(appendBytes(b, r.Node), r.Err, audience), r.Took)
 		}
 		return b
 	case *Conflict:
 		return e.Item.append(appendFlags(append(b, formConflict), e.Unknown))
 	case coord.Abort:
-		return appendPlainError(appendFlags(append(b, formAbort), e.Unknown), e.Err, to)
+		return appendPlainError(appendFlags(append(b, formAbort), e.Unknown), e.Err, audience)
 	}
-	return appendPlainError(b, err, to)
+	return appendPlainError(b, err, audience)
 }
 
-func appendPlainError(b []byte, err error, to wording.Reader) []byte {
+func appendPlainError(b []byte, err error, audience wording.Reader) []byte {
 	if err == nil {
 		return append(b, formNone)
 	}
@@ -103,7 +103,7 @@ func appendPlainError(b []byte, err error, to wording.Reader) []byte {
 			bits |= 1 << i
 		}
 	}
-	return appendBytes(appendNumber(append(b, formPlain), bits), to.Tell(err))
+	return appendBytes(appendUvarint(append(b, formPlain), bits), audience.Tell(err))
 }
 
 func (r *decoder) readError() error {
@@ -136,14 +136,14 @@ func (r *decoder) readQuorumFailure() *coord.Failure {
 	e.Key = r.readString()
 	e.Kind = r.readPlainError(r.readByte())
 	e.Cause = r.readPlainError(r.readByte())
-	e.Required = int(r.readNumber())
-	e.Received = int(r.readNumber())
-	e.Alive = int(r.readNumber())
+	e.Required = int(r.readUvarint())
+	e.Received = int(r.readUvarint())
+	e.Alive = int(r.readUvarint())
 	for range r.readCount(replica.ManyKeys) {
 		e.Replicas = append(e.Replicas, coord.ReplicaError{
 			Node: r.readString(),
 			Err:  r.readPlainError(r.readByte()),
-			Took: time.Duration(r.readNumber()),
+			Took: time.Duration(r.readUvarint()),
 		})
 	}
 	return e
@@ -151,13 +151,13 @@ func (r *decoder) readQuorumFailure() *coord.Failure {
 
 // readPlainError decodes an unstructured error whose type tag has already been read. If the message equals a
 // matching sentinel error's message, it returns that sentinel, because callers compare with ==.
-func (r *decoder) readPlainError(form byte) error {
-	if form == formNone {
+func (r *decoder) readPlainError(typeTag byte) error {
+	if typeTag == formNone {
 		return nil
-	} else if form != formPlain {
+	} else if typeTag != formPlain {
 		r.fail()
 	}
-	bits := r.readNumber()
+	bits := r.readUvarint()
 	e := &plainError{text: r.readString()}
 	for i, kind := range sentinelErrors {
 		if bits>>i&1 == 0 {

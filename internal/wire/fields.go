@@ -10,12 +10,12 @@ import (
 // ErrMalformed is returned for bytes that are not a valid message.
 var ErrMalformed = errs.Invalidf("a malformed message between client and node")
 
-func appendNumber[N ~int | ~int64 | ~uint64](b []byte, n N) []byte {
+func appendUvarint[N ~int | ~int64 | ~uint64](b []byte, n N) []byte {
 	return binary.AppendUvarint(b, uint64(n))
 }
 
 func appendBytes[S string | []byte](b []byte, s S) []byte {
-	return append(appendNumber(b, len(s)), s...)
+	return append(appendUvarint(b, len(s)), s...)
 }
 
 // appendFlags appends a byte whose lowest bit is the first flag.
@@ -30,7 +30,7 @@ func appendFlags(b []byte, flags ...bool) []byte {
 }
 
 func appendDot(b []byte, d vclock.Dot) []byte {
-	return appendNumber(appendNumber(b, d.Stamp), d.Actor)
+	return appendUvarint(appendUvarint(b, d.Stamp), d.Actor)
 }
 
 func appendHistory(b []byte, h vclock.History) []byte {
@@ -75,7 +75,7 @@ func (r *decoder) readFlags(flags ...*bool) {
 	}
 }
 
-func (r *decoder) readNumber() uint64 {
+func (r *decoder) readUvarint() uint64 {
 	if len(r.b) > 0 && r.b[0] < 0x80 {
 		// Fast path: most numbers are lengths and counts that fit into one byte.
 		return uint64(r.readByte())
@@ -92,7 +92,7 @@ func (r *decoder) readNumber() uint64 {
 // readCount reads the length of a list. It fails if the length exceeds limit or the number of remaining bytes,
 // since each element takes at least one byte.
 func (r *decoder) readCount(limit int) int {
-	n := r.readNumber()
+	n := r.readUvarint()
 	if n > uint64(min(limit, len(r.b))) {
 		r.fail()
 		return 0
@@ -122,7 +122,7 @@ func (r *decoder) readBytes() []byte {
 func (r *decoder) readString() string { return string(r.readBytesNoCopy()) }
 
 func (r *decoder) readDot() vclock.Dot {
-	return vclock.Dot{Stamp: r.readNumber(), Actor: r.readNumber()}
+	return vclock.Dot{Stamp: r.readUvarint(), Actor: r.readUvarint()}
 }
 
 func (r *decoder) readHistory() vclock.History {

@@ -77,10 +77,10 @@ type Report struct {
 // Append appends the encoding of q.
 func (q *LinkRequest) Append(b []byte) []byte {
 	for _, n := range [...]uint64{q.To, q.Epoch, q.Link.Node, q.Link.Serial, q.Number, q.After, uint64(q.Wait), uint64(len(q.Changes))} {
-		b = appendNumber(b, n)
+		b = appendUvarint(b, n)
 	}
 	for _, c := range q.Changes {
-		b = appendBytes(appendFlags(appendNumber(b, c.Feed), c.Prefix, c.End), c.Key)
+		b = appendBytes(appendFlags(appendUvarint(b, c.Feed), c.Prefix, c.End), c.Key)
 	}
 	return b
 }
@@ -89,15 +89,15 @@ func (q *LinkRequest) Append(b []byte) []byte {
 func DecodeLinkRequest(b []byte) (LinkRequest, error) {
 	r := decoder{b: b}
 	q := LinkRequest{
-		To:     r.readNumber(),
-		Epoch:  r.readNumber(),
-		Link:   LinkID{r.readNumber(), r.readNumber()},
-		Number: r.readNumber(),
-		After:  r.readNumber(),
+		To:     r.readUvarint(),
+		Epoch:  r.readUvarint(),
+		Link:   LinkID{r.readUvarint(), r.readUvarint()},
+		Number: r.readUvarint(),
+		After:  r.readUvarint(),
 		Wait:   r.readDuration(),
 	}
 	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
-		c := FilterChange{Feed: r.readNumber()}
+		c := FilterChange{Feed: r.readUvarint()}
 		r.readFlags(&c.Prefix, &c.End)
 		c.Key = r.readString()
 		q.Changes = append(q.Changes, c)
@@ -107,9 +107,9 @@ func DecodeLinkRequest(b []byte) (LinkRequest, error) {
 
 // Append appends the encoding of p.
 func (p *LinkReply) Append(b []byte) []byte {
-	b = appendNumber(appendNumber(appendFlags(b, p.Gone, p.More, p.Skipped), p.Held), len(p.Reports))
+	b = appendUvarint(appendUvarint(appendFlags(b, p.Gone, p.More, p.Skipped), p.Held), len(p.Reports))
 	for _, c := range p.Reports {
-		b = appendHistory(appendBytes(appendNumber(b, c.Feed), c.Key), c.History)
+		b = appendHistory(appendBytes(appendUvarint(b, c.Feed), c.Key), c.History)
 	}
 	return b
 }
@@ -121,11 +121,11 @@ func DecodeLinkReply(b []byte) (p LinkReply, err error) {
 	r.readFlags(&p.Gone, &p.More, &p.Skipped)
 	p.Held = r.readDuration()
 	for n := r.readCount(MaxLinkEntries); n > 0 && r.err == nil; n-- {
-		p.Reports = append(p.Reports, Report{r.readNumber(), r.readString(), r.readHistory()})
+		p.Reports = append(p.Reports, Report{r.readUvarint(), r.readString(), r.readHistory()})
 	}
 	return p, r.err
 }
 
 func (r *decoder) readDuration() time.Duration {
-	return time.Duration(min(r.readNumber(), math.MaxInt64))
+	return time.Duration(min(r.readUvarint(), math.MaxInt64))
 }

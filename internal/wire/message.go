@@ -155,13 +155,13 @@ func (q *Request) Append(b []byte) []byte {
 		size += 2*minEntryBytes + len(q.Entries[i].Key) + len(q.Entries[i].Value)
 	}
 	b = slices.Grow(b, size)
-	b = appendNumber(appendNumber(q.Entry.append(b), q.Number), len(q.Entries))
+	b = appendUvarint(appendUvarint(q.Entry.append(b), q.Number), len(q.Entries))
 	for i := range q.Entries {
 		b = q.Entries[i].append(b)
 	}
-	b = appendNumber(appendSession(b, q.Session), q.Deadline.Clock)
+	b = appendUvarint(appendSession(b, q.Session), q.Deadline.Clock)
 	if q.Deadline.Clock != 0 {
-		b = appendNumber(b, q.Deadline.At)
+		b = appendUvarint(b, q.Deadline.At)
 	}
 	if q.ScanOptions != (ScanOptions{}) {
 		b = appendBytes(appendFlags(b, q.KeysOnly), q.NamePrefix)
@@ -174,15 +174,15 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 	r := decoder{b: b}
 	q := Request{Op: op}
 	r.readEntry(&q.Entry)
-	q.Number = r.readNumber()
+	q.Number = r.readUvarint()
 	q.Entries = NewEntries(r.readCount(min(replica.ManyKeys, len(b)/minEntryBytes)))
 	for i := 0; i < len(q.Entries) && r.err == nil; i++ {
 		r.readEntry(&q.Entries[i])
 	}
 	q.Session = r.readSession()
-	q.Deadline.Clock = r.readNumber()
+	q.Deadline.Clock = r.readUvarint()
 	if q.Deadline.Clock != 0 {
-		q.Deadline.At = time.Duration(r.readNumber())
+		q.Deadline.At = time.Duration(r.readUvarint())
 	}
 	if op == Scan && len(r.b) > 0 {
 		r.readFlags(&q.KeysOnly)
@@ -193,7 +193,7 @@ func DecodeRequest(op Op, b []byte) (Request, error) {
 
 func (e *Entry) append(b []byte) []byte {
 	b = append(appendFlags(b, e.Delete, e.Sloppy, e.Replaces, e.HasExtensions()), byte(e.Level))
-	b = appendBytes(appendBytes(appendNumber(b, e.TTL), e.Key), e.Value)
+	b = appendBytes(appendBytes(appendUvarint(b, e.TTL), e.Key), e.Value)
 	if e.Replaces {
 		b = appendVersion(b, &e.Seen)
 	}
@@ -210,7 +210,7 @@ func (r *decoder) readEntry(e *Entry) {
 	var more bool
 	r.readFlags(&e.Delete, &e.Sloppy, &e.Replaces, &more)
 	e.Level = coord.Level(r.readByte())
-	e.TTL = time.Duration(r.readNumber())
+	e.TTL = time.Duration(r.readUvarint())
 	e.Key = r.readString()
 	e.Value = r.readBytes()
 	if e.Replaces {
@@ -229,11 +229,11 @@ func (p *Reply) Append(b []byte) []byte {
 	}
 	b = slices.Grow(b, size)
 	b = appendFlags(p.Result.append(b, p.reader), p.More)
-	b = appendNumber(appendBytes(appendNumber(b, p.Number), p.Body), len(p.Results))
+	b = appendUvarint(appendBytes(appendUvarint(b, p.Number), p.Body), len(p.Results))
 	for i := range p.Results {
 		b = p.Results[i].append(b, p.reader)
 	}
-	return appendNumber(appendSession(b, p.Session), p.ClockReading)
+	return appendUvarint(appendSession(b, p.Session), p.ClockReading)
 }
 
 // DecodeReply decodes a message encoded by Reply.Append.
@@ -241,19 +241,19 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	r := decoder{b: b}
 	r.readResult(&p.Result)
 	r.readFlags(&p.More)
-	p.Number = r.readNumber()
+	p.Number = r.readUvarint()
 	p.Body = r.readBytes()
 	p.Results = NewResults(r.readCount(len(b) / minResultBytes))
 	for i := 0; i < len(p.Results) && r.err == nil; i++ {
 		r.readResult(&p.Results[i])
 	}
 	p.Session = r.readSession()
-	p.ClockReading = time.Duration(r.readNumber())
+	p.ClockReading = time.Duration(r.readUvarint())
 	return p, r.err
 }
 
-func (s *Result) append(b []byte, to wording.Reader) []byte {
-	return s.Item.append(appendError(b, s.Err, to))
+func (s *Result) append(b []byte, audience wording.Reader) []byte {
+	return s.Item.append(appendError(b, s.Err, audience))
 }
 
 // readResult decodes into s, which must be zero.
@@ -298,7 +298,7 @@ func (it *Item) Size() int {
 func (it *Item) append(b []byte) []byte {
 	sameAsFirstSibling := len(it.Siblings) > 0 && bytes.Equal(it.Value, it.Siblings[0].Value)
 	b = appendVersion(appendBytes(appendFlags(b, it.Found, sameAsFirstSibling, it.Conflicted), it.Key), &it.Version)
-	b = appendNumber(appendNumber(appendNumber(b, it.Modified), it.Expires), len(it.Siblings))
+	b = appendUvarint(appendUvarint(appendUvarint(b, it.Modified), it.Expires), len(it.Siblings))
 	for i := range it.Siblings {
 		b = it.Siblings[i].append(b)
 	}
@@ -314,8 +314,8 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 	r.readFlags(&item.Found, &sameAsFirstSibling, &item.Conflicted)
 	item.Key = r.readString()
 	r.readVersion(&item.Version)
-	item.Modified = int64(r.readNumber())
-	item.Expires = int64(r.readNumber())
+	item.Modified = int64(r.readUvarint())
+	item.Expires = int64(r.readUvarint())
 	for n := r.readCount(maxSiblings); n > 0 && r.err == nil; n-- {
 		item.Siblings = append(item.Siblings, Item{})
 		r.readItem(&item.Siblings[len(item.Siblings)-1], 0)
@@ -339,9 +339,9 @@ func appendSession(b []byte, e *session.Excerpt) []byte {
 	if e == nil {
 		return b
 	}
-	b = appendNumber(b, len(e.Keys))
+	b = appendUvarint(b, len(e.Keys))
 	for _, k := range e.Keys {
-		b = appendNumber(appendHistory(appendBytes(b, k.Key), k.Past), len(k.Own))
+		b = appendUvarint(appendHistory(appendBytes(b, k.Key), k.Past), len(k.Own))
 		for _, d := range k.Own {
 			b = appendDot(b, d)
 		}

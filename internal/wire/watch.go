@@ -60,10 +60,10 @@ type State struct {
 }
 
 // AppendSteps appends the Value of a Subscribe request. If first is true, the request starts a new subscription.
-func AppendSteps(b []byte, first bool, steps []WatchStep) []byte {
-	b = appendNumber(appendFlags(b, first), len(steps))
+func AppendSteps(b []byte, newSubscription bool, steps []WatchStep) []byte {
+	b = appendUvarint(appendFlags(b, newSubscription), len(steps))
 	for _, s := range steps {
-		b = appendFlags(appendNumber(b, s.Watch), s.Begin, s.End, s.Prefix, s.Heartbeat)
+		b = appendFlags(appendUvarint(b, s.Watch), s.Begin, s.End, s.Prefix, s.Heartbeat)
 		if s.Begin {
 			b = appendBytes(append(b, byte(s.Level)), s.Key)
 		}
@@ -72,11 +72,11 @@ func AppendSteps(b []byte, first bool, steps []WatchStep) []byte {
 }
 
 // DecodeSteps is the reverse of AppendSteps.
-func DecodeSteps(b []byte) (first bool, steps []WatchStep, err error) {
+func DecodeSteps(b []byte) (newSubscription bool, steps []WatchStep, err error) {
 	r := decoder{b: b}
-	r.readFlags(&first)
+	r.readFlags(&newSubscription)
 	for n := r.readCount(MaxSteps); n > 0 && r.err == nil; n-- {
-		s := WatchStep{Watch: r.readNumber()}
+		s := WatchStep{Watch: r.readUvarint()}
 		r.readFlags(&s.Begin, &s.End, &s.Prefix, &s.Heartbeat)
 		if s.Begin {
 			s.Level = coord.Level(r.readByte())
@@ -84,17 +84,17 @@ func DecodeSteps(b []byte) (first bool, steps []WatchStep, err error) {
 		}
 		steps = append(steps, s)
 	}
-	return first, steps, r.err
+	return newSubscription, steps, r.err
 }
 
 // Append appends the encoding of n, with its error worded for the given reader. The body of a Listen reply is a
 // sequence of these encodings.
-func (n *WatchUpdate) Append(b []byte, to wording.Reader) []byte {
-	b = appendFlags(appendNumber(b, n.Watch), n.Whole, n.More, n.CaughtUp, n.Stale)
-	b = appendNumber(appendError(appendNumber(b, n.AsOf<<1^n.AsOf>>63), n.Err, to), len(n.States))
+func (n *WatchUpdate) Append(b []byte, audience wording.Reader) []byte {
+	b = appendFlags(appendUvarint(b, n.Watch), n.Whole, n.More, n.CaughtUp, n.Stale)
+	b = appendUvarint(appendError(appendUvarint(b, n.AsOf<<1^n.AsOf>>63), n.Err, audience), len(n.States))
 	for i := range n.States {
 		s := &n.States[i]
-		b = s.Item.append(appendNumber(appendNumber(b, s.Hash), s.Deadline))
+		b = s.Item.append(appendUvarint(appendUvarint(b, s.Hash), s.Deadline))
 	}
 	return b
 }
@@ -103,15 +103,15 @@ func (n *WatchUpdate) Append(b []byte, to wording.Reader) []byte {
 func DecodeWatchUpdates(b []byte) (all []WatchUpdate, err error) {
 	r := decoder{b: b}
 	for len(r.b) > 0 {
-		n := WatchUpdate{Watch: r.readNumber()}
+		n := WatchUpdate{Watch: r.readUvarint()}
 		r.readFlags(&n.Whole, &n.More, &n.CaughtUp, &n.Stale)
-		zigzag := r.readNumber()
+		zigzag := r.readUvarint()
 		n.AsOf = time.Duration(zigzag>>1) ^ -time.Duration(zigzag&1)
 		n.Err = r.readError()
 		count := r.readCount(len(r.b))
 		n.States = slices.Grow(n.States, min(count, TypicalStatesPerReply))
 		for ; count > 0 && r.err == nil; count-- {
-			n.States = append(n.States, State{r.readNumber(), int64(r.readNumber()), Item{}})
+			n.States = append(n.States, State{r.readUvarint(), int64(r.readUvarint()), Item{}})
 			r.readItem(&n.States[len(n.States)-1].Item, vclock.MaxSiblings)
 		}
 		all = append(all, n)

@@ -22,9 +22,9 @@ func compareOrdinals(e *topology.Epoch, a, b int) int {
 	return cmp.Or(len(e.Members[a].ID)-len(e.Members[b].ID), a-b)
 }
 
-// higherOrdinalOwnerToReplace returns the owner with the highest StatefulSet ordinal above member i's, if any. To
+// findOwnerWithHigherOrdinal returns the owner with the highest StatefulSet ordinal above member i's, if any. To
 // keep zones balanced, it considers only owners in i's zone or in a zone with more owners.
-func higherOrdinalOwnerToReplace(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
+func findOwnerWithHigherOrdinal(e *topology.Epoch, i int, owners []int) (owner int, ok bool) {
 	zone := func(j int) string { return e.Standing(j).Goal.Zone }
 	inZone := map[string]int{}
 	for _, j := range owners {
@@ -45,7 +45,7 @@ func higherOrdinalOwnerToReplace(e *topology.Epoch, i int, owners []int) (owner 
 func preferLowOrdinals(e *topology.Epoch, owners, candidates []int) []int {
 	slices.SortFunc(candidates, func(a, b int) int { return compareOrdinals(e, a, b) })
 	for _, i := range candidates {
-		owner, ok := higherOrdinalOwnerToReplace(e, i, owners)
+		owner, ok := findOwnerWithHigherOrdinal(e, i, owners)
 		if ok {
 			owners[slices.Index(owners, owner)] = i
 		}
@@ -62,7 +62,7 @@ func ShouldMoveToLowerOrdinal(e *topology.Epoch) bool {
 	for _, centre := range membersByCentre(e) {
 		owners := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return e.Members[i].Weight == 0 })
 		for _, i := range centre {
-			_, ok := higherOrdinalOwnerToReplace(e, i, owners)
+			_, ok := findOwnerWithHigherOrdinal(e, i, owners)
 			if ok {
 				return true
 			}
@@ -73,8 +73,8 @@ func ShouldMoveToLowerOrdinal(e *topology.Epoch) bool {
 
 // ownersAreStable reports whether all owners in a data centre respond and none is stopping or leaving. Data moves
 // back to lower StatefulSet ordinals only then, because replacing an owner is more urgent.
-func (p *rolePlanner) ownersAreStable(centre []int) bool {
-	return !slices.ContainsFunc(centre, func(i int) bool {
+func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
+	return !slices.ContainsFunc(centreMembers, func(i int) bool {
 		return p.isOwner(i) && (!p.members[i].Answered || p.next[i].Stop != 0 || p.next[i].Leaving)
 	})
 }

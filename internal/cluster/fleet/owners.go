@@ -23,11 +23,11 @@ const (
 //   - A standby takes over from it.
 //   - There are more owners than the policy asks for.
 //   - It is stopping or gone, and enough owners remain for all replicas.
-func (p *rolePlanner) chooseOwners(centre []int) {
+func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	owners := 0
 	wanted := 0
 	ownerBytes := int64(0)
-	for _, i := range centre {
+	for _, i := range centreMembers {
 		if p.isOwner(i) {
 			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
@@ -43,13 +43,13 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 	ranks := map[int]ownerRank{}
 	// If all members are stopping, keep the full number of owners, because moving data among them gains nothing.
 	kept := minOwners
-	for _, i := range centre {
+	for _, i := range centreMembers {
 		ranks[i] = p.rankMember(i, ownerBytes)
 		if ranks[i] < rankStopping {
 			kept = replicas
 		}
 	}
-	chosen := p.pickBestRanked(centre, ranks, [rankIneligible + 1]int{
+	chosen := p.pickBestRanked(centreMembers, ranks, [rankIneligible + 1]int{
 		rankStaying:   max(wanted, minOwners),
 		rankAvailable: max(wanted, minOwners),
 		rankDemoted:   minOwners,
@@ -59,13 +59,13 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 	if owners == 0 && len(chosen) < minOwners { // one stray instance must not become a data centre's only replica
 		chosen = nil
 	}
-	if p.policy.Persistent && p.ownersAreStable(centre) {
-		chosen = preferLowOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centre), func(i int) bool {
+	if p.policy.Persistent && p.ownersAreStable(centreMembers) {
+		chosen = preferLowOrdinals(p.Epoch, chosen, slices.DeleteFunc(slices.Clone(centreMembers), func(i int) bool {
 			youngStandby := !p.isOwner(i) && p.members[i].Uptime < minStandbyUptime
 			return ranks[i] > rankDemoted || p.next[i].Leaving || youngStandby
 		}))
 	}
-	for _, i := range centre {
+	for _, i := range centreMembers {
 		switch st := &p.next[i]; {
 		case slices.Contains(chosen, i):
 			st.Goal.Weight = cmp.Or(st.Goal.Weight, p.Members[i].Weight, p.members[i].Weight)
@@ -85,9 +85,9 @@ func (p *rolePlanner) chooseOwners(centre []int) {
 
 // pickBestRanked picks members in rank order. A member is picked only while fewer than slots[rank] members have
 // been chosen.
-func (p *rolePlanner) pickBestRanked(centre []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
+func (p *rolePlanner) pickBestRanked(candidates []int, ranks map[int]ownerRank, slots [rankIneligible + 1]int) (chosen []int) {
 	inZone := map[string]int{}
-	rest := slices.DeleteFunc(slices.Clone(centre), func(i int) bool { return p.next[i].Leaving })
+	rest := slices.DeleteFunc(slices.Clone(candidates), func(i int) bool { return p.next[i].Leaving })
 	for len(rest) > 0 {
 		i := slices.MinFunc(rest, func(a, b int) int {
 			x := p.next[a].Goal
@@ -160,7 +160,7 @@ func (p *rolePlanner) rankOwner(i int) ownerRank {
 		return j != i && (p.isWaitingToStop(j) || missingOwner)
 	}
 	switch {
-	case p.stopsWithEphemeralDisk(i), p.isWaitingToStop(i) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
+	case p.isAboutToLoseDisk(i), p.isWaitingToStop(i) && p.anyMember(blocksTurn), m.Answered && m.Weight == 0:
 		return rankStopping
 	case p.next[i].Goal.Weight == 0:
 		return rankDemoted

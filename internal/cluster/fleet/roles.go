@@ -34,7 +34,7 @@ type rolePlanner struct {
 // PlanRoles returns the next epoch, which records the stopping members and assigns the roles that the policy
 // requires. It returns nil if e needs no change. waiting explains why an unavailable owner has not been replaced.
 // canSpare must report whether every write acknowledged by a quorum survives without the given members.
-func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, waiting, err error) {
+func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, whyNotReplaced, err error) {
 	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: AnnouncedPolicy(e, members), next: copyMemberStates(e)}
 	if !e.Roles {
 		if s.policy.Owners > 0 {
@@ -131,7 +131,7 @@ func membersByCentre(e *topology.Epoch) (all [][]int) {
 // removeDeadStandbys removes standbys that have closed permanently or have been unreachable for ReplaceAfter.
 func (p *rolePlanner) removeDeadStandbys() {
 	for i, m := range p.members {
-		closedPermanently := m.Silent && p.stopsWithEphemeralDisk(i)
+		closedPermanently := m.Silent && p.isAboutToLoseDisk(i)
 		if !p.HoldsData(i) && (closedPermanently || p.isUnreachableByMajority(i, p.policy.ReplaceAfter)) {
 			p.next[i].Leaving = true
 			p.next[i].Lost = true
@@ -151,9 +151,9 @@ func (p *rolePlanner) promoteAllStandbys() {
 
 func (p *rolePlanner) isOwner(i int) bool { return p.Members[i].Weight > 0 }
 
-// stopsWithEphemeralDisk reports whether member i has announced its shutdown and will lose its directory when it
+// isAboutToLoseDisk reports whether member i has announced its shutdown and will lose its directory when it
 // exits.
-func (p *rolePlanner) stopsWithEphemeralDisk(i int) bool {
+func (p *rolePlanner) isAboutToLoseDisk(i int) bool {
 	return p.next[i].Stop != 0 && !p.policy.Persistent
 }
 
@@ -202,7 +202,7 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 	switch {
 	case !p.canSpare(unavailable):
 		return fmt.Errorf("%s is not replaced while other owners of its keys are away or lack data; start them", owner.ID)
-	case (p.stopsWithEphemeralDisk(i) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(i, urgentReplaceAfter):
+	case (p.isAboutToLoseDisk(i) || p.anyMember(p.isWaitingToStop) || p.anyMember(holdsBack)) && p.isUnreachableByMajority(i, urgentReplaceAfter):
 		return nil
 	case !p.anyMember(answersInZone):
 		return wording.Errorf("%s is not replaced while nobody in its %s answers; "+
