@@ -22,8 +22,8 @@ const (
 	// rangeBits divides the token space into 1<<rangeBits ranges. Each range has one ballot that counts as promised
 	// for all of its keys.
 	rangeBits = 12
-	// lockBits divides the token space into 1<<lockBits shards, each with its own lock.
-	lockBits = 6
+	// shardBits divides the token space into 1<<shardBits shards, each with its own lock.
+	shardBits = 6
 )
 
 // An Acceptor holds the Paxos promises of one owner, in memory only. The zero value is ready to use.
@@ -50,15 +50,15 @@ type Acceptor struct {
 	// remembers the writes that arrived by repair.
 	parentWrites, repairedWrites writeHistory
 	votes                        recentVotes
-	shards                       [1 << lockBits]struct {
+	shards                       [1 << shardBits]struct {
 		sync.Mutex
 		entries map[uint64]*promiseEntry // by token
 	}
 	size            atomic.Int64  // entries and waiting prepares
 	waiters         atomic.Int64  // prepares and writes that wait for the end of a lease
-	forgetCount     atomic.Uint64 // see ForgetCount
+	sweepCount      atomic.Uint64 // see ForgetCount
 	maxRangePromise atomic.Uint64
-	ownRangePromise atomic.Uint64 // see NoteOwnRangePromise
+	maxLostPromise  atomic.Uint64 // see NoteOwnRangePromise
 	restartStamp    atomic.Uint64 // see NoteRestart
 }
 
@@ -71,13 +71,13 @@ type promiseEntry struct {
 	// ballot is the promised ballot. If it is released, the promise reverts to prevBallot.
 	ballot, prevBallot uint64
 	prepareID          uint64
-	// shown is the fingerprint of the record that this owner sent with its promises. Every proposer with an
+	// sentFingerprint is the fingerprint of the record that this owner sent with its promises. Every proposer with an
 	// unfinished ballot has received that record, or will receive a newer one. shown is valid only if hasShown is
 	// set.
-	shown    vclock.Dot
-	hasShown bool
-	// shownExpired is set if all proposers that received the record with a promise consider it expired.
-	shownExpired bool
+	sentFingerprint vclock.Dot
+	sameSentToAll   bool
+	// sentAsExpired is set if all proposers that received the record with a promise consider it expired.
+	sentAsExpired bool
 	// readPending is set until the key's record has been read for the promised prepare.
 	readPending bool
 
@@ -126,7 +126,7 @@ func rangeIndex(token uint64) uint64 {
 
 // lockShard locks the shard of a token, and returns the first entry of that token, or nil.
 func (a *Acceptor) lockShard(token uint64) (first *promiseEntry, mu *sync.Mutex) {
-	s := &a.shards[token>>(64-lockBits)]
+	s := &a.shards[token>>(64-shardBits)]
 	s.Lock()
 	return s.entries[token], &s.Mutex
 }
@@ -168,7 +168,7 @@ func (a *Acceptor) Prepare(now time.Time, p *Prepare) {
 func compareBallots(p, q *Prepare) int { return Dot(p.Ballot).Compare(Dot(q.Ballot)) }
 
 func (a *Acceptor) addEntryLocked(first *promiseEntry, token uint64, key string) *promiseEntry {
-	s := &a.shards[token>>(64-lockBits)]
+	s := &a.shards[token>>(64-shardBits)]
 	e := &promiseEntry{key: key, next: first}
 	if s.entries == nil {
 		s.entries = map[uint64]*promiseEntry{}
@@ -234,9 +234,9 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 	//  2. A promises ballot 20 to proposer Q, and shows it the old value.
 	//  3. A stores a put, and the read for P finds that. Q has not seen the put, so A's answer with it is contested.
 	if e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
-		e.shown = answerFingerprint(r, horizon)
-		e.hasShown = earlierObsolete || earlierShown
-		e.shownExpired = p.FindsExpired && (earlierObsolete || e.shownExpired)
+		e.sentFingerprint = answerFingerprint(r, horizon)
+		e.sameSentToAll = earlierObsolete || earlierShown
+		e.sentAsExpired = p.FindsExpired && (earlierObsolete || e.sentAsExpired)
 		e.readPending = false
 		if invariants.Enabled {
 			a.checkPromiseLocked(p)
@@ -251,7 +251,7 @@ func (a *Acceptor) NoteRecordSentToProposer(p *Prepare, r *replica.Record, horiz
 // allProposersHaveSeen reports whether every proposer with an unfinished ballot received r with its promise. e may
 // be nil.
 func (e *promiseEntry) allProposersHaveSeen(r *replica.Record, horizon uint64) bool {
-	return e != nil && e.hasShown && e.shown == answerFingerprint(r, horizon)
+	return e != nil && e.sameSentToAll && e.sentFingerprint == answerFingerprint(r, horizon)
 }
 
 // answerFingerprint identifies an owner's answer for a key, usually by the record's dot. An absent record is
@@ -271,9 +271,9 @@ func answerFingerprint(r *replica.Record, horizon uint64) vclock.Dot {
 // isRangePromiseObsolete is like isPromiseObsolete, for a ballot that counts as promised for a whole token range in
 // place of forgotten promises.
 //
-// It also returns true for a newer causal record whose history contains no ballot. Otherwise every causal write
-// after a recovery or partition move would need Paxos. Records with a tombstone get no such exemption, because a
-// forgotten ballot could re-propose the deleted value.
+// Unlike isPromiseObsolete, it returns true for a newer causal record whose history contains no ballot. Otherwise
+// every causal write after a recovery or partition move would need Paxos. Records with a tombstone get no such
+// exemption, because a forgotten ballot could re-propose the deleted value.
 func isRangePromiseObsolete(rangePromise uint64, r *replica.Record, horizon uint64) bool {
 	if !r.Causal || r.Dot.Stamp <= rangePromise || rangePromise <= horizon {
 		return isPromiseObsolete(rangePromise, r, horizon)
@@ -305,7 +305,7 @@ func isPromiseObsolete(ballot uint64, r *replica.Record, horizon uint64) bool {
 func (a *Acceptor) ReleasePrepare(now time.Time, p *Prepare) {
 	first, mu := a.lockShard(p.Token)
 	if invariants.Enabled {
-		a.dropGhostPromisesLocked(p.Token, func(promise ghostPromise, id uint64) bool { return promise.key == p.Key && id == p.ID })
+		a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, id uint64) bool { return promise.key == p.Key && id == p.ID })
 	}
 	var decisions []prepareDecision
 	if e := first.find(p.Key); e != nil && e.ballot == p.Ballot && e.prepareID == p.ID {
@@ -335,12 +335,12 @@ func (a *Acceptor) RaiseRangePromise(lo, hi, stamp uint64) {
 }
 
 // NoteOwnRangePromise records that this owner itself may have promised ballots up to stamp and then forgotten them.
-// Range promises above stamp only represent other owners' promises. Those are less of a risk, because this owner
-// copied the other owners' data, including the records of those ballots, before adopting them.
-func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.ownRangePromise, stamp) }
+// Range promises above stamp only represent other owners' promises. This owner raises them only after it has copied
+// the other owners' data, including the records of those ballots.
+func (a *Acceptor) NoteOwnRangePromise(stamp uint64) { storeMax(&a.maxLostPromise, stamp) }
 
 // OwnRangePromise returns the highest timestamp passed to NoteOwnRangePromise.
-func (a *Acceptor) OwnRangePromise() uint64 { return a.ownRangePromise.Load() }
+func (a *Acceptor) OwnRangePromise() uint64 { return a.maxLostPromise.Load() }
 
 // ForgottenBallotMayUndo reports whether a forgotten ballot may have been promised before r arrived, and may replace r with
 // an older value. See TestSimForgottenBallot:
@@ -431,7 +431,7 @@ func (a *Acceptor) LeaseEndSignal(token uint64, key []byte, now func() time.Time
 
 // ForgetCount returns how often ForgetPromises was called. Load it before reading a record, and pass it to
 // DoubtsAboutRecord, which then detects promises that were dropped during the read.
-func (a *Acceptor) ForgetCount() uint64 { return a.forgetCount.Load() }
+func (a *Acceptor) ForgetCount() uint64 { return a.sweepCount.Load() }
 
 // Doubts lists the reasons why a ballot might still undo an owner's answer to a read.
 type Doubts struct {
@@ -454,10 +454,10 @@ type Doubts struct {
 func (d Doubts) Any() bool { return d != Doubts{} }
 
 // DoubtsAboutRecord returns the reasons why a ballot might undo r, the record that was just read for key. horizon
-// is the tombstone GC horizon of that read, and forgetCount is the result of ForgetCount before the read.
-func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
+// is the tombstone GC horizon of that read, and sweepCount is the result of ForgetCount before the read.
+func (a *Acceptor) DoubtsAboutRecord(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64, now func() time.Time) (d Doubts) {
 	if a.AllPromisesBelow(horizon + 1) {
-		return Doubts{PromiseDropped: forgetCount != a.forgetCount.Load()}
+		return Doubts{PromiseDropped: sweepCount != a.sweepCount.Load()}
 	}
 	if a.ranges[rangeIndex(token)].entries.Load() > 0 {
 		first, mu := a.lockShard(token)
@@ -472,7 +472,7 @@ func (a *Acceptor) DoubtsAboutRecord(forgetCount, token uint64, key []byte, r *r
 	}
 	d.UnderRangePromise = !isRangePromiseObsolete(a.RangePromise(token), r, horizon)
 	d.Missed = d.UnderRangePromise && a.ForgottenBallotMayUndo(token, r, horizon)
-	d.PromiseDropped = forgetCount != a.forgetCount.Load()
+	d.PromiseDropped = sweepCount != a.sweepCount.Load()
 	return d
 }
 
@@ -561,9 +561,9 @@ func (a *Acceptor) Promises() []Promise {
 }
 
 // AnsweredPromises returns the promises above a timestamp for which the key's record has already been read.
-func (a *Acceptor) AnsweredPromises(above uint64) (all []Promise) {
+func (a *Acceptor) AnsweredPromises(aboveBallot uint64) (all []Promise) {
 	a.forEachEntry(func(token uint64, e *promiseEntry) {
-		if e.prevBallot > above || (e.ballot > above && !e.readPending) {
+		if e.prevBallot > aboveBallot || (e.ballot > aboveBallot && !e.readPending) {
 			all = append(all, Promise{e.key, token, e.ballot})
 		}
 	})
@@ -583,7 +583,7 @@ func (p Promise) IsObsolete(r *replica.Record, horizon uint64) bool {
 // obsolete. Otherwise such a write could get a vote that its promise forbids. Lower writes that arrive later are
 // rejected because of the stored record.
 func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
-	a.forgetCount.Add(1)
+	a.sweepCount.Add(1)
 	for _, p := range promises {
 		first, mu := a.lockShard(p.Token)
 		e := first.find(p.Key)
@@ -592,7 +592,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 			a.endLeaseLocked(now, e)
 			a.removeEntryLocked(first, p.Token, e)
 			if invariants.Enabled && a.RangePromise(p.Token) < p.Ballot { // The promise is obsolete.
-				a.dropGhostPromisesLocked(p.Token, func(promise ghostPromise, _ uint64) bool { return promise.key == p.Key })
+				a.dropAuditedPromisesLocked(p.Token, func(promise auditedPromise, _ uint64) bool { return promise.key == p.Key })
 			}
 		}
 		mu.Unlock()
@@ -600,7 +600,7 @@ func (a *Acceptor) ForgetPromises(now time.Time, promises []Promise) {
 }
 
 func (a *Acceptor) removeEntryLocked(first *promiseEntry, token uint64, e *promiseEntry) {
-	entries := a.shards[token>>(64-lockBits)].entries
+	entries := a.shards[token>>(64-shardBits)].entries
 	switch {
 	case first != e:
 		for first.next != e {

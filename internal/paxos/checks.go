@@ -10,9 +10,9 @@ import (
 // An owner remembers votes and promises only approximately. These assertions compare what it remembers with the
 // ghost state, an exact record that only simulations keep. Callers test invariants.Enabled first.
 
-// A ghostWriteKey is the map key under which simulations record, for assertions, that a write was added to a
+// A auditedWriteKey is the map key under which simulations record, for assertions, that a write was added to a
 // writeHistory or to recentVotes.
-type ghostWriteKey struct {
+type auditedWriteKey struct {
 	container any
 	token     uint64
 	dot       vclock.Dot
@@ -20,14 +20,14 @@ type ghostWriteKey struct {
 
 func recordWriteForAssertions(container any, token uint64, d vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		ghost.Note(ghostWriteKey{container, token, d})
+		ghost.Note(auditedWriteKey{container, token, d})
 	}
 }
 
 // checkLookup asserts that a definite result of lookup matches the exact history that simulations keep.
 func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status ParentStatus) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil && status != Untraced {
-		noted := ghost.Has(ghostWriteKey{h, token, d})
+		noted := ghost.Has(auditedWriteKey{h, token, d})
 		invariants.Check(noted == (status == Used), "plain-once", "the traces tell the use %d of %v, but noted is %t", status, d, noted)
 	}
 }
@@ -35,34 +35,34 @@ func (h *writeHistory) checkLookup(token uint64, d vclock.Dot, status ParentStat
 // checkVoteWasCast asserts that the owner really cast a vote that it remembers.
 func (v *recentVotes) checkVoteWasCast(token uint64, d vclock.Dot) {
 	if ghost := invariants.CurrentGhostState(); ghost != nil {
-		invariants.Check(ghost.Has(ghostWriteKey{v, token, d}), "plain-once", "remembers a vote for %v that it has not given", d)
+		invariants.Check(ghost.Has(auditedWriteKey{v, token, d}), "plain-once", "remembers a vote for %v that it has not given", d)
 	}
 }
 
-// A ghostPromisesKey is the map key under which simulations record, for assertions, the promises that an owner must
+// A auditedPromisesKey is the map key under which simulations record, for assertions, the promises that an owner must
 // still honour for one token.
-type ghostPromisesKey struct {
+type auditedPromisesKey struct {
 	owner *Acceptor
 	token uint64
 }
 
-// A ghostPromise identifies a promise that was sent to a proposer. Simulations map it to the ID of the prepare, for
+// A auditedPromise identifies a promise that was sent to a proposer. Simulations map it to the ID of the prepare, for
 // assertions.
-type ghostPromise struct {
+type auditedPromise struct {
 	key    string
 	ballot uint64
 }
 
-// ghostPromises returns a copy of the simulation's exact record of the promises for token, or nil outside a
+// promisesForAssertions returns a copy of the simulation's exact record of the promises for token, or nil outside a
 // simulation.
-func (a *Acceptor) ghostPromises(token uint64) map[ghostPromise]uint64 {
+func (a *Acceptor) promisesForAssertions(token uint64) map[auditedPromise]uint64 {
 	ghost := invariants.CurrentGhostState()
 	if ghost == nil {
 		return nil
 	}
-	promises := map[ghostPromise]uint64{}
-	if kept, ok := ghost.Load(ghostPromisesKey{a, token}); ok {
-		maps.Copy(promises, kept.(map[ghostPromise]uint64))
+	promises := map[auditedPromise]uint64{}
+	if kept, ok := ghost.Load(auditedPromisesKey{a, token}); ok {
+		maps.Copy(promises, kept.(map[auditedPromise]uint64))
 	}
 	return promises
 }
@@ -70,28 +70,28 @@ func (a *Acceptor) ghostPromises(token uint64) map[ghostPromise]uint64 {
 // checkPromiseLocked asserts that p's ballot was not already promised to another proposer. The shard must be
 // locked.
 func (a *Acceptor) checkPromiseLocked(p *Prepare) {
-	promises := a.ghostPromises(p.Token)
+	promises := a.promisesForAssertions(p.Token)
 	if promises == nil {
 		return
 	}
-	id, taken := promises[ghostPromise{p.Key, p.Ballot}]
+	id, taken := promises[auditedPromise{p.Key, p.Ballot}]
 	invariants.Check(!taken || id == p.ID, "prepare", "promises the ballot %d of %q to a second proposer", p.Ballot, p.Key)
-	promises[ghostPromise{p.Key, p.Ballot}] = p.ID
-	invariants.CurrentGhostState().Store(ghostPromisesKey{a, p.Token}, promises)
+	promises[auditedPromise{p.Key, p.Ballot}] = p.ID
+	invariants.CurrentGhostState().Store(auditedPromisesKey{a, p.Token}, promises)
 }
 
-// dropGhostPromisesLocked removes the promises for which shouldDrop returns true from the simulation's exact
+// dropAuditedPromisesLocked removes the promises for which shouldDrop returns true from the simulation's exact
 // record. The shard must be locked.
-func (a *Acceptor) dropGhostPromisesLocked(token uint64, shouldDrop func(p ghostPromise, id uint64) bool) {
-	if promises := a.ghostPromises(token); promises != nil {
+func (a *Acceptor) dropAuditedPromisesLocked(token uint64, shouldDrop func(p auditedPromise, id uint64) bool) {
+	if promises := a.promisesForAssertions(token); promises != nil {
 		maps.DeleteFunc(promises, shouldDrop)
-		invariants.CurrentGhostState().Store(ghostPromisesKey{a, token}, promises)
+		invariants.CurrentGhostState().Store(auditedPromisesKey{a, token}, promises)
 	}
 }
 
 // checkVote asserts that a first vote for the write d breaks no promise. This catches a promise that was wrongly
 // released or forgotten.
-func checkVote(d vclock.Dot, promises map[ghostPromise]uint64) {
+func checkVote(d vclock.Dot, promises map[auditedPromise]uint64) {
 	for p := range promises {
 		invariants.Check(!d.Less(Dot(p.ballot)), "vote-when-visible", "votes for %v, but has promised %d for %q", d, p.ballot, p.key)
 	}

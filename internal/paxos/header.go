@@ -19,8 +19,8 @@ func Dot(ballot uint64) vclock.Dot { return vclock.Dot{Stamp: ballot, Actor: vcl
 const stampsPerBallot = 128
 
 // BallotAbove returns the lowest ballot above stamp, advanced by skip further ballots.
-func BallotAbove(stamp, skip uint64) uint64 {
-	return (stamp/stampsPerBallot + 1 + skip) * stampsPerBallot
+func BallotAbove(stamp, ballotsToSkip uint64) uint64 {
+	return (stamp/stampsPerBallot + 1 + ballotsToSkip) * stampsPerBallot
 }
 
 // deleteDeadline is the expiry time that marks a delete written through Paxos. A real tombstone cannot carry a
@@ -61,8 +61,9 @@ type Header struct {
 	Expiry bool
 }
 
-// A Receipt is an entry in a value's Header. It tells the proposer Node that its write under Ballot took effect. An
-// entry with Node 0 is a placeholder, which preserves the version of a causal record when it is re-proposed.
+// A Receipt is an entry in a value's Header. It tells the proposer identified by Node that its write under Ballot
+// took effect. An entry with Node 0 is a placeholder, which preserves the version of a causal record when it is
+// re-proposed.
 type Receipt struct{ Node, Ballot uint64 }
 
 const (
@@ -186,7 +187,7 @@ func VersionOf(set vclock.Set) vclock.Version {
 		return vclock.Version{Past: set.History}
 	}
 	var buf receiptBuffer
-	receipts := decodeHeaderInto(buf[:], &set.Siblings[strongSiblingIndex(set)]).Receipts
+	receipts := decodeHeaderInto(buf[:], &set.Siblings[paxosSiblingIndex(set)]).Receipts
 	var last vclock.Dot
 	if len(receipts) > 0 {
 		last = Dot(receipts[len(receipts)-1].Ballot)
@@ -202,34 +203,34 @@ func VersionOf(set vclock.Set) vclock.Version {
 	return vclock.Version{Past: past}
 }
 
-// strongSiblingIndex returns the index of the first sibling that was written through Paxos, or -1. All such
+// paxosSiblingIndex returns the index of the first sibling that was written through Paxos, or -1. All such
 // siblings come from one ballot and have the same Header.Receipts, because a ballot's record supersedes all lower
 // ballots.
-func strongSiblingIndex(set vclock.Set) int {
+func paxosSiblingIndex(set vclock.Set) int {
 	return slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 }
 
 // hasHeader reports whether set has a sibling that was written under a ballot and carries a Header.
 func hasHeader(set vclock.Set) bool {
-	i := strongSiblingIndex(set)
+	i := paxosSiblingIndex(set)
 	return i >= 0 && headerLen(&set.Siblings[i]) > 0
 }
 
 // HasProposedValue reports whether r holds a value that was sent under a ballot. Such a value may not have been
 // chosen.
 func HasProposedValue(r *replica.Record) bool {
-	_, found := strongSiblingOf(r)
+	_, found := paxosSiblingOf(r)
 	return found
 }
 
-// strongSiblingOf returns the first sibling of r that was written through Paxos. found is false if there is none or
+// paxosSiblingOf returns the first sibling of r that was written through Paxos. found is false if there is none or
 // r is corrupt.
-func strongSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
+func paxosSiblingOf(r *replica.Record) (s vclock.Sibling, found bool) {
 	if !r.Causal {
 		return vclock.Sibling{Dot: r.Dot, Tombstone: r.Tombstone, Deadline: r.Deadline, Value: r.Value}, r.Dot.Strong()
 	}
 	set, _ := vclock.DecodeSet(r.Value)
-	if i := strongSiblingIndex(set); i >= 0 {
+	if i := paxosSiblingIndex(set); i >= 0 {
 		return set.Siblings[i], true
 	}
 	return vclock.Sibling{}, false
@@ -247,7 +248,7 @@ func AddsNoValue(set vclock.Set) bool {
 // WithoutSeenNoOps removes the re-proposed copies of the values that the version seen includes. A causal write that
 // replaces a value must also replace these copies, although Paxos has given them new dots.
 func WithoutSeenNoOps(set vclock.Set, seen vclock.Version) vclock.Set {
-	if strongSiblingIndex(set) >= 0 && defences.SeenSeals {
+	if paxosSiblingIndex(set) >= 0 && defences.SeenSeals {
 		set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return isReproposalCoveredBy(s, seen) })
 	}
 	return set

@@ -78,7 +78,7 @@ func (f *PrepareResult) inheritedHeader() Header { return f.inheritedHeaderInto(
 
 // inheritedHeaderInto is like inheritedHeader, but stores the receipts in buf if they fit.
 func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
-	i := strongSiblingIndex(f.Set)
+	i := paxosSiblingIndex(f.Set)
 	switch {
 	case len(f.Siblings) == 0:
 		// The key has no record. Start the list of applied writes at the tombstone GC horizon, because older writes
@@ -89,15 +89,16 @@ func (f *PrepareResult) inheritedHeaderInto(buf []Receipt) Header {
 		return Header{Receipts: buf[:0], Since: f.Max(), SincePlain: f.IsPlain()}
 	}
 	h := decodeHeaderInto(buf, &f.Siblings[i])
-	// Look for a visible sibling that was not written through Paxos. Ignore a last-writer-wins write that the
-	// ballot missed, if it needed a majority (see late.go) or is a delete. Nobody reads such a write.
+	// Look for a visible sibling that was not written through Paxos. Ignore a last-writer-wins write that the ballot
+	// missed, if that write needed a majority (see late.go) or is a delete. Nobody reads such a write or builds on
+	// it.
 	isVisibleWithoutBallot := func(s vclock.Sibling) bool {
 		lateDelete := s.Tombstone && s.Dot == f.Floor && s.Dot.Less(h.Version)
 		return !s.Dot.Strong() && !lateDelete && !isLateWrite(f.History, s)
 	}
 	if slices.ContainsFunc(f.Siblings, isVisibleWithoutBallot) {
-		// Mark the list of applied writes as incomplete by raising Since. A sibling written outside Paxos may
-		// derive from Paxos writes that are not listed, and their proposers must not conclude that they were lost.
+		// Mark the list of applied writes as incomplete by raising Since. A sibling written outside Paxos may derive
+		// from Paxos writes that are not listed, and their proposers must not conclude that those writes were lost.
 		h.Since = f.Max()
 		h.SincePlain = false
 		h.Expiry = false
@@ -251,11 +252,11 @@ func (f *PrepareResult) MayHaveReplacedCausalWrite(d vclock.Dot) bool {
 // history. If the result is Overwritten, only the owners know whether d was ever visible: see ParentStatus.
 //
 // An unseen write can be ordered just before a last-writer-wins write that replaced it. It cannot be ordered before
-// a strong or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased
-// the header.
+// a Paxos or causal write, which depends on what it read. So the outcome is Unknown if causal writes have erased the
+// header.
 func (f *PrepareResult) OutcomeOfPlainWrite(d vclock.Dot) Outcome {
 	var h Header
-	i := strongSiblingIndex(f.Set)
+	i := paxosSiblingIndex(f.Set)
 	if i >= 0 {
 		h = decodeHeader(&f.Siblings[i])
 	}

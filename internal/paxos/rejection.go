@@ -17,7 +17,7 @@ import (
 
 // A write can reach an owner after it has already taken effect through other owners and been replaced. Its
 // coordinator must not repeat it then. A later last-writer-wins write erases the header that would prove this, so
-// each owner remembers for a while which last-writer-wins writes were visible or were the parent of a Paxos write
+// each owner remembers for a while which last-writer-wins writes were visible or were read by a Paxos write
 // (rule: plain-once).
 
 // A ParentStatus says whether a rejected write was ever visible at an owner. A write also counts as visible if it
@@ -146,7 +146,7 @@ func (a *Acceptor) hasVoted(token uint64, d vclock.Dot) bool {
 
 // ParentWriteOf returns the dot of the last-writer-wins write from which the Paxos writes in r started, or zero.
 func ParentWriteOf(r *replica.Record) vclock.Dot {
-	s, found := strongSiblingOf(r)
+	s, found := paxosSiblingOf(r)
 	if h := decodeHeaderWithoutReceipts(&s); found && h.SincePlain {
 		return h.Since
 	}
@@ -155,7 +155,7 @@ func ParentWriteOf(r *replica.Record) vclock.Dot {
 
 // ProposedSiblingDot returns the dot of the first sibling of r that was written through Paxos, or zero.
 func ProposedSiblingDot(r *replica.Record) vclock.Dot {
-	if s, found := strongSiblingOf(r); found {
+	if s, found := paxosSiblingOf(r); found {
 		return s.Dot
 	}
 	return vclock.Dot{}
@@ -192,11 +192,11 @@ func (a *Acceptor) NoteRepairedWrite(token uint64, d vclock.Dot) {
 // if d is strong, or if a ballot above d was promised or stored. This holds even after a later last-writer-wins
 // write, since the ballot may have seen d.
 func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() time.Time) vclock.Dot {
-	var ghostPromises map[ghostPromise]uint64
+	var promisesBeforeVote map[auditedPromise]uint64
 	if invariants.Enabled {
 		// Copy the promises for the assertion before calling Vote. Vote may promise a waiting ballot, which sees
 		// this write and so does not conflict with it.
-		ghostPromises = a.ghostPromises(token)
+		promisesBeforeVote = a.promisesForAssertions(token)
 	}
 	promise := a.Vote(token, d, now)
 	if !defences.Votes {
@@ -205,7 +205,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	unopposed := promise == 0 && newer.IsZero()
 	if unopposed {
 		if invariants.Enabled {
-			checkVote(d, ghostPromises)
+			checkVote(d, promisesBeforeVote)
 		}
 		a.votes.add(token, d)
 		return vclock.Dot{}
@@ -213,15 +213,15 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	if forgotten := a.ranges[rangeIndex(token)].maxForgotten.Load(); forgotten > d.Stamp {
 		promise = max(promise, forgotten)
 	}
-	facts := rejectionFacts{
-		underBallot:      d.Strong(),
-		superseded:       !newer.IsZero(),
-		newerMayBeCausal: !newer.IsZero() && !newer.Strong() && RetryClassOf(newer) == LowLevel,
-		metBallot:        promise != 0 || newer.Strong(),
-		mayHaveForgotten: d.Stamp <= max(a.RangePromise(token), a.restartStamp.Load()),
-		voted:            a.votes.has(token, d),
-		asParent:         a.parentWrites.lookup(token, d),
-		asRepair:         a.repairedWrites.lookup(token, d),
+	facts := writeConflict{
+		isPaxosWrite:      d.Strong(),
+		superseded:        !newer.IsZero(),
+		newerMayBeCausal:  !newer.IsZero() && !newer.Strong() && RetryClassOf(newer) == LowLevel,
+		hasHigherBallot:   promise != 0 || newer.Strong(),
+		mayHaveForgotten:  d.Stamp <= max(a.RangePromise(token), a.restartStamp.Load()),
+		voted:             a.votes.has(token, d),
+		seenByPaxos:       a.parentWrites.lookup(token, d),
+		seenThroughRepair: a.repairedWrites.lookup(token, d),
 	}
 	answer, status := facts.chooseResponse()
 	switch answer {
@@ -234,7 +234,7 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 	return rejectionWithStatus(max(promise, newer.Stamp), status)
 }
 
-// rejectionFacts is what an owner knows about a write that conflicts with a promise or a newer write. The owner's
+// writeConflict is what an owner knows about a write that conflicts with a promise or a newer write. The owner's
 // rejection names either a ballot, with a ParentStatus, or the newer write:
 //
 //	sent under a ballot? --yes--> name a ballot: SupersededUnseen, or Unused
@@ -248,23 +248,23 @@ func (a *Acceptor) VoteOrReject(token uint64, d, newer vclock.Dot, now func() ti
 //	any ballot above it? ---no--> name the newer write
 //	  | yes
 //	name a ballot: Unused, or Untraced if the owner may have forgotten
-type rejectionFacts struct {
-	underBallot      bool // the write is a ballot's record
+type writeConflict struct {
+	isPaxosWrite     bool // the write is a ballot's record
 	superseded       bool // the owner holds a newer write
 	newerMayBeCausal bool // the newer write may be causal, which leaves the record visible
-	metBallot        bool // the owner has promised or stored a ballot above the write
+	hasHigherBallot  bool // the owner has promised or stored a ballot above the write
 	mayHaveForgotten bool // the owner may have lost its history since the write began
 	voted            bool // the owner remembers voting for the write
-	// asParent says whether a Paxos write has read the rejected write. asRepair says whether the rejected write
+	// seenByPaxos says whether a Paxos write has read the rejected write. seenThroughRepair says whether the rejected write
 	// arrived earlier by repair.
-	asParent, asRepair ParentStatus
+	seenByPaxos, seenThroughRepair ParentStatus
 }
 
-// A responseKind says how an owner answers a conflicting write.
-type responseKind uint8
+// A conflictResponse says how an owner answers a conflicting write.
+type conflictResponse uint8
 
 const (
-	repeatVote responseKind = iota
+	repeatVote conflictResponse = iota
 	rejectWithWrite
 	rejectWithBallot // also carries a ParentStatus
 )
@@ -278,43 +278,43 @@ const (
 //  3. The delete reaches B and C, which reject it. Made again under a new dot, it would remove the waiter's lock.
 //
 // So B and C answer Used. TestObjectionDecision has a row for each case below.
-func (f rejectionFacts) chooseResponse() (responseKind, ParentStatus) {
-	if f.underBallot {
+func (f writeConflict) chooseResponse() (conflictResponse, ParentStatus) {
+	if f.isPaxosWrite {
 		// A Paxos proposer learns its outcome from the value's Header. It only needs to be told if its record was
 		// certainly never visible here.
-		neverSeen := !f.metBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.asRepair == Unused
+		neverSeen := !f.hasHigherBallot && !f.newerMayBeCausal && !f.mayHaveForgotten && f.seenThroughRepair == Unused
 		if neverSeen {
 			return rejectWithBallot, SupersededUnseen
 		}
 		return rejectWithBallot, Unused
 	}
-	builtOn := f.superseded && f.voted && f.asParent != Unused
+	builtOn := f.superseded && f.voted && f.seenByPaxos != Unused
 	switch {
 	case builtOn:
 		// The coordinator has resent the write to learn its outcome. Answer Used, because repeating the vote would
 		// not reveal that a Paxos write may have read it.
 		return rejectWithBallot, Used
-	case f.voted, f.asRepair == Used:
+	case f.voted, f.seenThroughRepair == Used:
 		// The write had no conflict when it first arrived, so the owner's vote still stands.
 		return repeatVote, Unused
 	case !f.superseded:
 		// Only a promised ballot conflicts. Report the write as visible: it is the newest record here, and reads
 		// can return it if the promise is withdrawn.
 		return rejectWithBallot, Used
-	case f.asParent == Used:
+	case f.seenByPaxos == Used:
 		// A Paxos write read this write at another owner, and arrived here first.
 		return rejectWithBallot, Used
 	case f.mayHaveForgotten:
 		// The owner may have seen the write before it restarted.
 		return rejectWithBallot, Untraced
-	case !f.metBallot:
+	case !f.hasHigherBallot:
 		// Only a newer last-writer-wins write conflicts, so the coordinator may retry with a higher timestamp.
 		return rejectWithWrite, Unused
-	case f.asRepair == Untraced: // A read may have seen the write here.
+	case f.seenThroughRepair == Untraced: // A read may have seen the write here.
 		return rejectWithBallot, Untraced
 	}
 	// Report the write as never visible, or as unknown if the fixed-size history may have dropped it.
-	return rejectWithBallot, f.asParent
+	return rejectWithBallot, f.seenByPaxos
 }
 
 // MayRejectWrite reports whether this owner may have rejected, or may yet reject, the superseded last-writer-wins

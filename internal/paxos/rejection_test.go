@@ -86,23 +86,23 @@ func TestTracesTellWritesOfOneStampApart(t *testing.T) {
 
 func TestObjectionDecision(t *testing.T) {
 	for name, c := range map[string]struct {
-		facts  rejectionFacts
-		answer responseKind
+		facts  writeConflict
+		answer conflictResponse
 		use    ParentStatus
 	}{
-		"a put came first":                {rejectionFacts{superseded: true}, rejectWithWrite, Unused},
-		"an Update came first":            {rejectionFacts{superseded: true, metBallot: true}, rejectWithBallot, Unused},
-		"only a promise came first":       {rejectionFacts{metBallot: true}, rejectWithBallot, Used},
-		"the write comes again":           {rejectionFacts{superseded: true, metBallot: true, voted: true}, repeatVote, Unused},
-		"after a read has brought it":     {rejectionFacts{superseded: true, asRepair: Used}, repeatVote, Unused},
-		"after an Update was built on it": {rejectionFacts{superseded: true, voted: true, asParent: Used}, rejectWithBallot, Used},
-		"that Update came before it":      {rejectionFacts{superseded: true, asParent: Used}, rejectWithBallot, Used},
-		"the owner has crashed since":     {rejectionFacts{superseded: true, metBallot: true, mayHaveForgotten: true}, rejectWithBallot, Untraced},
-		"other bases have its slots":      {rejectionFacts{superseded: true, metBallot: true, asParent: Untraced}, rejectWithBallot, Untraced},
-		"other copies have its slots":     {rejectionFacts{superseded: true, metBallot: true, asRepair: Untraced}, rejectWithBallot, Untraced},
-		"a put has overtaken a ballot":    {rejectionFacts{underBallot: true, superseded: true}, rejectWithBallot, SupersededUnseen},
-		"which repair had brought":        {rejectionFacts{underBallot: true, superseded: true, asRepair: Used}, rejectWithBallot, Unused},
-		"a ballot is outbid":              {rejectionFacts{underBallot: true, metBallot: true, voted: true}, rejectWithBallot, Unused},
+		"a put came first":                {writeConflict{superseded: true}, rejectWithWrite, Unused},
+		"an Update came first":            {writeConflict{superseded: true, hasHigherBallot: true}, rejectWithBallot, Unused},
+		"only a promise came first":       {writeConflict{hasHigherBallot: true}, rejectWithBallot, Used},
+		"the write comes again":           {writeConflict{superseded: true, hasHigherBallot: true, voted: true}, repeatVote, Unused},
+		"after a read has brought it":     {writeConflict{superseded: true, seenThroughRepair: Used}, repeatVote, Unused},
+		"after an Update was built on it": {writeConflict{superseded: true, voted: true, seenByPaxos: Used}, rejectWithBallot, Used},
+		"that Update came before it":      {writeConflict{superseded: true, seenByPaxos: Used}, rejectWithBallot, Used},
+		"the owner has crashed since":     {writeConflict{superseded: true, hasHigherBallot: true, mayHaveForgotten: true}, rejectWithBallot, Untraced},
+		"other bases have its slots":      {writeConflict{superseded: true, hasHigherBallot: true, seenByPaxos: Untraced}, rejectWithBallot, Untraced},
+		"other copies have its slots":     {writeConflict{superseded: true, hasHigherBallot: true, seenThroughRepair: Untraced}, rejectWithBallot, Untraced},
+		"a put has overtaken a ballot":    {writeConflict{isPaxosWrite: true, superseded: true}, rejectWithBallot, SupersededUnseen},
+		"which repair had brought":        {writeConflict{isPaxosWrite: true, superseded: true, seenThroughRepair: Used}, rejectWithBallot, Unused},
+		"a ballot is outbid":              {writeConflict{isPaxosWrite: true, hasHigherBallot: true, voted: true}, rejectWithBallot, Unused},
 	} {
 		answer, use := c.facts.chooseResponse()
 		require.Equal(t, c.answer, answer, name)

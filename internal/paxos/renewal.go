@@ -10,11 +10,11 @@ func Fingerprint(r *replica.Record) vclock.Dot { return answerFingerprint(r, 0) 
 
 // BallotMayRenewExpired reports whether an unfinished ballot may have read the key before it expired, and could
 // still replace the expired record r (rule: read-expiry). See DoubtsAboutRecord for the arguments.
-func (a *Acceptor) BallotMayRenewExpired(forgetCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
+func (a *Acceptor) BallotMayRenewExpired(sweepCount, token uint64, key []byte, r *replica.Record, horizon uint64) bool {
 	first, mu := a.lockShard(token)
 	e := first.find(string(key))
 	isOpen := e != nil && !isPromiseObsolete(e.ballot, r, horizon)
-	foundExpired := e.allProposersHaveSeen(r, horizon) && e.shownExpired
+	foundExpired := e.allProposersHaveSeen(r, horizon) && e.sentAsExpired
 	mu.Unlock()
 	if isOpen && !foundExpired {
 		return true
@@ -26,5 +26,5 @@ func (a *Acceptor) BallotMayRenewExpired(forgetCount, token uint64, key []byte, 
 	if !HasProposedValue(r) {
 		rangePromise = min(rangePromise, a.OwnRangePromise())
 	}
-	return !isRangePromiseObsolete(rangePromise, r, horizon) || forgetCount != a.forgetCount.Load()
+	return !isRangePromiseObsolete(rangePromise, r, horizon) || sweepCount != a.sweepCount.Load()
 }

@@ -25,7 +25,7 @@ func WithoutReplacedNoOps(incoming, own replica.Record) (merged replica.Record, 
 		return merged, false
 	}
 	set := vclock.Join(theirs, ours)
-	left := slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return hasReplacedReproposedValue(ours, s, theirs) })
+	left := slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool { return wasReplacedDuringReproposal(ours, s, theirs) })
 	if len(left) == len(set.Siblings) {
 		return merged, false
 	}
@@ -52,7 +52,7 @@ func isReproposedValue(s vclock.Sibling) bool {
 	return end == headerBytes || binary.LittleEndian.Uint64(s.Value[end-8:]) != s.Dot.Stamp
 }
 
-// hasReplacedReproposedValue reports whether a causal write in own has certainly replaced the value of noOp, a sibling of
+// wasReplacedDuringReproposal reports whether a causal write in own has certainly replaced the value of noOp, a sibling of
 // incoming. The race is as follows (see TestSimTraps):
 //
 //  1. All owners hold a value with the dot 10. C is cut off.
@@ -63,7 +63,7 @@ func isReproposedValue(s vclock.Sibling) bool {
 // C's record proves the replacement: its history has the value's version, the value is gone, and a newer write is there.
 // But a ballot that has lost may have removed the value as well, and then the no-op is its only copy. The result is false
 // wherever that may be so. TestWithoutReplaced has a row for each such case.
-func hasReplacedReproposedValue(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
+func wasReplacedDuringReproposal(own vclock.Set, noOp vclock.Sibling, incoming vclock.Set) bool {
 	if !isReproposedValue(noOp) || own.Contains(noOp.Dot) {
 		return false
 	}
@@ -83,9 +83,9 @@ func hasReplacedReproposedValue(own vclock.Set, noOp vclock.Sibling, incoming vc
 	if !sameBallots || belowFloor || !own.Contains(h.Version) {
 		return false
 	}
-	// Look for the replacing write: a newer sibling that was not itself re-proposed. Give up if that sibling might
-	// not last. It might not if it comes from a ballot, which may have failed, or if it is older than noOp, so that
-	// a failed ballot could still erase it.
+	// Any newer sibling that was not itself re-proposed may be the replacing write. Give up if such a sibling comes
+	// from a ballot, which may have failed. Also give up if it is older than noOp, because a failed ballot could
+	// then still erase it.
 	replaced := false
 	for _, s := range own.Siblings {
 		switch d := VisibleSibling(s).Dot; {
@@ -112,7 +112,7 @@ func hasProposedVersion(set vclock.Set, d vclock.Dot) bool {
 // and survive at others (rule: missed-ballot).
 func HasMissedBallot(own, theirs vclock.Set) bool {
 	ballot := highestBallot(theirs.History)
-	if i := strongSiblingIndex(theirs); i >= 0 {
+	if i := paxosSiblingIndex(theirs); i >= 0 {
 		// Also check the sibling's own ballot, because the version vector has no entries older than History.Floor.
 		ballot = max(ballot, theirs.Siblings[i].Dot.Stamp)
 	}

@@ -52,7 +52,7 @@ func (s *search) traced(w *world, a *Acceptor, r *replica.Record) (calls uint16)
 		}
 	}
 	set, _ := r.Set()
-	first, second := a.parentWrites.slots(hashWrite(token, decodeHeader(&set.Siblings[strongSiblingIndex(set)]).Since))
+	first, second := a.parentWrites.slots(hashWrite(token, decodeHeader(&set.Siblings[paxosSiblingIndex(set)]).Since))
 	*first, *second = writeHistorySlot{}, writeHistorySlot{}
 	return calls
 }

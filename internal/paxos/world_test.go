@@ -130,20 +130,20 @@ func (s *search) with(o *owner, act func(a *Acceptor)) {
 	a, p := &s.acceptor, s.promises.values[o.promises]
 	a.ranges[0].promise.Store(p.blanket)
 	a.maxRangePromise.Store(p.blanket)
-	a.ownRangePromise.Store(p.ownFloor)
+	a.maxLostPromise.Store(p.ownFloor)
 	if e := a.shards[0].entries[token]; e != nil {
 		a.removeEntryLocked(e, token, e)
 	}
 	if p.has {
 		e := a.addEntryLocked(nil, token, key)
-		e.ballot, e.prevBallot, e.prepareID, e.shown, e.hasShown = p.ballot, p.before, p.id, p.shown, p.hasShown
-		e.shownExpired = p.shownExpired
+		e.ballot, e.prevBallot, e.prepareID, e.sentFingerprint, e.sameSentToAll = p.ballot, p.before, p.id, p.shown, p.hasShown
+		e.sentAsExpired = p.shownExpired
 	}
 	act(a)
 	p = promises{blanket: a.RangePromise(token), ownFloor: a.OwnRangePromise()}
 	if e := a.shards[0].entries[token]; e != nil {
-		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.prevBallot, e.prepareID, e.shown, e.hasShown
-		p.shownExpired = e.shownExpired
+		p.has, p.ballot, p.before, p.id, p.shown, p.hasShown = true, e.ballot, e.prevBallot, e.prepareID, e.sentFingerprint, e.sameSentToAll
+		p.shownExpired = e.sentAsExpired
 	}
 	if !p.hasShown {
 		p.shown = vclock.Dot{}

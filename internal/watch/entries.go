@@ -21,16 +21,16 @@ type entry struct {
 	// readAt is the start time of the read that produced state, or 0 if the state came from the initial load.
 	readAt     instant
 	reportedAt instant
-	// listedIn is the serial number of the last scan that returned the key. It is used to find cached keys that an
+	// lastScanSerial is the serial number of the last scan that returned the key. It is used to find cached keys that an
 	// owner no longer has.
-	listedIn uint64
+	lastScanSerial uint64
 	// expiry is nil unless one of the key's values will expire.
 	expiry *expiryItem
-	// reports counts how often the key was marked dirty, which lets a read detect reports that arrived while it
+	// dirtyCount counts how often the key was marked dirty, which lets a read detect reports that arrived while it
 	// ran.
-	reports uint32
-	// weight is the number of bytes that the key's next read counts towards maxReadBytes.
-	weight uint16
+	dirtyCount uint32
+	// readCostBytes is the number of bytes that the key's next read counts towards maxReadBytes.
+	readCostBytes uint16
 	// queued is set while the key is in watchCache.readQueue or is being read.
 	queued bool
 }
@@ -60,18 +60,18 @@ func (e *entry) size() int64 {
 
 // An entrySet holds the entries of a watch cache. The zero value is an empty set.
 type entrySet struct {
-	listed tokenOrderedList[*entry]
+	inOrder tokenOrderedList[*entry]
 	// others holds the entries that are not in listed, in arrival order.
 	others []*entry
 	// byKey indexes the entries in others.
 	byKey map[string]*entry
 }
 
-func (es *entrySet) len() int { return len(es.listed.items) + len(es.others) }
+func (es *entrySet) len() int { return len(es.inOrder.items) + len(es.others) }
 
 // find returns the entry for key, or nil.
 func (es *entrySet) find(key string) *entry {
-	if e := es.listed.find(key); e != nil {
+	if e := es.inOrder.find(key); e != nil {
 		return *e
 	}
 	return es.byKey[key]
@@ -80,8 +80,8 @@ func (es *entrySet) find(key string) *entry {
 // add inserts the entry of a new key. listed is true if the key came from a scan, and thus in token order. Other
 // keys stay out of the sorted list, because one high token would prevent all later scanned keys from being
 // appended.
-func (es *entrySet) add(e *entry, listed bool) {
-	if listed && es.listed.add(e) {
+func (es *entrySet) add(e *entry, fromScan bool) {
+	if fromScan && es.inOrder.add(e) {
 		return
 	}
 	if es.byKey == nil {
@@ -92,11 +92,11 @@ func (es *entrySet) add(e *entry, listed bool) {
 }
 
 // all returns the entries in a new slice.
-func (es *entrySet) all() []*entry { return slices.Concat(es.listed.items, es.others) }
+func (es *entrySet) all() []*entry { return slices.Concat(es.inOrder.items, es.others) }
 
 // deleteFunc removes the entries for which drop returns true.
 func (es *entrySet) deleteFunc(drop func(*entry) bool) {
-	es.listed.deleteFunc(drop)
+	es.inOrder.deleteFunc(drop)
 	es.others = slices.DeleteFunc(es.others, func(e *entry) bool {
 		dropped := drop(e)
 		if dropped {
@@ -183,8 +183,8 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 		}
 		f := first.cache
 		e := first.entry
-		h.mu.expiring.set(f, e, 0)
-		if !defences.WatchRenewal && f.storeStateLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
+		h.mu.expiring.schedule(f, e, 0)
+		if !defences.WatchRenewal && f.applyReadResultLocked(e, ReadResult{e.state.Load().Value.Record, at}) {
 			f.announceChangesLocked(now)
 		}
 		// Backdate the expiry by the possible clock skew. A node with a faster clock may have seen the value expire
@@ -202,9 +202,9 @@ func (h *Hub) rereadExpiredLocked(now instant) time.Duration {
 	return tick
 }
 
-// set schedules the expiry of e, or cancels it if expires is 0. It reports whether e is now the first entry to
+// schedule schedules the expiry of e, or cancels it if expires is 0. It reports whether e is now the first entry to
 // expire.
-func (d *expiryHeap) set(f *watchCache, e *entry, expires int64) (first bool) {
+func (d *expiryHeap) schedule(f *watchCache, e *entry, expires int64) (expiresFirst bool) {
 	if e.expiry != nil {
 		heap.Remove(d, e.expiry.index)
 		e.expiry = nil

@@ -106,17 +106,17 @@ func (h *Hub) findOrAddCacheLocked(s cacheKey, now instant) *watchCache {
 	return f
 }
 
-// endLocked shuts the watch cache down and frees its memory. Any remaining watchers fail with err.
-func (wc *watchCache) endLocked(err error) {
+// closeLocked shuts the watch cache down and frees its memory. Any remaining watchers fail with err.
+func (wc *watchCache) closeLocked(err error) {
 	if wc.ended != nil {
 		return
 	}
 	h := wc.hub
 	for i := range wc.sources {
-		wc.sources[i].link.removeCacheLocked(wc)
+		wc.sources[i].link.unsubscribeLocked(wc)
 	}
 	for _, e := range wc.entries.all() {
-		h.mu.expiring.set(wc, e, 0)
+		h.mu.expiring.schedule(wc, e, 0)
 	}
 	delete(h.mu.caches, wc.cacheKey)
 	h.mu.bytes -= wc.bytes
@@ -143,7 +143,7 @@ func (wc *watchCache) chargeMemoryLocked(n int64) {
 	}
 	for h.mu.bytes > h.maxBytes && wc.ended == nil {
 		victim := wc.cacheToEvictLocked()
-		victim.endLocked(h.tooLargeError(victim.expectedBytesLocked()))
+		victim.closeLocked(h.tooLargeError(victim.expectedBytesLocked()))
 	}
 }
 
@@ -255,7 +255,7 @@ func (wc *watchCache) tickLocked(now instant) {
 	quiet := len(wc.dirty) == 0 && wc.dead == 0
 	for i := range wc.sources {
 		wc.sources[i].scanIfDueLocked(now)
-		quiet = quiet && wc.sources[i].listed
+		quiet = quiet && wc.sources[i].fullyScanned
 	}
 	wc.advanceCaughtUpTimeLocked()
 	for _, w := range wc.watchers {

@@ -61,7 +61,7 @@ type Hub struct {
 		// awaited lists the watch caches that may have watchers waiting for their first snapshot.
 		awaited  []*watchCache
 		view     *cluster.View
-		plans    map[planScope]*quorumPlan
+		plans    map[quorumPlanKey]*quorumPlan
 		links    map[uint64]*longPollLink // by the owner's UID
 		expiring expiryHeap
 		// serial is the last serial number assigned to a watch cache, long-poll link or scan.
@@ -85,7 +85,7 @@ func New(life *run.Lifecycle, st *store.Store, cl *cluster.Cluster, ow *owner.Ow
 	h.mu.caches = map[cacheKey]*watchCache{}
 	h.mu.links = map[uint64]*longPollLink{}
 	h.reporter = reporter{life: life, store: st, cluster: cl, startTask: h.startTask}
-	h.reporter.mu.links = map[wire.LinkID]*servedPollLink{}
+	h.reporter.mu.links = map[wire.LinkID]*inboundPollLink{}
 	return h
 }
 
@@ -144,7 +144,7 @@ func (h *Hub) tickLocked(now instant) {
 			f.tickLocked(now)
 		}
 	}
-	h.wakeStartingWatchersLocked()
+	h.wakeNewWatchersLocked()
 }
 
 // reconnectIfOwnersChangedLocked reconnects all watch caches and scans their owners again if a new epoch has
@@ -163,7 +163,7 @@ func (h *Hub) reconnectIfOwnersChangedLocked() {
 		l.closeLocked()
 	}
 	h.mu.view = v
-	h.mu.plans = map[planScope]*quorumPlan{}
+	h.mu.plans = map[quorumPlanKey]*quorumPlan{}
 	for _, f := range h.mu.all {
 		if f.ended == nil {
 			f.sources = nil

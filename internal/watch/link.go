@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// minLinkPause is the shortest pause between a busy long-poll link's requests. Pausing lets one reply cover
-	// many changes.
+	// minLinkPause is the shortest pause between the requests of a busy link. Pausing lets one reply cover many
+	// changes.
 	minLinkPause = time.Millisecond
-	// maxLinkPause is the longest pause between a busy long-poll link's requests.
+	// maxLinkPause is the longest pause between the requests of a busy link.
 	maxLinkPause = 20 * time.Millisecond
 	// minRetryBackoff is the shortest pause between failed requests. The pause doubles up to one tick.
 	minRetryBackoff = 10 * time.Millisecond
@@ -30,9 +30,9 @@ type longPollLink struct {
 	wakeup run.Signal
 	closed bool
 
-	id            wire.LinkID
-	number, after uint64 // see wire.LinkRequest.Number and After
-	sources       map[uint64]*watchedOwner
+	id                     wire.LinkID
+	lastSent, lastAnswered uint64 // see wire.LinkRequest.Number and After
+	sources                map[uint64]*watchedOwner
 	// remoteCaches counts the watch caches that poll this owner and include keys which this node does not store.
 	remoteCaches int
 	// changes holds the filter changes that the owner has not confirmed yet.
@@ -54,7 +54,7 @@ type longPollLink struct {
 	small, large scanQueue
 }
 
-// A pollResult is the reply to a long-poll link request, or its error.
+// A pollResult is the reply to a long poll, or its error.
 type pollResult struct {
 	wire.LinkReply
 	err error
@@ -79,7 +79,7 @@ func (l *longPollLink) closeLocked() {
 	l.wakeup.Set()
 }
 
-func (l *longPollLink) addSourceLocked(s *watchedOwner) {
+func (l *longPollLink) subscribeLocked(s *watchedOwner) {
 	l.sources[s.cache.id] = s
 	if !s.cache.plan.local {
 		l.remoteCaches++
@@ -89,7 +89,7 @@ func (l *longPollLink) addSourceLocked(s *watchedOwner) {
 	s.scanIfDueLocked(l.hub.now())
 }
 
-func (l *longPollLink) removeCacheLocked(f *watchCache) {
+func (l *longPollLink) unsubscribeLocked(f *watchCache) {
 	delete(l.sources, f.id)
 	if !f.plan.local {
 		l.remoteCaches--
@@ -112,14 +112,14 @@ func (l *longPollLink) pollNowLocked() {
 // (rule: watch-relist).
 func (l *longPollLink) restartLocked() {
 	l.id.Serial = l.hub.nextSerialLocked()
-	l.after = 0
+	l.lastAnswered = 0
 	l.changes = nil
 	for _, id := range slices.Sorted(maps.Keys(l.sources)) {
 		s := l.sources[id]
-		s.listedAt = s.reportedUpTo()
-		s.confirmed = false
+		s.knownUpTo = s.reportedUpTo()
+		s.subscribed = false
 		s.cache.quietUntil = 0
-		s.listed = s.listed && !defences.WatchRelist
+		s.fullyScanned = s.fullyScanned && !defences.WatchRelist
 		l.changes = append(l.changes, wire.FilterChange{Feed: id, Filter: s.cache.Filter})
 	}
 }
@@ -191,8 +191,8 @@ func (l *longPollLink) nextRequest() (q wire.LinkRequest, ok bool) {
 	for size := 0; n < min(len(l.changes), wire.MaxLinkEntries) && size < maxMessageBytes && !(l.unsupported && n > 0); n++ {
 		size += len(l.changes[n].Key)
 	}
-	l.number++
-	q = wire.LinkRequest{To: l.uid, Epoch: h.mu.view.Number, Link: l.id, Number: l.number, After: l.after, Changes: l.changes[:n:n]}
+	l.lastSent++
+	q = wire.LinkRequest{To: l.uid, Epoch: h.mu.view.Number, Link: l.id, Number: l.lastSent, After: l.lastAnswered, Changes: l.changes[:n:n]}
 	if n == 0 && !l.pollNow && l.failure == nil {
 		q.Wait = tick
 	}
@@ -267,12 +267,12 @@ func (l *longPollLink) handleResult(q *wire.LinkRequest, sent instant, out *poll
 		return
 	}
 	l.unsupported = false
-	l.after = q.Number
+	l.lastAnswered = q.Number
 	l.changes = l.changes[len(q.Changes):]
 	for _, c := range q.Changes {
 		if s := l.sources[c.Feed]; s != nil {
-			s.confirmed = true
-			s.nextListingAt = 0
+			s.subscribed = true
+			s.nextScanAt = 0
 			s.scanIfDueLocked(now)
 		}
 	}
@@ -284,6 +284,6 @@ func (l *longPollLink) handleResult(q *wire.LinkRequest, sent instant, out *poll
 	}
 	if !out.More {
 		l.reportedUpTo = sent + min(out.Held, now-sent)
-		h.wakeStartingWatchersLocked()
+		h.wakeNewWatchersLocked()
 	}
 }

@@ -25,12 +25,12 @@ const (
 	maxSmallScans = 128
 	// smallCacheBytes is the size up to which a watch cache counts as small.
 	smallCacheBytes = 16 << 10
-	// relistAfter is the minimum delay before a failed scan resumes, or between scans of an owner that runs a
+	// minRescanDelay is the minimum delay before a failed scan resumes, or between scans of an owner that runs a
 	// version too old to report changes.
-	relistAfter = 900 * time.Millisecond
-	// relistFactor limits the cost of polling an owner that runs a version too old to report changes. The interval
-	// between scans is at least relistFactor times the duration of a scan.
-	relistFactor = 10
+	minRescanDelay = 900 * time.Millisecond
+	// rescanDelayFactor limits the cost of polling an owner that runs a version too old to report changes. The interval
+	// between scans is at least rescanDelayFactor times the duration of a scan.
+	rescanDelayFactor = 10
 	// unreadMemoryDivisor provides backpressure: a scan pauses while the keys in its watch cache's read queue use
 	// more than 1/unreadMemoryDivisor of the hub's memory limit.
 	unreadMemoryDivisor = 16
@@ -40,18 +40,18 @@ const (
 type watchedOwner struct {
 	cache *watchCache
 	link  *longPollLink
-	// confirmed is set once the owner has acknowledged the watch cache's filter and reports its changes.
-	confirmed bool
-	// listed is set once the owner has been fully scanned while it was reporting changes. The scan finds the older
+	// subscribed is set once the owner has acknowledged the watch cache's filter and reports its changes.
+	subscribed bool
+	// fullyScanned is set once the owner has been fully scanned while it was reporting changes. The scan finds the older
 	// writes and the reports cover the newer writes, so none is missed (rule: watch-listed).
-	listed bool
-	// listing is set while a scan of the owner is queued or running.
-	listing bool
-	// listedAt is a time up to which the watch cache has learned of every write that the owner stored. It comes
+	fullyScanned bool
+	// scanning is set while a scan of the owner is queued or running.
+	scanning bool
+	// knownUpTo is a time up to which the watch cache has learned of every write that the owner stored. It comes
 	// from finished scans and earlier polls, so it stays valid if the current long poll fails.
-	listedAt      instant
-	nextListingAt instant
-	failure       error // error from the last scan
+	knownUpTo  instant
+	nextScanAt instant
+	failure    error // error from the last scan
 	// lastProgressAt is when the scan of the owner last received a page or waited for the watch cache's read queue
 	// to shrink.
 	lastProgressAt instant
@@ -72,8 +72,8 @@ type watchedOwner struct {
 type ownerScan struct {
 	// began is when the scan started.
 	began instant
-	// confirmed is true if the owner was already reporting changes when the scan started.
-	confirmed bool
+	// wasSubscribed is true if the owner was already reporting changes when the scan started.
+	wasSubscribed bool
 	// link is the ID that the owner's long-poll link had when the scan started.
 	link wire.LinkID
 
@@ -88,15 +88,15 @@ type ownerScan struct {
 // A scanQueue holds the watch caches that are waiting for their turn to scan one owner.
 type scanQueue struct {
 	waiting []*watchedOwner
-	listers int // number of goroutines serving the queue
+	workers int // number of goroutines serving the queue
 }
 
 // reportedUpTo returns the time up to which the watch cache has learned of every write that the owner stored.
 func (s *watchedOwner) reportedUpTo() instant {
-	if s.confirmed && (s.listed || !defences.WatchListed) {
-		return max(s.listedAt, s.link.reportedUpTo)
+	if s.subscribed && (s.fullyScanned || !defences.WatchListed) {
+		return max(s.knownUpTo, s.link.reportedUpTo)
 	}
-	return s.listedAt
+	return s.knownUpTo
 }
 
 // isMakingProgress reports whether the scan of the owner has advanced recently, or is queued behind scans that are
@@ -121,10 +121,10 @@ func (s *watchedOwner) scanIfDueLocked(now instant) {
 	if s.cache.awaitingLoad {
 		s.cache.maybeStartLoadLocked(l)
 	}
-	if s.cache.awaitingLoad || s.listed || s.listing || now < s.nextListingAt || (!s.confirmed && !l.unsupported) {
+	if s.cache.awaitingLoad || s.fullyScanned || s.scanning || now < s.nextScanAt || (!s.subscribed && !l.unsupported) {
 		return
 	}
-	s.listing = true
+	s.scanning = true
 	s.queueProgressAt = &l.lastProgressAt
 	if s.cache.asOf > 0 && s.cache.bytes <= smallCacheBytes {
 		l.enqueueScanLocked(&l.small, s, maxSmallScans)
@@ -137,12 +137,12 @@ func (s *watchedOwner) scanIfDueLocked(now instant) {
 // running.
 func (l *longPollLink) enqueueScanLocked(q *scanQueue, s *watchedOwner, limit int) {
 	q.waiting = append(q.waiting, s)
-	if q.listers == limit {
+	if q.workers == limit {
 		return
 	}
 	started := l.hub.startTask(func() { l.runQueuedScans(q) })
 	if started {
-		q.listers++
+		q.workers++
 	}
 }
 
@@ -167,22 +167,22 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 		err := s.scanPartitions(v, pl, ls)
 		h.mu.Lock()
 		now := h.now()
-		s.listing = false
+		s.scanning = false
 		s.failure = err
 		s.expectedBytes = 0
 		if err != nil {
 			s.interrupted = ls
-			s.nextListingAt = now + relistAfter
+			s.nextScanAt = now + minRescanDelay
 			continue
 		}
 		s.rereadMissingKeysLocked(v, ls.entries, now)
-		s.finishScanLocked(ls.began, ls.confirmed && ls.link == l.id)
-		if !s.confirmed {
-			s.nextListingAt = turn + max(relistAfter, relistFactor*(now-turn))
+		s.finishScanLocked(ls.began, ls.wasSubscribed && ls.link == l.id)
+		if !s.subscribed {
+			s.nextScanAt = turn + max(minRescanDelay, rescanDelayFactor*(now-turn))
 		}
-		s.cache.wakeStartingWatchersLocked()
+		s.cache.wakeNewWatchersLocked()
 	}
-	q.listers--
+	q.workers--
 }
 
 // nextScanLocked returns the interrupted scan to resume, or a new scan. A scan cannot resume after its long-poll
@@ -190,18 +190,18 @@ func (l *longPollLink) runQueuedScans(q *scanQueue) {
 func (s *watchedOwner) nextScanLocked(now instant) *ownerScan {
 	old := s.interrupted
 	s.interrupted = nil
-	if old != nil && old.link == s.link.id && old.confirmed == s.confirmed {
+	if old != nil && old.link == s.link.id && old.wasSubscribed == s.subscribed {
 		return old
 	}
-	return &ownerScan{began: now, confirmed: s.confirmed, link: s.link.id, partition: s.cache.plan.first}
+	return &ownerScan{began: now, wasSubscribed: s.subscribed, link: s.link.id, partition: s.cache.plan.first}
 }
 
 // finishScanLocked records a completed scan of the owner. linked is true if the owner was reporting changes
 // throughout the scan.
-func (s *watchedOwner) finishScanLocked(began instant, linked bool) {
+func (s *watchedOwner) finishScanLocked(began instant, subscribedThroughout bool) {
 	s.cache.hub.Counts.Listings.Add(1)
-	s.listedAt = max(s.listedAt, began)
-	s.listed = linked
+	s.knownUpTo = max(s.knownUpTo, began)
+	s.fullyScanned = subscribedThroughout
 }
 
 // scanPartitions scans the owner's partitions from the position in ls, and reports each key to the watch cache.
@@ -244,8 +244,8 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 		}
 		size.addPage(page.Records, reached, h.cluster.AgreedTime())
 		h.mu.Lock()
-		s.applySizeForecastLocked(size.bytes())
-		now := f.awaitReadsLocked(s)
+		s.applySizeForecastLocked(size.estimatedBytes())
+		now := f.awaitReadQueueSpaceLocked(s)
 		for i := 0; i < len(page.Records) && f.ended == nil; i++ {
 			if r := &page.Records[i]; f.Prefix || string(r.Key) == f.Key {
 				ls.entries = append(ls.entries, s.noteScannedRecordLocked(r, now))
@@ -268,12 +268,12 @@ func (s *watchedOwner) scanRange(epoch, lo, hi uint64, ls *ownerScan) error {
 	}
 }
 
-// awaitReadsLocked pauses a scan while too many keys are waiting to be read, and returns the current time. It
+// awaitReadQueueSpaceLocked pauses a scan while too many keys are waiting to be read, and returns the current time. It
 // releases Hub.mu meanwhile. The scans of the given owners do not count as stalled during the pause.
 //
 // A scanned key uses memory until it is read, even if it turns out to be deleted. The owners' pages are therefore
 // admitted one at a time.
-func (wc *watchCache) awaitReadsLocked(waiting ...*watchedOwner) (now instant) {
+func (wc *watchCache) awaitReadQueueSpaceLocked(waiting ...*watchedOwner) (now instant) {
 	for h := wc.hub; ; {
 		now = h.now()
 		for _, s := range waiting {
@@ -312,13 +312,13 @@ func (s *watchedOwner) noteScannedRecordLocked(r *replica.KeyRecord, now instant
 	if e == nil {
 		e = f.addEntryLocked(key, true)
 	}
-	e.weight = uint16(min(r.Size(), maxWeight))
+	e.readCostBytes = uint16(min(r.Size(), maxReadCostBytes))
 	switch {
 	case f.ended != nil:
 	case e.history().After(history):
-		f.markDirtyLocked(e, nil, s.listedAt, now)
+		f.markDirtyLocked(e, nil, s.knownUpTo, now)
 	default:
-		f.markDirtyLocked(e, &history, s.listedAt, now)
+		f.markDirtyLocked(e, &history, s.knownUpTo, now)
 	}
 	return e
 }
@@ -376,13 +376,13 @@ func (h *Hub) readLocalPage(q replica.ScanRequest) (replica.ScanReply, error) {
 
 // rereadMissingKeysLocked schedules reads of the cached keys that this owner should store but that its scan did not
 // return.
-func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, listed []*entry, now instant) {
+func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, scanned []*entry, now instant) {
 	serial := s.cache.hub.nextSerialLocked()
-	for _, e := range listed {
-		e.listedIn = serial
+	for _, e := range scanned {
+		e.lastScanSerial = serial
 	}
 	held := func(key string) bool { return s.holdsPartition(v, v.Ring.Partition(ring.Token(key))) }
-	s.cache.rereadMissingKeysLocked(serial, s.listedAt, now, held)
+	s.cache.rereadMissingKeysLocked(serial, s.knownUpTo, now, held)
 }
 
 // rereadMissingKeysLocked schedules reads of the live or queued keys that the scan with the given serial number did not
@@ -390,7 +390,7 @@ func (s *watchedOwner) rereadMissingKeysLocked(v *cluster.View, listed []*entry,
 // ownersStoreKey returns false were outside the scan, and are skipped.
 func (wc *watchCache) rereadMissingKeysLocked(serial uint64, since, now instant, ownersStoreKey func(key string) bool) {
 	for _, e := range wc.entries.all() {
-		if e.listedIn != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {
+		if e.lastScanSerial != serial && (e.hasValue() || e.queued) && defences.WatchMissing && ownersStoreKey(e.key) {
 			wc.markDirtyLocked(e, nil, since, now)
 		}
 	}

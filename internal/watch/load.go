@@ -35,14 +35,14 @@ const (
 // An initialLoad fills a new watch cache. It scans a read quorum of owners in lockstep, so a record on which their
 // pages agree needs no separate read.
 type initialLoad struct {
-	cache   *watchCache
-	view    *cluster.View
-	plan    *quorumPlan
-	serial  uint64
-	sources []watchedOwner  // all owners of the watched keys
-	members []*watchedOwner // the owners that are scanned in lockstep
-	links   []wire.LinkID   // the ID of each scanned owner's long poll when the load began
-	size    sizeForecast
+	cache         *watchCache
+	view          *cluster.View
+	plan          *quorumPlan
+	serial        uint64
+	sources       []watchedOwner  // all owners of the watched keys
+	scannedOwners []*watchedOwner // the owners that are scanned in lockstep
+	links         []wire.LinkID   // the ID of each scanned owner's long poll when the load began
+	size          sizeForecast
 }
 
 // A pageResult is a page from one owner, or the error from requesting it.
@@ -64,7 +64,7 @@ func (h *Hub) readClocks() clockReadings { return clockReadings{h.now(), h.clust
 // The load thus uses the owners that answered fastest. If answeredLink goes to an owner that runs a version too old
 // to report changes, each owner is scanned separately instead.
 func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
-	confirmed := func(s *watchedOwner) bool { return s.confirmed }
+	confirmed := func(s *watchedOwner) bool { return s.subscribed }
 	if answeredLink.unsupported {
 		wc.awaitingLoad = false
 		return
@@ -83,10 +83,10 @@ func (wc *watchCache) maybeStartLoadLocked(answeredLink *longPollLink) {
 	}
 	for i := range wc.sources {
 		s := &wc.sources[i]
-		s.listing = true
-		if s.confirmed {
+		s.scanning = true
+		if s.subscribed {
 			s.queueProgressAt = &wc.hub.mu.lastProgressAt
-			l.members = append(l.members, s)
+			l.scannedOwners = append(l.scannedOwners, s)
 			l.links = append(l.links, s.link.id)
 		}
 	}
@@ -109,22 +109,22 @@ func (l *initialLoad) run() {
 	now := h.now()
 	if err == nil {
 		f.rereadMissingKeysLocked(l.serial, 0, now, func(string) bool { return true })
-		for i, s := range l.members {
+		for i, s := range l.scannedOwners {
 			s.finishScanLocked(began, l.links[i] == s.link.id)
 		}
 	}
 	for i := range l.sources {
 		s := &l.sources[i]
-		s.listing = false
+		s.scanning = false
 		s.expectedBytes = 0
-		if err == nil && f.entries.len() > largeLoadKeys && !slices.Contains(l.members, s) {
-			s.nextListingAt = now + tick
+		if err == nil && f.entries.len() > largeLoadKeys && !slices.Contains(l.scannedOwners, s) {
+			s.nextScanAt = now + tick
 		}
 		if !s.link.closed {
 			s.scanIfDueLocked(now)
 		}
 	}
-	f.wakeStartingWatchersLocked()
+	f.wakeNewWatchersLocked()
 }
 
 // scanPartitions scans the watch cache's partitions. Consecutive partitions with the same owners are scanned as one
@@ -141,13 +141,13 @@ func (l *initialLoad) scanPartitions() error {
 	}
 	lo, hi := l.cache.tokenRange()
 	for p := l.plan.first; p <= l.plan.last; p++ {
-		holders := l.ownersOfPartition(p)
+		owners := l.ownersOfPartition(p)
 		first, _ := l.view.Ring.Range(p)
-		for p < l.plan.last && slices.Equal(holders, l.ownersOfPartition(p+1)) {
+		for p < l.plan.last && slices.Equal(owners, l.ownersOfPartition(p+1)) {
 			p++
 		}
 		_, last := l.view.Ring.Range(p)
-		if err := l.scanRange(holders, max(lo, first), min(hi, last)); err != nil {
+		if err := l.scanRange(owners, max(lo, first), min(hi, last)); err != nil {
 			return err
 		}
 	}
@@ -158,7 +158,7 @@ func (l *initialLoad) markDequeued() {
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, s := range l.members {
+	for _, s := range l.scannedOwners {
 		s.markScanDequeuedLocked(h.now())
 	}
 }
@@ -170,7 +170,7 @@ func (l *initialLoad) shouldAbandon() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	late := func(s *watchedOwner) bool { return h.now() < s.link.pageTimedOutAt+lateOwnerPenalty }
-	return l.cache.ended != nil || slices.ContainsFunc(l.members, late)
+	return l.cache.ended != nil || slices.ContainsFunc(l.scannedOwners, late)
 }
 
 func (l *initialLoad) noteOwnerTimedOut(s *watchedOwner) {
@@ -181,17 +181,17 @@ func (l *initialLoad) noteOwnerTimedOut(s *watchedOwner) {
 }
 
 func (l *initialLoad) ownersOfPartition(p int) []*watchedOwner {
-	return slices.DeleteFunc(slices.Clone(l.members), func(s *watchedOwner) bool { return !s.holdsPartition(l.view, p) })
+	return slices.DeleteFunc(slices.Clone(l.scannedOwners), func(s *watchedOwner) bool { return !s.holdsPartition(l.view, p) })
 }
 
 // scanRange scans the tokens from lo to hi on all holders. It requests the next pages before it applies the current
 // pages.
-func (l *initialLoad) scanRange(holders []*watchedOwner, lo, hi uint64) error {
+func (l *initialLoad) scanRange(owners []*watchedOwner, lo, hi uint64) error {
 	h := l.cache.hub
 	q := replica.ScanRequest{Epoch: l.view.Number, Lo: lo, Hi: hi, Prefix: []byte(l.cache.Key)}
 	at := h.readClocks()
-	for asked := l.requestPages(holders, q); ; {
-		pages, last, err := l.awaitPages(holders, asked, q.After)
+	for asked := l.requestPages(owners, q); ; {
+		pages, last, err := l.awaitPages(owners, asked, q.After)
 		if err != nil {
 			return err
 		}
@@ -201,10 +201,10 @@ func (l *initialLoad) scanRange(holders []*watchedOwner, lo, hi uint64) error {
 			reached = ring.Token(string(last))
 			q.After = last
 			q.Lo = reached
-			asked = l.requestPages(holders, q)
+			asked = l.requestPages(owners, q)
 		}
 		l.addToSizeForecast(pages, reached, at.time)
-		if err := l.applyPages(holders, pages, at); err != nil || last == nil {
+		if err := l.applyPages(owners, pages, at); err != nil || last == nil {
 			return err
 		}
 		at = next
@@ -213,31 +213,31 @@ func (l *initialLoad) scanRange(holders []*watchedOwner, lo, hi uint64) error {
 
 // requestPages sends q to each holder. It returns one channel per holder, which receives one result unless the node
 // closes.
-func (l *initialLoad) requestPages(holders []*watchedOwner, q replica.ScanRequest) (asked []chan pageResult) {
-	for _, s := range holders {
+func (l *initialLoad) requestPages(owners []*watchedOwner, q replica.ScanRequest) (results []chan pageResult) {
+	for _, s := range owners {
 		q := q
 		done := make(chan pageResult, 1)
 		q.To = s.link.uid
-		asked = append(asked, done)
+		results = append(results, done)
 		l.cache.hub.startTask(func() {
-			page, err := l.cache.hub.fetchLoadPage(q)
+			page, err := l.cache.hub.fetchPageForInitialLoad(q)
 			done <- pageResult{page, err}
 		})
 	}
-	return asked
+	return results
 }
 
 // awaitPages waits for every holder's page, and truncates the pages so that they all cover the same key range. It
 // also returns the last key of that range, or nil if all pages reach the end of the scan.
 func (l *initialLoad) awaitPages(
-	holders []*watchedOwner, asked []chan pageResult, after []byte,
+	owners []*watchedOwner, asked []chan pageResult, after []byte,
 ) (pages []owner.ListReply, last []byte, err error) {
 	until := run.Now().Add(loadPageTimeout)
 	for i, done := range asked {
 		a, err := run.Wait(l.cache.hub.life.Context(), until, done)
 		switch {
 		case err != nil:
-			l.noteOwnerTimedOut(holders[i])
+			l.noteOwnerTimedOut(owners[i])
 			return nil, nil, err
 		case a.err != nil:
 			return nil, nil, a.err
@@ -258,11 +258,11 @@ func (l *initialLoad) awaitPages(
 
 // addToSizeForecast adds the smallest of the pages to the size forecast. Larger pages may come from owners that missed
 // deletes.
-func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, reached uint64, now time.Time) {
+func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, endToken uint64, now time.Time) {
 	before := l.size
 	for i := range pages {
 		after := before
-		after.addPage(pages[i].Records, reached, now)
+		after.addPage(pages[i].Records, endToken, now)
 		if i == 0 || after.size < l.size.size {
 			l.size = after
 		}
@@ -271,16 +271,16 @@ func (l *initialLoad) addToSizeForecast(pages []owner.ListReply, reached uint64,
 
 // applyPages adds the records in the owners' scan pages to the watch cache. It fails if the cache has ended or the
 // owners have changed.
-func (l *initialLoad) applyPages(holders []*watchedOwner, pages []owner.ListReply, requestedAt clockReadings) error {
+func (l *initialLoad) applyPages(owners []*watchedOwner, pages []owner.ListReply, requestedAt clockReadings) error {
 	f := l.cache
 	h := l.cache.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, s := range l.members {
-		s.applySizeForecastLocked(l.size.bytes())
+	for _, s := range l.scannedOwners {
+		s.applySizeForecastLocked(l.size.estimatedBytes())
 	}
-	now := f.awaitReadsLocked(l.members...)
-	for f.ended == nil && !holders[0].link.closed {
+	now := f.awaitReadQueueSpaceLocked(l.scannedOwners...)
+	for f.ended == nil && !owners[0].link.closed {
 		first, agreed := peekNextRecord(pages)
 		if first == nil {
 			return nil
@@ -289,7 +289,7 @@ func (l *initialLoad) applyPages(holders []*watchedOwner, pages []owner.ListRepl
 		e := f.entries.find(key)
 		adopts := agreed && e == nil && f.lastForgetAt < requestedAt.instant && h.store.Clock.ObserveRecord(&first.Record) == nil
 		if adopts {
-			e = f.addAgreedRecordLocked(key, first.Record, requestedAt.time)
+			e = f.addQuorumRecordLocked(key, first.Record, requestedAt.time)
 			e.reportedAt = now
 		}
 		having := 0
@@ -299,13 +299,13 @@ func (l *initialLoad) applyPages(holders []*watchedOwner, pages []owner.ListRepl
 				continue
 			}
 			if !adopts {
-				e = holders[i].noteScannedRecordLocked(&p.Records[0], now)
+				e = owners[i].noteScannedRecordLocked(&p.Records[0], now)
 			}
 			having++
 			p.Records = p.Records[1:]
 		}
 		if having == len(pages) {
-			e.listedIn = l.serial
+			e.lastScanSerial = l.serial
 		}
 	}
 	return errs.Stale
@@ -338,22 +338,22 @@ func peekNextRecord(pages []owner.ListReply) (first *replica.KeyRecord, agreed b
 	return first, agreed
 }
 
-// addAgreedRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
+// addQuorumRecordLocked adds a new key to the watch cache without reading it, using a record on which a read quorum
 // agrees.
-func (wc *watchCache) addAgreedRecordLocked(key string, r replica.Record, at time.Time) *entry {
+func (wc *watchCache) addQuorumRecordLocked(key string, r replica.Record, at time.Time) *entry {
 	e := wc.addEntryLocked(key, true)
 	if wc.ended == nil {
 		// Clone the value so that the entry does not keep the whole page in memory.
 		r.Value = bytes.Clone(r.Value)
 		// No watcher has started yet, so the change need not be announced.
-		wc.storeStateLocked(e, ReadResult{r, at})
+		wc.applyReadResultLocked(e, ReadResult{r, at})
 	}
 	return e
 }
 
-// fetchLoadPage requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot in progress
+// fetchPageForInitialLoad requests a scan page with owner.OpList, whose reply also says whether a Paxos ballot in progress
 // could undo any record.
-func (h *Hub) fetchLoadPage(q replica.ScanRequest) (owner.ListReply, error) {
+func (h *Hub) fetchPageForInitialLoad(q replica.ScanRequest) (owner.ListReply, error) {
 	deadline := run.Now().Add(h.life.MaxRequest)
 	if q.To != h.store.Self.UID {
 		a := h.requestPageWithEpochRetry(q, func(q replica.ScanRequest) cluster.Answer {
@@ -411,23 +411,23 @@ func isInKeyGroup(key []byte) bool {
 	return ok
 }
 
-// bytes returns the estimated total size, or 0 while the sample is too small.
-func (c *sizeForecast) bytes() int64 {
+// estimatedBytes returns the estimated total size, or 0 while the sample is too small.
+func (c *sizeForecast) estimatedBytes() int64 {
 	if c.keys < minSampleKeys || c.reached <= c.lo {
 		return 0
 	}
 	return int64(min(float64(c.size)*float64(c.hi-c.lo)/float64(c.reached-c.lo), 1<<60))
 }
 
-// applySizeForecastLocked records the watch cache size that a scan predicts, and ends the cache early if it clearly
-// will not fit in memory. The predictions of a read quorum must agree, because a minority of owners may have missed
-// deletes and overestimate the size.
+// applySizeForecastLocked records the size that a scan predicts for the watch cache, and ends the cache early if it
+// clearly will not fit in memory. The predictions of a read quorum must agree, because a minority of owners may have
+// missed deletes and overestimate the size.
 func (s *watchedOwner) applySizeForecastLocked(bytes int64) {
 	f := s.cache
 	s.expectedBytes = bytes
 	tooMuch := func(s *watchedOwner) bool { return float64(s.expectedBytes) > forecastMargin*float64(f.hub.maxBytes) }
 	quorumAgrees := func(q readQuorum) bool { return q.isMetBy(f.sources, tooMuch) }
 	if len(f.sources) > 0 && tooMuch(s) && slices.ContainsFunc(f.plan.quorums, quorumAgrees) {
-		f.endLocked(f.hub.tooLargeError(bytes))
+		f.closeLocked(f.hub.tooLargeError(bytes))
 	}
 }

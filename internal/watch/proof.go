@@ -17,16 +17,16 @@ import (
 	"example.com/kvstore/ring"
 )
 
-// A planScope is the range of partitions that a watch cache covers, together with its consistency level.
-type planScope struct {
+// A quorumPlanKey is the range of partitions that a watch cache covers, together with its consistency level.
+type quorumPlanKey struct {
 	first, last int
 	level       coord.Level
 }
 
 // A quorumPlan lists the owners that must report their changes to a watch cache in one epoch. It is immutable, and
-// caches with the same planScope share it.
+// caches with the same quorumPlanKey share it.
 type quorumPlan struct {
-	planScope
+	quorumPlanKey
 	owners []uint64 // UIDs
 	// quorums has one element for each distinct set of owners among the partitions.
 	quorums []readQuorum
@@ -52,13 +52,13 @@ func (wc *watchCache) tokenRange() (lo, hi uint64) {
 	return lo, min(hi, store.LastToken)
 }
 
-func newQuorumPlan(v *cluster.View, s planScope) *quorumPlan {
-	pl := &quorumPlan{planScope: s, local: true}
+func newQuorumPlan(v *cluster.View, s quorumPlanKey) *quorumPlan {
+	pl := &quorumPlan{quorumPlanKey: s, local: true}
 	known := map[string]bool{}
 	for p := s.first; p <= s.last; p++ {
 		targets, need, err := coord.ReadQuorum(v, p, s.level)
 		if err != nil {
-			return &quorumPlan{planScope: s, err: err}
+			return &quorumPlan{quorumPlanKey: s, err: err}
 		}
 		pl.local = pl.local && slices.ContainsFunc(targets, func(t cluster.Target) bool { return t.Local() })
 		q := readQuorum{need: need}
@@ -81,21 +81,21 @@ func (wc *watchCache) connectToOwnersLocked() {
 	h := wc.hub
 	v := wc.hub.mu.view
 	lo, hi := wc.tokenRange()
-	s := planScope{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
+	s := quorumPlanKey{v.Ring.Partition(lo), v.Ring.Partition(hi), wc.level}
 	if h.mu.plans[s] == nil {
 		h.mu.plans[s] = newQuorumPlan(v, s)
 	}
 	wc.plan = h.mu.plans[s]
 	wc.quietUntil = 0
 	if errors.Is(wc.plan.err, errs.Invalid) && wc.asOf == 0 {
-		wc.endLocked(wc.plan.err)
+		wc.closeLocked(wc.plan.err)
 		return
 	}
 	wc.sources = make([]watchedOwner, len(wc.plan.owners))
 	wc.awaitingLoad = wc.Prefix && wc.asOf == 0 && v.Move == nil
 	for i, uid := range wc.plan.owners {
 		wc.sources[i] = watchedOwner{cache: wc, link: h.findOrAddLinkLocked(uid)}
-		wc.sources[i].link.addSourceLocked(&wc.sources[i])
+		wc.sources[i].link.subscribeLocked(&wc.sources[i])
 	}
 }
 
@@ -160,9 +160,9 @@ func (wc *watchCache) pollOwnersForNewWatcherLocked(start instant) {
 	}
 }
 
-// wakeStartingWatchersLocked wakes the new watchers whose first snapshot is ready, so that they need not wait for
+// wakeNewWatchersLocked wakes the new watchers whose first snapshot is ready, so that they need not wait for
 // the next tick. It first updates how far the cache has caught up.
-func (wc *watchCache) wakeStartingWatchersLocked() {
+func (wc *watchCache) wakeNewWatchersLocked() {
 	before := wc.asOf
 	if wc.ended != nil || before >= wc.newestWatcherStart {
 		return
@@ -175,11 +175,11 @@ func (wc *watchCache) wakeStartingWatchersLocked() {
 	}
 }
 
-// wakeStartingWatchersLocked wakes the new watchers of every watch cache that has now caught up with their start
+// wakeNewWatchersLocked wakes the new watchers of every watch cache that has now caught up with their start
 // time.
-func (h *Hub) wakeStartingWatchersLocked() {
+func (h *Hub) wakeNewWatchersLocked() {
 	h.mu.awaited = slices.DeleteFunc(h.mu.awaited, func(f *watchCache) bool {
-		f.wakeStartingWatchersLocked()
+		f.wakeNewWatchersLocked()
 		if f.ended != nil || f.asOf >= f.newestWatcherStart {
 			f.newestWatcherStart = 0
 		}

@@ -24,8 +24,8 @@ const (
 	// maxReadBytes limits the estimated size of the keys and values that a watch cache reads at a time.
 	maxReadBytes = owner.PageBytes
 	// smallBatchKeys is the number of keys that are read at a time if the values are large or of unknown size.
-	smallBatchKeys = 128
-	maxWeight      = maxReadBytes / smallBatchKeys
+	smallBatchKeys   = 128
+	maxReadCostBytes = maxReadBytes / smallBatchKeys
 )
 
 // A ReadResult is a record together with the time at which its expiry was evaluated. The record's value is shared
@@ -56,18 +56,18 @@ func (wc *watchCache) noteKeyChangedLocked(key string, history *vclock.History, 
 		e = wc.addEntryLocked(key, false)
 	}
 	if wc.ended == nil {
-		e.weight = maxWeight
+		e.readCostBytes = maxReadCostBytes
 		wc.markDirtyLocked(e, history, since, now)
 	}
 }
 
 // addEntryLocked creates the entry for a new key, which came from a scan if listed is true. The watch cache may end
 // as a result, if it exceeds the memory limit.
-func (wc *watchCache) addEntryLocked(key string, listed bool) *entry {
+func (wc *watchCache) addEntryLocked(key string, fromScan bool) *entry {
 	// Set queued temporarily, so that chargeMemoryLocked does not drop the new entry to free memory.
 	e := &entry{key: key, queued: true}
 	if wc.ended == nil {
-		wc.entries.add(e, listed)
+		wc.entries.add(e, fromScan)
 		wc.chargeMemoryLocked(e.size())
 	}
 	e.queued = false
@@ -90,7 +90,7 @@ func (wc *watchCache) markDirtyLocked(e *entry, history *vclock.History, since, 
 		wc.dirty[e] = g
 	}
 	g.since = max(min(since, g.since), e.readAt)
-	e.reports++
+	e.dirtyCount++
 	wc.quietUntil = 0
 	if history == nil {
 		g.mustRead = true
@@ -137,13 +137,13 @@ func (wc *watchCache) readQueuedKeys() {
 				e.queued = false
 				continue
 			}
-			changed = wc.storeStateLocked(e, ReadResult{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
-			wc.finishReadLocked(e, began, e.reports != b.reports[i])
+			changed = wc.applyReadResultLocked(e, ReadResult{got[i].Record, h.expiryCheckTime(&got[i].Record, at)}) || changed
+			wc.finishReadLocked(e, began, e.dirtyCount != b.dirtyCounts[i])
 		}
 		if changed {
 			wc.announceChangesLocked(h.now())
 		}
-		wc.wakeStartingWatchersLocked()
+		wc.wakeNewWatchersLocked()
 		more = len(wc.readQueue) > 0
 		if !more {
 			wc.reading = false
@@ -171,7 +171,7 @@ func (h *Hub) expiryCheckTime(r *replica.Record, began time.Time) time.Time {
 func (wc *watchCache) takeReadBatchLocked() (batch []*entry) {
 	n := 0
 	for size := 0; n < min(len(wc.readQueue), maxReadKeys) && size < maxReadBytes; n++ {
-		size += int(wc.readQueue[n].weight)
+		size += int(wc.readQueue[n].readCostBytes)
 	}
 	batch = wc.readQueue[:n:n]
 	wc.readQueue = wc.readQueue[n:]
@@ -181,23 +181,23 @@ func (wc *watchCache) takeReadBatchLocked() (batch []*entry) {
 
 // A readBatch holds the entries of one multi-key read, with each entry's report count at the start of the read.
 type readBatch struct {
-	entries []*entry
-	keys    []string
-	reports []uint32
-	failed  []error
+	entries     []*entry
+	keys        []string
+	dirtyCounts []uint32
+	failed      []error
 }
 
 func newReadBatch(entries []*entry) readBatch {
 	b := readBatch{entries, make([]string, len(entries)), make([]uint32, len(entries)), make([]error, len(entries))}
 	for i, e := range entries {
 		b.keys[i] = e.key
-		b.reports[i] = e.reports
+		b.dirtyCounts[i] = e.dirtyCount
 	}
 	return b
 }
 
-// storeStateLocked sets the state of e from a read, and reports whether the change is visible to watchers.
-func (wc *watchCache) storeStateLocked(e *entry, r ReadResult) (changed bool) {
+// applyReadResultLocked sets the state of e from a read, and reports whether the change is visible to watchers.
+func (wc *watchCache) applyReadResultLocked(e *entry, r ReadResult) (changed bool) {
 	old := e.state.Load()
 	size := e.size()
 	// An expired value stays expired even if the clocks are set back. A changed record is evaluated at the new
@@ -206,12 +206,12 @@ func (wc *watchCache) storeStateLocked(e *entry, r ReadResult) (changed bool) {
 	if unchanged && r.At.Before(old.Value.At) {
 		r.At = old.Value.At
 	}
-	s, expires := stateOf(e.key, r)
+	s, expires := stateFromRead(e.key, r)
 	if s.Hash == 0 {
 		s.Deadline = expiredAt(old, r)
 	}
 	e.state.Store(s)
-	expiresFirst := wc.hub.mu.expiring.set(wc, e, expires)
+	expiresFirst := wc.hub.mu.expiring.schedule(wc, e, expires)
 	if expiresFirst {
 		wc.hub.alarm.Set()
 	}
@@ -226,9 +226,9 @@ func (wc *watchCache) storeStateLocked(e *entry, r ReadResult) (changed bool) {
 	return changed
 }
 
-// stateOf builds a key's State from the live values in r. It also returns their earliest expiry time, or 0 if none
+// stateFromRead builds a key's State from the live values in r. It also returns their earliest expiry time, or 0 if none
 // expires.
-func stateOf(key string, r ReadResult) (s *State[ReadResult], expires int64) {
+func stateFromRead(key string, r ReadResult) (s *State[ReadResult], expires int64) {
 	// Fast path: most records have a single value without expiry, and need not be decoded.
 	alive := []vclock.Sibling{{Dot: r.Record.Dot}}
 	if rec := &r.Record; !rec.Found() || rec.Causal || rec.Tombstone || rec.Deadline != 0 || rec.Dot.Strong() {
@@ -336,7 +336,7 @@ func (wc *watchCache) readFromAllOwners(entries []*entry) {
 		cancel()
 		h.mu.Lock()
 		for i, e := range batch {
-			if g := wc.dirty[e]; g != nil && b.failed[i] == nil && e.reports == b.reports[i] {
+			if g := wc.dirty[e]; g != nil && b.failed[i] == nil && e.dirtyCount == b.dirtyCounts[i] {
 				g.reported = historyOf(got[i].Record)
 			}
 		}

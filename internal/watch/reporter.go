@@ -24,7 +24,7 @@ const (
 	maxWaitingReports = 1 << 16
 	// maxWaitingBytes is the total key size of unsent reports above which an owner drops a long-poll link.
 	maxWaitingBytes = 16 << 20
-	// maxMessageBytes limits the total size of the keys in one long-poll link request or reply. The last key may
+	// maxMessageBytes limits the total size of the keys in one request or reply of a long poll. The last key may
 	// exceed it.
 	maxMessageBytes = 512 << 10
 )
@@ -38,16 +38,16 @@ type reporter struct {
 	// startTask starts a goroutine, or returns false if the node is closing.
 	startTask func(func()) bool
 
-	// mu must be acquired before servedPollLink.mu.
+	// mu must be acquired before inboundPollLink.mu.
 	mu struct {
 		sync.RWMutex
-		links map[wire.LinkID]*servedPollLink
+		links map[wire.LinkID]*inboundPollLink
 		index subscriptionIndex
 	}
 }
 
-// A servedPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
-type servedPollLink struct {
+// A inboundPollLink is the owner's end of a watching node's long poll. One goroutine per link sends the replies.
+type inboundPollLink struct {
 	id            wire.LinkID
 	generation    store.Generation
 	wakeup        run.Signal
@@ -109,7 +109,7 @@ func (o *reporter) handleRequest(q *wire.LinkRequest, arrived time.Time, answer 
 
 // registerRequest applies the filter changes in q, makes q the long-poll link's pending request, and returns the
 // request that q replaces. ok is false if the link is unknown or has already received a later request.
-func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (replaced *pendingRequest, ok bool) {
+func (o *reporter) registerRequest(q *wire.LinkRequest, poll *pendingRequest) (replaced *pendingRequest, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := o.mu.links[q.Link]
@@ -142,15 +142,15 @@ func (o *reporter) registerRequest(q *wire.LinkRequest, asked *pendingRequest) (
 	}
 	replaced = l.mu.pending
 	l.mu.number = q.Number
-	l.mu.lastRequestAt = asked.arrived
-	l.mu.pending = asked
+	l.mu.lastRequestAt = poll.arrived
+	l.mu.pending = poll
 	l.mu.sent = nil
 	l.wakeup.Set()
 	return replaced, true
 }
 
-func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedPollLink {
-	l := &servedPollLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
+func (o *reporter) openLinkLocked(q *wire.LinkRequest) *inboundPollLink {
+	l := &inboundPollLink{id: q.Link, generation: o.store.Generation(q.Epoch), wakeup: run.NewSignal(), subscriptions: map[uint64]*subscription{}}
 	l.mu.lastRequestAt = run.Now()
 	started := o.startTask(func() { o.serveLink(l) })
 	if !started {
@@ -166,7 +166,7 @@ func (o *reporter) openLinkLocked(q *wire.LinkRequest) *servedPollLink {
 func (o *reporter) observeRecord(rec lsm.Record) {
 	var space [8]*subscription
 	o.mu.RLock()
-	matched := o.mu.index.match(space[:0], rec.Key)
+	matched := o.mu.index.appendMatches(space[:0], rec.Key)
 	o.mu.RUnlock()
 	if len(matched) == 0 || rec.Token > store.LastToken {
 		return
@@ -194,7 +194,7 @@ func historyOf(r replica.Record) vclock.History {
 	return set.History
 }
 
-func (l *servedPollLink) addReportLocked(r wire.Report) {
+func (l *inboundPollLink) addReportLocked(r wire.Report) {
 	switch i, waits := l.mu.indexOf[reportKey{r.Feed, r.Key}]; {
 	case waits && !l.mu.waiting[i].History.Covers(r.History):
 		l.mu.waiting[i].History = l.mu.waiting[i].History.Join(r.History)
@@ -214,7 +214,7 @@ func (l *servedPollLink) addReportLocked(r wire.Report) {
 }
 
 // serveLink answers a long-poll link's requests until the link has to be dropped.
-func (o *reporter) serveLink(l *servedPollLink) {
+func (o *reporter) serveLink(l *inboundPollLink) {
 	defer o.dropLink(l)
 	for {
 		now := run.Now()
@@ -244,25 +244,25 @@ func (o *reporter) serveLink(l *servedPollLink) {
 // takeDueReply returns the pending long poll and its reply, if there are reports or the poll has waited long
 // enough. The result next is when to call takeDueReply again. A next that is not in the future means that the link
 // must be dropped.
-func (l *servedPollLink) takeDueReply(now time.Time) (asked *pendingRequest, p wire.LinkReply, next time.Time) {
+func (l *inboundPollLink) takeDueReply(now time.Time) (poll *pendingRequest, p wire.LinkReply, nextCheck time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	asked = l.mu.pending
-	next = l.mu.lastRequestAt.Add(linkIdleTimeout)
+	poll = l.mu.pending
+	nextCheck = l.mu.lastRequestAt.Add(linkIdleTimeout)
 	switch {
 	case l.mu.overflow:
 		return nil, p, now
-	case asked == nil:
-		return nil, p, next
-	case len(l.mu.waiting) == 0 && now.Before(asked.until):
-		return nil, p, asked.until
+	case poll == nil:
+		return nil, p, nextCheck
+	case len(l.mu.waiting) == 0 && now.Before(poll.until):
+		return nil, p, poll.until
 	}
 	all := l.mu.waiting
 	n := 0
 	for size := 0; n < min(len(all), wire.MaxLinkEntries) && size < maxMessageBytes; n++ {
 		size += len(all[n].Key) + 16*len(all[n].History.V)
 	}
-	p = wire.LinkReply{Held: max(now.Sub(asked.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
+	p = wire.LinkReply{Held: max(now.Sub(poll.arrived), 0), Reports: slices.Clip(all[:n]), More: n < len(all), Skipped: l.mu.skipped}
 	l.mu.pending = nil
 	l.mu.sent = p.Reports
 	l.mu.sentFor = l.mu.number
@@ -273,17 +273,17 @@ func (l *servedPollLink) takeDueReply(now time.Time) (asked *pendingRequest, p w
 	for _, r := range all[n:] {
 		l.addReportLocked(r)
 	}
-	return asked, p, next
+	return poll, p, nextCheck
 }
 
-func (o *reporter) hasNoSubscriptions(l *servedPollLink) bool {
+func (o *reporter) hasNoSubscriptions(l *inboundPollLink) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	return len(l.subscriptions) == 0
 }
 
 // dropLink removes a long-poll link. After the last link is removed, the engine stops calling observeRecord.
-func (o *reporter) dropLink(l *servedPollLink) {
+func (o *reporter) dropLink(l *inboundPollLink) {
 	o.mu.Lock()
 	delete(o.mu.links, l.id)
 	for _, s := range l.subscriptions {
@@ -305,7 +305,7 @@ func (o *reporter) dropLink(l *servedPollLink) {
 // A subscription routes the changes that match a filter to one watch cache on a watching node.
 type subscription struct {
 	wire.Filter
-	link    *servedPollLink
+	link    *inboundPollLink
 	cacheID uint64
 }
 
@@ -323,7 +323,7 @@ func (x *subscriptionIndex) add(s *subscription) {
 		x.countByLength = map[int]int{}
 	}
 	x.byFilter[s.Filter] = append(x.byFilter[s.Filter], s)
-	x.countPrefixLength(s.Filter, 1)
+	x.adjustPrefixLengthCount(s.Filter, 1)
 }
 
 func (x *subscriptionIndex) remove(s *subscription) {
@@ -331,13 +331,13 @@ func (x *subscriptionIndex) remove(s *subscription) {
 	if len(x.byFilter[s.Filter]) == 0 {
 		delete(x.byFilter, s.Filter)
 	}
-	x.countPrefixLength(s.Filter, -1)
+	x.adjustPrefixLengthCount(s.Filter, -1)
 	if len(x.byFilter) == 0 {
 		*x = subscriptionIndex{} // Go maps do not shrink, so release the memory.
 	}
 }
 
-func (x *subscriptionIndex) countPrefixLength(f wire.Filter, delta int) {
+func (x *subscriptionIndex) adjustPrefixLengthCount(f wire.Filter, delta int) {
 	if !f.Prefix {
 		return
 	}
@@ -352,16 +352,16 @@ func (x *subscriptionIndex) countPrefixLength(f wire.Filter, delta int) {
 	}
 }
 
-// match appends the subscriptions that a key matches.
-func (x *subscriptionIndex) match(all []*subscription, key []byte) []*subscription {
-	all = append(all, x.byFilter[wire.Filter{Key: string(key)}]...)
+// appendMatches appends the subscriptions that a key matches.
+func (x *subscriptionIndex) appendMatches(dst []*subscription, key []byte) []*subscription {
+	dst = append(dst, x.byFilter[wire.Filter{Key: string(key)}]...)
 	for _, n := range x.lengths {
 		if n > len(key) {
 			break
 		}
-		all = append(all, x.byFilter[wire.Filter{Key: string(key[:n]), Prefix: true}]...)
+		dst = append(dst, x.byFilter[wire.Filter{Key: string(key[:n]), Prefix: true}]...)
 	}
-	return all
+	return dst
 }
 
 func removeElement[T comparable](all []T, element T) []T {

@@ -60,7 +60,7 @@ func (w *Watcher) Close() {
 	defer f.hub.mu.Unlock()
 	f.watchers = removeElement(f.watchers, w)
 	if len(f.watchers) == 0 {
-		f.endLocked(errs.Closed)
+		f.closeLocked(errs.Closed)
 	}
 }
 

@@ -9,12 +9,12 @@ import (
 	"example.com/kvstore/internal/base/run"
 )
 
-// precedenceTime is how long a refused Update has priority over other nodes' Updates. It is long enough for the
+// turnDuration is how long a refused Update has priority over other nodes' Updates. It is long enough for the
 // Update's function and a round trip, yet barely delays the other nodes if the retry never comes.
-const precedenceTime = 100 * time.Millisecond
+const turnDuration = 100 * time.Millisecond
 
 // A Precedence prevents starvation of Updates at a key's first owner. When a node's Update loses to a faster
-// Update, the node joins a queue, and other nodes wait up to precedenceTime for its retry. Otherwise distant nodes
+// Update, the node joins a queue, and other nodes wait up to turnDuration for its retry. Otherwise distant nodes
 // and slow functions would always lose. A Precedence is not a lock: no queue exists until an Update loses, and only
 // Updates and mutations wait.
 type Precedence struct {
@@ -70,7 +70,7 @@ func (p *Precedence) ReserveTurn(key, node string) {
 		p.mu.queues[key] = l
 	}
 	if l.findOrAppend(node) == 0 {
-		p.admitFirstLocked(key, l)
+		p.startTurnLocked(key, l)
 	}
 }
 
@@ -92,21 +92,21 @@ func (p *Precedence) removeLocked(key string, l *nodeQueue, i int) {
 	switch {
 	case i > 0:
 	case len(l.nodes) > 0:
-		p.admitFirstLocked(key, l)
+		p.startTurnLocked(key, l)
 	default:
 		l.timeout.Stop()
 		delete(p.mu.queues, key)
 	}
 }
 
-// admitFirstLocked starts the turn of the first node in the queue. The turn lasts for precedenceTime.
-func (p *Precedence) admitFirstLocked(key string, l *nodeQueue) {
+// startTurnLocked starts the turn of the first node in the queue. The turn lasts for turnDuration.
+func (p *Precedence) startTurnLocked(key string, l *nodeQueue) {
 	first := l.nodes[0]
 	first.admit()
 	if l.timeout != nil {
 		l.timeout.Stop()
 	}
-	l.timeout = time.AfterFunc(precedenceTime, func() {
+	l.timeout = time.AfterFunc(turnDuration, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.mu.queues[key] == l && l.nodes[0] == first {

@@ -16,7 +16,7 @@ func TestPrecedenceSharedPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p Precedence
 		p.ReserveTurn("k", "a")
-		go p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(precedenceTime/2))
+		go p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(turnDuration/2))
 		require.NoError(t, p.AwaitTurn(t.Context(), "k", "b", run.Now().Add(time.Minute)))
 	})
 }

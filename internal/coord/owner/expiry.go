@@ -56,12 +56,12 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	if status != replica.OK {
 		return status
 	}
-	forgetCount := o.store.Ballots.ForgetCount()
+	sweepCount := o.store.Ballots.ForgetCount()
 	check := func(c store.LocalRecord) {
 		switch {
 		case paxos.Fingerprint(&c.Record) != expired.Dot:
 			status = replica.Behind
-		case o.store.Ballots.BallotMayRenewExpired(forgetCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
+		case o.store.Ballots.BallotMayRenewExpired(sweepCount, token, expired.Key, &c.Record, c.Horizon.Stamp):
 			status = replica.Superseded
 		}
 	}
@@ -78,10 +78,10 @@ func (o *Owner) confirmExpiryOf(expired *replica.KeyRecord, epoch uint64, deadli
 	return status
 }
 
-// raiseWatermarkIfExpired raises the expiry watermark to r's last deadline if all of r's values have expired, and
+// raiseExpiryWatermarkIfExpired raises the expiry watermark to r's last deadline if all of r's values have expired, and
 // reports whether it did. A Paxos proposer that receives r then also treats r as expired, so reads need not wait
 // for that proposer.
-func (o *Owner) raiseWatermarkIfExpired(r *replica.Record) bool {
+func (o *Owner) raiseExpiryWatermarkIfExpired(r *replica.Record) bool {
 	deadline := siblings.FinalDeadline(r)
 	if deadline == 0 || o.cluster.IsClockWrong() || deadline > o.cluster.AgreedTime().UnixMilli() {
 		return false

@@ -32,12 +32,12 @@ func (o *Owner) ScanPageForWatch(q *replica.ScanRequest, deadline time.Time) (Li
 }
 
 func (o *Owner) scanPageForWatchInto(m *Arena, q *replica.ScanRequest, deadline time.Time) (ListReply, error) {
-	forgetCount := o.store.Ballots.ForgetCount()
+	sweepCount := o.store.Ballots.ForgetCount()
 	p, err := o.ScanPage(m, q, PageOptions{}, deadline)
 	var c store.LocalRecord
 	mayBeContested := func(r replica.KeyRecord) bool {
 		c.Record = r.Record
-		c.Doubts = o.store.Ballots.DoubtsAboutRecord(forgetCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
+		c.Doubts = o.store.Ballots.DoubtsAboutRecord(sweepCount, lsm.Token(r.Key), r.Key, &c.Record, p.Dot.Stamp, run.Now)
 		c.MayHaveExpired = o.store.Watermark.MayHaveForgottenExpiry(&c.Record)
 		// Check PromiseDropped too. Reading a page takes long enough for a Paxos ballot to finish and for its
 		// promise to be dropped, which would hide that ballot.

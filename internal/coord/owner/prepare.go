@@ -67,11 +67,11 @@ func (o *Owner) servePrepare(r cluster.Request) {
 }
 
 // replyToPrepare sends the result of a prepare to a remote proposer. See PrepareCallback for the arguments.
-func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.LocalRecord, higher uint64) {
+func (o *Owner) replyToPrepare(r cluster.Request, status replica.Status, c store.LocalRecord, higherBallot uint64) {
 	var head [128]byte
 	if status != replica.OK {
 		refusal := o.store.ReplyHeader(status)
-		refusal.Dot = paxos.Dot(higher)
+		refusal.Dot = paxos.Dot(higherBallot)
 		r.Reply(refusal.AppendHead(head[:0]), nil)
 		return
 	}
@@ -110,11 +110,11 @@ func (o *Owner) newPendingPrepare(epoch uint64, prepare paxos.Prepare, deadline 
 }
 
 // answer delivers the result to the proposer and returns p to the pool. See PrepareCallback for the arguments.
-func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, higher uint64) {
+func (p *pendingPrepare) answer(status replica.Status, c store.LocalRecord, higherBallot uint64) {
 	if p.local != nil {
-		p.local(status, c, higher)
+		p.local(status, c, higherBallot)
 	} else {
-		p.owner.replyToPrepare(p.request, status, c, higher)
+		p.owner.replyToPrepare(p.request, status, c, higherBallot)
 	}
 	*p = pendingPrepare{Prepare: paxos.Prepare{Decided: p.Decided}}
 	pendingPreparePool.Put(p)
@@ -133,10 +133,10 @@ func (o *Owner) Prepare(epoch uint64, prepare paxos.Prepare, deadline time.Time,
 func (p *pendingPrepare) begin() {
 	o := p.owner
 	ballots := &p.owner.store.Ballots
-	status, higher := ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
+	status, higherBallot := ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
 	switch {
 	case status != replica.OK:
-		p.answer(status, store.LocalRecord{}, higher)
+		p.answer(status, store.LocalRecord{}, higherBallot)
 	case o.store.Clock.Observe(p.Ballot) != nil:
 		p.answer(replica.ClockSkew, store.LocalRecord{}, 0)
 	case ballots.IsReserved(p.Ballot):
@@ -172,14 +172,14 @@ func (p *pendingPrepare) submitToAcceptor() {
 
 // handleDecision receives the acceptor's decision. If the ballot was promised, it reads the key and answers the
 // proposer.
-func (p *pendingPrepare) handleDecision(status replica.Status, higher uint64) {
+func (p *pendingPrepare) handleDecision(status replica.Status, higherBallot uint64) {
 	s := p.owner.store
 	if status == replica.OK {
 		// Check again in case a partition move has begun. A move that begins after this check will see the promise.
-		status, higher = s.Ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
+		status, higherBallot = s.Ballots.AdmitPrepare(p.epoch, p.Token, p.Ballot)
 	}
 	if status != replica.OK {
-		p.refuse(status, higher)
+		p.refuse(status, higherBallot)
 		return
 	}
 	key := unsafe.Slice(unsafe.StringData(p.Key), len(p.Key)) // Reads do not modify the key.
@@ -208,7 +208,7 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 	}
 	if c.Causal || c.Deadline > 0 {
 		takesWatermark := p.local != nil || p.request.TakesWatermarks
-		p.FindsExpired = takesWatermark && p.owner.raiseWatermarkIfExpired(&c.Record)
+		p.FindsExpired = takesWatermark && p.owner.raiseExpiryWatermarkIfExpired(&c.Record)
 	}
 	if c.MayHaveExpired && !p.FindsExpired {
 		// Refuse, because this node may have forgotten that it told a reader that the value had expired. The
@@ -221,9 +221,9 @@ func (p *pendingPrepare) answerWithRecord(c store.LocalRecord) {
 	p.answer(replica.OK, c, 0)
 }
 
-func (p *pendingPrepare) refuse(status replica.Status, higher uint64) {
+func (p *pendingPrepare) refuse(status replica.Status, higherBallot uint64) {
 	p.owner.store.Ballots.ReleasePrepare(run.Now(), &p.Prepare)
-	p.answer(status, store.LocalRecord{}, higher)
+	p.answer(status, store.LocalRecord{}, higherBallot)
 }
 
 // AwaitLeaseBriefly waits up to maxLeaseWait while a Paxos ballot holds the lease on key. A write that did not wait

@@ -53,7 +53,7 @@ func (o *Owner) ReadMany(m *Arena, q *replica.ManyRequest, deadline time.Time) r
 // store.Store.VisitInMemory.
 func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline time.Time, answer func(replica.ManyAnswer)) {
 	place := o.store.Place()
-	limits := batchReplyLimits{claim: claim}
+	limits := replySizeLimiter{claim: claim}
 	use := func(c store.LocalRecord) { answer(limits.admitRecord(&c)) }
 	late := run.Now().After(deadline)
 	for chunk := range slices.Chunk(q.Records, lsm.PrefetchTokens) {
@@ -64,7 +64,7 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 		o.store.Prefetch(tokens...)
 		for i, token := range tokens {
 			status := place.Admit(q.Epoch, place.Ring.Partition(token))
-			if status == replica.OK && (late || limits.isReached()) {
+			if status == replica.OK && (late || limits.isFull()) {
 				status = replica.Overloaded
 			}
 			if status != replica.OK {
@@ -84,20 +84,20 @@ func (o *Owner) readMany(claim *room.Claim, q *replica.ManyRequest, deadline tim
 	}
 }
 
-// batchReplyLimits tracks the size of one multi-key reply against its limits.
-type batchReplyLimits struct {
+// replySizeLimiter tracks the size of one multi-key reply against its limits.
+type replySizeLimiter struct {
 	claim                  *room.Claim
 	totalBytes, largeBytes int
 	// full is set once a value did not fit into the memory budget.
 	full bool
 }
 
-func (l *batchReplyLimits) isReached() bool {
+func (l *replySizeLimiter) isFull() bool {
 	return l.full || l.largeBytes >= maxLargeValueBytes || l.totalBytes > replica.ManyBytes
 }
 
 // admitRecord returns the answer for the local record c, and counts its value towards the limits.
-func (l *batchReplyLimits) admitRecord(c *store.LocalRecord) replica.ManyAnswer {
+func (l *replySizeLimiter) admitRecord(c *store.LocalRecord) replica.ManyAnswer {
 	l.full = !l.claim.Take(len(c.Value))
 	if l.full {
 		return replica.ManyAnswer{Status: replica.Overloaded}

@@ -82,7 +82,7 @@ func (o *Owner) readFromOtherOwners(
 			continue
 		}
 		answered++
-		joined, err := o.mergeAnswer(rec, a)
+		joined, err := o.mergeWithReadReply(rec, a)
 		if err != nil {
 			continue
 		}
@@ -95,8 +95,8 @@ func (o *Owner) readFromOtherOwners(
 	return rec, ok || len(others) == 0
 }
 
-// mergeAnswer merges rec with the record in another owner's read reply.
-func (o *Owner) mergeAnswer(rec replica.Record, a cluster.Answer) (replica.Record, error) {
+// mergeWithReadReply merges rec with the record in another owner's read reply.
+func (o *Owner) mergeWithReadReply(rec replica.Record, a cluster.Answer) (replica.Record, error) {
 	p, err := cluster.Decode(a, replica.DecodeReadReply)
 	if err != nil {
 		return rec, err

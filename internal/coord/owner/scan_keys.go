@@ -76,9 +76,9 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 	}
 	// If there are several siblings, do not truncate counters, sets and maps. The coordinator must decode them to
 	// find out which siblings they already include, and whether the rest can be merged.
-	keepStates := d == States || len(set.Siblings) > 1
+	keepCRDTs := d == States || len(set.Siblings) > 1
 	for i, s := range set.Siblings {
-		set.Siblings[i].Value = truncatedValue(s, keepStates)
+		set.Siblings[i].Value = truncatedValue(s, keepCRDTs)
 	}
 	r.Value = vclock.AppendSet(nil, set)
 	return r
@@ -86,9 +86,9 @@ func (d ValueDetail) TruncateValues(r replica.Record) replica.Record {
 
 // truncatedValue truncates the value of s to one byte. It keeps the header of a Paxos write, which contains the
 // version.
-func truncatedValue(s vclock.Sibling, keepStates bool) []byte {
+func truncatedValue(s vclock.Sibling, keepCRDTs bool) []byte {
 	shown := paxos.VisibleSibling(s).Value
-	if len(shown) == 0 || (keepStates && crdt.Encoded(shown)) {
+	if len(shown) == 0 || (keepCRDTs && crdt.Encoded(shown)) {
 		return s.Value
 	}
 	header := len(s.Value) - len(shown)

@@ -170,11 +170,11 @@ func (o *Owner) serveWriteMany(r cluster.Request) {
 	if r.Admit(err, q.To, q.Epoch, q.Stamp) != nil {
 		o.Counts.Batches.Add(1)
 		o.Counts.Writes.Add(uint64(len(q.Records)))
-		o.WriteMany(&q, store.Remote, r.Deadline, func(p replica.ManyReply) { replyMany(r, &p) })
+		o.WriteMany(&q, store.Remote, r.Deadline, func(p replica.ManyReply) { sendBatchReply(r, &p) })
 	}
 }
 
-func replyMany(r cluster.Request, p *replica.ManyReply) {
+func sendBatchReply(r cluster.Request, p *replica.ManyReply) {
 	m := NewArena()
 	defer m.Free()
 	m.Message = p.Append(m.Message)

@@ -39,9 +39,9 @@ func ExcerptOf(ctx context.Context, keys []string) *Excerpt {
 // Context returns a context whose session contains the keys of e and cannot track any other key.
 func (e *Excerpt) Context(ctx context.Context) context.Context {
 	s := &Session{}
-	s.mu.seen = map[string]*seenKey{}
+	s.mu.seen = map[string]*seenWrites{}
 	for _, k := range e.Keys {
-		s.mu.seen[k.Key] = &seenKey{k.Past, slices.Clone(k.Own)}
+		s.mu.seen[k.Key] = &seenWrites{k.Past, slices.Clone(k.Own)}
 	}
 	return context.WithValue(ctx, contextKey{}, s)
 }

@@ -21,12 +21,12 @@ type Session struct {
 	maxKeys int
 	mu      struct {
 		sync.Mutex
-		seen map[string]*seenKey
+		seen map[string]*seenWrites
 	}
 }
 
-// A seenKey holds the writes of one key that a session has seen.
-type seenKey struct {
+// A seenWrites holds the writes of one key that a session has seen.
+type seenWrites struct {
 	past vclock.History
 	// own holds individual writes that cannot be added to past. A version vector entry would imply that the session
 	// has also seen all earlier writes by the same actor.
@@ -36,7 +36,7 @@ type seenKey struct {
 // NewContext returns a context that carries a new session.
 func NewContext(ctx context.Context) context.Context {
 	s := &Session{maxKeys: maxSessionKeys}
-	s.mu.seen = map[string]*seenKey{}
+	s.mu.seen = map[string]*seenWrites{}
 	return context.WithValue(ctx, contextKey{}, s)
 }
 
@@ -109,10 +109,10 @@ func NoteRecord(ctx context.Context, key string, r replica.Record) {
 
 // findOrAddLocked returns the entry for key, creating it if necessary. It returns nil if the key is new and the
 // session is full.
-func (s *Session) findOrAddLocked(key string) *seenKey {
+func (s *Session) findOrAddLocked(key string) *seenWrites {
 	k := s.mu.seen[key]
 	if k == nil && len(s.mu.seen) < s.maxKeys {
-		k = &seenKey{}
+		k = &seenWrites{}
 		s.mu.seen[key] = k
 	}
 	return k

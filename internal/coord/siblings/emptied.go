@@ -19,10 +19,10 @@ func IsEmptyCollection(s crdt.State) bool {
 }
 
 // IsEmptyCollectionDelete reports whether s is a tombstone that was written because a set or map became empty.
-func IsEmptyCollectionDelete(s vclock.Sibling) bool { return emptiedKind(s) != 0 }
+func IsEmptyCollectionDelete(s vclock.Sibling) bool { return emptiedCollectionKind(s) != 0 }
 
-// emptiedKind returns the CRDT kind if s is the tombstone of a set or map that became empty, and 0 otherwise.
-func emptiedKind(s vclock.Sibling) crdt.Kind {
+// emptiedCollectionKind returns the CRDT kind if s is the tombstone of a set or map that became empty, and 0 otherwise.
+func emptiedCollectionKind(s vclock.Sibling) crdt.Kind {
 	shown := paxos.VisibleSibling(s)
 	if !shown.Tombstone || len(shown.Value) == 0 {
 		return 0
@@ -34,10 +34,10 @@ func emptiedKind(s vclock.Sibling) crdt.Kind {
 	return state.Kind()
 }
 
-// appendEmptiedStates appends to alive the empty sets or maps that are stored in tombstones, so that merging
+// appendEmptiedCollections appends to alive the empty sets or maps that are stored in tombstones, so that merging
 // removes the deleted elements. It appends only states of the same kind as the live values, and makes them expire
 // with the last live value.
-func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedState) []vclock.Sibling {
+func appendEmptiedCollections(alive []vclock.Sibling, set vclock.Set, merged proposedCRDT) []vclock.Sibling {
 	if !slices.ContainsFunc(set.Siblings, IsEmptyCollectionDelete) {
 		return alive
 	}
@@ -47,7 +47,7 @@ func appendEmptiedStates(alive []vclock.Sibling, set vclock.Set, merged mergedSt
 	}
 	deadline := LastDeadline(alive)
 	for _, s := range set.Siblings {
-		if emptiedKind(s) == state.Kind() && !merged.includes(s) {
+		if emptiedCollectionKind(s) == state.Kind() && !merged.includes(s) {
 			shown := paxos.VisibleSibling(s)
 			alive = append(alive, vclock.Sibling{Dot: shown.Dot, Deadline: deadline, Value: shown.Value})
 		}

@@ -42,10 +42,10 @@ func Replace(set vclock.Set, seen vclock.Version, value vclock.Sibling, now, slo
 
 // withoutExpired returns a copy of set without its expired siblings.
 //
-// An expired counter, set or map stays if it hides unexpired siblings that were merged into it (see mergedState).
+// An expired counter, set or map stays if it hides unexpired siblings that were merged into it (see proposedCRDT).
 // Those siblings must be stored until Paxos has chosen the merged value, and would otherwise become visible again.
 func withoutExpired(set vclock.Set, now time.Time) vclock.Set {
-	merged := mergedStateOf(set)
+	merged := findProposedCRDT(set)
 	hidesSome := slices.ContainsFunc(set.Siblings, func(s vclock.Sibling) bool { return merged.includes(s) && !Expired(s, now) })
 	set.Siblings = slices.DeleteFunc(slices.Clone(set.Siblings), func(s vclock.Sibling) bool {
 		stays := (hidesSome && s.Dot == merged.dot) || IsEmptyCollectionDelete(s)
@@ -74,14 +74,14 @@ func checkSiblingLimits(set vclock.Set) error {
 // Alive returns the siblings that are neither deleted nor expired, in the form in which callers see them.
 func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 	set = paxos.WithoutLateWrite(set)
-	merged := mergedStateOf(set)
+	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
 		if !s.Tombstone && !Expired(s, now) && !merged.includes(s) {
 			alive = append(alive, paxos.VisibleSibling(s))
 		}
 	}
 	if len(alive) > 0 && len(alive) < len(set.Siblings) {
-		alive = appendEmptiedStates(alive, set, merged)
+		alive = appendEmptiedCollections(alive, set, merged)
 	}
 	if len(alive) < 2 {
 		return alive
@@ -96,13 +96,13 @@ func Alive(set vclock.Set, now time.Time) (alive []vclock.Sibling) {
 // counter, set or map.
 func HasMergedSiblings(set vclock.Set) bool {
 	set = paxos.WithoutLateWrite(set)
-	return slices.ContainsFunc(set.Siblings, mergedStateOf(set).includes)
+	return slices.ContainsFunc(set.Siblings, findProposedCRDT(set).includes)
 }
 
-// A mergedState describes a counter, set or map that a Paxos ballot has proposed. The siblings that were merged
+// A proposedCRDT describes a counter, set or map that a Paxos ballot has proposed. The siblings that were merged
 // into it stay in the record until it is chosen, and must not affect its expiry in the meantime (rule:
-// replace-when-chosen). The zero mergedState includes no siblings.
-type mergedState struct {
+// replace-when-chosen). The zero proposedCRDT includes no siblings.
+type proposedCRDT struct {
 	dot     vclock.Dot
 	context vclock.History
 	// isNoOp is set if the Paxos ballot only re-proposed an existing write, without merging anything. The context
@@ -110,9 +110,9 @@ type mergedState struct {
 	isNoOp bool
 }
 
-func mergedStateOf(set vclock.Set) mergedState {
+func findProposedCRDT(set vclock.Set) proposedCRDT {
 	if len(set.Siblings) < 2 {
-		return mergedState{}
+		return proposedCRDT{}
 	}
 	// Prefer a value that was originally written through Paxos, judging by its original dot. The stored dot is no
 	// guide, because a causal write also gets a Paxos dot when it is re-proposed.
@@ -121,16 +121,16 @@ func mergedStateOf(set vclock.Set) mergedState {
 		strong = slices.IndexFunc(set.Siblings, func(s vclock.Sibling) bool { return s.Dot.Strong() })
 	}
 	if strong < 0 {
-		return mergedState{}
+		return proposedCRDT{}
 	}
 	shown := paxos.VisibleSibling(set.Siblings[strong])
 	// Ignore the error: a value that is not a counter, set or map includes no other siblings.
 	state, _ := crdt.Decode(shown.Value)
-	return mergedState{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
+	return proposedCRDT{dot: set.Siblings[strong].Dot, context: state.Context(), isNoOp: !shown.Dot.Strong()}
 }
 
 // includes reports whether s has been merged into m, even if a Paxos no-op has since re-proposed s under a new dot.
-func (m mergedState) includes(s vclock.Sibling) bool {
+func (m proposedCRDT) includes(s vclock.Sibling) bool {
 	if !s.Dot.Strong() {
 		return m.context.Contains(s.Dot)
 	}
@@ -209,7 +209,7 @@ func MergeStates(values []vclock.Sibling) (all crdt.State, err error) {
 // AllExpired reports whether set has no live value and at least one expired value.
 func AllExpired(set vclock.Set, now time.Time) (expired bool) {
 	set = paxos.WithoutLateWrite(set)
-	merged := mergedStateOf(set)
+	merged := findProposedCRDT(set)
 	for _, s := range set.Siblings {
 		if merged.includes(s) {
 			continue
