@@ -84,9 +84,9 @@ func (c *Cluster) Ask(to *Node, op replica.Op, head, body []byte, deadline time.
 	return answer
 }
 
-// AskWithAdaptiveTimeout is like AskWhileUp, for background requests that may carry large records. step selects the
-// timeout, and grows when requests time out. After a timeout, requests use the bulk connection so that they do not
-// delay foreground requests.
+// AskWithAdaptiveTimeout sends a background request, which may carry large records, and waits like AskWhileUp. step
+// is the caller's backoff level, which rises when its requests time out. A higher level gives a longer timeout.
+// Above level 0, the request uses the connection for large messages, so that it does not delay foreground requests.
 func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, uid, epoch uint64, op replica.Op, msg []byte) Answer {
 	began := run.Now()
 	deadline := began.Add(step.Time(c.life.MaxRequest))
@@ -100,9 +100,9 @@ func (c *Cluster) AskWithAdaptiveTimeout(ctx context.Context, step pace.Step, ui
 	return a
 }
 
-// UpdateAdaptiveTimeout adjusts a job's timeout, given the result of AskWithAdaptiveTimeout. A disconnect after a
-// long wait counts as a timeout, because the transport may close a connection that is blocked by one message before
-// the request itself times out.
+// UpdateAdaptiveTimeout adjusts allowance, the timeout that a background job uses for one member, given the answer
+// to its last request. A disconnect after a long wait counts as a timeout, because the transport may close a
+// connection that is blocked by one large message before the request itself times out.
 func (c *Cluster) UpdateAdaptiveTimeout(allowance *pace.Allowance, step pace.Step, a Answer) {
 	blocked := errs.Is(a.Err, errs.Disconnected, errs.Down) && a.Took > c.life.MaxRequest/4
 	switch {
@@ -213,7 +213,7 @@ func Decode[T any](a Answer, decode func([]byte) (T, error)) (reply T, err error
 // calls it automatically. Single reads and writes must not allocate, so they use Node.Peer directly and call
 // ObserveReply themselves.
 func (c *Cluster) ObserveReply(p *replica.Reply, from *Node) {
-	// A timestamp that is too far ahead is ignored.
+	// Observe fails only to reject a timestamp that is too far ahead. The reply itself is still usable.
 	_ = c.store.Clock.Observe(p.Stamp)
 	if p.Epoch > c.View().Number {
 		c.members.notePeerEpoch(from.Addr, p.Epoch)

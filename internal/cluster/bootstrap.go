@@ -107,16 +107,17 @@ func (m *membership) bootstrapCluster(t time.Time) error {
 	return m.applyTopologyEffects(m.agent.Found(m.topologyAgentTime(t), first))
 }
 
-// A node that believes it is the only voter waits at startup to hear from members that it does not know. It
-// normally waits for unknownMembersWait. On its first start from a backup it waits for redialWait, which gives
-// running members time to redial it.
+// A node whose stored epoch lists it as the only voter may be running on an old backup, so at startup it waits to
+// hear from members that joined later. It normally waits for unknownMembersWait. If it knows that it was started
+// from a backup, it waits for redialWait, which gives running members time to redial it.
 const (
 	unknownMembersWait = bootstrapWait * 3 / 4
 	redialWait         = 3 * time.Second
 )
 
-// startCheckForUnknownMembers sets how long this node looks for other members before serving, if its stored epoch e
-// lists it as the only voter. The directory may be a backup from before they joined (see mayHaveUnknownMembers).
+// startCheckForUnknownMembers sets how long this node looks for other members before it serves. That is necessary
+// only if its stored epoch e lists it as the only voter, because the data directory may be a backup from before
+// more nodes joined.
 func (m *membership) startCheckForUnknownMembers(e *topology.Epoch) {
 	switch {
 	case e.Voters() > 1 || m.cluster.mux == nil:
@@ -149,8 +150,8 @@ func (c *Cluster) AwaitBootstrap() error {
 	return nil
 }
 
-// mayHaveUnknownMembers reports whether this node must still wait before acting as the only voter. Its directory may be a
-// backup from before other nodes joined (rule: current-epoch).
+// mayHaveUnknownMembers reports whether this node, the only voter in v, is still checking at startup whether the
+// cluster has other members. Its data directory may be a backup from before they joined (rule: current-epoch).
 func (m *membership) mayHaveUnknownMembers(v *View) (may bool) {
 	if v.Voters() > 1 || !run.Now().Before(m.findUnknownMembersUntil) {
 		return false
@@ -202,7 +203,7 @@ func (m *membership) bootstrapSettings() topology.Terms {
 func (m *membership) describeSeeds() topology.Survey {
 	var s topology.Survey
 	s.Origin, s.Source, s.Wait = m.cluster.cfg.Origin.Choose(false)
-	if m.seeds.hasUnresolvedName() { // check before listing the addresses: DNS lookups run concurrently
+	if m.seeds.hasUnresolvedName() { // check first, or a lookup that ends in between could leave s.Addrs incomplete
 		s.Wait = errors.New("the seeds cannot be counted until each name has an address")
 	}
 	if m.inquiries.anyPending() {
@@ -222,7 +223,8 @@ func (m *membership) describeSeeds() topology.Survey {
 			// members.
 			p.Dial()
 		case id.Addr == "":
-			// Reconnect, because only a new handshake will reveal the starting seed's cluster.
+			// The seed was still starting when it connected, so its handshake named no cluster. Reconnect to get a
+			// new handshake.
 			p.Close()
 			s.Wait = fmt.Errorf("the seed %s is starting", addr)
 		}
@@ -274,7 +276,8 @@ func (c *Cluster) FailRestore(err error) { c.members.setFatalError(restoreFailur
 // isLoadingRestoredData reports whether this node still has restored data to load (rule: load-first).
 func (c *Cluster) isLoadingRestoredData() bool { return c.store.Loading.PendingPartitions() != nil }
 
-// publishNewEpoch notifies Config.Origin of the epoch that was just installed, and publishes a view of the epoch.
+// publishNewEpoch publishes a view of the epoch that was just installed. It first passes the epoch to the
+// InitialDataSource, which must see it before any request is served.
 func (m *membership) publishNewEpoch() {
 	m.beganRestore = m.beganRestore || m.cluster.isLoadingRestoredData()
 	m.cluster.cfg.Origin.Entered(m.cluster.store.Place().Epoch)

@@ -56,9 +56,12 @@ func (v *View) countVotersInOwnCentre() (n int) {
 	return n
 }
 
-// updateDataCentreConfinement restricts this node to its own data centre if it has failed to reach the others since
-// starting. It ends that mode once the node reaches a cluster-wide majority, or may no longer be a member. A node
-// started from a backup never enters the mode, because its whole centre may have been restored to an old state.
+// updateDataCentreConfinement decides whether this node serves only within its own data centre. The node enters
+// that mode if, since starting, it has reached a majority of the voters there but not of the whole cluster. It
+// leaves the mode once it reaches a cluster-wide majority, or may no longer be a member.
+//
+// A node started from a backup never enters the mode, because its whole centre may have been restored to an old
+// state.
 func (m *membership) updateDataCentreConfinement() {
 	v := m.cluster.View()
 	if v == nil || (!m.cluster.IsConfinedToCentre() && m.reachedMajority) {
@@ -70,7 +73,7 @@ func (m *membership) updateDataCentreConfinement() {
 		confined = confined && run.Since(m.cluster.startedAt) > m.cluster.cfg.SuspectAfter &&
 			v.SpansCentres() && !m.cluster.store.Self.FromCopy &&
 			m.cluster.clocks.hasDataCentreQuorum(v) &&
-			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // check last: new clock readings arrive concurrently
+			m.cluster.clocks.readingsAwaitingStaleDirCheck() == nil // last, to cover replies that arrived during the quorum check
 	}
 	switch {
 	case confined != m.cluster.IsConfinedToCentre():
@@ -80,8 +83,9 @@ func (m *membership) updateDataCentreConfinement() {
 		m.publishView()
 	case confined && !m.cluster.Ready() &&
 		run.Since(m.confinedAt) > 2*m.cluster.cfg.GossipInterval && m.cluster.store.Clock.StartupDelay() == 0:
-		// Start serving within this data centre. Two gossip intervals are enough to agree on the time with the
-		// local members, and for members that started together with this node to enter the same mode.
+		// The other data centres are unreachable, so start serving within this one. The wait of two gossip
+		// intervals has let this node agree on the time with the local members, and let those that started with it
+		// give up on the other centres too.
 		m.cluster.life.Logger.Warn("kvstore: no majority of the members is within reach; " +
 			"until it is, this node serves only the levels that its data centre can meet")
 		m.cluster.ready.Store(true)
@@ -120,8 +124,8 @@ func isDataCentreQuorum(otherVotes, ownVote, voters int) bool {
 	return otherVotes > 0 && otherVotes+ownVote >= replica.Majority(voters)
 }
 
-// isDataCentreAwaitingData reports whether this node defaults to local consistency levels while its data centre is still
-// receiving its first copy of the data.
+// isDataCentreAwaitingData reports whether calls at the default consistency levels cannot be served yet, because
+// they use only this node's data centre and that centre is still receiving its first copy of the data.
 func (c *Cluster) isDataCentreAwaitingData(v *View) bool {
 	near := func(i int32) bool { return v.Nodes[i].Near }
 	return c.cfg.LocalLevels && !v.Settled() && c.cfg.Weight > 0 && !slices.ContainsFunc(v.Ring.Owners(0), near)

@@ -14,8 +14,12 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// This file implements OpClock, with which a node asks a member for its time. Each field is 8 bytes long. Version
-// 0.1.0 does not know the fields in brackets. A one-byte request is a health probe (see health.go).
+// This file implements OpClock, with which a node asks a member for its time. The request also carries a timestamp
+// that the sender has saved on disk (Clock.DurableStamp). The member returns the highest such timestamp from the
+// sender's earlier runs, so the sender notices if its disk was rolled back.
+//
+// Each field is 8 bytes long. The fields in brackets make up the long form, which version 0.1.0 does not know. A
+// one-byte request is a health probe (see health.go).
 //
 //	request: UID | ID of the sender's run | its Clock.DurableStamp [| reply form]
 //	reply:   wall time | highest DurableStamp of the sender's other runs [| timestamp | is synchronized | epoch]
@@ -29,15 +33,16 @@ const (
 	formWithHorizons = 2
 )
 
-// A memberIncarnation identifies one run of a member's process, and records the highest timestamp (store.Clock.DurableStamp)
-// that the run has reported.
+// A memberIncarnation is one run of a member's process, from start to exit. actor is the run's ID, and reached is
+// the highest timestamp that the run has reported as saved on disk.
 type memberIncarnation struct{ actor, reached uint64 }
 
 // maxRunsPerMember limits how many process runs are remembered per member. The runs with the highest timestamps are
 // kept.
 const maxRunsPerMember = 8
 
-// requestTime asks a member for its time, using the long or the short form of the OpClock request.
+// requestTime asks member n for its wall time, and records the reply asynchronously. If longForm is set, it also
+// asks for the member's hybrid logical clock and epoch.
 func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 	sent := run.Now()
 	request := encodeUint64s(c.cluster.store.Self.UID, c.cluster.store.Self.Actor, c.cluster.store.Clock.DurableStamp())
@@ -53,7 +58,8 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			c.cluster.members.noteRejectedAsDuplicate(n, refusal.Text)
 		case err != nil:
 		case longForm && len(body) < 32:
-			// The member runs a version that knows only the short form.
+			// The member runs version 0.1.0, which does not understand the extended time request. Ask again in the
+			// old format.
 			c.requestTime(n, false)
 		case len(body) >= 16:
 			if epoch := uint64At(body, 4); epoch > c.cluster.View().Number {
@@ -61,7 +67,8 @@ func (c *clockMonitor) requestTime(n *Node, longForm bool) {
 			}
 			n.Peer.NoteAnswer(sent)
 			if n.Peer.UsualRoundTrip() == 0 {
-				// Measure again, because a process pause may have delayed the only reply so far.
+				// There are too few samples of the round-trip time, and a process pause may have inflated this one.
+				// Take another.
 				n.Peer.Ping()
 			}
 			c.handleTimeReply(n.ID, body, run.Since(sent))
@@ -95,8 +102,9 @@ func (c *clockMonitor) handleTimeReply(id string, body []byte, took time.Duratio
 		c.recordReading(id, r)
 		return
 	}
-	// The reply proves that the local data directory is an old copy. Mark it as stale before recording the clock
-	// reading, which may complete the majority that lets this node serve reads.
+	// The peer remembers a later timestamp from this node than the data directory holds, so the directory is an old
+	// copy. Mark it as stale before recording the reply. Otherwise the reply could complete the majority that makes
+	// this node ready, and the node would serve old data.
 	c.cluster.life.Workers.Run(func() {
 		if c.cluster.store.Damage.MarkStaleDirectory("another member knows of later writes") == nil {
 			c.recordReading(id, r)
@@ -191,9 +199,9 @@ type clockPollRotation struct {
 	next  int
 	// lastSampledAt is the last time that only a subset of the voters was polled.
 	lastSampledAt time.Time
-	// polledAt records when each voter, dead or alive, was last picked for polling. refusals records when each voter
-	// last rejected this node because another process uses its ID. Both are keyed by node ID and expire like clock
-	// readings.
+	// polledAt records when each voter, dead or alive, was last picked for polling. rejectedAt records when each
+	// voter last rejected this node because another process uses its ID. Both are keyed by node ID, and their
+	// entries expire after a few gossip intervals.
 	polledAt, rejectedAt map[string]time.Time
 }
 

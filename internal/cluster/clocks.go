@@ -22,28 +22,28 @@ import (
 // valid.
 const readingLifetimeIntervals = 5
 
-// A clockMonitor compares this node's clocks with the clocks of the live voters (rule: clock-bound). It checks both
-// the wall clock and the shared time, which is the cluster-wide time that timestamps follow.
+// A clockMonitor compares this node's wall clock with those of the live voters, to detect when it is wrong (rule:
+// clock-bound). It also keeps this node's hybrid logical clock in step with theirs.
 type clockMonitor struct {
 	cluster *Cluster
 	// wrong is set if the local wall clock is not within MaxClockOffset of a majority of the clocks, counting
 	// itself. If there are only two clocks and they disagree, both are wrong.
 	wrong atomic.Bool
-	// offset is how far the median clock is ahead of the local clock, in nanoseconds.
+	// offset is the correction, in nanoseconds, that is added to the local wall clock if that clock is wrong.
 	//
-	// While no majority agrees on the time, the median is unreliable, as with two clocks that differ. The last
-	// agreed time is used instead or, if there is none, the slowest clock. Being slow is the safe error: no value
-	// expires early, and timestamps can jump forward at once but need hours to fall back.
+	// Normally it corrects to the median of the voters' clocks. If no majority agrees on the time, it corrects to
+	// the last agreed time or, failing that, to the slowest clock. Being slow is the safe error: no value expires
+	// early, and timestamps can jump forward at once but need hours to fall back.
 	offset atomic.Int64
 	// noMajority is set while no majority of the clocks agrees on the time.
 	noMajority atomic.Bool
-	// agreed is the time that most wall clocks showed when a quorum of them last agreed, or nil.
+	// agreed is the last wall time on which a majority of the voters agreed, or nil if they never have.
 	agreed atomic.Pointer[clock.SharedTime]
 	mu     struct {
 		sync.Mutex
 		readings         map[string]clockReading        // keyed by node ID
 		runs             map[uint64][]memberIncarnation // keyed by member UID
-		horizonsCompared map[string]bool                // keyed by node ID
+		horizonsCompared map[string]bool                // the peers, by node ID, whose tombstone GC horizons have been checked
 		sample           clockPollRotation
 	}
 }
@@ -61,7 +61,7 @@ type clockReading struct {
 	// hlcTime is the time of the member's hybrid logical clock, which may differ from its wall clock. It is zero if
 	// the member has no timestamp yet.
 	hlcTime clock.SharedTime
-	// synchronized is set if the member has synchronized its timestamps with other members.
+	// synchronized is set if the member has aligned its hybrid logical clock with other members.
 	synchronized bool
 	// epoch is the newest epoch that the member knew. Older versions report 0.
 	epoch uint64
@@ -72,7 +72,8 @@ type clockReading struct {
 	// horizons holds the member's tombstone GC horizons. It is nil unless they were requested and the member sent
 	// them.
 	horizons []replica.FloorRun
-	// fromBackup is set if the member was started from a backup. It is sent only together with horizons.
+	// fromBackup is set if the member was started from a backup. Only replies that include tombstone GC horizons
+	// report it.
 	fromBackup bool
 }
 
@@ -102,10 +103,11 @@ func (e offsetEstimate) clamp(agreed time.Duration) time.Duration {
 	return min(max(agreed, e.offset-e.uncertainty), e.offset+e.uncertainty)
 }
 
-// HasComparedClock reports whether the local clock has been checked against other members (rule: compared-first).
-// Until then, do not use it to timestamp a data loss or a repair request, or to set the clock's durable upper
-// bound. If it were an hour fast, the node would later have to wait for that hour. If it were slow, repair would
-// miss writes.
+// HasComparedClock reports whether the local clock has been checked against other members since startup (rule:
+// compared-first). Until then the clock may be far off, and its readings must not be saved:
+//   - A fast clock would save a time in the future, such as the upper bound on timestamps, and the node would later
+//     have to wait until then.
+//   - A slow clock would date a data loss or a repair request too early, and repair would miss later writes.
 func (c *Cluster) HasComparedClock() bool {
 	if c.IsDirectoryTrusted() || !defences.ComparedClock {
 		return true
@@ -147,7 +149,8 @@ func (c *Cluster) agreedWallTime() time.Time {
 	return wall
 }
 
-// CheckTime returns an error if even the corrected Time is unreliable, because no majority of the clocks agrees.
+// CheckTime returns an error if Cluster.Time is unreliable: the local wall clock is wrong, and cannot be corrected
+// because no majority of the members' clocks agrees.
 func (c *Cluster) CheckTime() error {
 	if !c.clocks.noMajority.Load() {
 		return nil
@@ -178,11 +181,13 @@ func (c *Cluster) CheckCanIssueTimestamps() error {
 	return nil
 }
 
-// pollClocks re-evaluates the local clock and requests the time from the voters whose turn it is.
+// pollClocks re-evaluates the local clock and requests the time from the voters, or from a rotating subset in a
+// large cluster.
 //
 // Polling also helps to detect two processes with the same node ID. A connected voter is polled even if it seems
-// dead, because it may be rejecting this node's gossip for that reason. A live but unconnected voter is always
-// polled, which opens the connection that findDuplicateOfSender needs.
+// dead, because it may be ignoring this node's gossip as a duplicate's, which its reply would reveal. A live but
+// unconnected voter is always polled, because this node needs a connection to the original process to recognize a
+// duplicate.
 func (c *clockMonitor) pollClocks() {
 	v := c.cluster.View()
 	c.mu.Lock()
@@ -268,8 +273,9 @@ func (c *clockMonitor) expireReadingsLocked() {
 	maps.DeleteFunc(c.mu.sample.rejectedAt, isStale)
 }
 
-// evaluateClockLocked recomputes the clock offset and the agreed time from the readings. It reports whether a
-// quorum confirms the local clock, both at the time of each reading and now.
+// evaluateClockLocked compares the local wall clock with the voters' recent readings, and updates its correction
+// and the time on which they agree. It reports whether the local clock is close to a majority of the clocks. That
+// must hold both when the readings were taken and now, because the local clock may have jumped since.
 func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	c.expireReadingsLocked()
 	wall := c.cluster.life.Clock()
@@ -303,8 +309,8 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	} else if len(agree) < majority {
 		offset = slowest.offset
 	}
-	// Store c.split before c.offset. Client writes load them in the opposite order, so a write that sees an
-	// unreliable offset also sees the flag.
+	// Store c.noMajority before c.offset. Client writes load them in the opposite order, so a write that sees an
+	// offset without a majority behind it also sees c.noMajority set.
 	c.noMajority.Store(len(agree) < majority)
 	c.offset.Store(int64(offset))
 	c.wrong.Store(closeThen < majority)
@@ -312,8 +318,9 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 		// Require all clocks to agree, because a majority in one data centre may be a minority of the cluster.
 		majority = len(offsets)
 	}
-	// Prefer the local wall clock to the median unless the readings rule it out. A reading taken across a process
-	// pause is wrong by up to half the pause.
+	// Record the time on which a majority agrees. Use the local wall clock if it is close to enough of the other
+	// clocks. It is more precise than their median, because a remote reading taken across a process pause is wrong
+	// by up to half the pause.
 	switch enough := max(majority, c.quorumSizeLocked()); {
 	case closeNow >= enough:
 		c.agreed.Store(&clock.SharedTime{Time: wall.Round(0), At: now})
@@ -324,11 +331,13 @@ func (c *clockMonitor) evaluateClockLocked() (confirmed bool) {
 	return min(closeThen, closeNow, len(agree)) >= max(majority, c.quorumSizeLocked())
 }
 
-// updateSharedTimeLocked recomputes the shared time, which all members' timestamps follow. It uses the median of
-// the members' current timestamps, or the wall clock if that is later and a majority confirms it.
+// updateSharedTimeLocked recomputes the cluster-wide time from which this node derives its timestamps. That time is
+// the median of the members' hybrid logical clocks, or the local wall time if it is later and a majority confirms
+// it.
 func (c *clockMonitor) updateSharedTimeLocked(wall time.Time, confirmed bool) {
 	if len(c.mu.readings) == 0 || c.countClocksLocked() < c.quorumSizeLocked() {
-		// Without a quorum, keep extrapolating the previous shared time.
+		// Too few voters have reported their clocks. Timestamps keep advancing from the last cluster-wide time that
+		// was set.
 		return
 	}
 	stamp, shared := c.cluster.store.Clock.StampAndSyncState(c.cluster.Ready())
@@ -380,11 +389,11 @@ func extrapolateTimestamp(stamp uint64, ago time.Duration) clock.SharedTime {
 	return clock.SharedTime{Time: vclock.StampTime(stamp).Add(ago), At: run.Now()}
 }
 
-// countRespondingVoters returns the number of voters' clocks that were read recently, including the local clock.
-//
-// A new node gets 0 until all live voters have replied. The last to reply might be the only one that has issued
-// timestamps, which this node must then follow. In a large cluster that polls only a sample, every voter counts
-// unless it has rejected this node.
+// countRespondingVoters returns how many voters have recently reported their time, including this node if it votes.
+// There are two exceptions:
+//   - On a node that has no timestamp yet, it returns 0 until all live voters have replied. The last to reply might
+//     be the only one that has issued timestamps, which this node's clock must follow.
+//   - In a large cluster, where only a sample is polled, every voter counts unless it has rejected this node.
 func (c *clockMonitor) countRespondingVoters() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -45,7 +45,8 @@ type Config struct {
 	GetClientCAs                 func() *x509.CertPool
 	Transport                    transport.Transport
 
-	// Policy is the ownership policy to use if this node bootstraps a cluster.
+	// Policy says how many members own data and when standbys replace them. A cluster that this node bootstraps
+	// starts with it.
 	Policy topology.Policy
 	// Origin chooses the initial data if this node bootstraps a cluster.
 	Origin InitialDataSource
@@ -95,7 +96,7 @@ type Cluster struct {
 	// requests.
 	retired atomic.Bool
 
-	// closeAnnouncedCtx is canceled by AnnounceClose, which calls markCloseAnnounced.
+	// closeAnnouncedCtx is canceled once this node has told the other members that it is closing.
 	closeAnnouncedCtx  context.Context
 	markCloseAnnounced context.CancelFunc
 
@@ -127,8 +128,9 @@ func (c *Cluster) Listen() error {
 	if c.cfg.Listen != "" {
 		alone := len(chain) > 0 && len(chain[len(chain)-1].Members) == 1
 		if lead := c.store.Clock.SkewAfterCrash(); lead > 0 && alone && c.cfg.Archives {
-			// After a crash, timestamps run ahead of the wall clock. Wait for it to catch up. Otherwise a joining
-			// node would adopt the skew, and the archive would record wrong times for writes.
+			// After a crash, the hybrid logical clock restarts ahead of the wall clock. Wait for the wall clock to
+			// catch up. Otherwise a joining node would adopt the skew, and the archive would record wrong times for
+			// writes.
 			c.life.Pause(lead)
 		}
 		if err := c.openMux(); err != nil {
@@ -232,7 +234,7 @@ func (c *Cluster) Close() error {
 // IsListening reports whether other nodes can reach this one.
 func (c *Cluster) IsListening() bool { return c.mux != nil }
 
-// HasArchive reports whether the node keeps an archive.
+// HasArchive reports whether the node uploads continuous backups to an archive.
 func (c *Cluster) HasArchive() bool { return c.cfg.Archives }
 
 // Metrics returns the transport's metrics.
@@ -281,8 +283,8 @@ func (v *View) Replaced() (newerViewPublished <-chan struct{}) {
 	return v.replaced
 }
 
-// clientAdmissionRules returns the rules for accepting clients. If nodes must authenticate, clients must too, even on a
-// loopback address, because a tunnel may end there.
+// clientAdmissionRules returns the rules for accepting client connections. If nodes must authenticate, clients must
+// too. That holds even on a loopback address, because a tunnel may forward remote connections to it.
 func (c *Config) clientAdmissionRules(authenticator transport.Keeper) transport.Clients {
 	protected := len(c.ClusterKey) > 0 || c.TLS != nil
 	local := isLoopbackAddr(c.Listen) && (!protected || isLoopbackAddr(cmp.Or(c.Advertise, c.Listen)))

@@ -36,8 +36,9 @@ func AdvertisedAddr(advertise, listen string) (string, error) {
 	return net.JoinHostPort(host, "0"), nil
 }
 
-// validateExpectedNodeCount rejects a value of Expect that could form two clusters, or none. DNS seeds are checked later, when
-// they are resolved.
+// validateExpectedNodeCount checks Expect, the number of nodes that bootstrap a cluster together, against the
+// number of seeds. If it is too low, two groups of seeds could each form a cluster. If it is too high, no cluster
+// could form. DNS seeds are checked later, when they are resolved.
 func (c *Config) validateExpectedNodeCount() error {
 	isName := func(seed string) bool { return strings.Contains(seed, "://") }
 	switch fixed := len(slices.DeleteFunc(sortedUnique(c.Seeds), isName)); {

@@ -12,7 +12,7 @@
 //	Ready            whether a node serves, and why not             ready.go
 //	confinement      a node that reaches only its data centre       centres.go
 //	other clusters   seeds and peers of another cluster             foreign.go
-//	FindRunningMember       whether an archived cluster still runs         predecessor.go
+//	predecessor      whether an archived cluster still runs         predecessor.go
 //	duplicates       two processes that claim to be one member      duplicate.go
 //	ErrAbandoned     a new node whose owners have all stopped       rejoin.go
 //	clocks           detecting a wrong wall clock                   clocks.go, clockquery.go

@@ -15,11 +15,12 @@ import (
 // not intersect. A member therefore rejects the second process as long as it is connected to the first, or gossip
 // shows that the first is alive (rule: one-holder).
 
-// findDuplicateOfSender returns the address of another live process that has the sender's node ID, or "" if there is none.
+// findDuplicateOfSender returns the address of another live process that has the same node ID as the sender of r,
+// or "" if there is none.
 func (c *Cluster) findDuplicateOfSender(r *transport.Request) string {
 	v := c.View()
 	if v == nil || r.From.Cluster == [16]byte{} {
-		// Joining nodes are checked by the topology agent instead.
+		// This node or the sender is not a member yet. The join protocol has its own check for duplicate node IDs.
 		return ""
 	}
 	i := v.Ring.Index(r.From.Node)
@@ -60,8 +61,8 @@ func (c *Cluster) isAliveButDisconnected(n *Node) bool {
 	return g.Addr == n.Addr && run.Since(g.Seen) < c.cfg.SuspectAfter && g.Seen.Sub(connected) > gossipLagIntervals*c.cfg.GossipInterval
 }
 
-// refreshMemberHealth records which members are currently connected. It also lifts the penalty on members whose last
-// slow read was long ago.
+// refreshMemberHealth records which members are currently connected. It also forgets slow reads that happened long
+// ago, so that reads stop avoiding those members.
 func (m *membership) refreshMemberHealth(now time.Time) {
 	for _, n := range m.cluster.View().Nodes {
 		n.clearOldReadStall(now)
@@ -111,9 +112,9 @@ func (r *duplicateNodeError) Error() string {
 		"stop this node, or stop that one and start this one again", r.addr)
 }
 
-// stopServingIfDuplicate permanently takes this unready node out of service if members keep reporting another process
-// with its ID. Otherwise it would take over whenever the original restarts. It first waits long enough to rule out
-// a dead process that only appears alive.
+// stopServingIfDuplicate permanently takes this node out of service if it is not ready and members keep reporting
+// another process with its ID. Otherwise this copy would take over whenever the original restarts. The reports must
+// last for twice the failure detection timeout, to rule out a process that has died unnoticed.
 func (m *membership) stopServingIfDuplicate() error {
 	r := m.recentDuplicateNodeError()
 	if r == nil || r.last.Sub(r.since) < 2*m.cluster.cfg.deadAfter() || m.cluster.Ready() {

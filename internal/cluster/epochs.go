@@ -98,7 +98,8 @@ func (m *membership) persistAndSend(e topology.Effects) (err error) {
 		return err
 	}
 	if m.shouldLowerJoinFence {
-		// Unblock writes only now that the epoch with the joining node is installed.
+		// Reads and writes were blocked so that the cluster stayed empty while a node joined. Unblock them only now
+		// that the resulting epoch is installed.
 		m.shouldLowerJoinFence = false
 		m.cluster.store.JoinFence.Lower()
 	}
@@ -145,9 +146,9 @@ func (m *membership) installEpochs(epochs []*topology.Epoch, state []byte) error
 	return nil
 }
 
-// saveEpochsToIdentityFile writes a backup copy of the epochs to the identity file, which takes two syncs. On a slow disk it
-// does so in the background. Blocking the membership loop would make other members declare this node dead at every
-// epoch, and cancel the transfer of data to it (TestSimSlowJoinerOfOneNode).
+// saveEpochsToIdentityFile writes a backup copy of the epochs to the node's identity file, which takes two syncs.
+// On a slow disk it does so in the background. Otherwise each new epoch would pause gossip for so long that the
+// other members would declare this node dead, and cancel the transfer of data to it (TestSimSlowJoinerOfOneNode).
 func (m *membership) saveEpochsToIdentityFile(epochs []*topology.Epoch) {
 	m.epochsToSave.Store(&epochs)
 	save := func() {
@@ -215,7 +216,8 @@ func (m *membership) askForEpoch(addr string) {
 func (m *membership) forgetRemovedMembers(old *View) {
 	for _, n := range old.Nodes {
 		if m.cluster.View().Node(n.UID) == nil && !n.Local() {
-			// Register the address so that closeIdleConns eventually stops redialing it.
+			// Start the idle timer of the removed member's connection, so that it is eventually closed and no
+			// longer redialed.
 			m.lastUse[n.Addr] = run.Now()
 			m.cluster.clocks.forgetMember(&n)
 		}
@@ -302,9 +304,9 @@ func (m *membership) isKnownNotRebuilding(member topology.Member) bool {
 // the expiry time. Any call that saw the value unexpired has finished by then.
 const expiredValueRetention = 10 * time.Second
 
-// maxTombstoneGCLag is how far tombstone GC must lag before compactions free space by truncating expired values to
-// stubs. Normal GC is preferable, because every owner's clock confirms the expiry, and older releases never purge
-// such stubs.
+// maxTombstoneGCLag is how far tombstone GC may fall behind before compactions free space themselves, by discarding
+// the contents of expired values. Until then the values are left to tombstone GC, which is safer because every
+// owner's clock confirms the expiry. Also, older releases never purge a record whose contents were discarded.
 const maxTombstoneGCLag = time.Minute
 
 // A monotonicTime estimates the current time without following wall clock jumps. It advances with the monotonic

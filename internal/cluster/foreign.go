@@ -39,8 +39,8 @@ type seedDiscovery struct {
 	// metMember is set once this node has encountered a member of any cluster. It will not bootstrap a cluster
 	// after that.
 	metMember bool
-	// memberBoots holds the boot IDs of the seeds whose messages show that they are cluster members. Their
-	// handshakes may not show it, because they may have joined after connecting.
+	// memberBoots holds the process IDs (transport.Identity.Boot) of the seeds that have sent a message as members
+	// of a cluster. The handshake of such a seed names no cluster if the seed joined after connecting.
 	memberBoots map[uint64]bool
 }
 
@@ -182,11 +182,12 @@ const (
 // An epochInquiry tracks a request for the current epoch of a node in another cluster.
 type epochInquiry struct {
 	pending bool
-	// until is when the inquiry times out or, if it is closed, when its cooldown ends.
+	// until is when a pending request times out. After the request has ended, it is when the same node may be asked
+	// again.
 	until time.Time
 	// resendAt is when to resend the request.
 	resendAt time.Time
-	// newestEpoch is the number of the newest epoch received so far.
+	// newestEpoch is the number of the newest epoch that the other node has sent so far.
 	newestEpoch uint64
 }
 
@@ -230,9 +231,9 @@ func (q *epochInquiries) anyPending() bool {
 	return len(q.byAddr) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(q.byAddr)), func(in epochInquiry) bool { return in.pending })
 }
 
-// isNewSingleNodeCluster reports whether this node created a single-node cluster, possibly by mistake, and is still in
-// the first epoch. It ignores an epoch without a listen address, such as Restore writes, because that cluster is
-// separate on purpose.
+// isNewSingleNodeCluster reports whether this node created a single-node cluster and is still in its first epoch.
+// That may be a mistake, as when a member is restarted with an empty disk. It returns false if the epoch has no
+// listen address, as after Restore, because such a cluster is separate on purpose.
 func (v *View) isNewSingleNodeCluster() bool {
 	return v != nil && v.Number == 1 && v.Alone() && v.Members[0].Addr != ""
 }
@@ -242,8 +243,9 @@ func (v *View) isOtherCluster(id *transport.Identity) bool {
 	return v != nil && id.Cluster != v.Cluster && id.Cluster != [16]byte{}
 }
 
-// shouldHideClusterID reports whether to omit this node's cluster ID from a handshake, so that it can ask the peer
-// for its epoch. It implements transport.MuxConfig.Incognito.
+// shouldHideClusterID reports whether to omit this node's cluster ID from a handshake with a node of another
+// cluster. That node then accepts the connection, and can be asked whether its cluster lists this node as a member.
+// It implements transport.MuxConfig.Incognito.
 func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	v := m.cluster.View()
 	if !v.isNewSingleNodeCluster() || m.fatal.Load() != nil {
@@ -253,8 +255,9 @@ func (m *membership) shouldHideClusterID(other transport.Identity) bool {
 	return open || (free && other.Addr != "" && v.isOtherCluster(&other))
 }
 
-// isHidingClusterIDFrom reports whether this node hid its cluster ID from addr in order to ask for that peer's
-// epoch. Nothing else may be sent there, because the peer would mistake this node's gossip for its own cluster's.
+// isHidingClusterIDFrom reports whether this node omitted its cluster ID when it connected to addr, a node of
+// another cluster, in order to fetch that cluster's member list. Nothing else may be sent there, because the peer
+// would mistake this node's gossip for its own cluster's.
 func (m *membership) isHidingClusterIDFrom(addr string) bool {
 	return m.inquiries.byAddr[addr].pending && m.cluster.View() != nil
 }
@@ -279,7 +282,8 @@ func (m *membership) handleInboundConn(now time.Time, id *transport.Identity) {
 		m.startEpochInquiry(now, id.Addr)
 		m.tickEpochInquiries(now)
 	case v != nil && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0:
-		// An unknown member of this cluster suggests that the local epoch is out of date (see mayHaveUnknownMembers).
+		// The caller belongs to this cluster but is not in the local member list, which must be out of date. Ask it
+		// for a newer epoch.
 		m.notePeerEpoch(id.Addr, v.Number+1)
 	}
 	m.disconnectOtherClusters()
@@ -290,7 +294,8 @@ func (m *membership) startEpochInquiry(now time.Time, addr string) {
 		return
 	}
 	if m.cluster.View() != nil {
-		// Reset the peer to skip the backoff from its rejected handshake.
+		// An earlier handshake with addr failed because the cluster IDs differ. Close the peer, so that it is
+		// redialed without backoff.
 		m.cluster.mux.Peer(addr).Close()
 	}
 	m.inquiries.set(addr, epochInquiry{pending: true, until: now.Add(inquiryTimeout)})
@@ -305,8 +310,9 @@ func (m *membership) endEpochInquiry(now time.Time, addr string) {
 	m.disconnectOtherClusters()
 }
 
-// disconnectOtherClusters closes inbound connections from other clusters, except from nodes that are still being
-// asked for their epoch. When they redial, the handshake reveals this node's cluster ID.
+// disconnectOtherClusters closes inbound connections from nodes of other clusters. Those nodes redial, and learn
+// from the new handshake that they have reached the wrong cluster. A node that this node is still asking for its
+// epoch stays connected.
 func (m *membership) disconnectOtherClusters() {
 	v := m.cluster.View()
 	m.cluster.mux.HangUp(func(id transport.Identity) bool {
@@ -314,9 +320,9 @@ func (m *membership) disconnectOtherClusters() {
 	})
 }
 
-// tickEpochInquiries resends and expires the requests for other clusters' epochs. It also asks any seed that
-// belongs to another cluster, without waiting for the seed to dial, because the seed may not know this node's
-// current address.
+// tickEpochInquiries resends and expires the requests with which this node asks other clusters for their epoch, to
+// see whether they list it as a member. A new single-node cluster also sends such a request to each seed of another
+// cluster. It cannot wait for the seed to dial, because the seed may not know this node's current address.
 func (m *membership) tickEpochInquiries(now time.Time) {
 	if m.cluster.View().isNewSingleNodeCluster() {
 		for _, addr := range m.seeds.addrs() {
@@ -342,7 +348,7 @@ func (m *membership) tickEpochInquiries(now time.Time) {
 	}
 }
 
-// handleEpochInquiryReply processes msg if it answers this node's request for another cluster's epoch. If taken is
+// handleEpochInquiryReply processes msg if it answers this node's request for another cluster's epoch. If consumed is
 // true, the message must not be passed to the topology agent. An error takes the node out of service.
 func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consumed bool, err error) {
 	if !m.inquiries.anyPending() {
@@ -361,7 +367,7 @@ func (m *membership) handleEpochInquiryReply(now time.Time, msg []byte) (consume
 		m.tickEpochInquiries(now)
 		return true, nil
 	case !newest:
-		// The message responds to a join request that this node has sent in the meantime.
+		// The message answers a join request that this node has also sent, so leave it to the topology agent.
 		return false, nil
 	}
 	m.endEpochInquiry(now, from)
@@ -470,7 +476,8 @@ const (
 	duplicateSeed                         // a seed runs on a copy of this node's directory
 )
 
-// peerConflictAdvice holds the operator's message for each conflict, in the {Go|kvctl} syntax of package wording.
+// peerConflictAdvice holds the advice to the operator for each conflict. In "{a|b}", a is shown to users of the Go
+// API and b to users of kvctl.
 var peerConflictAdvice = map[peerConflict]string{
 	foreignSeed: "a seed belongs to another cluster than this directory does: correct {Options.Seeds|--seeds}. " +
 		"To leave this cluster and join that one, start with an empty directory",
@@ -488,9 +495,9 @@ type observedConflict struct {
 	at   time.Time
 }
 
-// An address that led to another cluster or a copy of this node is redialed after conflictRecheckAfter. The finding
-// is kept until conflictExpiresAfter, because a single handshake may be inconclusive: a node hides its cluster ID
-// while it asks for another cluster's epoch.
+// An address that led to another cluster, or to a copy of this node, is redialed after conflictRecheckAfter. The
+// conflict is reported until it has not been seen for conflictExpiresAfter. One handshake without a cluster ID does
+// not clear it, because nodes sometimes omit that ID on purpose.
 const (
 	conflictRecheckAfter = 5 * time.Second
 	conflictExpiresAfter = 30 * time.Second

@@ -28,14 +28,15 @@ const (
 	flagReplacing = 1 << iota
 	// flagDegraded means that the node's WAL is slow (see slowWALDetector).
 	flagDegraded
-	// flagFormat2 means that the node supports epoch format 2 and can move data.
+	// flagFormat2 means that the node supports version 2 of the epoch encoding, which added partition moves.
 	flagFormat2
-	// flagFormat3 means that the node supports epoch format 3 and Paxos ballots.
+	// flagFormat3 means that the node supports version 3 of the epoch encoding, which enables per-key Paxos.
 	flagFormat3
-	// flagPurgesEmptiedValues means that the node can compare and purge expired values whose contents were discarded (see
-	// expiredValueCutoff).
+	// flagPurgesEmptiedValues means that the node can compare and purge expired records whose values a compaction
+	// has discarded to free space.
 	flagPurgesEmptiedValues
-	// flagFormat4 means that the node supports epoch format 4 and standbys.
+	// flagFormat4 means that the node supports version 4 of the epoch encoding, which added standbys (members
+	// without data).
 	flagFormat4
 	// flagFull means that the node's volume is too full to accept values.
 	flagFull
@@ -44,12 +45,12 @@ const (
 	flagSlowSyncs
 )
 
-// flagExpiryWatermarks is a bit in the second flag byte. It means that the node shares passed TTL deadlines with its
-// peers (see watermark.go), and supports deleting sets and maps that have become empty.
+// flagExpiryWatermarks is a bit in the second flag byte. It means that the node tells its peers the latest TTL
+// deadline that it has seen pass, and supports deleting sets and maps that have become empty.
 const flagExpiryWatermarks = 1
 
-// lacksWatermarkSupport reports whether b comes from a release that does not share passed TTL deadlines with its
-// peers (see watermark.go).
+// lacksWatermarkSupport reports whether b comes from a release without expiry watermarks, with which nodes tell
+// each other the latest TTL deadline that they have seen pass.
 func (b gossipMeta) lacksWatermarkSupport() bool {
 	return len(b) > 0 && (len(b) <= metaLen || b[metaLen]&flagExpiryWatermarks == 0)
 }
@@ -116,7 +117,7 @@ func (m *membership) tickGossip(now time.Time) {
 	m.snapshotGossip()
 }
 
-// currentDiskFlags returns whichever of flagFull and flagSlowSyncs currently apply.
+// currentDiskFlags returns the gossip flags that say whether this node's disk is full or slow to sync.
 func (m *membership) currentDiskFlags() (flags byte) {
 	if m.cluster.store.Engine().Full() != nil {
 		flags |= flagFull
@@ -201,11 +202,12 @@ const (
 	slowSamples  = 3
 )
 
-// A slowWALDetector decides whether this node's WAL is slow. The result is gossiped, so that all nodes choose the
-// same owner to coordinate a key's causal writes.
+// A slowWALDetector decides whether this node's WAL is slow. Nodes avoid a slow owner when they choose one to
+// coordinate a key's causal writes. The result is gossiped so that they all make the same choice.
 type slowWALDetector struct {
 	degraded bool
-	// contrarySamples counts the consecutive samples that contradict the degraded field.
+	// contrarySamples counts the consecutive latency samples that were fast although degraded is set, or slow
+	// although it is not.
 	contrarySamples int
 }
 
@@ -238,8 +240,9 @@ func (m *membership) savedAddresses() []string {
 	return strings.FieldsFunc(string(m.cluster.store.Keys.Get(keyAddresses)), func(r rune) bool { return r == '\n' })
 }
 
-// saveAddresses persists the members' changed addresses for the next start, by which time all seeds may have moved
-// too. A failed write is retried at the next change.
+// saveAddresses persists the current addresses of the members that have moved since they joined. After a restart,
+// this node can then find the cluster even if no seed address is valid any more. A failed write is retried at the
+// next change.
 func (m *membership) saveAddresses() {
 	v := m.cluster.View()
 	var moved []string

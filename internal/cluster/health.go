@@ -45,13 +45,14 @@ type Health struct {
 	latency atomic.Int64
 	// answeredAt is the time of the last latency sample, in Unix nanoseconds.
 	answeredAt atomic.Int64
-	// retriedAt is the last time that RetryDue returned true.
+	// retriedAt is when a read was last sent to the member, despite its slowness, to see whether it has recovered.
 	retriedAt atomic.Int64
 	// connectedAt is the last time that the member was seen to be connected.
 	connectedAt atomic.Int64
-	// silent is set if the member ignored a probe and has not answered a read quickly since.
+	// silent is set when a health probe times out, and cleared when the member next answers a read quickly.
 	silent atomic.Bool
-	// stalled is set when a read takes HedgeAfter or longer. It stays set only while the member reports a slow WAL.
+	// stalled is set when a read takes so long that it is hedged. It is cleared at the next check, unless the
+	// member also reports a slow WAL, which suggests that its disk was the cause.
 	stalled atomic.Bool
 	// stalledAt is the time of the last stalled read. It is reset to 0 after stallPenaltyDuration.
 	stalledAt atomic.Int64
@@ -94,8 +95,8 @@ func (n *Node) NoteRead(now time.Time, took time.Duration) {
 	h.latency.Store(mean + int64(float64(int64(took)-mean)*since/(since+float64(latencyWindow))))
 }
 
-// NoteListing is like NoteRead, for requests whose latency depends on the number of keys scanned. It records only
-// stalls and does not update the average latency.
+// NoteListing records the latency of a scan request. A slow scan counts as a stalled read. Scans do not affect the
+// average read latency, because their duration depends on the number of keys.
 func (n *Node) NoteListing(now time.Time, scanLatency time.Duration) {
 	if scanLatency-n.RoundTrip() >= HedgeAfter {
 		n.Health.noteStall(now)
@@ -107,8 +108,9 @@ func (h *Health) noteStall(now time.Time) {
 	h.stalledAt.Store(now.UnixNano())
 }
 
-// clearOldReadStall stops penalizing the member for a stalled read after stallPenaltyDuration. It does so at once
-// if the member reports a slow disk, because that report already steers reads away and ends when the disk recovers.
+// clearOldReadStall forgets the member's last stalled read after stallPenaltyDuration, so that reads stop avoiding
+// the member. If the member reports a slow disk, the stall is forgotten at once: that report already steers reads
+// away, and ends as soon as the disk recovers.
 func (n *Node) clearOldReadStall(now time.Time) {
 	h := n.Health
 	if at := h.stalledAt.Load(); time.Duration(now.UnixNano()-at).Abs() > stallPenaltyDuration || n.Degraded {
@@ -116,12 +118,14 @@ func (n *Node) clearOldReadStall(now time.Time) {
 	}
 }
 
-// Stalls reports whether the member has ignored a probe, or its average read latency exceeds half of HedgeAfter.
+// Stalls reports whether reads from the member are likely to stall: a health probe has timed out, or the average
+// read latency is more than half the delay after which reads are hedged.
 func (h *Health) Stalls() (isSlowOrUnresponsive bool) {
 	return h.silent.Load() || h.latency.Load() > int64(HedgeAfter/2)
 }
 
-// Silent reports whether the member has ignored a probe, and has answered no read quickly since.
+// Silent reports whether a health probe of the member has timed out, and the member has not answered a read quickly
+// since.
 func (h *Health) Silent() (missedProbe bool) { return h.silent.Load() }
 
 // WasSlow reports whether the member is stalling, recently stalled a read, or reports a slow disk.
@@ -147,15 +151,15 @@ func (h *Health) NoteWrite() {
 	h.mu.hangs = false
 }
 
-// RetryDue returns true at most once per latencyWindow. The caller then includes the slow member in a read, to
-// detect when it has recovered.
+// RetryDue reports whether it is time to send a read to this slow member again, to see whether it has recovered. It
+// returns true at most once per latencyWindow.
 func (h *Health) RetryDue(now time.Time) (shouldRetrySlowMember bool) {
 	last := h.retriedAt.Load()
 	return now.UnixNano()-last > int64(latencyWindow) && h.retriedAt.CompareAndSwap(last, now.UnixNano())
 }
 
-// IsHung reports whether a member is hung, probing it if necessary. Once a member has been found hung, IsHung returns
-// without waiting until the member replies again.
+// IsHung reports whether a member's process or disk is hung. It may send a health probe and wait for the reply. If
+// the member is already known to be hung, it returns true at once.
 func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 	switch {
 	case !defences.Probe:
@@ -182,8 +186,8 @@ func (c *Cluster) IsHung(ctx context.Context, n *Node) bool {
 	return h.mu.hangs
 }
 
-// IgnoresProbe reports whether a remote member fails to answer a probe in time. Unlike IsHung, it disregards earlier
-// failed probes and a slow WAL.
+// ProbeTimesOut sends a health probe to a remote member, and reports whether the reply fails to arrive in time.
+// Unlike IsHung, it disregards earlier failed probes and a slow WAL.
 func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	p, _ := n.Health.startProbe(n.Peer)
 	if p == nil {
@@ -193,7 +197,8 @@ func (c *Cluster) IgnoresProbe(ctx context.Context, n *Node) bool {
 	return err != nil && ctx.Err() == nil
 }
 
-// ProbeOverdue is a non-blocking form of IgnoresProbe for callers that poll. The first call sends the probe.
+// ProbeOverdue reports whether the member has left a health probe unanswered for too long. It does not block, so
+// callers poll it. The first call sends the probe.
 func (n *Node) ProbeOverdue() bool {
 	if n.Local() {
 		return false
@@ -241,8 +246,8 @@ func (h *Health) startProbe(peer *transport.Peer) (p *probe, wait time.Duration)
 	return p, wait
 }
 
-// endProbe handles the result of a probe. A failed connection does not count as a hang, because a write forwarded
-// over it fails immediately.
+// endProbe records whether a health probe found the member hung. A broken connection does not count as a hang,
+// because requests over it fail at once and keep no caller waiting.
 func (h *Health) endProbe(body []byte, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -33,7 +33,8 @@ type membership struct {
 	confinedAt time.Time // owned by the membership loop
 	// beganRestore is set if this process has begun to load data from the archive, even if it has finished since.
 	beganRestore bool
-	// reachedMajority is set once this node has become ready with a majority of all voters.
+	// reachedMajority is set once this node has become ready by reaching a majority of the whole cluster, and not
+	// only of its data centre.
 	reachedMajority bool
 	// inbox has capacity inboxLen and is never closed. All events share one channel because select picks randomly
 	// among ready channels, which would make simulations nondeterministic.
@@ -46,8 +47,8 @@ type membership struct {
 	agentClock pace.DiskClock
 	// pending holds the writes and sends requested by the topology agent that wait for the disk to become writable.
 	pending []topology.Effects
-	// shouldLowerJoinFence is set when the topology agent has asked to unblock reads and writes after a join (see
-	// store.JoinFence).
+	// shouldLowerJoinFence is set when reads and writes may resume once the topology agent's state is saved. They
+	// are blocked while a node joins an empty cluster, because such a join copies no data.
 	shouldLowerJoinFence bool
 	// epochLearnedAt is when the last epoch was learned. Initially it is the node's start time.
 	epochLearnedAt time.Time
@@ -55,8 +56,8 @@ type membership struct {
 	firstEpoch *topology.Epoch
 	// bootstrapAt is when bootstrapCluster stops waiting for unresponsive seeds.
 	bootstrapAt time.Time
-	// findUnknownMembersUntil is when a sole voter stops checking for members that it does not know. It is zero if there
-	// is no node to ask.
+	// findUnknownMembersUntil is when a node that starts as the only voter stops looking for members that are
+	// missing from its stored epoch. It is zero if there is no node to ask.
 	findUnknownMembersUntil time.Time
 	askedForUnknownMembers  bool
 	// wasLeaving is set if the node was already leaving the cluster when this process started.
@@ -79,7 +80,8 @@ type membership struct {
 	reported           reportedProblems
 	elapsed            monotonicTime
 
-	// epochsToSave holds the epochs that saveEpochsToIdentityFile writes next, and savingIdentity serializes those writes.
+	// epochsToSave holds the epochs to write to the node's identity file next. savingIdentity serializes those
+	// writes.
 	epochsToSave   atomic.Pointer[[]*topology.Epoch]
 	savingIdentity run.Semaphore
 
@@ -283,7 +285,8 @@ func (m *membership) tick() error {
 	if !m.cluster.HasComparedClock() {
 		return nil
 	}
-	// A hung disk blocks the loop here, so that the other members declare this node dead.
+	// Save a new upper bound on timestamps. If the disk hangs, this blocks the loop and stops gossip. That is
+	// intended: the other members then declare this node dead.
 	if err := m.cluster.store.Clock.RefreshCeiling(); !isDiskUnwritable(err) {
 		return err
 	}

@@ -50,7 +50,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 			continue
 		}
 		if c.mux != nil {
-			// Register the address so that the connection is closed once it is idle, unless it becomes a member's.
+			// Reporting epoch 0 only starts the connection's idle timer, so that the connection is closed later if
+			// no member uses the address.
 			c.members.notePeerEpoch(m.Addr, 0)
 		}
 		calls = append(calls, startPing(mux.Peer(m.Addr), deadline))
@@ -60,8 +61,8 @@ func (c *Cluster) FindRunningMember(ctx context.Context, epoch *topology.Epoch, 
 		addr := call.peer.Addr()
 		switch err := call.wait(ctx); {
 		case err == nil && call.peer.Remote().Cluster == epoch.Cluster && !c.isSeed(addr):
-			// The old cluster is still running. A seed does not count here, because this node will simply join a
-			// seed's cluster.
+			// The cluster that wrote the archive is still running. That would be harmless if addr were a seed,
+			// because this node would then join that cluster and not restore a second one.
 			return &LiveMember{Addr: addr}, nil
 		case isHandshakeRejection(err):
 			return &LiveMember{addr, err}, nil
@@ -83,7 +84,8 @@ func (c *Cluster) redialWithOppositeTLS(ctx context.Context, hungUp []LiveMember
 	}
 	var other *tls.Config
 	if c.cfg.TLS == nil {
-		// Trust no authority. Even a rejected certificate proves that a node is there.
+		// Use an empty CA pool. The handshake need not succeed, because even a certificate that fails verification
+		// shows that a node is running.
 		other = &tls.Config{RootCAs: x509.NewCertPool()}
 	}
 	dialer, err := c.openDialer(other)

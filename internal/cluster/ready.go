@@ -22,12 +22,13 @@ import (
 	"example.com/kvstore/transport"
 )
 
-// Ready reports whether this node coordinates calls.
+// Ready reports whether this node is ready to coordinate reads and writes.
 func (c *Cluster) Ready() bool { return c.ready.Load() }
 
-// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy.
-// The check uses the peers' GC horizons and the timestamps that they remember from this node. Until then, quorum
-// reads do not use this node (rule: older-copy).
+// IsDirectoryTrusted reports whether a majority has confirmed that this node's data directory is not an old copy,
+// such as a restored snapshot. Until they have, quorum reads do not use this node (rule: older-copy). The check
+// compares the directory with the peers' tombstone GC horizons, and with the timestamps that they remember from
+// this node.
 func (c *Cluster) IsDirectoryTrusted() bool { return c.trusted.Load() }
 
 // IsStrandedWithoutMajority reports whether this member has reached no majority since it started, and the failure
@@ -131,8 +132,9 @@ func (m *membership) updateReadiness() {
 	}
 	majority := replica.Majority(v.Voters())
 	if m.cluster.clocks.countRespondingVoters() < majority || m.cluster.clocks.readingsAwaitingStaleDirCheck() != nil || !m.isCurrentMember() {
-		// Count the peers' replies before checking their contents. In the other order, a reply that arrives in
-		// between would count towards the majority unchecked.
+		// The order of these conditions matters. If the voters' replies were counted last, one that had just
+		// arrived could complete the majority before it was checked for signs of a stale data directory or a newer
+		// epoch.
 		return
 	}
 	if !m.cluster.IsDirectoryTrusted() {
@@ -280,7 +282,8 @@ func (m *membership) notMemberError() error {
 				"else choose another {Options.NodeID|--node-id} and a new directory", *p)
 		}
 		if errors.Is(*p, topology.ErrTooManyLost) {
-			// Waiting may not help, because the other replacement nodes may need this node's old directory to recover.
+			// Too many members have lost their data at once. Waiting may not help, because the nodes that replace
+			// them may need the data that this node has lost.
 			return wording.Errorf("%w; if not, waiting helps only while another replacement still gets data: "+
 				"{Status|'kvctl status'} at a member tells "+
 				"whether it takes {DB.ForceRecoverWithDataLoss|'kvctl recover'}, and of which nodes", *p)
@@ -321,7 +324,7 @@ func (m *membership) notMemberError() error {
 	}
 	switch allOutside := outside > 0 && outside == len(addrs) && why == nil; {
 	case allOutside && m.cluster.cfg.Policy.Owners > 0:
-		// Do not suggest Bootstrap, which cannot be combined with a policy.
+		// Do not suggest Options.Bootstrap, which is not allowed when owners are assigned automatically.
 		return wording.Errorf("all seeds answer, and none is a member of a cluster; " +
 			"if there is none yet, or its instances have all stopped, start all of these nodes with {Options.Expect|--expect}")
 	case allOutside && !m.cluster.cfg.Bootstrap:
@@ -358,9 +361,9 @@ const (
 	rejectionReportedFor = 10 * time.Second
 )
 
-// A rejectionLog records inbound connections that were rejected for a TLS or cluster key mismatch. The accepting
-// side may be the only one that knows the cause. It logs them, because readiness errors are not enough: the first
-// node of a cluster is ready at once and returns none.
+// A rejectionLog records and logs inbound connections that were rejected for a TLS or cluster key mismatch, because
+// the dialing node may never learn the cause. Mentioning them in NotReadyError is not enough: the first node of a
+// cluster is ready at once, and never returns that error.
 type rejectionLog struct {
 	log *slog.Logger
 
@@ -382,7 +385,8 @@ type rejectedSource struct {
 	isNode bool
 }
 
-// record is called for every rejected inbound connection.
+// record notes and logs an inbound connection that was rejected for a TLS or cluster key mismatch. Logging is
+// rate-limited.
 func (l *rejectionLog) record(remote string, err error) {
 	if !errors.Is(err, transport.ErrTLS) && !errors.Is(err, transport.ErrBadKey) {
 		// Ignore port scans, health checks, and errors that the dialing node reports itself.
@@ -438,7 +442,7 @@ type reportedProblems struct {
 	next, notReady time.Time
 	conflicts      atomic.Pointer[map[string]observedConflict] // keyed by address; read by any goroutine
 	clockWrong     bool
-	// seedValidAt is the last time that a fixed seed address led to a member.
+	// seedValidAt is the last time that a member was found at one of the seeds given as host:port.
 	seedValidAt time.Time
 	seedsGone   atomic.Bool // read by any goroutine
 }

@@ -20,8 +20,8 @@ import (
 // Such an instance starts over once the old owners are gone. That is safe because it owns no data, and the usual
 // rules for bootstrapping and restoring apply afterwards.
 
-// abandonedAfter is how long the seeds must show that no owner is left before this node gives up on its cluster. It
-// is longer than a reconnect takes.
+// abandonedAfter is how long all data owners must appear to be gone before a node without data gives up on its
+// cluster and starts over. It is longer than a reconnect takes.
 const abandonedAfter = 2 * time.Second
 
 // ErrAbandoned means that the cluster's owners have stopped. It wraps ErrReopen. The data directory must be set
@@ -89,8 +89,8 @@ func (m *membership) areAllOwnersGone() bool {
 			// An unknown member of this cluster joined in a later epoch, and may be an owner.
 			return id.Cluster == v.Cluster
 		}
-		// A handshake made before the peer joined carries no cluster ID. Only gossip distinguishes such a member
-		// from an empty node with the same name.
+		// A peer whose handshake has no cluster ID is either a member that connected before it joined, or a new,
+		// empty node with that member's name. Only in the first case does gossip show the member as alive.
 		g, known := heardOf[id.Node]
 		joinedSince := id.Cluster == [16]byte{} && known && g.State != gossip.Dead
 		return v.Members[i].Weight > 0 && (id.Cluster == v.Cluster || joinedSince)

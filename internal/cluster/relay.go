@@ -19,9 +19,9 @@ import (
 // replies directly to the coordinator. If the forwarded write does not arrive, the owner replies with an error, and
 // the coordinator sends it the write itself. Field sizes are in bytes:
 //
-//	opRelay   call     id 8 | op 1 | owners 1 | UID 8 of each | request
-//	opForward  one-way  id 8 | op 1 | request
-//	opAskResult   call     id 8
+//	opRelay      call     id 8 | op 1 | owners 1 | UID 8 of each | request
+//	opForward    one-way  id 8 | op 1 | request
+//	opAskResult  call     id 8
 const (
 	opRelay     replica.Op = 32
 	opForward   replica.Op = 33
@@ -56,8 +56,9 @@ type relayMatcher struct {
 	}
 }
 
-// A unmatchedRelayMessage holds whichever arrived first: a write forwarded by a relay, or the coordinator's request for
-// its result. The write is prefixed with its op byte.
+// An unmatchedRelayMessage is one of the two messages that an owner needs to execute a relayed write: the write
+// itself, or the coordinator's request for its result. It waits for the other message. A write is prefixed with its
+// op byte.
 type unmatchedRelayMessage struct {
 	resultRequest Request
 	request       []byte
@@ -77,7 +78,8 @@ func isRelayable(op replica.Op, request []byte) bool {
 	return len(request) >= 8 && (op == replica.OpWrite || op == replica.OpCausal || op == replica.OpWriteMany)
 }
 
-// decodeRelay splits an opRelay message into its fields. label holds the ID and the op byte.
+// decodeRelay splits a request to relay a write into the write's ID and operation code, the UIDs of the owners to
+// forward it to, and the write itself.
 func decodeRelay(b []byte) (idAndOp, owners, request []byte, ok bool) {
 	if len(b) < 10 || len(b) < 10+8*int(b[9]) {
 		return nil, nil, nil, false
@@ -115,7 +117,7 @@ func (rs *relayMatcher) serveResultRequest(r Request) {
 }
 
 // executeOnceMatched executes a relayed write once both the write and the coordinator's request for its result have
-// arrived. h is one of the two. If it is the first, it is stored for a limited time.
+// arrived. msg is one of the two. If it is the first, it is stored for a limited time.
 func (rs *relayMatcher) executeOnceMatched(id uint64, msg *unmatchedRelayMessage) {
 	other, waits := rs.matchOrStore(id, msg)
 	if other == nil {
@@ -134,9 +136,9 @@ func (rs *relayMatcher) executeOnceMatched(id uint64, msg *unmatchedRelayMessage
 	rs.cluster.handlers[r.Op](r)
 }
 
-// matchOrStore pairs a relayed write with the request for its result. h is one of the two. If the other is waiting,
-// it is removed and returned. Otherwise h is stored and waits is true, unless h is a duplicate or the memory limit
-// is reached.
+// matchOrStore pairs a relayed write with the request for its result. msg is one of the two. If its counterpart has
+// already arrived, the counterpart is removed and returned. Otherwise msg is stored, unless it is a duplicate or
+// the memory limit is reached.
 func (rs *relayMatcher) matchOrStore(id uint64, msg *unmatchedRelayMessage) (other *unmatchedRelayMessage, stored bool) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -195,7 +197,7 @@ const (
 	maxUnansweredBytes = 32 << 20
 )
 
-// remoteWriteTracker tracks the writes to a member in another data centre. Times are in Unix nanoseconds.
+// A remoteWriteTracker tracks the writes to a member in another data centre. Times are in Unix nanoseconds.
 type remoteWriteTracker struct {
 	unanswered atomic.Int64 // total bytes of the writes that await a reply
 	answeredAt atomic.Int64
@@ -251,8 +253,8 @@ func (c *Cluster) Multicast(to []*Node, op replica.Op, request []byte, deadline 
 	}
 }
 
-// sendToRelay tries to send the write to one target that forwards it to the others. It returns the targets that
-// still have to be called.
+// sendToRelay tries to send the write to one of the targets, which forwards it within its data centre. It returns
+// the other targets, or all of them if none could serve as the relay.
 func (m *multicast) sendToRelay(targets []int) (remaining []int) {
 	at := slices.IndexFunc(targets, func(i int) bool { return m.to[i].mayRelay() })
 	if at < 0 || len(targets) == 1 {

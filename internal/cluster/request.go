@@ -50,8 +50,8 @@ func (c *Cluster) HandleOnWorker(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) { r.ServeOnWorker(serve) })
 }
 
-// HandleQueued is like HandleOnWorker, for requests that arrive in bursts and wait in a queue inside serve. They do
-// not occupy the workers that reads need.
+// HandleQueued registers a handler for requests, such as scans, that arrive in bursts and wait for their turn
+// inside serve. serve may block, and does not occupy the workers that reads need.
 func (c *Cluster) HandleQueued(op replica.Op, serve func(Request)) {
 	c.Handle(op, func(r Request) {
 		r.runOnWorker(serve, func(fn func()) bool { return c.life.Workers.RunWaiting(len(r.Body), fn) })
@@ -166,7 +166,9 @@ func (r Request) Admit(decodeErr error, targetUID, epoch, stamp uint64) *View {
 		r.ReplyWithStatus(replica.Invalid)
 	case v == nil || c.life.Closing.Load():
 		r.ReplyWithStatus(replica.NotReady)
-	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.CountIfExpired(r.Deadline): // a request that has just arrived needs no clock read
+	case (r.onWorker || !r.Arrived.Before(r.Deadline)) && c.CountIfExpired(r.Deadline):
+		// The request's deadline has passed. The first condition saves reading the clock for a request that has only
+		// just arrived.
 		r.ReplyWithStatus(replica.Overloaded)
 	case c.store.Clock.Observe(stamp) != nil:
 		r.ReplyWithStatus(replica.ClockSkew)

@@ -45,8 +45,8 @@ type seedList struct {
 	ready   func() bool // reports whether the node is ready
 	// changed is set when there are new addresses that have not been passed to gossip yet.
 	changed atomic.Bool
-	// formerEpoch is an epoch of the cluster that this node is known to belong to. Its members serve as extra seeds.
-	// It is cleared when the node has joined.
+	// formerEpoch is an epoch of the cluster that this node belonged to before its data was lost or set aside. Its
+	// members serve as extra seeds. It is cleared when the node has rejoined.
 	formerEpoch atomic.Pointer[topology.Epoch]
 }
 
@@ -141,9 +141,9 @@ func (s *seedList) startResolvers(life *run.Lifecycle) {
 	}
 }
 
-// hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". The peer's certificate may be
-// issued for either the name or the address. With expectNewInstances, an unknown address gets the first dns://
-// seed's name, because the last lookup may have missed a new instance.
+// hostnameFor returns the host name of the dns:// seed that resolved to addr, or "". TLS verification needs it,
+// because the peer's certificate may be issued for the name and not the address. If expectNewInstances is set, an
+// unknown address gets the first dns:// seed's name, because the last lookup may have missed a new instance.
 func (s *seedList) hostnameFor(addr string, expectNewInstances bool) (hostname string) {
 	for _, n := range s.names {
 		name, ok := strings.CutPrefix(n.seed, "dns://")
@@ -208,8 +208,8 @@ func (m *membership) detectOutdatedSeeds(v *View, now time.Time) {
 	if silence < RollingRestartPause/2 {
 		return
 	}
-	// Dial the seeds before reporting them as outdated. A seed may be another name for a member's address, and
-	// nothing else would connect to it. Seeds that are down are redialed anyway.
+	// Dial the seeds before reporting that none leads to a member. A seed may be an alias of a member's address,
+	// which only a handshake reveals. The transport already redials the seeds that are down.
 	for _, addr := range m.seeds.fixed {
 		if p := m.cluster.mux.Peer(addr); p.Up() {
 			p.Dial()
@@ -361,8 +361,8 @@ func (m *membership) checkReachability(t time.Time) {
 				answered := func(body []byte, err error) { m.reach.recordReply(addr, body, err) }
 				_ = p.Call(replica.OpReach, t.Add(m.cluster.life.MaxRequest), nil, nil, completionFunc(answered), 0)
 				if v != nil && v.Self >= 0 && id.Cluster == v.Cluster && v.Ring.Index(id.Node) < 0 {
-					// Ask this unknown member for a newer epoch, because all the members that this node knows may
-					// be gone.
+					// The peer belongs to this cluster but is not in the local member list. Ask it for a newer
+					// epoch, because all the listed members may have been replaced.
 					m.notePeerEpoch(addr, v.Number+1)
 				}
 			}
@@ -378,14 +378,15 @@ func (m *membership) isNonMember(addr string) bool {
 	return m.cluster.mux.Peer(addr).Remote().Cluster == [16]byte{}
 }
 
-// answerReachabilityQuery tells the sender whether this node can connect to it. It runs on the connection's reader goroutine
-// and must not wait for a dial, so it may reply Reaching. The sender then asks again.
+// answerReachabilityQuery tells the sender whether this node can connect to it. It runs on the connection's reader
+// goroutine and must not block. If a dial is still in progress it says so, and the sender asks again.
 func (m *membership) answerReachabilityQuery(r *transport.Request) {
 	if r.From.Addr == "" {
 		r.Reply([]byte{replica.Reaching}, nil)
 		return
 	}
-	// Register the address so that the connection is closed once it is idle.
+	// Reporting epoch 0 only starts the idle timer of the connection to the sender, so that it is closed once it is
+	// unused.
 	m.notePeerEpoch(r.From.Addr, 0)
 	p := m.cluster.mux.Peer(r.From.Addr)
 	id := p.Remote()
@@ -403,7 +404,8 @@ func (m *membership) answerReachabilityQuery(r *transport.Request) {
 	}
 }
 
-// recordReply stores the OpReach reply from the node at addr. Older versions do not support OpReach.
+// recordReply stores whether the node at addr says that it can connect to this node. Errors are ignored, because
+// older versions do not support the query.
 func (r *reachabilityReports) recordReply(addr string, body []byte, err error) {
 	if err != nil || len(body) == 0 || body[0] == replica.Reaching {
 		return

@@ -8,14 +8,14 @@ import (
 // This file detects a stale data directory, such as a restored disk snapshot, which may hold values that the other
 // nodes have deleted and purged (rule: older-copy).
 //
-// A partition's tombstone GC horizon advances to T only after every owner has saved a closed timestamp of at least
-// T. If a peer's horizon is above this node's closed timestamp, this node's disk must have been rolled back. After
-// each start, a node requests every voter's horizons along with its time, and does not trust its directory until it
-// has compared them.
+// Tombstones up to time T are purged only after every owner has recorded on disk that it accepts no more writes at
+// or below T. T then becomes the partition's GC horizon. If a peer's horizon is later than what this node has
+// recorded, this node's disk must have been rolled back. After each start, a node requests every voter's horizons
+// along with its time, and does not trust its directory until it has compared them.
 
-// Comparing GC horizons cannot detect a very recent backup. But a node knows when it was started from a backup, and
-// treats its data as stale if another owner was not. If all owners were started from backups, the whole cluster has
-// been restored.
+// A very recent backup looks current, because tombstone GC has not advanced since it was taken. But a node knows
+// when it was started from a backup, and treats its data as stale if another owner was not. If all owners were
+// started from backups, the whole cluster has been restored, and no directory is stale.
 
 // appendGCHorizons adds the fields to an OpClock reply that let the member uid detect whether its data directory is
 // stale. The first says whether this node was started from a backup. The rest are the tombstone GC horizons of the
@@ -25,8 +25,8 @@ func (c *clockMonitor) appendGCHorizons(reply []byte, uid uint64) []byte {
 	if v.Node(uid) == nil {
 		return reply
 	}
-	// If this node's own directory is stale, send the GC horizons from before recovery reset them. They can still
-	// show the peer that its directory is even older.
+	// A node that finds its own directory stale resets its tombstone GC horizons. Send the values from before any
+	// such reset, so that a peer with an even older directory can still detect that it is stale.
 	proven := c.cluster.store.Horizons.LastValidGCHorizons()
 	horizons := make([]vclock.Dot, v.Ring.Partitions())
 	for p := range v.Shared(uid).All() {
@@ -50,16 +50,17 @@ func decodeGCHorizons(b []byte) (runs []replica.FloorRun, fromBackup bool) {
 	return runs, fromBackup
 }
 
-// needsGCHorizonsFrom reports whether this node has yet to check the member's tombstone GC horizons, which it does
-// once per start.
+// needsGCHorizonsFrom reports whether to ask member id how far it has purged tombstones. This node asks each member
+// once per start, to check that its own data directory is not an old copy.
 func (c *clockMonitor) needsGCHorizonsFrom(id string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.mu.horizonsCompared[id]
 }
 
-// readingsAwaitingStaleDirCheck returns the peers' replies whose GC horizons have not been checked yet for signs of
-// a stale local directory, keyed by node ID.
+// readingsAwaitingStaleDirCheck returns the peers' clock replies that say how far the peer has purged tombstones,
+// and have not been compared with the local data directory yet. That comparison shows whether the directory is an
+// old copy.
 func (c *clockMonitor) readingsAwaitingStaleDirCheck() (byNodeID map[string]clockReading) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

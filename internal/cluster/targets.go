@@ -47,13 +47,14 @@ type Target struct {
 	Down bool
 	// Slow is set if the member answers reads much more slowly than the other owners.
 	Slow bool
-	// SlightlySlow is set if the member is Slow, but has recently answered well within HedgeAfter.
+	// SlightlySlow is set if the member is slower than the other owners, but still answers long before a read would
+	// be hedged.
 	SlightlySlow bool
 	// While the partition is moving, Incoming is set if the member is gaining it, and Outgoing if the member is
 	// losing it.
 	Incoming, Outgoing bool
-	// tieBreaker breaks ties between targets in favour of the member that comes next after this node in the member list.
-	// It is 0 unless this node also stores the partition.
+	// tieBreaker orders targets that are otherwise equal. It is the member's distance after this node in the member
+	// list, or 0 if this node does not store the partition.
 	tieBreaker uint16
 	// StandIn, if not nil, is the node that stores a sloppy-quorum hint on behalf of this member.
 	StandIn *Node
@@ -65,8 +66,9 @@ func (n *Node) Target() Target { return Target{Node: n, Down: !n.Up() || n.OffLi
 // Targets returns the owners of partition p, including nodes that it is moving to, in the order in which a read
 // should try them (see isPreferredTo). It reuses dst.
 //
-// Ties normally keep the order of the preference list. If this node is itself an owner, it prefers the next member
-// after itself. That spreads the load equally well, and lets its reads be batched on one connection.
+// Equally good owners keep the order of the preference list, unless this node is itself an owner. It then prefers
+// the owner that follows it in the member list. Each node thus favours a different peer, which spreads the load,
+// and its reads can be batched on one connection.
 func (v *View) Targets(dst []Target, p int) []Target {
 	dst = dst[:0]
 	quickest := int64(math.MaxInt64 / (2 * slowFactor))
@@ -102,7 +104,7 @@ func (v *View) Targets(dst []Target, p int) []Target {
 	return dst
 }
 
-// AnswersSoon reports whether the target's answer is worth a short wait.
+// AnswersSoon reports whether the target is likely to answer soon, because it is up and at most slightly slow.
 func (t *Target) AnswersSoon() (isWorthWaitingFor bool) {
 	return !t.Down && (!t.Slow || t.SlightlySlow)
 }
@@ -123,8 +125,8 @@ func (t *Target) Rank() int {
 	return 2
 }
 
-// CompareStalls orders targets by their last stalled read. The result is negative if t stalled longer ago than u,
-// or if only u stalled within stallPenaltyDuration.
+// CompareStalls orders two targets by how recently a read from them stalled. The result is negative if t is the
+// better choice: its last stall is older than u's, or only u has stalled recently.
 func (t *Target) CompareStalls(u *Target) int {
 	return cmp.Compare(t.Health.stalledAt.Load(), u.Health.stalledAt.Load())
 }
@@ -147,15 +149,15 @@ func (t *Target) isPreferredTo(u *Target) bool {
 	return t.tieBreaker < u.tieBreaker
 }
 
-// isNearerThan reports whether t is clearly nearer than u: t's typical round trip is well below u's best. Until t has
-// enough samples, its typical round trip is taken as three times its best, because the first samples may have been
-// unusually fast.
+// isNearerThan reports whether t's typical round-trip time is well below u's shortest. While t has too few samples
+// to know its typical time, three times its shortest is assumed, because the first samples may have been unusually
+// fast.
 func (t *Target) isNearerThan(u *Target) bool {
 	return !t.Local() && IsMuchFarther(u.RoundTrip(), cmp.Or(t.Peer.UsualRoundTrip(), 3*t.RoundTrip()))
 }
 
-// maxNetworkDelay caps ExtraNetworkDelay and NetworkTimeout, and thus how long a hung member can delay a request to
-// all members.
+// maxNetworkDelay is the most that is added to a timeout to allow for a slow network. It limits how long one hung
+// member can delay a request that is sent to all members.
 const maxNetworkDelay = 2 * time.Second
 
 // assumedRoundTrip is the round-trip time that the ordinary request timeouts already allow for.
@@ -167,8 +169,8 @@ func (c *Cluster) ExtraNetworkDelay(v *View) time.Duration {
 	return min(2*max(c.longestRoundTrip(v)-assumedRoundTrip, 0), maxNetworkDelay)
 }
 
-// NetworkTimeout returns how much network time to allow for a reply from the most distant live member. Use it for
-// timeouts that are too short to include assumedRoundTrip.
+// NetworkTimeout returns twice the round-trip time to the most distant live member, up to maxNetworkDelay. Add it
+// to a timeout that allows only for processing time.
 func (c *Cluster) NetworkTimeout(v *View) time.Duration {
 	return min(2*c.longestRoundTrip(v), maxNetworkDelay)
 }

@@ -41,7 +41,8 @@ func (v *View) siteOf(i int) Site { return Site{v.Members[i].DataCenter, v.Membe
 func (v *View) inheritTrafficCounters(old *View) {
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
-		// Start the count at zero. The unsigned subtraction wraps around on purpose.
+		// The connection may already have counted bytes. Subtract them, so that the member's total starts at zero.
+		// The unsigned subtraction wraps around on purpose.
 		n.trafficOffset = Traffic{}.minus(n.peerTraffic())
 	}
 	v.formerTraffic = map[Site]Traffic{}

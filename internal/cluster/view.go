@@ -23,7 +23,8 @@ type View struct {
 	// AnyFull is set if any member's volume is full. FullSince is when AnyFull last became true.
 	AnyFull   bool
 	FullSince time.Time
-	// AnyBeforeWatermarks is true if a member was last seen running version 0.6.0 or an older one.
+	// AnyBeforeWatermarks is true if a member was last seen running version 0.6.0 or older. Those versions lack
+	// expiry watermarks, with which nodes tell each other the latest TTL deadline that has passed.
 	AnyBeforeWatermarks bool
 	// Groups returns this node's partitions, grouped by their owners. The result is computed once per epoch and
 	// must not be modified.
@@ -34,7 +35,7 @@ type View struct {
 	shared   func() map[uint64]ring.Set
 	replaced chan struct{} // closed when there is a newer view
 
-	// formerTraffic holds the bytes exchanged with members that have since left each site.
+	// formerTraffic holds, for each zone, the bytes exchanged with members that are no longer in it.
 	formerTraffic map[Site]Traffic
 }
 
@@ -65,7 +66,7 @@ type Group struct {
 // View returns the current view, or nil if the node does not know an epoch yet.
 func (c *Cluster) View() *View { return c.view.Load() }
 
-// AwaitEpoch waits until this node, a member, knows epoch n.
+// AwaitEpoch waits until this node knows epoch n or a later one. The node must already be a member.
 func (c *Cluster) AwaitEpoch(ctx context.Context, n uint64, deadline time.Time) error {
 	for v := c.View(); v.Number < n; v = c.View() {
 		if _, err := run.Wait(ctx, deadline, v.replaced); err != nil {

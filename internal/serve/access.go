@@ -45,8 +45,8 @@ func (k clientAuthenticator) Refused(addr string, err error) {
 
 func originOf(addr string) access.Origin { return access.Origin{Protocol: "client", Addr: addr} }
 
-// unauthenticatedCaller is used for connections without an Identity.Pass, such as connections from other cluster
-// members.
+// unauthenticatedCaller stands for a connection that did not authenticate as a client, such as one from another
+// cluster member.
 var unauthenticatedCaller access.Caller
 
 func callerOf(id transport.Identity) *access.Caller {

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// marginDivisor makes a call end early by 1/marginDivisor of its remaining time. The client then receives an
-	// error that names the slow owners, instead of timing out without one.
+	// The node gives up on a call slightly before the client's deadline, by 1/marginDivisor of the remaining time.
+	// The client then receives an error that names the slow owners, and not just its own timeout.
 	marginDivisor = 20
-	// maxMargin limits how long before the client's deadline a call ends.
+	// maxMargin limits how long before the client's deadline the node gives up on a call.
 	maxMargin = 50 * time.Millisecond
 	// replyRetryInterval is how often a reply is retried while the connection's send queue is full.
 	replyRetryInterval = time.Millisecond
@@ -35,7 +35,7 @@ type call struct {
 	size      int64
 	// reserved is the number of bytes that the call holds in conn.readBudget.
 	reserved int64
-	// valueMemory charges the values that the call reads to Server.readBudget.
+	// valueMemory accounts for the values that the call has read, against the node's memory limit for reads.
 	valueMemory room.Claim
 	// deadline is the client's timeout, counted from when the node read the request.
 	deadline  time.Time
@@ -129,8 +129,8 @@ func (c *call) reply(p wire.Reply) {
 	}
 }
 
-// waitForTurnToReply calls reply after the connection's other blocked replies have been sent. It gives up when the client
-// disconnects, at the client's deadline, or after MaxRequest.
+// waitForTurnToReply calls reply once the other replies that found the connection's send queue full have been sent.
+// It gives up when the client disconnects, at the client's deadline, or after MaxRequest.
 func (c *call) waitForTurnToReply(reply func(context.Context)) {
 	c.conn.blockedReplies.Add(1)
 	defer c.conn.blockedReplies.Add(-1)
@@ -156,8 +156,8 @@ func (c *call) sendWithRetry(ctx context.Context, reply []byte) {
 
 var replyBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// appendReply appends the encoding of p to b. Error messages name Go options or kvctl flags, whichever the client
-// asked for.
+// appendReply appends the encoding of p to b. Error messages refer to settings by their Go names or by their
+// command-line flags, whichever the client asked for.
 func appendReply(b []byte, to transport.Responder, p *wire.Reply) []byte {
 	if p.Err != nil || len(p.Results) > 0 {
 		p.SetErrorWording(to.Conn().Remote().Features)
@@ -207,9 +207,9 @@ func (c *call) timeLeft(now time.Time) time.Duration {
 	return left
 }
 
-// refuseIfLate returns an error reply for a write whose deadline has passed, or was computed for another node or an
-// earlier run of this node. If the deadline has passed, the reply includes the node's uptime, because the client
-// may still be waiting and may only have misjudged that clock.
+// refuseIfLate returns an error reply for a write that has missed its deadline. Deadlines are expressed as this
+// process's uptime, so one that was computed for another process is refused too. The reply to a late write includes
+// the current uptime, so that a client that misjudged it can correct its estimate.
 func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 	switch k, d := &c.server.clock, c.q.Deadline; {
 	case d.Clock == 0:
@@ -227,8 +227,8 @@ func (c *call) refuseIfLate(now time.Time) (p wire.Reply, late bool) {
 }
 
 const (
-	// maxWorkers exceeds maxRunning to leave workers for watches, and for refusals that must wait for a full send
-	// queue.
+	// maxWorkers limits the worker goroutines. It is above the limit on running calls, because workers also serve
+	// watches and send error replies that must wait for room in a send queue.
 	maxWorkers     = 2 * maxRunning
 	maxIdleWorkers = 512
 )

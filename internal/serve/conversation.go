@@ -27,11 +27,12 @@ var (
 	errCallAbandoned = fmt.Errorf("%w: the node has abandoned the call because it is closing or has waited too long", errs.NotReady)
 )
 
-// A multiStepCall is a call that takes several requests: an Update or an admin operation. Every reply except the
-// last has More set, and the client responds with Next or Stop. A single worker goroutine owns the call.
+// A multiStepCall is a call that takes several round trips: an Update, whose callback runs in the client, or an
+// admin operation that reports progress. Every reply except the last has More set, and the client responds with a
+// Next or Stop request. A single worker goroutine owns the call.
 //
-// A Stop with IfUnchanged means that the Update's function returned an error. The node then still verifies the
-// value that the function saw, and calls the function again if the key turns out to hold a different value.
+// If an Update's callback returns an error, the client sends Stop with IfUnchanged set. The node then checks that
+// the value that the callback saw was current, and has the callback run again if it was not.
 type multiStepCall struct {
 	*call                         // the first request of the call
 	unanswered *call              // the request that awaits a reply, or nil
@@ -85,7 +86,8 @@ func (t *multiStepCall) enqueueStep(step *call) bool {
 
 // end finishes the multi-step call and sends the final reply to every unanswered request.
 func (t *multiStepCall) end(last wire.Reply) {
-	// Echo the call's number, so that the client can distinguish the final reply from the refusal of a single step.
+	// Only the final reply carries the call's ID. That tells the client that the whole call has ended, and not just
+	// that one of its requests was refused.
 	last.Number = t.q.Number
 	t.cancel()
 	t.conn.multiStepCalls.Delete(t.q.Number)
@@ -103,8 +105,8 @@ func (t *multiStepCall) end(last wire.Reply) {
 // replyAndAwaitStep sends p as an intermediate reply and waits for the client's next request.
 func (t *multiStepCall) replyAndAwaitStep(ctx context.Context, p wire.Reply) (err error) {
 	if t.unanswered == nil {
-		// An earlier step has failed, so there is no request to reply to. This happens because Update reruns its
-		// callback when the key has changed, even if the callback returned an error.
+		// The wait for the client's previous request failed, so there is no request to reply to. Update can still
+		// get here, because it retries when the key has changed, even after an error.
 		return errCallAbandoned
 	}
 	p.More = true

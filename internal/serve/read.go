@@ -23,7 +23,8 @@ const (
 	initialSizeEstimate = 1 << 20
 	// minSizeEstimate is the lower limit of a connection's value size estimate.
 	minSizeEstimate = 64 << 10
-	// estimateDecayDivisor makes each reply with smaller values lower the size estimate by 1/estimateDecayDivisor.
+	// estimateDecayDivisor sets how fast a connection's expected value size shrinks. Each read that returns only
+	// smaller values lowers it by up to 1/estimateDecayDivisor.
 	estimateDecayDivisor = 16
 	// maxUnsentBytes limits the total size of the read replies that are waiting for full send queues, across all
 	// connections.
@@ -110,7 +111,7 @@ func (c *conn) noteValueSize(size int) {
 // the keys in batches, and waits for memory only while it holds no values.
 func (c *call) getMany(ctx context.Context, q *wire.Request) wire.Reply {
 	var page wire.Page
-	// Leave out q.Key, which Request.Keys would return as an additional key.
+	// part is the request for one batch of keys. It does not copy q.Key, which would be read as an additional key.
 	part := wire.Request{Op: q.Op, Entry: wire.Entry{Options: coord.Options{Level: q.Level}}}
 	defer c.valueMemory.Hurry(false)
 	alone := false // whether to read the next key by itself

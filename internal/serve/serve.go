@@ -30,8 +30,8 @@ const (
 	maxRunningPerConn = 5 * wire.MaxCalls
 	// maxRequestBytes limits the total size of running requests, including the values that Updates hold.
 	maxRequestBytes = 128 << 20
-	// smallMessageBytes is the size of the largest request that is still accepted after maxRequestBytes is reached. This
-	// exemption does not apply to Updates.
+	// Requests up to smallMessageBytes are accepted even when running requests have reached their memory limit.
+	// Updates are not, because they go on to hold the key's value.
 	smallMessageBytes = 1 << 10
 	// entryBytes is the memory used by a decoded wire.Entry, excluding its key and value.
 	entryBytes = 128
@@ -52,7 +52,8 @@ type Node interface {
 	Answer(ctx context.Context, q *wire.Request) wire.Reply
 	// Update executes an update whose function runs in the client.
 	Update(ctx context.Context, q *wire.Request, fn func(wire.Item) ([]byte, error)) wire.Reply
-	// Watch starts a watch. See watch.Hub.Watch.
+	// Watch starts watching the keys that begin selects. wake is called when the watcher may have an update to
+	// poll.
 	Watch(begin wire.WatchStep, wake func()) (*watch.Watcher, error)
 	// Watched converts the state of a watched key to an item.
 	Watched(state *watch.State[watch.ReadResult]) wire.Item
@@ -82,7 +83,7 @@ type conn struct {
 	ctx            context.Context // cancelled when the connection closes
 	cancel         context.CancelFunc
 	running        atomic.Int64 // number of calls running on workers
-	multiStepCalls sync.Map     // *multiStepCall by number
+	multiStepCalls sync.Map     // maps the client's call ID to its *multiStepCall
 	subscription   atomic.Pointer[subscription]
 	readBudget     *room.Budget
 	sizeEstimate   atomic.Int64 // expected size of the next value read

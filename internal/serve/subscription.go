@@ -31,7 +31,8 @@ type subscription struct {
 	number uint64
 	// replaced is closed when the connection starts a newer subscription.
 	replaced chan struct{}
-	// calls passes requests to the worker. It has capacity for one Subscribe and one Listen, and senders hold mu.
+	// calls passes the client's requests to the subscription's goroutine. It has room for one request that changes
+	// watches (Subscribe) and one long poll (Listen). Senders hold mu.
 	calls chan *call
 	news  run.Signal
 
@@ -133,8 +134,8 @@ func (s *subscription) serve(first *call) {
 		case <-s.server.closing:
 			return
 		}
-		// Check the grants after every event, because select may pick a watch update even though the grants changed
-		// first.
+		// Check for changed permissions after every event. If a revocation and a watch update are both pending,
+		// select may pick the update, which must not be sent.
 		if latest := s.server.judge.Changed(); latest != changed {
 			changed = latest
 			s.reauthorizeWatches()

@@ -63,7 +63,8 @@ func Features() uint64 {
 // feature bits.
 func (p *Reply) SetErrorWording(features uint64) { p.reader = ErrorWordingFor(features) }
 
-// ErrorWordingFor returns the wording of errors (Go or kvctl) that a client with the given feature bits wants.
+// ErrorWordingFor returns whether a client with the given feature bits wants error messages to name Go options or
+// kvctl flags.
 func ErrorWordingFor(features uint64) wording.Reader {
 	if features&ForKvctl != 0 {
 		return wording.Kvctl
@@ -71,8 +72,9 @@ func ErrorWordingFor(features uint64) wording.Reader {
 	return wording.Go
 }
 
-// appendError appends the encoding of err. It deliberately does not unwrap err to find a structured error, because
-// that would expose a key that access.Conceal has hidden.
+// appendError appends the encoding of err. A wrapped error is deliberately sent as plain text, without the fields
+// of the error inside. The wrapper may come from access.Conceal, and hide a key that the client is not allowed to
+// see.
 func appendError(b []byte, err error, audience wording.Reader) []byte {
 	switch e := err.(type) {
 	case *coord.Failure:
@@ -149,8 +151,8 @@ func (r *decoder) readQuorumFailure() *coord.Failure {
 	return e
 }
 
-// readPlainError decodes an unstructured error whose type tag has already been read. If the message equals a
-// matching sentinel error's message, it returns that sentinel, because callers compare with ==.
+// readPlainError decodes an error that consists of a message and the sentinel errors that it wraps. If the original
+// was a bare sentinel, it returns that very value, because callers compare with ==.
 func (r *decoder) readPlainError(typeTag byte) error {
 	if typeTag == formNone {
 		return nil

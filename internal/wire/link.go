@@ -14,7 +14,8 @@ import (
 // OpLink asks an owner which of the watched keys have changed.
 const OpLink replica.Op = 30
 
-// MaxLinkEntries is the maximum number of filter changes in a LinkRequest, and of reports in a LinkReply.
+// MaxLinkEntries limits the lists in a watch poll between nodes: the filter changes in the request, and the changed
+// keys in the reply.
 const MaxLinkEntries = 4096
 
 // A Filter selects the keys to watch: exactly Key, or all keys that start with Key if Prefix is set.
@@ -36,15 +37,15 @@ type LinkRequest struct {
 	Link      LinkID
 	// Number increases with each poll that has the same LinkID.
 	Number uint64
-	// After is the Number of the last request whose reply was processed. The owner accepts an unknown LinkID only
-	// if After is 0.
+	// After acknowledges replies: it is the Number of the last poll whose reply the sender has processed. It is 0
+	// for a new series of polls, and only then does the owner accept a LinkID that it does not know.
 	After   uint64
 	Wait    time.Duration
 	Changes []FilterChange
 }
 
-// A FilterChange asks an owner to start or stop reporting changes of the keys that match a filter. Feed is the ID
-// of the watch cache that receives the reports.
+// A FilterChange asks an owner to start or, if End is set, stop reporting changes of the keys that match a filter.
+// Feed is the watching node's ID for the filter, which the owner repeats in each report.
 type FilterChange struct {
 	Feed uint64
 	Filter
@@ -62,12 +63,13 @@ type LinkReply struct {
 	More bool
 	// Skipped is true if several changes of a key were merged into one report.
 	Skipped bool
-	// Held is how long the owner had the request before it collected the reports.
+	// Held is how long the long poll waited at the owner before the owner built this reply.
 	Held    time.Duration
 	Reports []Report
 }
 
-// A Report announces that an owner has stored the writes in History for Key.
+// A Report tells a watching node that Key has changed on an owner. History identifies the writes that the owner has
+// stored.
 type Report struct {
 	Feed    uint64
 	Key     string

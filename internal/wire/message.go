@@ -14,7 +14,7 @@ import (
 	"example.com/kvstore/vclock"
 )
 
-// maxSessionDots limits how many IDs of a session's own writes (session.KeyHistory.Own) one message may carry.
+// maxSessionDots limits how many write IDs (dots) the read-your-writes session state in one message may contain.
 const maxSessionDots = 1 << 18
 
 const (
@@ -52,15 +52,17 @@ type Request struct {
 //	flags 1 | name prefix
 type ScanOptions struct {
 	KeysOnly bool
-	// NamePrefix restricts the scan of a key group to the keys whose names within the group start with this prefix.
+	// NamePrefix filters the scan of a key group, a set of keys that share a prefix and a partition. A key is
+	// returned only if its part after the group's prefix starts with NamePrefix.
 	NamePrefix string
 }
 
-// A Deadline is the time by which a write must start, expressed as the receiving node's uptime. The encoding is:
+// A Deadline is the time by which a write must start, expressed as the receiving node's uptime. At is encoded only
+// if Clock is not 0:
 //
 //	clock | at, unless clock is 0
 type Deadline struct {
-	// Clock identifies the node's clock (see Layout.Clock). Zero means that there is no deadline.
+	// Clock identifies the node process whose uptime the deadline refers to. Zero means that there is no deadline.
 	Clock uint64
 	At    time.Duration
 }
@@ -87,8 +89,8 @@ type Reply struct {
 	Body    []byte
 	Results []Result
 	Session *session.Excerpt
-	// ClockReading is the time on the node's uptime clock. It is set only in replies to AwaitLayout and in refusals
-	// of late writes.
+	// ClockReading is the node's uptime, from which the client computes write deadlines. It is set only in replies
+	// to AwaitLayout, and when a write is refused for missing its deadline.
 	ClockReading time.Duration
 
 	// reader selects whether the reply's error messages name Go options or kvctl flags. It is not sent.
@@ -198,8 +200,8 @@ func (e *Entry) append(b []byte) []byte {
 		b = appendVersion(b, &e.Seen)
 	}
 	if e.HasExtensions() {
-		// Version 0.2.0 does not know these options and rejects the flag that announces them. An old node therefore
-		// cannot silently ignore a write's condition.
+		// Newer options, such as write conditions, follow here. A node of version 0.2.0 rejects the flag bit that
+		// announces them, so it cannot silently ignore a condition.
 		b = appendBytes(b, e.AppendExtensions(nil))
 	}
 	return b
@@ -330,8 +332,8 @@ func (r *decoder) readItem(item *Item, maxSiblings int) {
 	}
 }
 
-// appendSession appends the part of a client's session that concerns the request's keys, which may be nil. The
-// encoding is:
+// appendSession appends e, which lists the writes to the request's keys that a client's session has seen or made. e
+// may be nil. The encoding is:
 //
 //	present 1 | count | (key | history | count | dots)...
 func appendSession(b []byte, e *session.Excerpt) []byte {

@@ -39,8 +39,9 @@ const (
 	BackupIncremental
 )
 
-// OnlyPrune turns a BackupIncremental request into a call of PruneBackups. It is prepended to the number in the
-// request's Value, so an older node fails to parse the number and refuses the request.
+// OnlyPrune is a prefix for the Value of a BackupIncremental request. It asks the node to delete old backups
+// without taking a new one. An older node expects Value to be a plain number, so it refuses the request and takes
+// no unwanted backup.
 const OnlyPrune = "prune "
 
 // These bits classify an operation. See Op.IsRead, Op.IsWrite and Op.IsMultiStep.
@@ -112,8 +113,8 @@ func (op Op) IsWrite() bool { return operations[op].traits&traitWrites != 0 }
 func (op Op) IsMultiStep() bool { return operations[op].traits&traitMultiStep != 0 }
 
 const (
-	// Heartbeat is the longest that a node waits before it answers an AwaitLayout, a Listen or a step of an admin
-	// operation.
+	// Heartbeat is the longest that a node holds a long poll (for the layout, watch updates or an admin operation's
+	// progress) before it replies, even if it has nothing to report.
 	Heartbeat = time.Second
 	// MaxCalls limits the calls that a client has pending on one connection. The limit is four times as high if
 	// some nodes are distant.
@@ -133,7 +134,8 @@ type Layout struct {
 	// default levels, last-write-wins conflict resolution, and a client with access to all keys.
 	Bundles bool
 	Epoch   uint64
-	// Clock identifies the node's uptime clock, on which write deadlines are expressed. It is never 0.
+	// Clock identifies this run of the node's process, and is never 0. Clients send it with each write deadline,
+	// because deadlines are expressed as the process's uptime.
 	Clock uint64
 	// MaxRequest is the longest time that the node spends on a call.
 	MaxRequest time.Duration

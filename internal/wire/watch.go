@@ -15,8 +15,8 @@ import (
 // MaxSteps is the maximum number of WatchSteps in one Subscribe request.
 const MaxSteps = 1024
 
-// TypicalStatesPerReply is roughly how many small keys fit in one Listen reply. It caps the preallocation of
-// WatchUpdate.States.
+// TypicalStatesPerReply is roughly how many changed keys with small values fit in one reply to a watching client.
+// It caps the preallocation of WatchUpdate.States.
 const TypicalStatesPerReply = 5000
 
 // A WatchStep is a client's command for one watch: begin it, end it, or (if neither flag is set) send its next
@@ -36,16 +36,17 @@ type WatchStep struct {
 //	watch | flags 1 | as of, zigzag | error | count | (hash | deadline | item)*
 type WatchUpdate struct {
 	Watch uint64
-	// Whole is true if the states belong to a full snapshot.
+	// Whole is true if States is part of a snapshot of all watched keys, and not a list of changes.
 	Whole bool
-	// More is true if the states continue in the next WatchUpdate. Only the last part sets CaughtUp, Stale and AsOf.
+	// More is true if the update did not fit into one reply, and continues in the next WatchUpdate. Only the last
+	// part sets CaughtUp, Stale and AsOf.
 	More bool
 	// CaughtUp is true if the states reflect all writes that were acknowledged before AsOf.
 	CaughtUp bool
 	// Stale is true if the node cannot confirm that the watch is up to date.
 	Stale bool
-	// AsOf is the time up to which the watch is current, relative to the arrival of the Listen request. It is
-	// usually negative.
+	// AsOf is the time up to which the watch has seen all changes. It is an offset, usually negative, from when the
+	// node received the client's poll (Listen).
 	AsOf time.Duration
 	// Err is the reason for staleness if Stale is set. Otherwise a non-nil Err means that the watch has ended.
 	Err    error
@@ -59,7 +60,8 @@ type State struct {
 	Item     Item
 }
 
-// AppendSteps appends the Value of a Subscribe request. If first is true, the request starts a new subscription.
+// AppendSteps encodes commands for a client's watches as the Value of a Subscribe request. If newSubscription is
+// true, the node first discards the connection's existing watches.
 func AppendSteps(b []byte, newSubscription bool, steps []WatchStep) []byte {
 	b = appendUvarint(appendFlags(b, newSubscription), len(steps))
 	for _, s := range steps {
@@ -87,8 +89,8 @@ func DecodeSteps(b []byte) (newSubscription bool, steps []WatchStep, err error) 
 	return newSubscription, steps, r.err
 }
 
-// Append appends the encoding of n, with its error worded for the given reader. The body of a Listen reply is a
-// sequence of these encodings.
+// Append appends the encoding of n. audience selects whether its error names Go options or kvctl flags. The body of
+// a Listen reply is a sequence of these encodings.
 func (n *WatchUpdate) Append(b []byte, audience wording.Reader) []byte {
 	b = appendFlags(appendUvarint(b, n.Watch), n.Whole, n.More, n.CaughtUp, n.Stale)
 	b = appendUvarint(appendError(appendUvarint(b, n.AsOf<<1^n.AsOf>>63), n.Err, audience), len(n.States))

@@ -8,10 +8,11 @@ import (
 
 // An Instance is a member's report about its own process. It is sent as JSON, so the field names must not change.
 type Instance struct {
-	// Policy and Weight come from the member's options. A proxy has weight 0.
+	// Policy and Weight come from the member's options. Weight is 0 for a proxy, a member that never stores data.
 	Policy topology.Policy
 	Weight float64
-	// Stop identifies the process if it is shutting down, and is 0 otherwise.
+	// Stop is 0 unless the member is shutting down. It is then an ID of the process, which tells this shutdown from
+	// earlier ones.
 	Stop   uint64
 	Ready  bool
 	Uptime time.Duration
@@ -22,16 +23,17 @@ type Instance struct {
 	// HeldBack is set if this new instance reports itself as not ready to its platform, such as Kubernetes, because
 	// a data owner is unreachable.
 	HeldBack bool `json:",omitempty"`
-	// Patient is set if the instance is shutting down but still has time to wait and see whether all other
-	// instances stop too.
+	// Patient is set while a stopping instance has enough of its grace period left to postpone handing over its
+	// data. The handover is unnecessary if all the other instances turn out to be stopping too.
 	Patient bool `json:",omitempty"`
 }
 
-// A Member is the result of polling one member. Instance is zero unless Answered is set.
+// A Member is the result of asking one member for its status. If the member gave no answer for the current epoch,
+// Instance is zero.
 type Member struct {
 	topology.Report
 	Instance
-	// Silent is set if the member did not reply at all, not even from a different epoch.
+	// Silent is set if the member did not reply at all. A member that replied from a different epoch is not silent.
 	Silent bool
 }
 
@@ -45,9 +47,10 @@ const briefAbsence = 10 * time.Second
 // Advance returns how long each member has been unreachable after one more tick. isUnreachable is called with each
 // member's index in e.
 //
-// Whenever a voter disappears or returns, the other voters' timers are reset, because the network may be at fault.
-// As an exception, a timer above briefAbsence is reset only by the return of a voter that was gone that long too.
-// Otherwise a machine that stalls occasionally would prevent a dead owner from ever being replaced.
+// Whenever a voter disappears or returns, the other unreachable voters start again from zero, because the network
+// may be at fault. But then a machine that stalls occasionally could prevent a dead owner from ever being replaced.
+// So a voter that has been gone for longer than briefAbsence starts again only when another voter returns from such
+// a long absence.
 func (a Absences) Advance(tick time.Duration, e *topology.Epoch, isUnreachable func(i int) bool) Absences {
 	next := Absences{}
 	changed := false

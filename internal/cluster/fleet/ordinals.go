@@ -82,9 +82,10 @@ func (p *rolePlanner) ownersAreStable(centreMembers []int) bool {
 // ShouldDelayHandover reports whether to postpone the next epoch because it would transfer ownership from stopping
 // pods to pods with higher StatefulSet ordinals.
 //
-// When several low ordinals stop together, usually all pods are stopping, and the standbys are just slower to
-// announce it. If the StatefulSet later restarts with fewer pods, the new owners would be missing. So the data is
-// copied at once, but ownership changes only when a stopping owner can wait no longer (see Instance.Patient).
+// When several low ordinals stop together, usually the whole StatefulSet is stopping, and the higher pods have just
+// not announced it yet. If they became owners and the StatefulSet restarted with fewer pods, their data would be
+// missing. So the data is copied at once, but ownership changes only when a stopping owner's grace period is
+// running out.
 func ShouldDelayHandover(e, next *topology.Epoch, members []Member) bool {
 	if !e.Policy.Persistent {
 		return false

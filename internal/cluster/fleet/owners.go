@@ -32,8 +32,8 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 			owners++
 			ownerBytes = max(ownerBytes, p.members[i].UsedBytes)
 		}
-		// If an operator has added owners by changing weights, keep that number until the policy's owner count
-		// changes.
+		// Count the members that are already meant to own data. An operator may have added more than the policy
+		// asks for, and they remain owners until the policy's owner count changes.
 		if p.next[i].Goal.Weight > 0 && !p.next[i].Leaving && p.policy.Owners == p.Policy.Owners {
 			wanted++
 		}
@@ -41,7 +41,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 	replicas := cmp.Or(p.GoalN, p.Ring.N())
 	minOwners := max(p.policy.Owners, replicas)
 	ranks := map[int]ownerRank{}
-	// If all members are stopping, keep the full number of owners, because moving data among them gains nothing.
+	// Stopping or unreachable owners keep their role only to bring the number of owners up to kept. Normally that
+	// is the replication factor. If no healthy member is left, it is the full owner count, because moving data
+	// among stopping members gains nothing.
 	kept := minOwners
 	for _, i := range centreMembers {
 		ranks[i] = p.rankMember(i, ownerBytes)
@@ -56,7 +58,9 @@ func (p *rolePlanner) chooseOwners(centreMembers []int) {
 		rankStopping:  min(owners, kept),
 		rankGone:      min(owners, kept),
 	})
-	if owners == 0 && len(chosen) < minOwners { // one stray instance must not become a data centre's only replica
+	if owners == 0 && len(chosen) < minOwners {
+		// The data centre has no owners yet, and too few candidates. Choose none, so that a stray instance does not
+		// become the centre's only replica.
 		chosen = nil
 	}
 	if p.policy.Persistent && p.ownersAreStable(centreMembers) {
@@ -130,8 +134,9 @@ func (p *rolePlanner) rankMember(i int, ownerBytes int64) ownerRank {
 	case st.Stop != 0, m.Dead, m.Unfit != "":
 		return rankIneligible
 	case !m.Answered:
-		// A standby that is taking over keeps its role, and the data that it has copied, even if it is
-		// unresponsive. The exception is when a stopping owner cannot wait for it.
+		// A standby that is already copying an owner's data remains the choice even if it misses a poll, so that
+		// the copy is not wasted. It is dropped only if a majority cannot reach it while an owner is waiting to
+		// shut down.
 		if st.Goal.Weight > 0 && !(p.isUnreachableByMajority(i, successorTimeout) && p.anyMember(p.isWaitingToStop)) {
 			return rankStaying
 		}

@@ -37,8 +37,10 @@ func (q *HandoverQueue) ObserveEpoch(now time.Time, e *topology.Epoch) {
 // ShouldRestartMove reports whether to restart the current partition move so that it also drains the owners that
 // began to shut down after it started.
 //
-// It minimizes the longest wait of any stopping owner. With a restart, the earliest owner waits as long as it
-// already has, plus a whole move. Without one, the latest owner waits for the rest of this move, plus a whole move.
+// It chooses whichever gives the shorter worst-case wait:
+//   - With a restart, the first owner that began to stop waits as long as it already has, plus a whole move.
+//   - Without one, the last owner waits for the rest of this move, plus a whole move.
+//
 // A move is assumed to take half the shutdown grace period. A faster move finishes in time either way.
 func (q *HandoverQueue) ShouldRestartMove(now time.Time, e *topology.Epoch, grace time.Duration) bool {
 	if e.Move == nil {

@@ -31,9 +31,10 @@ type rolePlanner struct {
 	waiting error
 }
 
-// PlanRoles returns the next epoch, which records the stopping members and assigns the roles that the policy
-// requires. It returns nil if e needs no change. waiting explains why an unavailable owner has not been replaced.
-// canSpare must report whether every write acknowledged by a quorum survives without the given members.
+// PlanRoles returns the next epoch, which records the stopping members and makes members owners or standbys as the
+// policy requires. It returns nil if e needs no change. whyNotReplaced explains why an unavailable owner has not
+// been replaced. canSpare must report whether every write acknowledged by a quorum survives without the given
+// members.
 func PlanRoles(e *topology.Epoch, members []Member, canSpare func(ids []string) bool) (next *topology.Epoch, whyNotReplaced, err error) {
 	s := &rolePlanner{Epoch: e, members: members, canSpare: canSpare, policy: AnnouncedPolicy(e, members), next: copyMemberStates(e)}
 	if !e.Roles {
@@ -98,9 +99,10 @@ func (p *rolePlanner) recordShutdownStates() {
 	}
 }
 
-// reinstateReturnedOwners takes back owners that were declared lost but have returned, because their data may be
-// needed to replace another owner. That cancels the current partition move, so it is skipped if the move can
-// finish. Owners that an operator removed, recognizable by a nonzero Goal.Weight, are not taken back.
+// reinstateReturnedOwners takes back owners that were declared lost but are running again, because their data may
+// be needed to replace another owner. Taking one back cancels the current partition move, so during a move it is
+// done only if another unreachable owner blocks that move. Owners that an operator removed, which keep a nonzero
+// Goal.Weight, are never taken back.
 func (p *rolePlanner) reinstateReturnedOwners() {
 	blocked := p.anyMember(func(i int) bool {
 		return p.isOwner(i) && !p.next[i].Lost && p.isUnreachableByMajority(i, urgentReplaceAfter)
@@ -193,8 +195,8 @@ func (p *rolePlanner) checkReplaceable(i int) error {
 		}
 	}
 	owner := p.Members[i]
-	// Count a new instance only once it is ready. Otherwise a standby in another zone would be chosen just before
-	// the new instance becomes eligible.
+	// An owner is normally replaced only if some member in its zone is ready. A member that is still starting does
+	// not count: it cannot take over yet, so a standby in another zone would be chosen in its place.
 	answersInZone := func(j int) bool {
 		return p.members[j].Ready && p.Members[j].Zone == owner.Zone && p.Members[j].DataCenter == owner.DataCenter
 	}

@@ -13,8 +13,8 @@ type ShutdownStep int
 const (
 	Announce  ShutdownStep = iota // get the shutdown recorded in an epoch
 	HandOver                      // wait until another member has taken over the data
-	AwaitTurn                     // wait until the member that was permitted to stop has restarted
-	TakeTurn                      // ask for permission to stop (see WithPermissionToStop), if stopping is safe
+	AwaitTurn                     // members stop one at a time; wait until the previous one has restarted
+	TakeTurn                      // ask to be the one member that may stop now, if stopping is safe
 	Retire                        // the member holds no data; close once most voters know that
 	Close                         // close now and keep the data on disk
 )
@@ -90,9 +90,9 @@ func AreMostEphemeralOwnersStopping(e *topology.Epoch) bool {
 	return e.Policy.Owners > 0 && !e.Policy.Persistent && stopping > all/2
 }
 
-// IsMoveFutile reports whether the current partition move cannot keep the cluster alive: all owners are shutting
-// down, and too few nodes are taking over to form a majority. Finishing it would do harm, because those few owners
-// would prevent an automatic restore from the archive.
+// IsMoveFutile reports whether the current partition move should be given up: all owners are shutting down and will
+// lose their disks, and too few nodes are taking over to form a majority. If the move finished, those few nodes
+// could not serve, yet their presence would keep new nodes from restoring the cluster from its archive.
 func IsMoveFutile(e *topology.Epoch) bool {
 	stopping, all := countStopping(e, func(i int) bool { return e.Members[i].Weight > 0 })
 	stoppingAfter, allAfter := countStopping(e, func(i int) bool { return e.Target().Nodes()[i].Weight > 0 })
